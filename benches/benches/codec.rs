@@ -13,7 +13,7 @@ use muster_proto::wire::{Assign, Assigned, Frame, HEADER_BYTES, Header, Reports}
 use muster_proto::{AttemptNo, Digest, Epoch, MasterId, RelPath, Span, TaskId, TemplateId};
 
 const TASKS: usize = 4_096;
-const ROUND: AttemptNo = AttemptNo {
+const ATTEMPT_NO: AttemptNo = AttemptNo {
     epoch: Epoch(3),
     n: 1,
 };
@@ -25,9 +25,9 @@ fn main() -> Result<()> {
     );
     measure(
         "tasks that are their template's",
-        &assign(&TaskBody::default()),
+        &assign_frame(&TaskBody::default()),
     )?;
-    measure("tasks with words and an input", &assign(&body()?))?;
+    measure("tasks with words and an input", &assign_frame(&body()?))?;
     measure("reports of success", &reports())
 }
 
@@ -39,7 +39,7 @@ fn measure(name: &str, frame: &Frame) -> Result<()> {
         Ok(buffer)
     };
     let encode_time = shortest(|| Ok(Vec::new()), encode_into)?;
-    let decode_time = shortest(|| Ok(()), |()| decoded(&bytes))?;
+    let decode_time = shortest(|| Ok(()), |()| decode_frame(&bytes))?;
     println!(
         "{name:<34} {:>10.1} {:>12.0} {:>12.0}",
         bytes.len() as f64 / TASKS as f64,
@@ -49,7 +49,7 @@ fn measure(name: &str, frame: &Frame) -> Result<()> {
     Ok(())
 }
 
-fn decoded(bytes: &[u8]) -> Result<Frame> {
+fn decode_frame(bytes: &[u8]) -> Result<Frame> {
     let (header, payload) = bytes
         .split_first_chunk::<HEADER_BYTES>()
         .context("a frame has a header")?;
@@ -61,10 +61,10 @@ fn tasks() -> impl Iterator<Item = TaskId> {
     (1_000_000..).map(TaskId).take(TASKS)
 }
 
-fn assign(body: &TaskBody) -> Frame {
+fn assign_frame(body: &TaskBody) -> Frame {
     let assign_task = |task| Assigned {
         task,
-        attempt_no: ROUND,
+        attempt_no: ATTEMPT_NO,
         template: TemplateId(1),
         body: body.clone(),
     };
@@ -72,7 +72,7 @@ fn assign(body: &TaskBody) -> Frame {
         scarce: Vec::new(),
         usage_elsewhere: Vec::new(),
         master: MasterId(u64::MAX),
-        epoch: ROUND.epoch,
+        epoch: ATTEMPT_NO.epoch,
         templates: Vec::new(),
         tasks: tasks().map(assign_task).collect(),
     })
@@ -107,7 +107,7 @@ fn reports() -> Frame {
     };
     let report = |task| AttemptReport {
         task,
-        attempt_no: ROUND,
+        attempt_no: ATTEMPT_NO,
         end: AttemptEnd::Ran(Arc::new(result.clone())),
     };
     Frame::from(Reports {

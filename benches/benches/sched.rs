@@ -12,7 +12,7 @@ use muster_sched::{ChildId, ChildKind, ClassSpec, Placement, Scheduler, TaskInpu
 
 const TASKS: u64 = 200_000;
 /// The maximum number of placements per call, as in one iteration of a driver's loop.
-const BUDGET: usize = 4_096;
+const PLACEMENTS_MAX: usize = 4_096;
 
 struct NoFiles;
 
@@ -23,7 +23,7 @@ impl TaskInputs for NoFiles {
 fn main() -> Result<()> {
     println!("{:<10} {:>8} {:>12}", "children", "slots", "ns/task");
     for (children, workers) in [(2, 1), (2, 500), (5_000, 1)] {
-        let elapsed = shortest(|| Ok(filled(children, workers)), place_all)?;
+        let elapsed = shortest(|| Ok(scheduler_with_tasks(children, workers)), place_all)?;
         let ns = ns_each(elapsed, TASKS as usize);
         println!("{children:<10} {:>8} {ns:>12.0}", children * workers);
     }
@@ -32,7 +32,7 @@ fn main() -> Result<()> {
 
 /// Creates a scheduler with `children` foremen, each with `workers` one-core workers, and enqueues
 /// all tasks.
-fn filled(children: u32, workers: u32) -> Scheduler {
+fn scheduler_with_tasks(children: u32, workers: u32) -> Scheduler {
     let mut sched = Scheduler::new(1);
     let class = sched.acquire_class(ClassSpec {
         owner: MasterId(1),
@@ -69,9 +69,9 @@ fn filled(children: u32, workers: u32) -> Scheduler {
 }
 
 fn place_all(mut sched: Scheduler) -> Result<Scheduler> {
-    let mut placements: Vec<Placement> = Vec::with_capacity(BUDGET);
+    let mut placements: Vec<Placement> = Vec::with_capacity(PLACEMENTS_MAX);
     while sched.counts().ready > 0 {
-        sched.place(BUDGET, &NoFiles, &mut placements);
+        sched.place(PLACEMENTS_MAX, &NoFiles, &mut placements);
         for placement in placements.drain(..) {
             sched.complete(placement.key, Span::millis(10));
         }

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn main() {
-    let root = Path::new(&required("CARGO_MANIFEST_DIR")).join("../gomodel");
+    let root = Path::new(&required_env("CARGO_MANIFEST_DIR")).join("../gomodel");
     println!("cargo::rerun-if-changed={}", root.join("src").display());
     println!("cargo::rerun-if-changed=build.rs");
-    let program = PathBuf::from(required("OUT_DIR")).join("gomodel");
-    let mut rustc = Command::new(required("RUSTC"));
+    let program = PathBuf::from(required_env("OUT_DIR")).join("gomodel");
+    let mut rustc = Command::new(required_env("RUSTC"));
     rustc
         .args(["--crate-name", "gomodel", "--edition", "2024"])
         .args([
@@ -27,7 +27,7 @@ fn main() {
         .arg("-o")
         .arg(&program)
         .arg(root.join("src/main.rs"));
-    let (host, target) = (required("HOST"), required("TARGET"));
+    let (host, target) = (required_env("HOST"), required_env("TARGET"));
     if host != target {
         rustc.arg("--target").arg(target);
         if let Some(linker) = env::var_os("RUSTC_LINKER") {
@@ -43,6 +43,6 @@ fn main() {
     );
 }
 
-fn required(variable: &str) -> OsString {
+fn required_env(variable: &str) -> OsString {
     env::var_os(variable).unwrap_or_else(|| panic!("cargo sets {variable} for build scripts"))
 }

@@ -103,7 +103,10 @@ pub fn placeholders(input: &[u8]) {
             ));
         }
         let row_indices = [0, sources.len().saturating_sub(1)];
-        for row in row_indices.into_iter().filter_map(|index| sources.row(index)) {
+        for row in row_indices
+            .into_iter()
+            .filter_map(|index| sources.row(index))
+        {
             for pattern in &patterns {
                 drop((pattern.fill(&row), pattern.own_words(&row)));
             }

@@ -11,7 +11,7 @@ use crate::scripted_host::Host;
 use crate::wait::{SOON, until_true};
 
 #[test]
-fn each_node_of_a_job_runs_tasks_with_the_variables_of_the_command() {
+fn every_node_runs_tasks_with_the_callers_environment() {
     for system in [SLURM, PBS, GRID_ENGINE] {
         let Some(job) = Job::start_or_skip(system) else {
             return;
@@ -26,14 +26,18 @@ fn each_node_of_a_job_runs_tasks_with_the_variables_of_the_command() {
             .ended_with(0);
 
         let lines = BTreeSet::from_iter(result.stdout.lines());
-        assert_eq!(lines, ["n0 fold", "n1 fold", "n2 fold"].into(), "{result:?}");
+        assert_eq!(
+            lines,
+            ["n0 fold", "n1 fold", "n2 fold"].into(),
+            "{result:?}"
+        );
         assert!(result.stderr.contains("workers on 3 nodes"), "{result:?}");
         job.assert_nothing_is_left();
     }
 }
 
 #[test]
-fn tasks_in_place_have_the_variables_of_the_command_and_obey_jobs() {
+fn in_place_tasks_inherit_environment_and_respect_jobs_limit() {
     for system in [SLURM, PBS, GRID_ENGINE] {
         let Some(job) = Job::start_or_skip(system) else {
             return;
@@ -49,7 +53,7 @@ fn tasks_in_place_have_the_variables_of_the_command_and_obey_jobs() {
 }
 
 #[test]
-fn without_the_option_a_job_of_several_nodes_gets_a_warning() {
+fn multi_node_job_without_all_nodes_warns() {
     for system in [SLURM, PBS, GRID_ENGINE] {
         let Some(job) = Job::start_or_skip(system) else {
             return;
@@ -65,7 +69,7 @@ fn without_the_option_a_job_of_several_nodes_gets_a_warning() {
 }
 
 #[test]
-fn a_run_that_cannot_use_the_nodes_ends_with_the_reason() {
+fn unusable_nodes_fail_with_a_reason() {
     let Some(job) = Job::start_or_skip(SLURM) else {
         return;
     };
@@ -84,13 +88,13 @@ fn a_run_that_cannot_use_the_nodes_ends_with_the_reason() {
 }
 
 #[test]
-fn a_run_whose_workers_have_all_ended_does_not_wait() {
+fn run_fails_when_all_workers_exit() {
     // Have the launcher kill the workers, as at the job's time limit, because a task is not allowed
     // to signal them.
     let script = r#"while [ "${1#--}" != "$1" ]; do shift; done
 for n in 0 1 2; do SLURM_NODEID=$n "$@" & workers="$workers $!"; done
 until [ -e "$HOST/started" ]; do sleep 0.1; done; kill $workers; wait"#;
-    let Some(job) = Job::start_or_skip(System { script, ..SLURM }) else {
+    let Some(job) = Job::start_or_skip(MockBatchSystem { script, ..SLURM }) else {
         return;
     };
     let task = r#"touch "$HOST/started"; sleep 600"#;
@@ -107,11 +111,11 @@ until [ -e "$HOST/started" ]; do sleep 0.1; done; kill $workers; wait"#;
 /// A mock batch job with three one-core nodes.
 struct Job {
     host: Host,
-    system: System,
+    system: MockBatchSystem,
 }
 
 impl Job {
-    fn start_or_skip(system: System) -> Option<Job> {
+    fn start_or_skip(system: MockBatchSystem) -> Option<Job> {
         let mut host = Host::new(&[(system.launcher, system.script), ("squeue", "exit 1")]);
         host.fixture.set_prefix(net::loopback_only_or_skip()?);
         host.fixture.write("hosts", system.hosts);
@@ -137,7 +141,7 @@ impl Job {
 }
 
 #[derive(Clone, Copy)]
-struct System {
+struct MockBatchSystem {
     variables: &'static str,
     /// The contents of the file `hosts`.
     hosts: &'static str,
@@ -145,7 +149,7 @@ struct System {
     script: &'static str,
 }
 
-const SLURM: System = System {
+const SLURM: MockBatchSystem = MockBatchSystem {
     variables: "SLURM_JOB_ID=17 SLURM_JOB_NUM_NODES=3 SLURM_CPUS_ON_NODE=1 SLURMD_NODENAME=n0",
     hosts: "",
     launcher: "srun",
@@ -154,7 +158,7 @@ for n in 0 1 2; do NODE=n$n SLURM_NODEID=$n "$@" & done; wait"#,
 };
 
 /// A mock PBS, whose launcher starts two processes per node without the caller's environment.
-const PBS: System = System {
+const PBS: MockBatchSystem = MockBatchSystem {
     variables: "PBS_JOBID=17.head PBS_NODEFILE=hosts NCPUS=1",
     hosts: "n0\nn0\nn1\nn1\nn2\nn2\n",
     launcher: "pbsdsh",
@@ -166,7 +170,7 @@ done; wait"#,
 
 /// A mock Grid Engine. The first host's worker is a child of `muster run` and inherits its
 /// environment.
-const GRID_ENGINE: System = System {
+const GRID_ENGINE: MockBatchSystem = MockBatchSystem {
     variables: "JOB_ID=17 NSLOTS=3 PE_HOSTFILE=hosts",
     hosts: "n0 1 main.q@n0 UNDEFINED\nn1 1 main.q@n1 UNDEFINED\nn2 1 main.q@n2 UNDEFINED\n",
     launcher: "qrsh",

@@ -12,8 +12,10 @@ use crate::wait::SOON;
 #[test]
 fn u1_a_line_runs_in_bash_unless_another_shell_is_chosen() {
     let fixture = Fixture::new();
-    let stdout_of = |line: &str| quiet(typed(&fixture, &format!("muster run -q -k {line}")));
-    let sh_stdout = |text: &str| typed(&fixture, &format!("/bin/sh -c {text}")).stdout;
+    let stdout_of = |line: &str| {
+        expect_clean_stdout(run_in_bash(&fixture, &format!("muster run -q -k {line}")))
+    };
+    let sh_stdout = |text: &str| run_in_bash(&fixture, &format!("/bin/sh -c {text}")).stdout;
 
     assert_eq!(
         stdout_of("'[[ {} ]] && echo {}{1,2}' ::: 'a b'"),
@@ -29,13 +31,16 @@ fn u1_a_line_runs_in_bash_unless_another_shell_is_chosen() {
     assert_eq!(stdout_of("sh -c 'echo $0'"), "sh\n");
     assert_eq!(stdout_of("{} ::: 'echo {1..2}' true"), "1 2\n");
     let function = "f() { echo \"<$1>\"; }; export -f f; muster run -q f ::: 'a b'";
-    assert_eq!(quiet(typed(&fixture, function)), "<a b>\n");
+    assert_eq!(
+        expect_clean_stdout(run_in_bash(&fixture, function)),
+        "<a b>\n"
+    );
     let strict = "muster run -q --shell 'bash -o pipefail' 'false | true'";
-    typed(&fixture, strict).ended_with(1);
+    run_in_bash(&fixture, strict).ended_with(1);
 }
 
 #[test]
-fn u1_a_worker_without_bash_runs_the_line_in_sh_and_is_named() {
+fn u1_worker_without_bash_falls_back_to_sh_with_a_warning() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.path("bin")).expect("a directory");
     symlink("/bin/sh", fixture.path("bin/sh")).expect("a link");
@@ -44,7 +49,7 @@ fn u1_a_worker_without_bash_runs_the_line_in_sh_and_is_named() {
     let path = format!("--env PATH={}", fixture.path("bin").display());
 
     for command in ["run -q --on lab", "submit --project lab --wait"] {
-        let result = typed(
+        let result = run_in_bash(
             &fixture,
             &format!("muster {command} {path} 'echo $0 {{}}' ::: a b"),
         )
@@ -58,13 +63,13 @@ fn u1_a_worker_without_bash_runs_the_line_in_sh_and_is_named() {
             1,
             "{result:?}"
         );
-        let result = typed(&fixture, &format!("muster {command} 'echo $0'"));
-        assert!(quiet(result).ends_with("bash\n"));
+        let result = run_in_bash(&fixture, &format!("muster {command} 'echo $0'"));
+        assert!(expect_clean_stdout(result).ends_with("bash\n"));
     }
 }
 
 #[test]
-fn a_job_log_from_before_lines_ran_in_bash_is_resumed() {
+fn legacy_job_log_with_sh_commands_is_resumed() {
     let fixture = Fixture::new();
     let logged = r#"sh -c 'muster_1='\''a b'\''; echo "${muster_1}"'"#;
     let header = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand";
@@ -73,34 +78,38 @@ fn a_job_log_from_before_lines_ran_in_bash_is_resumed() {
         format!("{header}\n1\tw\t0\t0\t0\t0\t0\t0\t{logged}\n"),
     );
 
-    let result = typed(
+    let result = run_in_bash(
         &fixture,
         "muster run -q --resume --joblog log 'echo {}' ::: 'a b' c",
     );
 
-    assert_eq!(quiet(result), "c\n");
+    assert_eq!(expect_clean_stdout(result), "c\n");
 }
 
 #[test]
-fn u1_processes_that_outlive_a_task_are_named_and_a_process_substitution_ends() {
+fn u1_background_processes_are_reported_and_process_substitutions_finish() {
     let fixture = Fixture::new();
-    let result = typed(&fixture, "muster run 'sleep 1000 & echo {}' ::: a b").ended_with(0);
+    let result = run_in_bash(&fixture, "muster run 'sleep 1000 & echo {}' ::: a b").ended_with(0);
     assert!(
-        result.stderr
+        result
+            .stderr
             .contains("2 tasks left background processes running, which were killed: sleep;"),
         "{result:?}"
     );
 
     let line = "muster run --grace 5m --output copy 'echo x | tee >(sleep 1; cat > copy)'";
-    let result = typed(&fixture, line).ended_with(0);
+    let result = run_in_bash(&fixture, line).ended_with(0);
     assert_eq!(
-        (fixture.read("copy").as_str(), result.stderr.contains("killed")),
+        (
+            fixture.read("copy").as_str(),
+            result.stderr.contains("killed")
+        ),
         ("x\n", false)
     );
 }
 
 #[test]
-fn u1_wildcards_send_what_they_match_except_outputs() {
+fn u1_wildcard_matches_are_uploaded_except_outputs() {
     let fixture = Fixture::new();
     for name in [
         "s1_L1.fq",
@@ -112,7 +121,9 @@ fn u1_wildcards_send_what_they_match_except_outputs() {
     ] {
         fixture.write(name, "x\n");
     }
-    let stdout_of = |line: &str| quiet(typed(&fixture, &format!("muster run -q -k {line}")));
+    let stdout_of = |line: &str| {
+        expect_clean_stdout(run_in_bash(&fixture, &format!("muster run -q -k {line}")))
+    };
 
     for _ in 0..2 {
         stdout_of("--output {}.all 'n=$(cat {}* | wc -l); echo $n > {}.all' ::: s1 s2");
@@ -139,7 +150,7 @@ fn u1_wildcards_send_what_they_match_except_outputs() {
 }
 
 #[test]
-fn u1_names_that_edits_and_variables_compute_mean_the_files_of_this_host() {
+fn u1_computed_file_names_are_uploaded_or_warned_about() {
     let fixture = Fixture::new();
     for name in [
         "../tumor/p.bam",
@@ -158,7 +169,7 @@ fn u1_names_that_edits_and_variables_compute_mean_the_files_of_this_host() {
         "'a={}; b=${a/_R1/_R2}; if [ -f $b ]; then echo paired; fi' ::: raw/a_R1.fq",
     ] {
         let run = |options| {
-            quiet(typed(
+            expect_clean_stdout(run_in_bash(
                 &fixture,
                 &format!("muster run -q -k {options} {line}"),
             ))
@@ -194,7 +205,7 @@ fn u1_names_that_edits_and_variables_compute_mean_the_files_of_this_host() {
             "add --output 'raw/*'",
         ),
     ] {
-        let result = typed(&fixture, &format!("muster run -q {line}")).ended_with(0);
+        let result = run_in_bash(&fixture, &format!("muster run -q {line}")).ended_with(0);
         assert!(result.stderr.contains(warning), "{result:?}");
     }
 }
@@ -258,14 +269,17 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
             "1\n",
         ),
     ] {
-        let first = typed(&fixture, &format!("muster run -q {line}")).ended_with(0);
+        let first = run_in_bash(&fixture, &format!("muster run -q {line}")).ended_with(0);
         assert!(
             first.stderr.contains(mentioned) && first.stdout != expected,
             "{first:?}"
         );
 
-        let second =
-            typed(&fixture, &format!("muster run -q {} {line}", hint(&first))).ended_with(0);
+        let second = run_in_bash(
+            &fixture,
+            &format!("muster run -q {} {line}", suggested_options(&first)),
+        )
+        .ended_with(0);
 
         assert!(
             second.stdout == expected && !second.stderr.contains("warning"),
@@ -275,7 +289,7 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
 }
 
 #[test]
-fn u1_the_hint_about_dropped_files_brings_them_back() {
+fn u1_suggested_output_options_download_discarded_files() {
     for (line, expected) in [
         (
             "mkdir -p results; touch results/{}.json {}.log",
@@ -288,41 +302,44 @@ fn u1_the_hint_about_dropped_files_brings_them_back() {
         ("echo {} > same.txt", ["run1/same.txt", "run2/same.txt"]),
     ] {
         let fixture = Fixture::new();
-        let first = typed(&fixture, &format!("muster run '{line}' ::: a b")).ended_with(0);
+        let first = run_in_bash(&fixture, &format!("muster run '{line}' ::: a b")).ended_with(0);
 
-        let second = typed(
+        let second = run_in_bash(
             &fixture,
-            &format!("muster run {} '{line}' ::: a b", hint(&first)),
+            &format!("muster run {} '{line}' ::: a b", suggested_options(&first)),
         );
 
         assert!(!second.stderr.contains("add --"), "{second:?}");
         assert!(
-            expected.iter().all(|name| fixture.work().join(name).exists()),
+            expected
+                .iter()
+                .all(|name| fixture.work().join(name).exists()),
             "{first:?}"
         );
     }
 }
 
 #[test]
-fn u1_wait_names_a_file_that_a_submitted_task_has_lacked() {
+fn u1_wait_suggests_missing_inputs_and_variables() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "lab");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     fixture.write("a.txt", "");
     fixture.write("settings.ini", "");
     fixture.write("step.sh", "echo reading $1 >&2; cat settings.ini; true");
-    typed(&fixture, "muster submit --project lab sh step.sh ::: a.txt").ended_with(0);
+    run_in_bash(&fixture, "muster submit --project lab sh step.sh ::: a.txt").ended_with(0);
 
-    let result = typed(&fixture, "mkdir other; cd other; muster wait --project lab").ended_with(0);
+    let result =
+        run_in_bash(&fixture, "mkdir other; cd other; muster wait --project lab").ended_with(0);
 
-    assert_eq!(hint(&result), "--input 'settings.ini'");
+    assert_eq!(suggested_options(&result), "--input 'settings.ini'");
     let line = "K=31 muster submit --on lab --wait";
     assert_eq!(
-        hint(&typed(&fixture, &format!("{line} 'echo $K'"))),
+        suggested_options(&run_in_bash(&fixture, &format!("{line} 'echo $K'"))),
         "--env K"
     );
     assert_eq!(
-        quiet(typed(&fixture, &format!("{line} --env K 'echo $K'")))
+        expect_clean_stdout(run_in_bash(&fixture, &format!("{line} --env K 'echo $K'")))
             .lines()
             .last(),
         Some("31")
@@ -333,7 +350,7 @@ fn u1_wait_names_a_file_that_a_submitted_task_has_lacked() {
 fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
     let fixture = Fixture::new();
     fixture.write("simulate", "#!/bin/sh\n");
-    typed(&fixture, "chmod +x simulate").ended_with(0);
+    run_in_bash(&fixture, "chmod +x simulate").ended_with(0);
     for (command, name, nearest) in [
         ("--in-place cksmu", "cksmu", "cksum"),
         ("'true; cksmu {}'", "cksmu", "cksum"),
@@ -341,7 +358,8 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
         ("./simulat", "./simulat", "./simulate"),
         ("simulate", "simulate", "./simulate"),
     ] {
-        let result = typed(&fixture, &format!("muster run -q --array 1-30 {command}")).ended_with(1);
+        let result =
+            run_in_bash(&fixture, &format!("muster run -q --array 1-30 {command}")).ended_with(1);
 
         let [line] = Vec::from_iter(result.stderr.lines())[..] else {
             panic!("{result:?}");
@@ -358,19 +376,22 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
 }
 
 #[test]
-fn u1_a_pipe_is_read_or_warned_of() {
+fn u1_piped_input_is_read_or_causes_a_warning() {
     let fixture = Fixture::new();
     // `read` waits for the data and consumes only the first line, so the second line is in the pipe
     // before Muster starts.
     let run_with_pipe = |line: &str| {
-        typed(
+        run_in_bash(
             &fixture,
             &format!("printf 'x\\na,b\\n' | {{ read -r; muster run -q {line}; }}"),
         )
     };
 
-    assert_eq!(quiet(run_with_pipe("--colsep , echo {2}")), "b\n");
-    assert_eq!(quiet(run_with_pipe("echo :::: -")), "a,b\n");
+    assert_eq!(
+        expect_clean_stdout(run_with_pipe("--colsep , echo {2}")),
+        "b\n"
+    );
+    assert_eq!(expect_clean_stdout(run_with_pipe("echo :::: -")), "a,b\n");
     assert!(
         run_with_pipe("echo")
             .ended_with(0)
@@ -380,24 +401,25 @@ fn u1_a_pipe_is_read_or_warned_of() {
 }
 
 /// Runs a command line in bash, with `muster` bound to the executable under test.
-fn typed(fixture: &Fixture, line: &str) -> Ran {
+fn run_in_bash(fixture: &Fixture, line: &str) -> Ran {
     let mut command = script(fixture, r#"exec bash --norc -c "$LINE""#);
     command.env("LINE", format!(r#"muster() {{ "$MUSTER" "$@"; }}; {line}"#));
     finished(command, SOON)
 }
 
 /// Asserts that a command succeeded without warnings, and returns its standard output.
-fn quiet(result: Ran) -> String {
+fn expect_clean_stdout(result: Ran) -> String {
     let mut stderr_lines = result.stderr.lines();
     assert!(
-        result.code == Some(0) && stderr_lines.all(|line| line.starts_with(" Tasks run in sandboxes")),
+        result.code == Some(0)
+            && stderr_lines.all(|line| line.starts_with(" Tasks run in sandboxes")),
         "{result:?}"
     );
     result.stdout
 }
 
 /// Extracts the options from a hint such as "add --input FILE" on standard error.
-fn hint(result: &Ran) -> &str {
+fn suggested_options(result: &Ran) -> &str {
     let (_, options) = result
         .stderr
         .split_once(" add ")

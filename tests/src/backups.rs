@@ -7,7 +7,7 @@ use crate::hosts::Hosts;
 use crate::wait::{LONG, SOON, until_true};
 
 #[test]
-fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history() {
+fn backup_preserves_open_tasks_results_and_history() {
     let hosts = Hosts::new();
     let owner = hosts.host("owner");
     let mut master = owner.start("p", "master --project p");
@@ -35,12 +35,17 @@ fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history()
         [3, 1, 1, 2]
     );
     assert!(
-        restore_output.contains("3 submitted, the last is 3; 1 open, 2 ended, 1 with undelivered results"),
+        restore_output
+            .contains("3 submitted, the last is 3; 1 open, 2 ended, 1 with undelivered results"),
         "{restore_output}"
     );
     let master = owner.start(
         "restored",
-        restore_output.rsplit_once("with: muster ").unwrap().1.trim(),
+        restore_output
+            .rsplit_once("with: muster ")
+            .unwrap()
+            .1
+            .trim(),
     );
     let _worker = owner.start("fresh", format!("worker {}", master.address));
     assert_eq!(owner.output("wait 2"), "");
@@ -57,7 +62,7 @@ fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history()
 }
 
 #[test]
-fn a_result_that_comes_again_after_a_restore_replaces_no_newer_file() {
+fn redelivery_after_restore_keeps_newer_files() {
     // Test both commands, because `run` does not record its submit on this computer as `submit`
     // does.
     for (submit, wait_command) in [("submit", Some("wait 1")), ("run --on p", None)] {
@@ -93,7 +98,7 @@ fn a_result_that_comes_again_after_a_restore_replaces_no_newer_file() {
 }
 
 #[test]
-fn a_damaged_backup_is_refused_and_no_other_file_or_state_is_replaced() {
+fn damaged_backup_is_rejected_and_nothing_is_overwritten() {
     let hosts = Hosts::new();
     let owner = hosts.host("owner");
     let _master = owner.start("p", "master --project p");
@@ -115,7 +120,8 @@ fn a_damaged_backup_is_refused_and_no_other_file_or_state_is_replaced() {
     owner
         .run("master restore file --project q --state-dir new")
         .ended_with(1);
-    let flip_byte = |offset: usize| [&backup[..offset], &[!backup[offset]], &backup[offset + 1..]].concat();
+    let flip_byte =
+        |offset: usize| [&backup[..offset], &[!backup[offset]], &backup[offset + 1..]].concat();
     let offsets = (0..backup.len())
         .step_by(backup.len() / 12)
         .chain([backup.len() - 1]);

@@ -10,13 +10,13 @@ use crate::fixture::{Fixture, Ran};
 use crate::wait::{LONG, SOON, until, until_true};
 
 /// The host that owns the federation and issues invitations.
-struct Home {
+struct OwnerHost {
     fixture: Fixture,
 }
 
-impl Home {
-    fn new() -> Home {
-        Home {
+impl OwnerHost {
+    fn new() -> OwnerHost {
+        OwnerHost {
             fixture: Fixture::new(),
         }
     }
@@ -41,8 +41,8 @@ impl Home {
 }
 
 #[test]
-fn a_campus_joins_and_is_shut_out() {
-    let home = Home::new();
+fn site_joins_and_is_revoked() {
+    let home = OwnerHost::new();
     let mut master = Daemon::master(&home.fixture, "p");
     let address = master.address();
     let joined = home.join(&address, "nd", "--role foreman --site nd");
@@ -127,8 +127,8 @@ fn files_below(dir: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn secrets_are_in_their_files_only() {
-    let home = Home::new();
+fn tokens_and_keys_do_not_leak() {
+    let home = OwnerHost::new();
     let mut master = Daemon::master(&home.fixture, "p");
     let address = master.address();
     home.join(&address, "nd", "--role foreman --site nd")
@@ -166,7 +166,10 @@ fn secrets_are_in_their_files_only() {
             .any(|part| part == text.as_bytes())
     };
     let identity_pem = fs::read_to_string(home.fixture.path("nd/identity.pem")).expect("its keys");
-    let key = identity_pem.split("PRIVATE KEY-----\n").nth(1).expect("a key");
+    let key = identity_pem
+        .split("PRIVATE KEY-----\n")
+        .nth(1)
+        .expect("a key");
     let key = key.lines().next().expect("a line");
     let mut with_key: Vec<&str> = Vec::new();
     for (path, contents) in &files {
@@ -175,7 +178,11 @@ fn secrets_are_in_their_files_only() {
             with_key.push(path);
         }
         let is_signing_key = path.ends_with("authority.key");
-        assert_eq!(path.contains("/keys/authority.key"), is_signing_key, "{path}");
+        assert_eq!(
+            path.contains("/keys/authority.key"),
+            is_signing_key,
+            "{path}"
+        );
     }
     assert_eq!(
         with_key,
@@ -184,8 +191,8 @@ fn secrets_are_in_their_files_only() {
 }
 
 #[test]
-fn s3_a_colleague_does_not_wait_for_the_whole_queue_and_views_count_each_person() {
-    let home = Home::new();
+fn s3_people_share_the_queue_fairly_and_are_counted_separately() {
+    let home = OwnerHost::new();
     let mut master = Daemon::master(&home.fixture, "p");
     let address = master.address();
     home.join(&address, "colleague", "--role submitter --name colleague")
@@ -235,8 +242,8 @@ fn s3_a_colleague_does_not_wait_for_the_whole_queue_and_views_count_each_person(
 }
 
 #[test]
-fn people_may_do_what_their_role_says() {
-    let home = Home::new();
+fn roles_limit_what_people_may_do() {
+    let home = OwnerHost::new();
     let mut master = Daemon::master(&home.fixture, "p");
     let address = master.address();
     for (name, role) in [
@@ -292,7 +299,7 @@ fn people_may_do_what_their_role_says() {
 }
 
 #[test]
-fn a_site_stops_by_itself_and_its_tasks_run_elsewhere() {
+fn site_rules_and_site_stop_move_tasks_elsewhere() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
@@ -389,7 +396,7 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
 }
 
 #[test]
-fn data_of_a_site_stay_there_and_their_tasks_go_to_them() {
+fn tasks_run_at_the_site_that_has_their_data() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
@@ -449,8 +456,8 @@ fn data_of_a_site_stay_there_and_their_tasks_go_to_them() {
 }
 
 #[test]
-fn workers_and_sites_say_whose_tasks_they_run() {
-    let home = Home::new();
+fn workers_and_sites_can_restrict_submitters() {
+    let home = OwnerHost::new();
     let mut master = Daemon::master(&home.fixture, "p");
     let address = master.address();
     let invitation = "--role submitter --name carol";

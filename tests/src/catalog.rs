@@ -62,7 +62,7 @@ impl<'a> Replicas<'a> {
 
     /// Runs `muster catalog LINE` with the addresses of all replicas.
     fn run(&self, line: &str) -> Ran {
-        ask(self.fixture, &self.addresses, line)
+        run_catalog_command(self.fixture, &self.addresses, line)
     }
 
     /// Returns the status of each replica that can be reached.
@@ -97,31 +97,31 @@ impl<'a> Replicas<'a> {
 }
 
 /// Runs `muster catalog LINE` with the replicas at `addresses`.
-fn ask(fixture: &Fixture, addresses: &[String], line: &str) -> Ran {
+fn run_catalog_command(fixture: &Fixture, addresses: &[String], line: &str) -> Ran {
     let line = format!("catalog {line} --catalog {}", addresses.join(","));
     fixture.run(line, SOON)
 }
 
 /// The state shared by concurrent clients.
-struct Work<'a> {
+struct Workload<'a> {
     fixture: &'a Fixture,
     addresses: Vec<String>,
     clock: Clock,
     is_over: AtomicBool,
-    next: AtomicU64,
+    next_value: AtomicU64,
 }
 
 /// The number of keys that clients use.
 const KEYS: u64 = 12;
 
-impl Work<'_> {
+impl Workload<'_> {
     /// Makes random calls until `is_over` is set, and returns the calls with their keys.
     fn client(&self, mut rng: Rng) -> Vec<(u64, Call)> {
         let mut calls = Vec::new();
         let mut last_versions: BTreeMap<u64, u64> = BTreeMap::new();
         while !self.is_over.load(Ordering::Relaxed) {
             let key = rng.below(KEYS);
-            let value = self.next.fetch_add(1, Ordering::Relaxed);
+            let value = self.next_value.fetch_add(1, Ordering::Relaxed);
             let version = last_versions.get(&key).copied().unwrap_or_default();
             let operation = match rng.below(20) {
                 0..9 => Operation::Get,
@@ -162,7 +162,7 @@ impl Work<'_> {
             Operation::Delete { .. } => format!("del {key}"),
         };
         let begun = self.clock.now().0;
-        let result = ask(self.fixture, &self.addresses, &format!("{line} --json"));
+        let result = run_catalog_command(self.fixture, &self.addresses, &format!("{line} --json"));
         let ended_at = self.clock.now().0;
         let call = |ended| {
             Some(Call {
@@ -228,12 +228,12 @@ fn check_histories(
     clients: u64,
     inject: impl FnOnce(&mut Replicas<'_>),
 ) -> usize {
-    let work = Work {
+    let work = Workload {
         fixture: replicas.fixture,
         addresses: replicas.addresses.clone(),
         clock: Clock::start(),
         is_over: AtomicBool::new(false),
-        next: AtomicU64::new(1),
+        next_value: AtomicU64::new(1),
     };
     let mut by_key: BTreeMap<u64, Vec<Call>> = BTreeMap::new();
     thread::scope(|scope| {
@@ -249,7 +249,7 @@ fn check_histories(
                 "writes resume after {recovery_time:?}"
             );
             until_true("clients have made calls", SOON, || {
-                work.next.load(Ordering::Relaxed) > 100
+                work.next_value.load(Ordering::Relaxed) > 100
             });
         }));
         // Stop the clients even after a panic, because the scope joins them.
@@ -355,7 +355,7 @@ fn settings_have_versions_and_watchers() {
 
 /// Also checks the error for an unreachable catalog.
 #[test]
-fn weights_are_numbers_and_journals_can_be_read() {
+fn weights_are_validated_and_the_journal_can_be_exported() {
     let fixture = Fixture::new();
     let replicas = Replicas::start(&fixture, 1);
     replicas.run("put p 2.5 --kind weight").ended_with(0);
@@ -366,7 +366,7 @@ fn weights_are_numbers_and_journals_can_be_read() {
     assert_eq!(weights["items"][0]["weight"], 2.5);
     replicas.run("put p heavy --kind weight").ended_with(2);
     let nowhere = ["127.0.0.1:9".to_owned()];
-    let lost = ask(&fixture, &nowhere, "get a --timeout 0.5");
+    let lost = run_catalog_command(&fixture, &nowhere, "get a --timeout 0.5");
     assert!(lost.ended_with(1).stderr.contains("MU0702"));
     let journal = replicas.all[0].state_dir().display().to_string();
     fixture
@@ -475,7 +475,7 @@ fn a_paused_leader_returns_no_outdated_value() {
             .collect();
         replicas.run("put x old").ended_with(0);
         replicas.all[leader].signal(Signal::STOP);
-        ask(
+        run_catalog_command(
             &fixture,
             &others,
             &format!("put x new-{round} --timeout 10"),
@@ -484,7 +484,7 @@ fn a_paused_leader_returns_no_outdated_value() {
         // Send the request before the old leader resumes.
         let old = std::slice::from_ref(&replicas.addresses[leader]);
         let read = thread::scope(|scope| {
-            let read = scope.spawn(|| ask(&fixture, old, "get x --timeout 10"));
+            let read = scope.spawn(|| run_catalog_command(&fixture, old, "get x --timeout 10"));
             pass(Duration::from_millis(100));
             replicas.all[leader].signal(Signal::CONT);
             read.join().expect("no panic")
@@ -557,8 +557,10 @@ fn assert_replicas_agree(replicas: &Replicas<'_>, count: usize) {
     let all = until("all have applied the same entries", SOON, || {
         let status = replicas.status();
         let applied: Vec<&Value> = status.iter().map(|replica| &replica["applied"]).collect();
-        let is_same =
-            applied.len() == count && applied.iter().all(|index| index.is_u64() && *index == applied[0]);
+        let is_same = applied.len() == count
+            && applied
+                .iter()
+                .all(|index| index.is_u64() && *index == applied[0]);
         is_same.then_some(status)
     });
     for replica in &all {

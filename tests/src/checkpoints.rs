@@ -11,14 +11,14 @@ use crate::wait::{SOON, until_true};
 
 /// Counts to four in the file `state`, and appends each number to `log`. Exits with status 85 after
 /// each number except the last.
-const IN_STEPS: &str = "n=$(cat state 2>/dev/null || echo 0); n=$((n + 1)); echo $n > state; echo $n >> log; [ $n -ge 4 ] || exit 85";
+const COUNT_TO_FOUR: &str = "n=$(cat state 2>/dev/null || echo 0); n=$((n + 1)); echo $n > state; echo $n >> log; [ $n -ge 4 ] || exit 85";
 
 #[test]
-fn a_program_that_ends_with_85_is_started_again_with_its_files() {
+fn exit_status_85_restarts_the_task_with_its_files() {
     let fixture = Fixture::new();
     let line = format!(
         "run --quiet --checkpoint state --output log -- {}",
-        sh(IN_STEPS)
+        sh(COUNT_TO_FOUR)
     );
     fixture.run(line, SOON).ended_with(0);
     assert_eq!(fixture.read("log"), "1\n2\n3\n4\n");
@@ -26,7 +26,7 @@ fn a_program_that_ends_with_85_is_started_again_with_its_files() {
 }
 
 #[test]
-fn a_task_saves_its_state_when_its_worker_leaves_and_goes_on_at_another() {
+fn task_resumes_on_another_worker_after_shutdown() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
@@ -49,13 +49,13 @@ fn a_task_saves_its_state_when_its_worker_leaves_and_goes_on_at_another() {
 }
 
 /// A script prefix that sets `n` to the number of this attempt, and saves it in `state`.
-const COUNT: &str = "n=$(($(cat state 2>/dev/null || echo 0) + 1)); echo $n > state";
+const COUNT_ATTEMPTS: &str = "n=$(($(cat state 2>/dev/null || echo 0) + 1)); echo $n > state";
 
 #[test]
-fn outputs_of_every_kind_and_both_streams_outlast_interruptions() {
+fn outputs_and_streams_survive_interruptions() {
     let fixture = Fixture::new();
     let script = format!(
-        "{COUNT}; echo $n > part$n; echo $n >> good; mkdir -p many/empty; for i in $(seq 150); do echo $n > many/$n.$i; done; \
+        "{COUNT_ATTEMPTS}; echo $n > part$n; echo $n >> good; mkdir -p many/empty; for i in $(seq 150); do echo $n > many/$n.$i; done; \
          seq $((n * 1000)) $((n * 1000 + 999)); echo e$n >&2; [ $n = 3 ] || exit 85"
     );
     let line = format!(
@@ -103,11 +103,11 @@ fn a_checkpoint_wins_over_inputs_and_keeps_deletions() {
 }
 
 #[test]
-fn a_snapshot_holds_what_was_made_of_a_deleted_input() {
+fn snapshot_includes_a_renamed_input() {
     let fixture = Fixture::new();
     fixture.write("packed", "data\n");
     let script = format!(
-        "set -e; [ -e state ] || mv packed unpacked; {COUNT}; cat *packed; [ $n = 2 ] || exit 85"
+        "set -e; [ -e state ] || mv packed unpacked; {COUNT_ATTEMPTS}; cat *packed; [ $n = 2 ] || exit 85"
     );
     let line = format!(
         "run --quiet --input packed --checkpoint state -- {}",
@@ -118,10 +118,10 @@ fn a_snapshot_holds_what_was_made_of_a_deleted_input() {
 }
 
 #[test]
-fn an_old_input_is_no_output_of_a_continued_task() {
+fn unchanged_input_does_not_count_as_output_after_resume() {
     let fixture = Fixture::new();
     fixture.write("result", "yesterday\n");
-    let script = format!("{COUNT}; [ $n = 2 ] || exit 85");
+    let script = format!("{COUNT_ATTEMPTS}; [ $n = 2 ] || exit 85");
     let line = format!(
         "run --input result --checkpoint state --output result -- {}",
         sh(&script)
@@ -160,7 +160,7 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
     let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let marker = fixture.work().join("mark");
     let script = format!(
-        "{COUNT}; echo $n; [ $n = 1 ] && exit 85; [ -e {0} ] && exit; trap '' TERM; echo torn > state; touch {0}; sleep 2000",
+        "{COUNT_ATTEMPTS}; echo $n; [ $n = 1 ] && exit 85; [ -e {0} ] && exit; trap '' TERM; echo torn > state; touch {0}; sleep 2000",
         marker.display()
     );
     fixture
@@ -181,7 +181,7 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
 }
 
 #[test]
-fn a_leaving_worker_waits_for_a_long_save_below_a_shell() {
+fn worker_shutdown_waits_for_a_slow_save_in_a_child_process() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
@@ -250,11 +250,11 @@ fn a_program_that_is_signalled_before_its_worker_and_exits_with_0_is_continued()
 
 /// A script that prints the number of its attempt and finishes in the third. Earlier attempts run
 /// until SIGTERM, and then save their state.
-const SAVES_WHEN_TOLD: &str = "n=$(($(cat state 2>/dev/null || echo 0) + 1)); echo $n; [ $n = 3 ] && exit; \
+const SAVE_ON_SIGTERM: &str = "n=$(($(cat state 2>/dev/null || echo 0) + 1)); echo $n; [ $n = 3 ] && exit; \
     trap 'echo $n > state; exit 0' TERM; touch $MARKS/$n; while :; do sleep 0.01; done";
 
 #[test]
-fn a_periodic_checkpoint_outlasts_the_death_of_its_worker() {
+fn periodic_checkpoint_survives_a_worker_crash() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
@@ -263,7 +263,7 @@ fn a_periodic_checkpoint_outlasts_the_death_of_its_worker() {
     let line = format!(
         "submit --checkpoint state --checkpoint-every 2 --env MARKS={} -- {}",
         work.display(),
-        sh(SAVES_WHEN_TOLD)
+        sh(SAVE_ON_SIGTERM)
     );
     fixture.run(line, SOON).ended_with(0);
     until_true("its second stretch runs", SOON, || work.join("2").exists());
@@ -294,7 +294,7 @@ fn a_time_limit_keeps_the_checkpoint_while_retries_are_left() {
             fixture.work().display()
         );
         fixture.run(
-            format!("run --quiet {options} -- {}", sh(SAVES_WHEN_TOLD)),
+            format!("run --quiet {options} -- {}", sh(SAVE_ON_SIGTERM)),
             SOON,
         )
     };
@@ -320,7 +320,7 @@ fn a_program_that_never_saves_ends_despite_periodic_stops() {
 }
 
 #[test]
-fn a_stopped_site_keeps_the_checkpoint_and_a_cancel_stays_a_cancel() {
+fn task_resumes_after_site_stop_but_not_after_cancel() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut upper = Daemon::foreman(&fixture, "a", &[master.address()]);
@@ -330,7 +330,7 @@ fn a_stopped_site_keeps_the_checkpoint_and_a_cancel_stays_a_cancel() {
     let line = format!(
         "submit --checkpoint state --env MARKS={} -- {}",
         work.display(),
-        sh(SAVES_WHEN_TOLD)
+        sh(SAVE_ON_SIGTERM)
     );
     fixture.run(line, SOON).ended_with(0);
     until_true("it runs", SOON, || work.join("1").exists());
@@ -412,7 +412,7 @@ fn a_continued_task_finds_its_directory_as_it_left_it() {
 }
 
 #[test]
-fn a_leaving_worker_hands_its_snapshot_to_a_parent_that_returns() {
+fn stopping_worker_uploads_its_snapshot_to_a_restarted_master() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
@@ -420,7 +420,7 @@ fn a_leaving_worker_hands_its_snapshot_to_a_parent_that_returns() {
     let line = format!(
         "submit --checkpoint state --grace 1m --env MARKS={} -- {}",
         work.display(),
-        sh(SAVES_WHEN_TOLD)
+        sh(SAVE_ON_SIGTERM)
     );
     fixture.run(line, SOON).ended_with(0);
     until_true("it runs", SOON, || work.join("1").exists());
@@ -438,12 +438,12 @@ fn a_leaving_worker_hands_its_snapshot_to_a_parent_that_returns() {
 }
 
 #[test]
-fn the_user_gets_the_last_whole_save_and_a_follower_each_line_once() {
+fn cancel_returns_last_complete_checkpoint_and_logs_are_not_repeated() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let started_marker = fixture.work().join("up");
     let script = format!(
-        "{COUNT}; echo $n; [ $n = 3 ] || {{ sleep 0.5; exit 85; }}; trap '' TERM; touch {}; sleep 2000",
+        "{COUNT_ATTEMPTS}; echo $n; [ $n = 3 ] || {{ sleep 0.5; exit 85; }}; trap '' TERM; touch {}; sleep 2000",
         started_marker.display()
     );
     fixture
@@ -464,7 +464,7 @@ fn the_user_gets_the_last_whole_save_and_a_follower_each_line_once() {
 }
 
 #[test]
-fn a_task_that_outlasts_the_workers_of_a_site_goes_to_another() {
+fn long_task_waits_for_a_worker_with_enough_time() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
@@ -487,7 +487,7 @@ fn a_task_that_outlasts_the_workers_of_a_site_goes_to_another() {
 }
 
 #[test]
-fn the_filters_of_a_pipeline_get_all_that_a_stopped_program_writes() {
+fn pipeline_loses_no_output_at_a_checkpoint() {
     let fixture = Fixture::new();
     fixture.write(
         "program",
@@ -572,12 +572,12 @@ fn the_targets_of_links_and_read_only_directories_are_in_the_snapshot() {
 }
 
 #[test]
-fn the_run_time_of_a_continued_task_has_all_stretches_and_the_site_counts_one_task() {
+fn resumed_task_sums_its_run_times_and_counts_once() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
     let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 1);
-    let script = format!("{COUNT}; [ $n = 3 ] && exit; sleep 0.5; exit 85");
+    let script = format!("{COUNT_ATTEMPTS}; [ $n = 3 ] && exit; sleep 0.5; exit 85");
 
     let result = fixture.run(
         format!("submit --wait --json --checkpoint state -- {}", sh(&script)),
@@ -597,10 +597,10 @@ fn the_run_time_of_a_continued_task_has_all_stretches_and_the_site_counts_one_ta
 }
 
 #[test]
-fn a_task_that_changes_an_input_above_its_directory_is_not_continued_without_that() {
+fn task_that_modifies_a_parent_directory_input_fails_instead_of_resuming() {
     let fixture = Fixture::new();
     std::fs::write(fixture.path("above"), "0\n").unwrap();
-    let script = format!("{COUNT}; echo $n >> ../above; [ $n = 3 ] || exit 85");
+    let script = format!("{COUNT_ATTEMPTS}; echo $n >> ../above; [ $n = 3 ] || exit 85");
 
     let result = fixture.run(
         format!(

@@ -27,7 +27,7 @@ fn pairs() -> Vec<(String, String)> {
     .collect()
 }
 
-fn fill(dir: &Path) {
+fn create_sample_files(dir: &Path) {
     fs::create_dir(dir).expect("a directory");
     for (name, contents) in [
         ("a.txt", "1\n2\n"),
@@ -74,7 +74,7 @@ fn is_usable_or_skip(program: &str) -> bool {
 }
 
 #[test]
-fn both_commands_of_a_line_do_the_same() {
+fn muster_matches_the_other_tool_in_each_example() {
     let fixture = Fixture::new();
     let pairs = pairs();
     assert!(pairs.len() > 15, "the table is read: {pairs:?}");
@@ -86,7 +86,7 @@ fn both_commands_of_a_line_do_the_same() {
         }
         let run = |side: &str, text: &str| {
             let dir = fixture.path(&format!("{number}-{side}"));
-            fill(&dir);
+            create_sample_files(&dir);
             let text = text
                 .replace("muster ", "$MUSTER ")
                 .replace("'$MUSTER exec", "\"$MUSTER exec")

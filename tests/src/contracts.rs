@@ -127,7 +127,9 @@ fn a_second_process_with_the_same_state_directory_is_refused() {
     let address = master.address();
     // A worker has no port file, so wait for its connection to know that it has locked its state
     // directory.
-    until_true("the worker is connected", SOON, || links(&fixture) == 2);
+    until_true("the worker is connected", SOON, || {
+        count_links(&fixture) == 2
+    });
     for (first, line) in [
         (&master, "master --project p".to_owned()),
         (&foreman, format!("foreman --site s --parent {address}")),
@@ -142,7 +144,11 @@ fn a_second_process_with_the_same_state_directory_is_refused() {
             "{result:#?}"
         );
     }
-    assert_eq!(links(&fixture), 2, "the first processes stay connected");
+    assert_eq!(
+        count_links(&fixture),
+        2,
+        "the first processes stay connected"
+    );
 }
 
 #[test]
@@ -153,7 +159,7 @@ fn workers_that_start_at_once_get_separate_state_directories() {
     let _workers: Vec<_> = (0..12)
         .map(|_| Running::start(fixture.muster(format!("worker {address} --cores 1"))))
         .collect();
-    until_true("all are connected", SOON, || links(&fixture) == 12);
+    until_true("all are connected", SOON, || count_links(&fixture) == 12);
 }
 
 #[test]
@@ -180,7 +186,7 @@ fn journals_are_verified() {
     assert_eq!(delivered, 50);
 
     // A torn write at the end is not corruption. It is reported, and the next start removes it.
-    let segment = segment(&state);
+    let segment = last_segment(&state);
     let mut bytes = fs::read(&segment).expect("a segment");
     let used = 1 + bytes.iter().rposition(|byte| *byte != 0).expect("records");
     bytes[used + GAP..used + GAP + 13].fill(0x55);
@@ -281,14 +287,14 @@ fn an_interrupted_wait_leaves_the_tasks_alone() {
     fixture.run("wait --project p", SOON).ended_with(0);
 }
 
-fn links(fixture: &Fixture) -> usize {
+fn count_links(fixture: &Fixture) -> usize {
     let status = fixture.status("--project p");
     let links = status["links"].as_array().expect("links").iter();
     links.filter(|link| link["role"] != "user").count()
 }
 
 /// Returns the last segment of the journal in a state directory.
-fn segment(state: &Path) -> PathBuf {
+fn last_segment(state: &Path) -> PathBuf {
     let entries = fs::read_dir(state.join("journal"))
         .expect("a journal")
         .flatten();

@@ -16,7 +16,7 @@ use crate::wait::{SOON, pass, until};
 pub struct Daemon<'a> {
     fixture: &'a Fixture,
     name: String,
-    words: Vec<String>,
+    args: Vec<String>,
     environment: Vec<(String, String)>,
     listens: bool,
     /// Whether `words` already includes `--state-dir`.
@@ -129,7 +129,7 @@ impl<'a> Daemon<'a> {
         Daemon {
             fixture,
             name: name.to_owned(),
-            words: line.words(),
+            args: line.words(),
             environment: Vec::new(),
             listens: false,
             has_state_dir_option: false,
@@ -141,7 +141,7 @@ impl<'a> Daemon<'a> {
 
     /// Starts the daemon with its existing state. Waits until a listening daemon is ready.
     pub fn start(&mut self) {
-        let args: Vec<&str> = self.words.iter().map(String::as_str).collect();
+        let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
         let mut command = self.fixture.muster_within(&self.prefix, &args);
         if !self.has_state_dir_option {
             command.arg("--state-dir").arg(self.state_dir());

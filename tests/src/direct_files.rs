@@ -11,7 +11,7 @@ use crate::rng::Rng;
 use crate::wait::{LONG, SOON};
 
 #[test]
-fn generated_tasks_see_and_return_the_same_files_as_through_the_stores() {
+fn direct_transfers_match_store_transfers() {
     for seed in 0..6 {
         let [direct, stored] = [1, 2].map(|sites| run_generated(seed, sites));
 
@@ -20,7 +20,7 @@ fn generated_tasks_see_and_return_the_same_files_as_through_the_stores() {
 }
 
 #[test]
-fn an_output_is_renamed_to_its_place() {
+fn output_is_renamed_instead_of_copied() {
     let fixture = Fixture::new();
     let script = sh("echo x > out; stat -c %i out");
 
@@ -36,7 +36,7 @@ fn an_output_is_renamed_to_its_place() {
 }
 
 #[test]
-fn an_output_gets_the_access_control_list_of_a_file_that_is_created_at_its_place() {
+fn output_inherits_the_directorys_default_acl() {
     let fixture = Fixture::new();
     let dir = fixture.work().join("shared");
     fs::create_dir(&dir).expect("a directory");
@@ -88,7 +88,7 @@ fn a_task_reads_its_input_as_it_was_at_the_submit() {
     names
         .iter()
         .for_each(|name| fixture.write(name, format!("{name}\n")));
-    await_settled();
+    wait_for_mtime_tick();
     let work = fixture.work().display().to_string();
     let script = sh(&format!(
         "cd_to={work}; echo edited > $cd_to/b; rm -f $cd_to/c; cat {{}}"
@@ -117,7 +117,7 @@ fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
         (file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(rng.below(1 << 30))))
             .expect("a time");
     }
-    await_settled();
+    wait_for_mtime_tick();
     let actions = [
         "cp {} {}.o",
         "cp -p {} {}.o",
@@ -152,7 +152,7 @@ fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
 
 /// Waits for the file system's clock to advance, because a recently modified input is transferred
 /// through the stores.
-fn await_settled() {
+fn wait_for_mtime_tick() {
     crate::wait::pass(Duration::from_millis(50));
 }
 

@@ -46,7 +46,7 @@ fn slots(fixture: &Fixture, project: &str, catalog: &str) -> Vec<(String, u64)> 
     rows
 }
 
-fn sites(count: u64) -> Vec<(String, u64)> {
+fn both_sites_with_slots(count: u64) -> Vec<(String, u64)> {
     ["a", "b"].map(|site| (site.to_owned(), count)).into()
 }
 
@@ -77,7 +77,7 @@ fn weights_in_the_catalog_divide_the_sites() {
 
 /// Two masters, two foremen and two workers connect, in whatever order they start.
 #[test]
-fn processes_find_each_other_by_name_in_any_order_of_starts() {
+fn processes_connect_in_any_start_order() {
     for order in [[0, 1, 2, 3], [3, 2, 1, 0], [2, 0, 3, 1]] {
         let fixture = Fixture::new();
         // Start and kill the catalog once to learn its address, so that other processes can start
@@ -100,7 +100,7 @@ fn processes_find_each_other_by_name_in_any_order_of_starts() {
         let clock = Clock::start();
         for project in ["p1", "p2"] {
             until_true("a project has both sites", SOON, || {
-                slots(&fixture, project, &address) == sites(1)
+                slots(&fixture, project, &address) == both_sites_with_slots(1)
             });
         }
         println!("{order:?}: found after {} ms", clock.now().0 / 1_000);
@@ -179,7 +179,10 @@ fn work_continues_without_the_catalog() {
     let master_address = master.address();
     let run_tasks = |count: &str| {
         fixture
-            .run(format!("run --master {master_address} --array {count} -- true"), LONG)
+            .run(
+                format!("run --master {master_address} --array {count} -- true"),
+                LONG,
+            )
             .ended_with(0);
     };
     run_tasks("1-50");
@@ -330,7 +333,8 @@ fn the_list_of_projects_is_served_over_http() {
     ] {
         assert!(!records[0][field].is_null(), "{field}: {records}");
     }
-    let filter = |encoded: &str| send_request(&format!("GET /query/{encoded} HTTP/1.1\r\nHost: x\r\n\r\n"));
+    let filter =
+        |encoded: &str| send_request(&format!("GET /query/{encoded} HTTP/1.1\r\nHost: x\r\n\r\n"));
     // Base64 for `true and (type=="wq_manager" or type=="wq_master")`, the filter that
     // `work_queue_status` sends.
     let masters = filter("dHJ1ZSBhbmQgKHR5cGU9PSJ3cV9tYW5hZ2VyIiBvciB0eXBlPT0id3FfbWFzdGVyIik=");
@@ -345,8 +349,12 @@ fn the_list_of_projects_is_served_over_http() {
     for refused in ["cG9ydCsx", "!"] {
         assert!(filter(refused).starts_with("HTTP/1.1 400"), "{refused}");
     }
-    assert!(send_request("GET /../etc/passwd HTTP/1.1\r\nHost: x\r\n\r\n").starts_with("HTTP/1.1 404"));
-    assert!(send_request("DELETE /query.json HTTP/1.1\r\nHost: x\r\n\r\n").starts_with("HTTP/1.1 405"));
+    assert!(
+        send_request("GET /../etc/passwd HTTP/1.1\r\nHost: x\r\n\r\n").starts_with("HTTP/1.1 404")
+    );
+    assert!(
+        send_request("DELETE /query.json HTTP/1.1\r\nHost: x\r\n\r\n").starts_with("HTTP/1.1 405")
+    );
     assert!(send_request("no http\r\n\r\n").starts_with("HTTP/1.1 400"));
     until_true("it still replies", SOON, || {
         send_request("GET / HTTP/1.1\r\nHost: x\r\n\r\n").contains("shown")
@@ -354,7 +362,7 @@ fn the_list_of_projects_is_served_over_http() {
 }
 
 #[test]
-fn a_copy_of_a_master_that_the_catalog_names_does_not_start() {
+fn copy_of_a_registered_master_needs_take_over() {
     let fixture = Fixture::new();
     let mut catalog = Daemon::catalog(&fixture, "a", &[]);
     let catalog = catalog.address();

@@ -156,7 +156,7 @@ fn a_foreman_whose_journal_is_full_loses_no_result() {
 
 /// A site with a 24 MiB disk processes eight 8 MiB inputs in turn (guarantee X7).
 #[test]
-fn inputs_that_exceed_the_disk_of_a_site_come_one_after_the_other() {
+fn small_site_disk_processes_inputs_in_turn() {
     let fixture = Fixture::new();
     let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("foreman-campus"), 24) else {
         return;
@@ -171,7 +171,7 @@ fn inputs_that_exceed_the_disk_of_a_site_come_one_after_the_other() {
 /// A worker processes eight inputs although its disk holds only three, including the sandbox copy
 /// (guarantees W4 and X7).
 #[test]
-fn inputs_that_exceed_the_disk_of_a_worker_come_one_after_the_other() {
+fn small_worker_disk_processes_inputs_in_turn() {
     let fixture = Fixture::new();
     let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("worker-w"), 30) else {
         return;
@@ -188,7 +188,7 @@ fn inputs_that_exceed_the_disk_of_a_worker_come_one_after_the_other() {
 /// An input that is too large for a worker's disk is not sent there, and the task runs on another
 /// worker (guarantee W4).
 #[test]
-fn a_task_whose_input_exceeds_the_disk_of_a_worker_runs_at_another() {
+fn task_with_oversized_input_moves_to_another_worker() {
     let fixture = Fixture::new();
     let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("worker-small"), 6) else {
         return;
@@ -238,7 +238,7 @@ fn no_output_is_cut_short_on_a_small_disk() {
 }
 
 #[test]
-fn a_task_for_which_no_worker_has_room_fails_and_says_what_it_needs() {
+fn task_too_large_for_every_disk_fails_with_required_size() {
     let fixture = Fixture::new();
     let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("worker-w"), 12) else {
         return;
@@ -273,7 +273,7 @@ fn a_task_in_place_that_fills_its_disk_fails() {
 
 /// The master, foreman and workers of a local run share one small disk (guarantees W4 and X11).
 #[test]
-fn a_run_whose_files_together_exceed_its_disk_is_right() {
+fn local_run_succeeds_when_total_files_exceed_the_disk() {
     let fixture = Fixture::new();
     let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("state"), 40) else {
         return;
@@ -338,7 +338,7 @@ fn a_local_rule_that_fills_its_disk_fails() {
 
 /// Outputs kept at a site together exceed its disk, and work still continues (guarantee X11).
 #[test]
-fn site_outputs_go_home_from_a_full_site() {
+fn site_outputs_do_not_block_a_full_site() {
     let fixture = Fixture::new();
     let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("foreman-campus"), 24) else {
         return;

@@ -47,12 +47,12 @@ impl<'a> Federation<'a> {
     }
 }
 
-/// Returns a shell command that appends `name` to the file `runs`.
-fn note(fixture: &Fixture, name: &str) -> String {
+/// Returns a shell command that appends `name` to the file `logged_runs`.
+fn log_run_command(fixture: &Fixture, name: &str) -> String {
     format!("echo {name} >> {}", fixture.path("runs").display())
 }
 
-fn runs(fixture: &Fixture) -> Vec<String> {
+fn logged_runs(fixture: &Fixture) -> Vec<String> {
     let text = fs::read_to_string(fixture.path("runs")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
@@ -69,7 +69,7 @@ fn open_gate(fixture: &Fixture) {
 
 /// A site that is disconnected from its master continues chains of dependent tasks (guarantee F8).
 #[test]
-fn a_site_that_is_cut_off_after_step_2_finishes_its_chains_and_nothing_runs_again() {
+fn disconnected_site_finishes_chains_without_repeats() {
     let fixture = Fixture::new();
     let federation = start(&fixture);
     let (chains, steps) = (3, 20);
@@ -85,7 +85,7 @@ fn a_site_that_is_cut_off_after_step_2_finishes_its_chains_and_nothing_runs_agai
         };
         let script = format!(
             "{wait}; echo $(($(cat before 2>/dev/null || echo {chain}) + {step})) > sum; {}",
-            note(&fixture, &task.to_string())
+            log_run_command(&fixture, &task.to_string())
         );
         let options = format!("{input} --output sum --output-dir out/{task}");
         let line = format!("submit {options} -- {}", sh(&script));
@@ -94,13 +94,13 @@ fn a_site_that_is_cut_off_after_step_2_finishes_its_chains_and_nothing_runs_agai
     // Messages arrive in order, so the site has all earlier leases once it has run this task.
     fixture.run("submit --wait true", SOON).ended_with(0);
     until_true("each chain is at step 3", SOON, || {
-        runs(&fixture).len() == 2 * chains
+        logged_runs(&fixture).len() == 2 * chains
     });
 
     federation.link.cut();
     open_gate(&fixture);
     until_true("the site has run all steps", LONG, || {
-        runs(&fixture).len() == chains * steps
+        logged_runs(&fixture).len() == chains * steps
     });
     federation.link.restore();
 
@@ -109,11 +109,11 @@ fn a_site_that_is_cut_off_after_step_2_finishes_its_chains_and_nothing_runs_agai
         let sum = fixture.read(&format!("out/{}/sum", (chain + 1) * steps));
         assert_eq!(sum, format!("{}\n", chain + steps * (steps + 1) / 2));
     }
-    assert_eq!(runs(&fixture).len(), chains * steps);
+    assert_eq!(logged_runs(&fixture).len(), chains * steps);
 }
 
 #[test]
-fn small_files_arrive_whole_also_if_they_are_equal_or_empty() {
+fn small_files_arrive_intact_even_if_equal_or_empty() {
     let fixture = Fixture::new();
     let _federation = start(&fixture);
     let sizes = [0, 1, 20_000, 20_000, 64 << 10, (64 << 10) + 1];
@@ -134,11 +134,11 @@ fn small_files_arrive_whole_also_if_they_are_equal_or_empty() {
 }
 
 #[test]
-fn intermediate_files_of_a_workflow_stay_at_the_site_and_a_later_run_takes_them_over() {
+fn intermediate_files_stay_at_the_site_and_are_reused() {
     let fixture = Fixture::new();
     let federation = start(&fixture);
     let gate = fixture.path("gate").display().to_string();
-    let [a, b, c] = ["a", "b", "c"].map(|rule| note(&fixture, rule));
+    let [a, b, c] = ["a", "b", "c"].map(|rule| log_run_command(&fixture, rule));
     let rules = format!(
         "MAKEFLOW_OUTPUTS=size\n\
          a:\n\t{a}; head -c 3000000 /dev/urandom > a\n\
@@ -154,7 +154,7 @@ fn intermediate_files_of_a_workflow_stay_at_the_site_and_a_later_run_takes_them_
     fixture.run(line, LONG).ended_with(0);
 
     assert_eq!(fixture.read("size"), "6000000 750\n");
-    assert_eq!(runs(&fixture), ["a", "b", "c", "c"]);
+    assert_eq!(logged_runs(&fixture), ["a", "b", "c", "c"]);
     assert!(!fixture.work().join("b").exists());
     let traffic = federation.link.passed();
     assert!(traffic.up + traffic.down < 1 << 20, "{traffic:?}");
@@ -184,7 +184,7 @@ fn recomputing_nondeterministic_intermediates_terminates() {
 }
 
 #[test]
-fn finished_readers_run_again_if_a_lost_file_is_made_again_with_other_bytes() {
+fn consumers_rerun_if_a_recomputed_file_differs() {
     let fixture = Fixture::new();
     let mut federation = start(&fixture);
     let rules = format!(
@@ -247,7 +247,7 @@ fn a_workflow_resumes_after_losing_an_intermediate_file() {
 }
 
 #[test]
-fn a_reader_gets_the_files_of_one_run_if_a_lost_directory_comes_back_with_other_names() {
+fn recomputed_directory_is_not_mixed_with_the_lost_version() {
     for contents in ["same", "$MUSTER_TASK_ID"] {
         let fixture = Fixture::new();
         let mut federation = start(&fixture);
@@ -269,7 +269,7 @@ fn a_reader_gets_the_files_of_one_run_if_a_lost_directory_comes_back_with_other_
 }
 
 #[test]
-fn readers_of_a_directory_agree_if_only_its_links_subdirectories_or_programs_differ() {
+fn consumers_stay_consistent_if_only_directory_metadata_differs() {
     for make in [
         "mkdir d/$n",
         "echo > d/a; ln -s a d/$n",
@@ -279,7 +279,7 @@ fn readers_of_a_directory_agree_if_only_its_links_subdirectories_or_programs_dif
         let _federation = start(&fixture);
         let count = format!(
             "{}; n=$(wc -l < {} | tr 3 1)",
-            note(&fixture, "d"),
+            log_run_command(&fixture, "d"),
             fixture.path("runs").display()
         );
         fixture.write("make.sh", format!("{count}; mkdir d; {make}"));
@@ -310,12 +310,15 @@ fn the_wide_area_benchmark_measures_and_simulates_a_shape() {
     assert_eq!(bench["schema"], "muster.bench.wide-area/1");
     let lower_bound = bench["least_seconds"].as_f64().unwrap();
     for field in ["seconds", "simulated_seconds"] {
-        assert!(bench[field].as_f64() > Some(lower_bound), "{field}: {bench}");
+        assert!(
+            bench[field].as_f64() > Some(lower_bound),
+            "{field}: {bench}"
+        );
     }
 }
 
 #[test]
-fn large_files_of_a_distant_user_go_both_ways_in_ranges() {
+fn large_uploads_and_downloads_survive_a_lossy_link() {
     let fixture = Fixture::new();
     let mut master = Daemon::listening(&fixture, "master", "master --project p --share none");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);

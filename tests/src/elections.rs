@@ -44,7 +44,7 @@ fn commands_wait_for_the_election() {
 }
 
 #[test]
-fn a_command_that_knows_the_lost_primary_waits_for_the_election_and_the_standby() {
+fn command_waits_for_election_and_standby_takeover() {
     let hosts = Hosts::new();
     let (owner, replicas) = start_catalog(&hosts);
     let [first, second] = ["first", "second"].map(|name| hosts.host(name));

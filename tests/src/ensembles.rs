@@ -46,7 +46,7 @@ fn checksums_from_two_sites_equal_local_ones() {
 }
 
 #[test]
-fn the_output_of_tasks_keeps_the_order_of_their_arguments() {
+fn keep_order_prints_output_in_argument_order() {
     let fixture = Fixture::new();
     let script = sh("sleep 0.0$((20 - {})); echo {}; echo to {} >&2");
     let line = format!("run --quiet --workers 2 --keep-order --array 1-20 -- {script}");

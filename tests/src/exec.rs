@@ -23,7 +23,7 @@ pub fn script(fixture: &Fixture, text: &str) -> Command {
 }
 
 #[test]
-fn streams_and_exit_codes_are_those_of_the_command() {
+fn exec_forwards_streams_and_exit_codes() {
     let fixture = Fixture::new();
     fixture.write("in.txt", "first\nb\na\n");
     let text = "
@@ -47,7 +47,7 @@ fn streams_and_exit_codes_are_those_of_the_command() {
 }
 
 #[test]
-fn tasks_of_a_running_master_run_in_the_directory_of_the_user() {
+fn in_place_tasks_use_the_users_directory_and_environment() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();

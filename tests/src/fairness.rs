@@ -11,7 +11,7 @@ use crate::wait::{LONG, SOON, until_true};
 
 /// Returns the labels of the finished tasks in order. Each task appends its label to the file
 /// `ran`.
-fn lines(fixture: &Fixture) -> Vec<String> {
+fn finished_labels(fixture: &Fixture) -> Vec<String> {
     let text = fs::read_to_string(fixture.path("ran")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
@@ -27,7 +27,7 @@ fn submit(fixture: &Fixture, project: &str, options: &str, label: &str, seconds:
 }
 
 #[test]
-fn a_task_for_a_whole_worker_starts_after_the_small_ones_that_run() {
+fn wide_task_is_not_starved_by_small_tasks() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 4);
@@ -38,12 +38,16 @@ fn a_task_for_a_whole_worker_starts_after_the_small_ones_that_run() {
         "small",
         0.2,
     );
-    until_true("some have run", SOON, || lines(&fixture).len() > 8);
+    until_true("some have run", SOON, || {
+        finished_labels(&fixture).len() > 8
+    });
     submit(&fixture, "p", "--cores 4 --priority 1", "wide", 0.0);
     until_true("the wide task has run", LONG, || {
-        lines(&fixture).contains(&"wide".to_owned())
+        finished_labels(&fixture).contains(&"wide".to_owned())
     });
-    let wide_position = lines(&fixture).iter().position(|label| label == "wide");
+    let wide_position = finished_labels(&fixture)
+        .iter()
+        .position(|label| label == "wide");
     assert!(
         wide_position.is_some_and(|wide_position| wide_position < 30),
         "{wide_position:?} of 100"
@@ -53,7 +57,7 @@ fn a_task_for_a_whole_worker_starts_after_the_small_ones_that_run() {
 /// Masters get weighted shares of a site, measured in run time instead of task count (guarantee
 /// Q1).
 #[test]
-fn masters_share_a_site_by_weight_whatever_their_tasks_take() {
+fn site_shares_follow_weights_regardless_of_task_length() {
     // The two masters' weights, and their tasks' durations in tenths of a second.
     for (weights, tenths) in [([1, 3], [2, 2]), ([1, 1], [2, 8])] {
         let fixture = Fixture::new();
@@ -78,8 +82,9 @@ fn masters_share_a_site_by_weight_whatever_their_tasks_take() {
         }
         let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 8);
         let used_tenths = || {
-            let labels = lines(&fixture);
-            let count = |project: &str| labels.iter().filter(|label| *label == project).count() as u32;
+            let labels = finished_labels(&fixture);
+            let count =
+                |project: &str| labels.iter().filter(|label| *label == project).count() as u32;
             [count("a") * tenths[0], count("b") * tenths[1]]
         };
         until_true("they have used 80 seconds", LONG, || {

@@ -41,7 +41,7 @@ impl Campuses {
             input,
             output,
         };
-        let is_ready = campuses.answer() == "ready\n";
+        let is_ready = campuses.read_reply() == "ready\n";
         if !is_ready {
             skip(
                 "creating networks",
@@ -51,7 +51,7 @@ impl Campuses {
         is_ready.then_some(campuses)
     }
 
-    fn answer(&mut self) -> String {
+    fn read_reply(&mut self) -> String {
         let mut line = String::new();
         self.output.read_line(&mut line).expect("a pipe");
         line
@@ -61,13 +61,15 @@ impl Campuses {
     fn set_udp(&mut self, state: &str) {
         let mut input = self.input.as_ref().expect("it is open");
         writeln!(input, "{state}").expect("it listens");
-        assert_eq!(self.answer(), "done\n");
+        assert_eq!(self.read_reply(), "done\n");
     }
 
     /// Returns the prefix that runs a command in the network namespace of `campus`.
     fn at(&self, campus: &str) -> Vec<String> {
         let namespace = format!("far{}-{campus}", self.number);
-        ["ip", "netns", "exec", &namespace].map(str::to_owned).into()
+        ["ip", "netns", "exec", &namespace]
+            .map(str::to_owned)
+            .into()
     }
 }
 
@@ -92,7 +94,10 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
     let line = "master --project p --listen 0.0.0.0:9123 --listen-tcp 0.0.0.0:443";
     let master = Daemon::mute(&fixture, "master", line);
     let mut daemons = Vec::new();
-    for (name, port, prefix) in [("one", 9_123, campuses.at("one")), ("two", 443, proxied_prefix)] {
+    for (name, port, prefix) in [
+        ("one", 9_123, campuses.at("one")),
+        ("two", 443, proxied_prefix),
+    ] {
         let campus = if name == "one" { 1 } else { 2 };
         let address = format!("10.{number}.{campus}.1:{port}");
         let invite = format!("key invite --role foreman --site {name} --address {address}");
@@ -171,7 +176,7 @@ fn c11_a_federation_grows_and_survives_the_loss_of_its_first_host() {
 
 /// The scenario is in `tests/network/book.py`. `cargo xtask soak campuses` runs ten seeds.
 #[test]
-fn c11_the_commands_of_the_book_build_a_federation_that_survives_its_upkeep() {
+fn c11_documented_commands_build_and_maintain_a_federation() {
     if !require_root("creating networks") {
         return;
     }
@@ -193,36 +198,36 @@ fn c11_the_commands_of_the_book_build_a_federation_that_survives_its_upkeep() {
 
 #[test]
 fn ssh_sites_share_an_account_with_its_own_federation() {
-    run_story("routes.py", "accounts");
+    run_network_scenario("routes.py", "accounts");
 }
 
 #[test]
 fn ssh_sites_keep_their_executable_unless_a_new_one_runs() {
-    run_story("routes.py", "executables");
+    run_network_scenario("routes.py", "executables");
 }
 
 #[test]
 fn ssh_sites_are_repaired_by_up_unless_they_were_stopped() {
-    run_story("routes.py", "repairs");
+    run_network_scenario("routes.py", "repairs");
 }
 
 #[test]
 fn ssh_colleague_reaches_all_projects_with_one_login() {
-    run_story("routes.py", "colleague");
+    run_network_scenario("routes.py", "colleague");
 }
 
 #[test]
 fn ssh_sites_follow_a_replaced_laptop() {
-    run_story("routes.py", "replace_laptop");
+    run_network_scenario("routes.py", "replace_laptop");
 }
 
 #[test]
 fn ssh_deputy_works_until_the_first_host_is_replaced() {
-    run_story("routes.py", "replace_server");
+    run_network_scenario("routes.py", "replace_server");
 }
 
 /// Runs one `scenario` from a script in `tests/network`.
-pub(crate) fn run_story(script: &str, scenario: &str) {
+pub(crate) fn run_network_scenario(script: &str, scenario: &str) {
     if !require_root("creating networks") {
         return;
     }

@@ -46,7 +46,7 @@ fn a_master_that_the_catalog_replaces_exits_and_does_not_start_again() {
 }
 
 #[test]
-fn the_catalog_refuses_an_older_copy_after_the_name_is_free_and_takes_a_new_project() {
+fn catalog_rejects_a_stale_copy_but_accepts_a_new_project() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
     let mut master = owner.start_registered("p");
@@ -77,7 +77,7 @@ fn the_catalog_refuses_an_older_copy_after_the_name_is_free_and_takes_a_new_proj
 }
 
 #[test]
-fn a_foreman_with_both_addresses_leaves_a_replaced_master_and_tells_it() {
+fn foreman_switches_to_the_successor_and_stops_the_old_master() {
     for is_paused in [false, true] {
         let hosts = Hosts::new();
         let owner = hosts.host("owner");
@@ -162,7 +162,7 @@ fn a_waiting_command_follows_a_master_that_moves_with_or_without_a_catalog() {
 }
 
 #[test]
-fn a_replaced_master_ignores_the_take_over_with_which_it_had_started() {
+fn replaced_master_cannot_reuse_its_take_over_flag() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
     copy_state(&owner, &mut owner.start_registered("p"));

@@ -18,9 +18,9 @@ use crate::rng::Rng;
 use crate::wait::{LONG, SOON, until_true};
 use crate::web::{Page, Web};
 
-const BYTES: usize = 16 << 20;
+const INPUT_BYTES: usize = 16 << 20;
 /// Size of the chunks in which a transfer is verified.
-const GROUP: usize = 16 << 10;
+const VERIFIED_CHUNK_BYTES: usize = 16 << 10;
 
 /// A master and a foreman, and a large input with its checksum.
 struct Site<'a> {
@@ -36,7 +36,7 @@ impl<'a> Site<'a> {
         let mut master = Daemon::master(fixture, "p");
         let address = master.address();
         let foreman = Daemon::foreman(fixture, "campus", std::slice::from_ref(&address));
-        let contents: Vec<u8> = (0..BYTES as u32)
+        let contents: Vec<u8> = (0..INPUT_BYTES as u32)
             .map(|offset| (offset.wrapping_mul(2_654_435_761) >> 24) as u8)
             .collect();
         fixture.write("large", contents);
@@ -72,8 +72,8 @@ impl<'a> Site<'a> {
 /// changed.
 fn damage(dir: &Path) -> usize {
     let mut damaged = 0;
-    for path in below(dir) {
-        if fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.len() == BYTES as u64) {
+    for path in files_below(dir) {
+        if fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.len() == INPUT_BYTES as u64) {
             fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("ours");
             let file = OpenOptions::new().read(true).write(true).open(&path);
             let file = file.expect("ours");
@@ -88,7 +88,7 @@ fn damage(dir: &Path) -> usize {
 }
 
 /// Lists the files under `dir` recursively, ignoring files that are deleted during the walk.
-fn below(dir: &Path) -> Vec<PathBuf> {
+fn files_below(dir: &Path) -> Vec<PathBuf> {
     let (mut files, mut pending) = (Vec::new(), vec![dir.to_owned()]);
     while let Some(path) = pending.pop() {
         let Ok(metadata) = fs::symlink_metadata(&path) else {
@@ -123,7 +123,7 @@ fn a_large_file_is_fetched_once_for_all_workers_of_a_host() {
         };
         let moved = section[bytes].as_u64().expect("a number");
         assert!(
-            (BYTES as u64..BYTES as u64 * 3 / 2).contains(&moved),
+            (INPUT_BYTES as u64..INPUT_BYTES as u64 * 3 / 2).contains(&moved),
             "{bytes} {moved}: {status}"
         );
     }
@@ -158,16 +158,22 @@ fn workers_of_a_site_take_a_large_file_from_each_other() {
     let result = fixture.run(line, LONG).ended_with(0);
     assert_eq!(result.stdout, site.sum.repeat(6));
     // The status counts only open connections, so this number restarts when the workers exit.
-    let copies = || site.status()["sent_bytes"].as_f64().expect("a number") / BYTES as f64;
+    let copies = || site.status()["sent_bytes"].as_f64().expect("a number") / INPUT_BYTES as f64;
     let copies_for_six = copies();
-    assert!((2.0..2.5).contains(&copies_for_six), "{copies_for_six} copies");
+    assert!(
+        (2.0..2.5).contains(&copies_for_six),
+        "{copies_for_six} copies"
+    );
     for mut worker in workers {
         assert!(worker.leave().success());
     }
     let _late = worker("late");
     site.read_input(1);
     let copies_for_one = copies();
-    assert!((1.0..1.2).contains(&copies_for_one), "{copies_for_one} copies");
+    assert!(
+        (1.0..1.2).contains(&copies_for_one),
+        "{copies_for_one} copies"
+    );
 }
 
 /// Submits a script and waits for its outcome.
@@ -200,7 +206,10 @@ fn an_output_that_stays_at_its_site_is_an_input_at_any_site() {
     let submit = |options: &str, script| submit(&fixture, &address, options, script);
     let make = "head -c 9000000 /dev/urandom > large; cksum < large";
     let producer = submit("--prefer b --output-at-site large", make);
-    let input = format!("{}=in", producer["staying"]["large"].as_str().expect("a name"));
+    let input = format!(
+        "{}=in",
+        producer["staying"]["large"].as_str().expect("a name")
+    );
     let same_site = submit(&format!("--input {input}"), "cksum < in");
     assert_eq!(
         (&same_site["site"], &same_site["stdout"]),
@@ -236,7 +245,7 @@ fn a_lost_output_of_a_site_is_computed_again() {
     let digest = name.split(':').nth(1).expect("its digest");
     let mut lost = 0;
     for process in [&foreman, &worker] {
-        for object in below(&process.state_dir()) {
+        for object in files_below(&process.state_dir()) {
             if object.ends_with(digest) {
                 fs::remove_file(object).expect("ours");
                 lost += 1;
@@ -287,12 +296,19 @@ fn a_site_downloads_a_large_input_from_its_url() {
     let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 1);
     let status = || fixture.status(&format!("--master {address}"));
     let mut rng = Rng::new(11);
-    let mut contents = || Arc::new(rng.bytes(BYTES as u64));
+    let mut contents = || Arc::new(rng.bytes(INPUT_BYTES as u64));
     let mut sent = 0;
     // `expected_offsets` lists the start offsets of the HTTP requests. `from_master` is the number
     // of bytes that the master has to send.
-    let mut case = |file_contents: &Arc<Vec<u8>>, later_responses: Vec<Page>, expected_offsets: &[usize], from_master: usize| {
-        let pages = [vec![Page::Whole(Arc::clone(file_contents))], later_responses].concat();
+    let mut case = |file_contents: &Arc<Vec<u8>>,
+                    later_responses: Vec<Page>,
+                    expected_offsets: &[usize],
+                    from_master: usize| {
+        let pages = [
+            vec![Page::Whole(Arc::clone(file_contents))],
+            later_responses,
+        ]
+        .concat();
         let web = Web::serve(pages);
         fixture.write("data", file_contents.as_slice());
         let line = read_url(&address, &web);
@@ -305,7 +321,10 @@ fn a_site_downloads_a_large_input_from_its_url() {
             .expect("a number");
         let transferred = sent - before;
         let overhead = transferred.saturating_sub(from_master as u64);
-        assert!((1..500_000).contains(&overhead), "{transferred} bytes were sent");
+        assert!(
+            (1..500_000).contains(&overhead),
+            "{transferred} bytes were sent"
+        );
     };
     let (good, cut, short) = (contents(), contents(), contents());
     let (changed, gone) = (contents(), contents());
@@ -315,12 +334,22 @@ fn a_site_downloads_a_large_input_from_its_url() {
         Page::Whole(Arc::clone(&cut)),
     ];
     // The download resumes at the first chunk that was not verified.
-    let resume_offset = 9_000_000 / GROUP * GROUP;
+    let resume_offset = 9_000_000 / VERIFIED_CHUNK_BYTES * VERIFIED_CHUNK_BYTES;
     case(&cut, cut_once, &[0, 0, resume_offset], 0);
     let cut_off = vec![Page::Cut(Arc::clone(&short), 9_000_000), Page::Missing];
-    case(&short, cut_off, &[0, 0, resume_offset], BYTES - resume_offset);
-    case(&changed, vec![Page::Whole(contents())], &[0, 0], BYTES);
-    case(&gone, vec![Page::Missing], &[0, 0], BYTES);
+    case(
+        &short,
+        cut_off,
+        &[0, 0, resume_offset],
+        INPUT_BYTES - resume_offset,
+    );
+    case(
+        &changed,
+        vec![Page::Whole(contents())],
+        &[0, 0],
+        INPUT_BYTES,
+    );
+    case(&gone, vec![Page::Missing], &[0, 0], INPUT_BYTES);
 }
 
 /// Returns the command line of a task whose input is a URL on `web`.
@@ -336,19 +365,26 @@ fn workers_receive_an_input_while_its_site_downloads_it() {
     let address = master.address();
     let mut foreman = foreman_without_share(&fixture, &address);
     let worker = Daemon::worker(&fixture, "w1", &foreman.address(), 1);
-    let file_contents = Arc::new(Rng::new(12).bytes(BYTES as u64));
+    let file_contents = Arc::new(Rng::new(12).bytes(INPUT_BYTES as u64));
     let gate = Arc::new(Barrier::new(2));
-    let halted = Page::Halted(Arc::clone(&file_contents), BYTES / 2, Arc::clone(&gate));
+    let halted = Page::Halted(
+        Arc::clone(&file_contents),
+        INPUT_BYTES / 2,
+        Arc::clone(&gate),
+    );
     let web = Web::serve(vec![Page::Whole(Arc::clone(&file_contents)), halted]);
     fixture.write("data", file_contents.as_slice());
     let running = Running::start(fixture.muster(read_url(&address, &web)));
-    wait_for_partial(&worker, BYTES as u64 / 4);
+    wait_for_partial(&worker, INPUT_BYTES as u64 / 4);
     gate.wait();
     let result = running.finish(LONG).ended_with(0);
     assert_eq!(result.stdout, fixture.sum_of("data"));
     let status = fixture.status(&format!("--master {address}"));
     let sent = status["links"][0]["sent_bytes"].as_u64();
-    assert!(sent.is_some_and(|sent| sent < BYTES as u64 / 4), "{sent:?}");
+    assert!(
+        sent.is_some_and(|sent| sent < INPUT_BYTES as u64 / 4),
+        "{sent:?}"
+    );
 }
 
 /// Transfers of large and small files respect the limit of a link in both directions.
@@ -423,7 +459,7 @@ fn an_invalid_link_rate_is_refused() {
 }
 
 #[test]
-fn a_pattern_sends_the_parts_of_a_database_and_a_failure_hints_at_them() {
+fn input_patterns_upload_matches_and_failures_name_unsent_files() {
     let fixture = Fixture::new();
     for name in ["genome.fa", "genome.fa.fai", "nt.nhr", "nt.nin", "other"] {
         fixture.write(name, name);

@@ -265,7 +265,7 @@ pub fn finished(mut command: Command, limit: Duration) -> Ran {
 /// A running command; killed when dropped.
 pub struct Running {
     child: Child,
-    words: String,
+    description: String,
     streams: Vec<thread::JoinHandle<String>>,
 }
 
@@ -290,7 +290,7 @@ impl Running {
         let stderr = child.stderr.take().map(spawn_reader);
         Running {
             child,
-            words: description,
+            description,
             streams: stdout.into_iter().chain(stderr).collect(),
         }
     }
@@ -301,7 +301,7 @@ impl Running {
 
     /// Waits for the command to exit. Panics after `limit`.
     pub fn finish(mut self, limit: Duration) -> Ran {
-        let status = until(&self.words, limit, || {
+        let status = until(&self.description, limit, || {
             self.child.try_wait().expect("a child")
         });
         let mut texts = self
@@ -337,14 +337,14 @@ fn spawn_reader(mut stream: impl Read + Send + 'static) -> thread::JoinHandle<St
 /// Returns the path of the program under test. Builds the program unless `MUSTER_BIN` is set.
 fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| env::var_os("MUSTER_BIN").map_or_else(built, PathBuf::from))
+    BINARY.get_or_init(|| env::var_os("MUSTER_BIN").map_or_else(build_binary, PathBuf::from))
 }
 
 /// Builds the program in the profile of the tests and returns the path that cargo reports.
 ///
 /// `--workspace --examples` makes cargo select the same features as for the test build, so that no
 /// dependency is compiled twice.
-fn built() -> PathBuf {
+fn build_binary() -> PathBuf {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let args = [
         "build",

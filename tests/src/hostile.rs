@@ -63,10 +63,10 @@ fn peers_that_break_the_protocol_are_disconnected() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address().parse().expect("an address");
     let mut refusals = RefusalLog::new(&fixture, &master);
-    for breach in breaches().into_iter().chain(escapes()) {
+    for breach in breaches().into_iter().chain(invalid_output_names()) {
         let credentials = issue(&fixture, breach.role);
         let close_reason = wait_for(send(address, &credentials, &breach.bytes));
-        let case = breach.what;
+        let case = breach.case;
         // Also accept `Restarted`, because a peer that keeps sending after the close may get a QUIC
         // stateless reset.
         let is_disconnected = matches!(
@@ -90,8 +90,11 @@ fn a_peer_that_never_reads_delays_no_other() {
     let address: SocketAddr = master.address().parse().expect("an address");
     let credentials = issue(&fixture, Role::User);
     std::thread::scope(|scope| {
-        let send_flood =
-            || wait_for(async { timeout(FLOOD, send_and_never_read(address, &credentials)).await });
+        let send_flood = || {
+            wait_for(async {
+                timeout(FLOOD_DURATION, send_and_never_read(address, &credentials)).await
+            })
+        };
         let flood = scope.spawn(send_flood);
         while !flood.is_finished() {
             let status = fixture.run("status --project p --json", STATUS_TIMEOUT);
@@ -109,21 +112,21 @@ fn a_peer_that_never_reads_delays_no_other() {
 
 /// A protocol violation: the bytes to send, and the role of the valid certificate to send them
 /// with.
-struct Breach {
-    what: &'static str,
+struct Violation {
+    case: &'static str,
     role: Role,
     bytes: Vec<u8>,
 }
 
-fn breach(case: &'static str, role: Role, bytes: &[&[u8]]) -> Breach {
-    Breach {
-        what: case,
+fn breach(case: &'static str, role: Role, bytes: &[&[u8]]) -> Violation {
+    Violation {
+        case,
         role,
         bytes: bytes.concat(),
     }
 }
 
-fn breaches() -> Vec<Breach> {
+fn breaches() -> Vec<Violation> {
     let (user, worker, foreman) = (Role::User, Role::Worker, Role::Foreman);
     let (hello, status) = (hello(), encoded(Status {}));
     let long = [&(1_u32 << 31).to_le_bytes()[..], &status[4..]].concat();
@@ -167,7 +170,7 @@ fn breaches() -> Vec<Breach> {
 
 /// Returns frames with invalid output names. `RelPath` rejects these names, so they are patched
 /// into encoded frames.
-fn escapes() -> Vec<Breach> {
+fn invalid_output_names() -> Vec<Violation> {
     let cases = [
         ("an output outside the sandbox", "aa/escape", "../escape"),
         ("an absolute output", "a/etc/passwd", "//etc/passwd"),
@@ -249,7 +252,7 @@ fn issue(fixture: &Fixture, role: Role) -> Credentials {
     authority.issue(&peer(role)).expect("a certificate")
 }
 
-async fn control(address: SocketAddr, credentials: &Credentials) -> Link {
+async fn open_control_link(address: SocketAddr, credentials: &Credentials) -> Link {
     dial(address, credentials, LinkKind::Control, &[Role::Master])
         .await
         .expect("a handshake")
@@ -257,7 +260,7 @@ async fn control(address: SocketAddr, credentials: &Credentials) -> Link {
 
 /// Opens the control stream, sends `bytes`, and returns how the connection ended.
 async fn send(address: SocketAddr, credentials: &Credentials, bytes: &[u8]) -> CloseReason {
-    let link = control(address, credentials).await;
+    let link = open_control_link(address, credentials).await;
     let (mut send_stream, _receiving) = link.open().await.expect("the stream");
     // The master may close the connection before all bytes are sent.
     let _sent = send_stream.write_all(bytes).await.is_ok();
@@ -266,7 +269,7 @@ async fn send(address: SocketAddr, credentials: &Credentials, bytes: &[u8]) -> C
 
 /// Sends requests without reading replies, until the connection is closed.
 async fn send_and_never_read(address: SocketAddr, credentials: &Credentials) -> CloseReason {
-    let link = control(address, credentials).await;
+    let link = open_control_link(address, credentials).await;
     let (mut send_stream, _unread) = link.open().await.expect("the stream");
     send_stream.write_all(&hello()).await.expect("it is sent");
     let requests = encoded(Status {}).repeat(4_096);
@@ -386,7 +389,7 @@ fn replace(bytes: &mut [u8], good: &[u8], bad: &[u8]) {
 /// The time in which a hostile peer must be disconnected.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the flooding peer sends requests without reading replies.
-const FLOOD: Duration = Duration::from_secs(6);
+const FLOOD_DURATION: Duration = Duration::from_secs(6);
 /// The time within which other users must get a reply during the flood.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit on the master's memory during the flood.

@@ -196,7 +196,7 @@ fn an_incremental_run_ends_like_a_run_from_scratch() {
 }
 
 #[test]
-fn a_directory_of_the_user_keeps_its_files_when_a_rule_writes_into_it() {
+fn user_files_in_an_output_directory_are_kept() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.work().join("data")).unwrap();
     fixture.write("data/mine", "precious");
@@ -215,7 +215,7 @@ fn a_directory_of_the_user_keeps_its_files_when_a_rule_writes_into_it() {
 }
 
 #[test]
-fn a_script_that_makes_its_own_directory_is_given_none() {
+fn rule_may_create_its_own_output_directory() {
     let fixture = Fixture::new();
     fixture.write("step", "mkdir out && cp in out/a\n");
     fixture.write("Makeflow", "out/a: in\n\tsh step\n");
@@ -227,7 +227,7 @@ fn a_script_that_makes_its_own_directory_is_given_none() {
 }
 
 #[test]
-fn more_memory_repeats_no_rule_and_a_second_run_at_once_is_refused() {
+fn concurrent_run_is_refused_and_memory_change_reruns_nothing() {
     let fixture = Fixture::new();
     let rules = "a:\n\techo >> runs; until [ -e go ]; do sleep 0.05; done; touch a\n";
     fixture.write("Makeflow", format!("MEMORY=10\n{rules}"));
@@ -271,7 +271,7 @@ fn a_cctools_makeflow_log_is_trusted_until_a_rule_is_edited() {
 }
 
 #[test]
-fn a_workflow_that_an_earlier_release_began_keeps_its_decimals_until_it_is_cleaned() {
+fn legacy_workflow_keeps_its_number_format_until_cleaned() {
     let fixture = Fixture::new();
     fixture.write(
         "Makeflow",
@@ -282,7 +282,8 @@ fn a_workflow_that_an_earlier_release_began_keeps_its_decimals_until_it_is_clean
         fixture.run(line, LONG).ended_with(0);
         ["t1.0", "t1"].map(|name| fixture.work().join(name).exists())
     };
-    let outputs = ["makeflow", "makeflow", "makeflow --clean", "makeflow"].map(run_and_list_outputs);
+    let outputs =
+        ["makeflow", "makeflow", "makeflow --clean", "makeflow"].map(run_and_list_outputs);
     assert_eq!(
         outputs,
         [[true, false], [true, false], [false, false], [false, true]]
@@ -290,7 +291,7 @@ fn a_workflow_that_an_earlier_release_began_keeps_its_decimals_until_it_is_clean
 }
 
 #[test]
-fn nested_workflows_of_one_file_run_at_once_and_again_with_new_arguments() {
+fn nested_workflows_run_concurrently_and_rerun_on_new_arguments() {
     let fixture = Fixture::new();
     fixture.write(
         "inner",

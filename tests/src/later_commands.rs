@@ -129,8 +129,9 @@ fn a_later_task_reads_the_local_copy_of_a_delivered_output() {
 }
 
 #[test]
-fn the_files_of_a_failed_task_with_a_checkpoint_reach_its_repeat_together_or_not_at_all() {
-    for (mentioned_file, is_trace_deleted) in [("state", false), ("trace", false), ("state", true)] {
+fn rerun_gets_all_checkpoint_files_or_none() {
+    for (mentioned_file, is_trace_deleted) in [("state", false), ("trace", false), ("state", true)]
+    {
         let fixture = Fixture::new();
         write_steps(&fixture, "exit 1");
         let line = format!("run --checkpoint state --output trace sh steps {mentioned_file}");
@@ -143,7 +144,10 @@ fn the_files_of_a_failed_task_with_a_checkpoint_reach_its_repeat_together_or_not
         let result = fixture.run(line, SOON).ended_with(0);
 
         assert_eq!(fixture.read("trace"), "1\n2\n3\n4\n", "{mentioned_file}");
-        assert_eq!(result.stderr.contains("state is not sent"), is_trace_deleted);
+        assert_eq!(
+            result.stderr.contains("state is not sent"),
+            is_trace_deleted
+        );
     }
 }
 
@@ -184,7 +188,7 @@ fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
 }
 
 #[test]
-fn the_retry_of_an_older_run_is_skipped_and_by_number_replaces_no_later_result() {
+fn retry_of_an_older_run_never_overwrites_a_newer_result() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture, "");
     let repaired = fixture.work().join("repaired");
@@ -213,7 +217,7 @@ fn the_retry_of_an_older_run_is_skipped_and_by_number_replaces_no_later_result()
 }
 
 #[test]
-fn the_master_keeps_the_outputs_that_the_retry_of_a_failed_reader_needs() {
+fn master_keeps_inputs_needed_to_retry_a_dependent_task() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture, "--output-cache 1K");
     fixture.write("first", "exit 1");
@@ -257,7 +261,7 @@ fn a_retry_names_the_file_that_it_cannot_read_again() {
 }
 
 #[test]
-fn a_stopped_project_is_named_with_its_waiting_tasks() {
+fn status_reports_a_stopped_project_and_its_waiting_tasks() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     master.address();

@@ -56,12 +56,12 @@ impl Ledger {
     /// Returns all lines in order.
     pub fn lines(&self) -> Vec<Line> {
         let text = fs::read_to_string(&self.path).expect("the ledger");
-        text.lines().map(line).collect()
+        text.lines().map(parse_line).collect()
     }
 
     /// Returns how often each task started.
     pub fn starts(&self) -> BTreeMap<u64, u64> {
-        count(self.lines(), |line| match line {
+        count_by_task(self.lines(), |line| match line {
             Line::Start { task, .. } => Some(task),
             Line::End { .. } | Line::Driver(_) => None,
         })
@@ -69,7 +69,7 @@ impl Ledger {
 
     /// Returns how often each task ran to completion.
     pub fn ends(&self) -> BTreeMap<u64, u64> {
-        count(self.lines(), |line| match line {
+        count_by_task(self.lines(), |line| match line {
             Line::End { task, .. } => Some(task),
             Line::Start { .. } | Line::Driver(_) => None,
         })
@@ -102,33 +102,34 @@ impl Ledger {
         });
         let absent = expected.keys().filter(|task| !actual.contains_key(task));
         let absent = absent.map(|task| format!("task {task} is missing\n"));
-        relevant.map(|(index, line)| format!("{index}: {line:?}\n"))
+        relevant
+            .map(|(index, line)| format!("{index}: {line:?}\n"))
             .chain(absent)
             .collect()
     }
 }
 
-fn line(text: &str) -> Line {
+fn parse_line(text: &str) -> Line {
     match text.split(' ').collect::<Vec<_>>()[..] {
         ["driver", ..] => Line::Driver(text.to_owned()),
         [task, attempt, "start"] => Line::Start {
-            task: number(task),
+            task: parse_task_id(task),
             attempt: attempt.to_owned(),
         },
         [task, attempt, "end"] => Line::End {
-            task: number(task),
+            task: parse_task_id(task),
             attempt: attempt.to_owned(),
         },
         _ => panic!("invalid line: {text:?}"),
     }
 }
 
-fn number(text: &str) -> u64 {
+fn parse_task_id(text: &str) -> u64 {
     text.parse()
         .unwrap_or_else(|_| panic!("invalid task: {text:?}"))
 }
 
-fn count(lines: Vec<Line>, task_of: impl Fn(Line) -> Option<u64>) -> BTreeMap<u64, u64> {
+fn count_by_task(lines: Vec<Line>, task_of: impl Fn(Line) -> Option<u64>) -> BTreeMap<u64, u64> {
     let mut counts = BTreeMap::new();
     for task in lines.into_iter().filter_map(task_of) {
         *counts.entry(task).or_default() += 1;

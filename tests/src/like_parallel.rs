@@ -28,7 +28,7 @@ enum Verdict {
 }
 
 #[test]
-fn u1_generated_commands_give_the_bytes_of_gnu_parallel_or_name_the_difference() {
+fn u1_generated_commands_match_gnu_parallel_or_report_the_difference() {
     if !require_program("the comparison", "parallel") {
         return;
     }

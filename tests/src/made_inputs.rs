@@ -8,7 +8,7 @@ use crate::fixture::{Fixture, Ran, sh};
 use crate::wait::{SOON, until_true};
 
 #[test]
-fn directories_single_files_of_many_and_new_names_arrive_after_the_user_has_waited() {
+fn delivered_outputs_can_be_used_whole_in_part_or_renamed() {
     let fixture = Fixture::new();
     let (mut master, _worker) = start(&fixture, "");
     let script = "mkdir d; for i in $(seq 600); do echo $i > d/$i; done; echo one > r";
@@ -42,7 +42,7 @@ fn directories_single_files_of_many_and_new_names_arrive_after_the_user_has_wait
 }
 
 #[test]
-fn a_directory_that_tasks_add_to_arrives_whole_and_the_user_gets_only_changes() {
+fn modified_directory_is_passed_whole_but_only_changes_are_downloaded() {
     let fixture = Fixture::new();
     let _federation = start(&fixture, "");
     submit(
@@ -100,7 +100,7 @@ fn input_from_overrides_local_files_and_conflicts_are_refused() {
 }
 
 #[test]
-fn an_output_that_has_left_the_cache_is_named() {
+fn evicted_output_is_named_in_the_error() {
     let fixture = Fixture::new();
     let _federation = start(&fixture, "--output-cache 6K");
     submit(&fixture, "--output a", "echo a > a").ended_with(0);
@@ -109,7 +109,8 @@ fn an_output_that_has_left_the_cache_is_named() {
     let evicted = submit(&fixture, "--input-from 1:a", "cat a").ended_with(1);
 
     assert!(
-        evicted.stderr
+        evicted
+            .stderr
             .contains("output a of t1, which the master does not have"),
         "{evicted:?}"
     );
@@ -122,7 +123,7 @@ fn an_output_that_has_left_the_cache_is_named() {
 }
 
 #[test]
-fn a_site_output_has_readers_one_after_the_other_while_the_cache_has_room() {
+fn site_output_stays_readable_while_it_fits_the_cache() {
     for (cache, exit_code) in [("1M", 0), ("0", 1)] {
         let fixture = Fixture::new();
         let line = format!("master --project p --output-cache {cache}");

@@ -89,7 +89,7 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
 }
 
 /// Runs a page, and checks that the output contains each of the page's `count` `text` blocks.
-fn check_answers_or_skip(page: &str, directory: &str, count: usize) {
+fn check_page_output_or_skip(page: &str, directory: &str, count: usize) {
     let Some(stdout) = run_page_or_skip(page, directory) else {
         return;
     };
@@ -105,7 +105,7 @@ fn check_answers_or_skip(page: &str, directory: &str, count: usize) {
 
 #[test]
 fn the_readme_prints_what_it_shows() {
-    check_answers_or_skip(include_str!("../../README.md"), ".", 2);
+    check_page_output_or_skip(include_str!("../../README.md"), ".", 2);
 }
 
 /// A new user runs this command in a checkout, whose other files must not trigger warnings.
@@ -135,7 +135,7 @@ fn the_first_command_of_the_readme_prints_only_its_results_and_a_summary() {
 
 #[test]
 fn the_first_run_prints_what_its_page_shows() {
-    check_answers_or_skip(
+    check_page_output_or_skip(
         include_str!("../../docs/start/first-run.md"),
         "examples/first-steps",
         3,
@@ -219,6 +219,6 @@ fn the_page_about_the_simulator_runs_as_typed() {
 }
 
 #[test]
-fn the_questions_about_planning_have_the_answers_of_the_page() {
-    check_answers_or_skip(include_str!("../../docs/guides/planning.md"), ".", 3);
+fn planning_guide_prints_what_it_shows() {
+    check_page_output_or_skip(include_str!("../../docs/guides/planning.md"), ".", 3);
 }

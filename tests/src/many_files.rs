@@ -42,7 +42,7 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
 }
 
 #[test]
-fn a_directory_from_another_task_has_the_permissions_that_it_had_there() {
+fn directory_from_another_task_keeps_its_permissions() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
@@ -59,7 +59,10 @@ fn a_directory_from_another_task_has_the_permissions_that_it_had_there() {
     let consumer = fixture.run(line, SOON).ended_with(0);
 
     assert_eq!(consumer.stdout.lines().count(), 3);
-    assert!(produced.stdout.ends_with(&consumer.stdout), "{produced:?} {consumer:?}");
+    assert!(
+        produced.stdout.ends_with(&consumer.stdout),
+        "{produced:?} {consumer:?}"
+    );
 }
 
 #[test]
@@ -88,7 +91,7 @@ fn outputs_beyond_the_result_limit_stay_sparse() {
 }
 
 #[test]
-fn a_rule_at_a_project_merges_more_files_than_a_task_lists() {
+fn makeflow_rule_can_have_over_4096_inputs() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
@@ -98,7 +101,8 @@ fn a_rule_at_a_project_merges_more_files_than_a_task_lists() {
         .iter()
         .for_each(|name| fixture.write(name, format!("{name}\n")));
     let rules = String::from_iter(
-        produced.iter()
+        produced
+            .iter()
             .map(|name| format!("{name}:\n\techo {name} > {name}\n")),
     );
     let merge = format!(
@@ -130,7 +134,7 @@ fn a_task_beyond_a_limit_is_refused_with_the_limit_and_its_value() {
 }
 
 #[test]
-fn a_command_has_a_megabyte_of_arguments_or_a_longer_line() {
+fn megabyte_command_lines_are_supported() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
@@ -157,7 +161,7 @@ fn a_command_has_a_megabyte_of_arguments_or_a_longer_line() {
 }
 
 #[test]
-fn a_task_reads_the_outputs_of_more_predecessors_than_an_ordinary_frame_names() {
+fn task_reads_outputs_of_2000_predecessors() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let name = |number: &str| format!("{}{number}", "part".repeat(50));
@@ -181,7 +185,7 @@ fn a_task_reads_the_outputs_of_more_predecessors_than_an_ordinary_frame_names() 
 }
 
 #[test]
-fn the_status_names_what_the_copies_of_slots_cost() {
+fn status_reports_disk_used_by_per_slot_input_copies() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let line = format!("worker {} --cores 4 --overlay never", master.address());

@@ -50,7 +50,7 @@ fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
 }
 
 #[test]
-fn a_project_belongs_to_its_creator_who_may_cancel_and_keeps_its_name() {
+fn project_creator_owns_its_tasks_and_its_name() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
     let (bob, eve) = (hosts.host("bob"), hosts.host("eve"));
@@ -66,7 +66,10 @@ fn a_project_belongs_to_its_creator_who_may_cancel_and_keeps_its_name() {
     let name_conflict = eve
         .run("master --project fold --listen 127.0.0.1:0")
         .ended_with(1);
-    assert!(name_conflict.stderr.contains("is in use"), "{name_conflict:?}");
+    assert!(
+        name_conflict.stderr.contains("is in use"),
+        "{name_conflict:?}"
+    );
 
     master.kill();
     master.address = muster_testkit::reserve_address();
@@ -135,7 +138,7 @@ fn p7_a_master_is_reached_after_its_clock_was_ahead() {
 }
 
 #[test]
-fn p7_status_and_the_list_warn_a_week_ahead_and_a_restored_key_renews() {
+fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
     let Some(hosts) = Hosts::with_clock_or_skip() else {
         return;
     };
@@ -204,7 +207,7 @@ fn a_revoked_host_cannot_join_again_with_its_token() {
 }
 
 #[test]
-fn the_list_shows_who_a_rotation_has_shut_out() {
+fn key_list_shows_members_revoked_by_rotation() {
     let hosts = Hosts::new();
     let (home, _catalog) = hosts.owner_with_catalog();
     home.invite(&hosts.host("carol"), "--role submitter --name carol");
@@ -217,7 +220,7 @@ fn the_list_shows_who_a_rotation_has_shut_out() {
 }
 
 #[test]
-fn a_lower_site_has_its_own_data_name_and_rules() {
+fn nested_site_has_its_own_data_and_rules() {
     let hosts = Hosts::new();
     let owner = hosts.host("owner");
     owner.write("data/x", "of the lab\n");

@@ -20,7 +20,7 @@ impl Net {
         // Derive names and addresses from the PID, so that concurrent tests get separate networks.
         let number = std::process::id() % 60_000;
         let net = Net { number, hosts };
-        let is_created = net.make();
+        let is_created = net.create_interfaces();
         if !is_created {
             skip(
                 "creating a network",
@@ -30,7 +30,7 @@ impl Net {
         is_created.then_some(net)
     }
 
-    fn make(&self) -> bool {
+    fn create_interfaces(&self) -> bool {
         let bridge = self.bridge();
         let bridge_address = format!("{}/24", self.address(254));
         let mut lines = vec![
@@ -39,7 +39,7 @@ impl Net {
             format!("link set {bridge} up"),
         ];
         for host in 0..self.hosts {
-            let (namespace, port) = (self.space(host), self.port(host));
+            let (namespace, port) = (self.namespace(host), self.port(host));
             let address = format!("{}/24", self.address(host + 1));
             lines.extend([
                 format!("netns add {namespace}"),
@@ -56,7 +56,7 @@ impl Net {
 
     /// Returns the prefix that runs a command on `host`.
     pub fn within(&self, host: u8) -> Vec<String> {
-        ["ip", "netns", "exec", &self.space(host)]
+        ["ip", "netns", "exec", &self.namespace(host)]
             .map(str::to_owned)
             .into()
     }
@@ -80,7 +80,7 @@ impl Net {
         format!("mstb{}", self.number)
     }
 
-    fn space(&self, host: u8) -> String {
+    fn namespace(&self, host: u8) -> String {
         format!("mst{}-{host}", self.number)
     }
 
@@ -101,7 +101,7 @@ impl Drop for Net {
     fn drop(&mut self) {
         for host in 0..self.hosts {
             // Deleting a namespace also deletes its interfaces and their veth peers.
-            ip(&format!("netns del {}", self.space(host)));
+            ip(&format!("netns del {}", self.namespace(host)));
             ip(&format!("link del {}", self.port(host)));
         }
         ip(&format!("link del {}", self.bridge()));

@@ -86,7 +86,7 @@ fn exercise_core_features(fixture: &Fixture) {
 }
 
 #[test]
-fn kernels_without_late_system_calls_run_tasks() {
+fn old_kernels_run_tasks() {
     // Fail the calls added since Linux 5.1, such as `pidfd_open` and `openat2`, with `ENOSYS` (38).
     exercise_core_features(&Fixture::behind(filter("424-460=38")));
 }
@@ -100,7 +100,7 @@ fn containers_that_refuse_system_calls_and_namespaces_run_tasks() {
 }
 
 #[test]
-fn file_systems_without_locks_and_with_locks_of_one_host_are_good_enough() {
+fn file_systems_without_working_locks_run_tasks() {
     // `flock` either fails with `ENOLCK` (37), or succeeds without locking (0).
     for error in [37, 0] {
         exercise_core_features(&Fixture::behind(filter(&format!("{FLOCK}={error}"))));

@@ -102,7 +102,7 @@ fn a_submitter_takes_only_their_own_outputs_as_inputs() {
 }
 
 #[test]
-fn a_drain_at_the_foreman_covers_all_projects_and_a_lost_site_stays_until_it_is_forgotten() {
+fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
     let fixture = Fixture::new();
     let mut masters = ["p", "q"].map(|name| Daemon::master(&fixture, name));
     let parents = masters

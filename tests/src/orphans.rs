@@ -68,7 +68,7 @@ fn no_process_of_a_task_survives_a_killed_worker() {
 }
 
 #[test]
-fn no_process_of_a_task_survives_a_killed_worker_of_root() {
+fn no_task_process_survives_a_killed_root_worker() {
     if muster_testkit::require_root("a worker with a mount namespace") {
         kill_workers(2);
     }
@@ -91,7 +91,7 @@ fn a_daemon_that_a_task_leaves_behind_ends_with_it() {
         )
         .ended_with(0);
     until_true("the daemon is gone", CLEANUP_TIMEOUT, || {
-        daemons(&fixture) == 0
+        count_daemons(&fixture) == 0
     });
 }
 
@@ -104,7 +104,7 @@ fn kill_workers(rounds: u32) {
         let (script, mark) = (sh(&format!("{DAEMON}; sleep 1000")), fixture.mark());
         let line = format!("submit --project p --cores 1 --array 1-2 -- {script} mark {mark} {{}}");
         fixture.run(line, SOON).ended_with(0);
-        until_true("the daemons run", SOON, || daemons(&fixture) >= 2);
+        until_true("the daemons run", SOON, || count_daemons(&fixture) >= 2);
         worker.kill();
         until_true(
             &format!("only the master lives in round {round}"),
@@ -127,11 +127,11 @@ fn run_with_daemons(fixture: &Fixture) -> Running {
         sh(&script)
     )));
     until_true("both tasks run", SOON, || ledger.starts().len() == 2);
-    until_true("their daemons run", SOON, || daemons(fixture) == 2);
+    until_true("their daemons run", SOON, || count_daemons(fixture) == 2);
     run
 }
 
-fn daemons(fixture: &Fixture) -> usize {
+fn count_daemons(fixture: &Fixture) -> usize {
     let alive = proc::with_mark(&fixture.mark());
     alive
         .iter()

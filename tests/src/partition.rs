@@ -83,10 +83,12 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
     let relay = relay(&mut master, 11);
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let changes: [Change; 6] = [
-        ("other bytes where it was read", |path| flip(path, 5)),
-        ("other bytes ahead", |path| flip(path, LARGE - 5)),
+        ("other bytes where it was read", |path| flip_byte(path, 5)),
+        ("other bytes ahead", |path| flip_byte(path, LARGE_BYTES - 5)),
         ("shorter", |path| {
-            opened(path).set_len(LARGE - 9).expect("it is cut")
+            open_for_writing(path)
+                .set_len(LARGE_BYTES - 9)
+                .expect("it is cut")
         }),
         ("longer", |path| {
             let file = OpenOptions::new().append(true).open(path);
@@ -95,17 +97,17 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         }),
         ("replaced", |path| {
             let new = path.with_extension("new");
-            fs::write(&new, Rng::new(99).bytes(LARGE)).expect("another");
+            fs::write(&new, Rng::new(99).bytes(LARGE_BYTES)).expect("another");
             fs::rename(&new, path).expect("it takes its place");
         }),
         ("gone", |path| fs::remove_file(path).expect("removed")),
     ];
     for (n, (case, change)) in changes.into_iter().enumerate() {
         let name = format!("input.{n}");
-        fixture.write(&name, Rng::new(20 + n as u64).bytes(LARGE));
+        fixture.write(&name, Rng::new(20 + n as u64).bytes(LARGE_BYTES));
         let path = fixture.work().join(&name);
         relay.set(NetworkConditions {
-            bytes_per_s: Some(SLOW),
+            bytes_per_s: Some(SLOW_BYTES_PER_S),
             ..NetworkConditions::GOOD
         });
         let before = relay.passed().up;
@@ -138,14 +140,14 @@ fn an_interrupted_command_does_not_wait_for_its_transfers() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let relay = relay(&mut master, 14);
-    fixture.write("input", Rng::new(70).bytes(LARGE));
+    fixture.write("input", Rng::new(70).bytes(LARGE_BYTES));
     relay.set(NetworkConditions {
         // The whole transfer would take four minutes.
-        bytes_per_s: Some(LARGE / 240),
+        bytes_per_s: Some(LARGE_BYTES / 240),
         ..NetworkConditions::GOOD
     });
     let address = relay.address().to_string();
-    let mut running = Running::start(fixture.muster(reading(&address, "input")));
+    let mut running = Running::start(fixture.muster(checksum_command(&address, "input")));
     until_true("a part of it is sent", SOON, || {
         relay.passed().up > 256 << 10
     });
@@ -163,20 +165,20 @@ fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
     let relay = relay(&mut master, 12);
     let worker = Daemon::worker(&fixture, "w1", &relay.address().to_string(), 1);
     let damages: [Change; 3] = [
-        ("wrong byte", |path| flip(path, 5)),
+        ("wrong byte", |path| flip_byte(path, 5)),
         ("truncated", |path| {
-            opened(path).set_len(0).expect("it is cut")
+            open_for_writing(path).set_len(0).expect("it is cut")
         }),
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
     for (n, (case, damage)) in damages.into_iter().enumerate() {
         let name = format!("input.{n}");
-        fixture.write(&name, Rng::new(40 + n as u64).bytes(LARGE));
+        fixture.write(&name, Rng::new(40 + n as u64).bytes(LARGE_BYTES));
         relay.set(NetworkConditions {
-            bytes_per_s: Some(SLOW),
+            bytes_per_s: Some(SLOW_BYTES_PER_S),
             ..NetworkConditions::GOOD
         });
-        let running = Running::start(fixture.muster(reading(&master.address(), &name)));
+        let running = Running::start(fixture.muster(checksum_command(&master.address(), &name)));
         damage(&wait_for_partial(&worker, 2 << 20));
         relay.set(NetworkConditions::GOOD);
         let result = running.finish(SOON).ended_with(0);
@@ -193,16 +195,20 @@ fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
     let mut foreman = Daemon::foreman(&fixture, "campus", std::slice::from_ref(&address));
     let damages: [Change; 5] = [
         ("unchanged", |_| {}),
-        ("wrong byte", |path| flip(path, 5)),
+        ("wrong byte", |path| flip_byte(path, 5)),
         ("longer", |path| {
-            opened(path).set_len(LARGE + 9).expect("it grows")
+            open_for_writing(path)
+                .set_len(LARGE_BYTES + 9)
+                .expect("it grows")
         }),
         ("shorter", |path| {
-            opened(path).set_len(LARGE - 9).expect("it is cut")
+            open_for_writing(path)
+                .set_len(LARGE_BYTES - 9)
+                .expect("it is cut")
         }),
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
-    fixture.write("input", Rng::new(60).bytes(LARGE));
+    fixture.write("input", Rng::new(60).bytes(LARGE_BYTES));
     let expected = fixture.sum_of("input");
     for (n, (case, damage)) in damages.into_iter().enumerate() {
         if n > 0 {
@@ -213,7 +219,9 @@ fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
         }
         // Use a new worker each time, so that it has to fetch the file from the site's cache.
         let mut worker = Daemon::worker(&fixture, &format!("w{n}"), &foreman.address(), 1);
-        let result = fixture.run(reading(&address, "input"), LONG).ended_with(0);
+        let result = fixture
+            .run(checksum_command(&address, "input"), LONG)
+            .ended_with(0);
         assert_eq!(result.stdout, expected, "{case}");
         assert!(worker.leave().success(), "{case}");
     }
@@ -236,27 +244,30 @@ fn a_killed_receiver_resumes_its_transfer() {
     let mut master = Daemon::master(&fixture, "p");
     let relay = relay(&mut master, 13);
     let mut worker = Daemon::worker(&fixture, "w1", &relay.address().to_string(), 1);
-    fixture.write("input", Rng::new(50).bytes(LARGE));
+    fixture.write("input", Rng::new(50).bytes(LARGE_BYTES));
     relay.set(NetworkConditions {
         bytes_per_s: Some(2 << 20),
         ..NetworkConditions::GOOD
     });
-    let running = Running::start(fixture.muster(reading(&master.address(), "input")));
+    let running = Running::start(fixture.muster(checksum_command(&master.address(), "input")));
     // Kill at the halfway point. Data after a lost packet is written in one burst, so polling could
     // miss a later threshold.
-    let partial = wait_for_partial(&worker, LARGE / 2);
+    let partial = wait_for_partial(&worker, LARGE_BYTES / 2);
     worker.kill();
-    let missing = LARGE - fs::metadata(partial).expect("it stays").blocks() * 512;
+    let missing = LARGE_BYTES - fs::metadata(partial).expect("it stays").blocks() * 512;
     let before = relay.passed().down;
     worker.start();
     let result = running.finish(LONG).ended_with(0);
     assert_eq!(result.stdout, fixture.sum_of("input"));
     let resent = relay.passed().down - before;
-    assert!(resent < missing + (1 << 20) + LARGE / 100, "{resent} bytes");
+    assert!(
+        resent < missing + (1 << 20) + LARGE_BYTES / 100,
+        "{resent} bytes"
+    );
 }
 
 /// Returns the command line of a task that reads an input.
-fn reading(master: &str, name: &str) -> String {
+fn checksum_command(master: &str, name: &str) -> String {
     format!("run --quiet --master {master} --input {name} -- cksum {name}")
 }
 
@@ -278,22 +289,22 @@ pub fn wait_for_partial(worker: &Daemon, bytes: u64) -> PathBuf {
 /// A case name, and a function that modifies a file.
 type Change = (&'static str, fn(&Path));
 
-fn opened(path: &Path) -> fs::File {
+fn open_for_writing(path: &Path) -> fs::File {
     let file = OpenOptions::new().read(true).write(true).open(path);
     file.expect("a file to change")
 }
 
-fn flip(path: &Path, offset: u64) {
-    let file = opened(path);
+fn flip_byte(path: &Path, offset: u64) {
+    let file = open_for_writing(path);
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("a byte");
     file.write_all_at(&[!byte[0]], offset).expect("another");
 }
 
 /// A file size large enough to leave time for a change during the transfer.
-const LARGE: u64 = 16 << 20;
+const LARGE_BYTES: u64 = 16 << 20;
 /// The rate of a throttled transfer, in bytes per second.
-const SLOW: u64 = 4 << 20;
+const SLOW_BYTES_PER_S: u64 = 4 << 20;
 
 #[test]
 fn a_network_that_loses_and_reorders_changes_no_result() {

@@ -5,8 +5,8 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, finished};
 use crate::wait::{SOON, until_true};
 
-const FIRST: &str = "--output {}.mid 'sh first > {}.mid' ::: a";
-const SECOND: &str = "--output {}.out 'sh second < {}.mid > {}.out' ::: a";
+const FIRST_STEP: &str = "--output {}.mid 'sh first > {}.mid' ::: a";
+const SECOND_STEP: &str = "--output {}.out 'sh second < {}.mid > {}.out' ::: a";
 
 #[test]
 fn the_later_submit_gets_the_output_name_and_the_earlier_result_is_renamed() {
@@ -15,8 +15,8 @@ fn the_later_submit_gets_the_output_name_and_the_earlier_result_is_renamed() {
         let _daemons = start(&fixture);
         for version in ["old", "new"] {
             fixture.write("first", format!("echo {version}"));
-            succeed(&fixture, &format!("submit {FIRST}"));
-            await_ends(&fixture);
+            succeed(&fixture, &format!("submit {FIRST_STEP}"));
+            wait_until_all_finished(&fixture);
         }
 
         for line in waits {
@@ -33,7 +33,7 @@ fn the_later_submit_gets_the_output_name_and_the_earlier_result_is_renamed() {
 
 #[test]
 fn a_retried_step_reads_the_latest_result_of_its_predecessor() {
-    let rerun_first = format!("run {FIRST}");
+    let rerun_first = format!("run {FIRST_STEP}");
     for (first, second, repairs) in [
         ("exit 1", "cat", &[&rerun_first, "retry"][..]),
         ("echo old", "exit 1", &[&rerun_first, "retry"]),
@@ -76,7 +76,7 @@ fn a_resume_keeps_a_retried_step_unless_its_predecessor_has_run_since() {
             succeed(&fixture, line);
         }
 
-        let resumed = succeed(&fixture, &format!("run --resume-changed {SECOND}"));
+        let resumed = succeed(&fixture, &format!("run --resume-changed {SECOND_STEP}"));
 
         let is_done = resumed.stderr.contains("all tasks are done");
         assert_eq!(is_done, is_kept, "{resumed:?}");
@@ -86,7 +86,7 @@ fn a_resume_keeps_a_retried_step_unless_its_predecessor_has_run_since() {
 }
 
 #[test]
-fn a_step_gets_files_of_all_earlier_steps_and_those_that_input_names() {
+fn step_receives_outputs_from_all_earlier_steps() {
     for third in ["cat a.mid a.out", "--input a.mid --input 'a.o*' sh third"] {
         let fixture = Fixture::new();
         let _daemons = start(&fixture);
@@ -105,7 +105,7 @@ fn a_step_gets_files_of_all_earlier_steps_and_those_that_input_names() {
 }
 
 #[test]
-fn a_step_that_cannot_get_the_new_file_is_warned_of() {
+fn step_that_would_read_a_stale_file_warns() {
     for (options, second, warning) in [
         ("--in-place", "cat a.mid", "t1 runs in place"),
         ("", "--input a.mid=in cat in", "t1 will write a new one"),
@@ -122,12 +122,12 @@ fn a_step_that_cannot_get_the_new_file_is_warned_of() {
 }
 
 #[test]
-fn a_passed_file_is_no_changed_input_until_it_is_edited() {
+fn predecessor_output_counts_as_changed_only_after_an_edit() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
     submit_steps(&fixture, "echo old", "cat");
     succeed(&fixture, "wait");
-    let resume = format!("run --on p --resume-changed {SECOND}");
+    let resume = format!("run --on p --resume-changed {SECOND_STEP}");
 
     assert!(
         succeed(&fixture, &resume)
@@ -140,12 +140,12 @@ fn a_passed_file_is_no_changed_input_until_it_is_edited() {
 }
 
 #[test]
-fn a_wait_counts_the_repeat_in_place_of_the_failure() {
+fn wait_exit_status_follows_the_retry() {
     for (repaired, code) in [("echo new", 0), ("exit 2", 1)] {
         let fixture = Fixture::new();
         let _daemons = start(&fixture);
         submit_steps(&fixture, "exit 1", "cat");
-        await_ends(&fixture);
+        wait_until_all_finished(&fixture);
         fixture.write("first", repaired);
         succeed(&fixture, "retry");
 
@@ -158,9 +158,9 @@ fn a_wait_does_not_overwrite_results_with_another_directorys_outputs() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
     fixture.write("first", "echo own");
-    succeed(&fixture, &format!("submit --wait {FIRST}"));
+    succeed(&fixture, &format!("submit --wait {FIRST_STEP}"));
     fixture.write("other/first", "echo other");
-    let mut submit = fixture.muster(format!("submit {FIRST}"));
+    let mut submit = fixture.muster(format!("submit {FIRST_STEP}"));
     submit.current_dir(fixture.work().join("other"));
     finished(submit, SOON).ended_with(0);
 
@@ -190,7 +190,7 @@ fn a_retry_reads_an_intermediate_file_that_was_corrected_by_hand() {
     let _daemons = start(&fixture);
     submit_steps(&fixture, "echo bad", "grep good");
     fixture.run("wait", SOON).ended_with(1);
-    await_ends(&fixture);
+    wait_until_all_finished(&fixture);
     fixture.write("a.mid", "good\n");
 
     succeed(&fixture, "retry");
@@ -254,15 +254,15 @@ fn start(fixture: &Fixture) -> [Daemon<'_>; 2] {
 fn submit_steps(fixture: &Fixture, first: &str, second: &str) {
     fixture.write("first", first);
     fixture.write("second", second);
-    succeed(fixture, &format!("submit {FIRST}"));
-    succeed(fixture, &format!("submit --after-each last {SECOND}"));
+    succeed(fixture, &format!("submit {FIRST_STEP}"));
+    succeed(fixture, &format!("submit --after-each last {SECOND_STEP}"));
 }
 
 fn succeed(fixture: &Fixture, line: &str) -> Ran {
     fixture.run(line, SOON).ended_with(0)
 }
 
-fn await_ends(fixture: &Fixture) {
+fn wait_until_all_finished(fixture: &Fixture) {
     until_true("all tasks have ended", SOON, || {
         let tasks = fixture.status("--project p")["tasks"].clone();
         tasks["submitted"] == tasks["accounted"]

@@ -44,7 +44,7 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the only pool as JSON.
-    fn listed(&self) -> Value {
+    fn pool_json(&self) -> Value {
         let stdout = self.pool(&["list", "--json"]).ended_with(0).stdout;
         let pools: Value = serde_json::from_str(&stdout).expect("JSON");
         assert_eq!(pools["schema"], "muster.pools/1");
@@ -63,12 +63,12 @@ fn count(pool: &Value, field: &str) -> u64 {
 }
 
 #[test]
-fn a_worker_comes_for_waiting_tasks_and_leaves_when_there_are_none() {
+fn pool_starts_a_worker_on_demand_and_stops_it_when_idle() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
     site.pool(&["add", "--idle-timeout", "1s", "local"])
         .ended_with(0);
-    assert_eq!(site.listed()["jobs"], Value::Array(Vec::new()));
+    assert_eq!(site.pool_json()["jobs"], Value::Array(Vec::new()));
     site.run_tasks(3);
     let log = site.pool(&["log", "local"]).ended_with(0).stdout;
     let job = log.lines().nth(1).expect("a job").split_whitespace().next();
@@ -77,12 +77,12 @@ fn a_worker_comes_for_waiting_tasks_and_leaves_when_there_are_none() {
     assert!(job_log.contains("--identity=") && job_log.contains("link established"));
     assert!(!job_log.contains("PRIVATE KEY"));
     until_true("the worker has left", LONG, || {
-        site.listed()["jobs"] == Value::Array(Vec::new())
+        site.pool_json()["jobs"] == Value::Array(Vec::new())
     });
-    let seconds = site.listed()["seconds"].clone();
+    let seconds = site.pool_json()["seconds"].clone();
     assert!(count(&seconds, "total") >= 1, "{seconds}");
     site.pool(&["remove", "local"]).ended_with(0);
-    assert_eq!(site.listed(), Value::Null);
+    assert_eq!(site.pool_json(), Value::Null);
 }
 
 #[test]
@@ -103,14 +103,14 @@ fn a_killed_foreman_finds_its_jobs_again() {
     let extra_args = ["kill {id}", "--max-workers", "2", "--min-workers", "2"];
     site.pool(&[&add[..], &extra_args, &["command"]].concat())
         .ended_with(0);
-    let has_two_workers = |site: &Site<'_>| count(&site.listed(), "workers") == 2;
+    let has_two_workers = |site: &Site<'_>| count(&site.pool_json(), "workers") == 2;
     until_true("two workers run", LONG, || has_two_workers(&site));
-    let before = site.listed()["jobs"].clone();
+    let before = site.pool_json()["jobs"].clone();
     site.foreman.kill();
     site.foreman.start();
     site.run_tasks(20);
     until_true("both are known again", LONG, || has_two_workers(&site));
-    assert_eq!(site.listed()["jobs"], before);
+    assert_eq!(site.pool_json()["jobs"], before);
     let started = || fs::read_to_string(&jobs).expect("a list").lines().count();
     assert_eq!(started(), 2);
     site.pool(&["remove", "command"]).ended_with(0);
@@ -133,7 +133,7 @@ fn a_pool_whose_jobs_would_be_refused_is_not_added() {
     command.env("PATH", format!("{}:{path}", bin.display()));
     let refused = finished(command, LONG).ended_with(1).stderr;
     assert!(refused.contains("invalid partition") && refused.contains("--partition a b"));
-    assert_eq!(site.listed(), Value::Null);
+    assert_eq!(site.pool_json(), Value::Null);
     for invalid_args in [&["add", "lsf"][..], &["add", "ssh"], &["show", "none"]] {
         let refused = site.pool(invalid_args).ended_with(2).stderr;
         assert!(refused.contains("MU0205"), "{refused}");
@@ -141,7 +141,7 @@ fn a_pool_whose_jobs_would_be_refused_is_not_added() {
 }
 
 #[test]
-fn b1_a_task_that_no_worker_of_a_pool_could_take_gets_a_reason_and_no_job() {
+fn b1_pool_submits_no_job_for_a_task_that_cannot_fit() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
     site.pool(&["add", "--cores", "1", "--time-limit", "10m", "local"])
@@ -161,7 +161,7 @@ fn b1_a_task_that_no_worker_of_a_pool_could_take_gets_a_reason_and_no_job() {
             stdout.contains("tasks have a time limit of 3600 s")
         });
     }
-    assert_eq!(site.listed()["jobs"], Value::Array(Vec::new()));
+    assert_eq!(site.pool_json()["jobs"], Value::Array(Vec::new()));
 }
 
 #[test]

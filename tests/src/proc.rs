@@ -20,7 +20,7 @@ pub fn with_mark(mark: &str) -> Vec<Alive> {
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let own_pid = i32::try_from(std::process::id()).expect("a pid is positive");
     pids.filter(|pid| *pid != own_pid)
-        .filter_map(|pid| marked(pid, mark))
+        .filter_map(|pid| read_if_marked(pid, mark))
         .collect()
 }
 
@@ -47,7 +47,7 @@ pub fn catches(pid: Pid, signal: Signal) -> bool {
 
 /// Returns the process if it has the mark. Zombies never match, because they have no command line,
 /// environment or directory.
-fn marked(pid: i32, mark: &str) -> Option<Alive> {
+fn read_if_marked(pid: i32, mark: &str) -> Option<Alive> {
     let proc_dir = Path::new("/proc").join(pid.to_string());
     let line = fs::read(proc_dir.join("cmdline")).unwrap_or_default();
     let environment = fs::read(proc_dir.join("environ")).unwrap_or_default();

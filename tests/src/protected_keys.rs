@@ -74,7 +74,7 @@ fn a_confined_worker_limits_all_tasks_to_the_named_paths() {
 }
 
 #[test]
-fn the_threads_of_a_confined_task_name_themselves() {
+fn confined_task_can_set_its_thread_names() {
     let hosts = Hosts::new();
     let (owner, _, _daemons) = start(&hosts, "--confine");
     owner.write(
@@ -92,7 +92,7 @@ fn the_threads_of_a_confined_task_name_themselves() {
 }
 
 #[test]
-fn a_pool_gives_its_workers_the_same_limits() {
+fn pool_passes_confine_to_its_workers() {
     let hosts = Hosts::new();
     let owner = hosts.host("owner");
     owner.write("private/x", "text\n");
@@ -111,7 +111,7 @@ fn a_pool_gives_its_workers_the_same_limits() {
 }
 
 #[test]
-fn p8_the_workers_of_a_pool_hide_keys_that_an_option_has_named() {
+fn p8_pool_workers_hide_a_custom_key_directory() {
     let hosts = Hosts::new();
     let (owner, carol) = (hosts.host("owner"), hosts.host("carol"));
     let master = owner.start("p", "master --project p --keys named");

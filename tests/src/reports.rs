@@ -56,7 +56,7 @@ fn the_pages_of_a_project_show_workers_that_leave_and_tasks_that_fail() {
 }
 
 #[test]
-fn the_history_of_a_killed_master_is_found_wherever_its_state_is() {
+fn killed_masters_history_is_found_in_a_custom_state_dir() {
     let fixture = Fixture::new();
     // `Daemon` gives the master a non-default state directory.
     let mut master = Daemon::master(&fixture, "p");
@@ -136,7 +136,7 @@ fn a_run_leaves_a_report_whose_attempts_add_up() {
 }
 
 #[test]
-fn a_last_task_runs_at_a_worker_when_the_others_have_ended() {
+fn on_done_task_runs_after_the_other_tasks() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
@@ -165,7 +165,7 @@ fn a_last_task_runs_at_a_worker_when_the_others_have_ended() {
 }
 
 #[test]
-fn a_site_knows_who_has_run_what() {
+fn usage_reports_tasks_by_person_and_program() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "campus", &[master.address()]);
@@ -208,7 +208,7 @@ fn a_master_knows_the_pools_of_its_sites() {
 }
 
 #[test]
-fn events_are_followed_into_the_log_that_replaces_a_full_one() {
+fn events_follow_survives_log_rotation() {
     let fixture = Fixture::new();
     fixture.write("log", "1\n2\n");
     let mut events = fixture.muster("events --follow log");

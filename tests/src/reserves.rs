@@ -61,7 +61,9 @@ fn cancel_and_drain_name_a_site_that_they_cannot_reach() {
     for command in ["cancel --project p 12", "drain --project p campus"] {
         let result = fixture.run(command, SOON).ended_with(0);
         assert!(
-            result.stderr.contains("the site campus could not be reached"),
+            result
+                .stderr
+                .contains("the site campus could not be reached"),
             "{result:#?}"
         );
     }

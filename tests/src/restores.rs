@@ -14,7 +14,7 @@ use crate::fixture::{Fixture, Ran, Running};
 use crate::wait::{LONG, SOON, until_true};
 
 #[test]
-fn each_take_over_from_one_copy_runs_its_own_tasks() {
+fn repeated_restores_never_return_an_old_tasks_result() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     back_up(&fixture, &mut master);
@@ -95,7 +95,7 @@ fn commands_report_the_tasks_that_a_restore_has_lost() {
 }
 
 #[test]
-fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
+fn recreated_project_reports_former_tasks_as_lost() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
@@ -110,7 +110,7 @@ fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
     fs::remove_file(master.state_dir().join("events.jsonl")).expect("the project is deleted");
     master.start();
-    elsewhere(
+    run_on_other_computer(
         &fixture,
         &format!("submit --master {address} echo ::: new old"),
     );
@@ -196,7 +196,7 @@ fn a_workflow_adopts_no_task_that_follows_a_rule_which_has_run_again() {
 }
 
 #[test]
-fn the_commands_of_slurm_report_a_lost_job() {
+fn slurm_commands_report_a_lost_job() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     back_up(&fixture, &mut master);
@@ -212,7 +212,10 @@ fn the_commands_of_slurm_report_a_lost_job() {
         "sbatch -d afterok:1 --wrap true",
     ] {
         let result = fixture.run(format!("__slurm {line}"), SOON).ended_with(1);
-        assert!(result.stderr.contains("task 1 is lost"), "{line}: {result:?}");
+        assert!(
+            result.stderr.contains("task 1 is lost"),
+            "{line}: {result:?}"
+        );
     }
 }
 
@@ -230,7 +233,7 @@ fn former_tasks_of_a_project_are_reported_after_a_new_submit() {
     master.start();
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     submit(&fixture, "echo new");
-    elsewhere(
+    run_on_other_computer(
         &fixture,
         &format!("submit --master {} echo ::: c d", master.address()),
     );
@@ -248,7 +251,7 @@ fn a_range_that_spans_a_restore_gives_a_warning_on_another_computer() {
     let mut master = restore(&fixture, master, "");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     let last = submit(&fixture, "true");
-    let result = elsewhere(
+    let result = run_on_other_computer(
         &fixture,
         &format!("wait --master {} 1-{last}", master.address()),
     );
@@ -259,7 +262,7 @@ fn a_range_that_spans_a_restore_gives_a_warning_on_another_computer() {
 }
 
 /// Runs a command with a separate state directory, as if on another computer. It must succeed.
-fn elsewhere(fixture: &Fixture, line: &str) -> Ran {
+fn run_on_other_computer(fixture: &Fixture, line: &str) -> Ran {
     let mut command = fixture.muster(line);
     command.env("MUSTER_STATE", fixture.path("other-computer"));
     Running::start(command).finish(LONG).ended_with(0)

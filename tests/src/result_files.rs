@@ -17,7 +17,9 @@ fn patterns_match_in_directories_and_follow_no_link() {
     let line = format!("run --output out/*/stats --output-on-success **/*.log -- {script}");
     let result = fixture.run(line, SOON).ended_with(0);
     assert!(
-        result.stderr.contains("lead elsewhere: out/link, out/loop\n"),
+        result
+            .stderr
+            .contains("lead elsewhere: out/link, out/loop\n"),
         "{result:?}"
     );
     assert_eq!(
@@ -50,7 +52,7 @@ fn only_a_pattern_without_a_match_in_any_task_gives_a_warning() {
 }
 
 #[test]
-fn results_go_beside_inputs_from_other_directories() {
+fn outputs_can_be_saved_next_to_their_inputs() {
     let fixture = Fixture::new();
     for name in ["one", "two"] {
         fs::create_dir(fixture.path(name)).unwrap();
@@ -87,7 +89,7 @@ fn paths_and_names_of_inputs_may_contain_equals_signs() {
 }
 
 #[test]
-fn a_link_to_a_directory_that_is_no_output_comes_back_as_its_contents() {
+fn symlink_to_a_non_output_directory_is_copied() {
     let fixture = Fixture::new();
     let script = sh(
         "mkdir -p out/own real/sub; echo 1 > real/sub/a; echo 2 > out/own/b; ln -s . real/loop; \
@@ -114,7 +116,8 @@ fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
     let fixture = Fixture::new();
     let warns = |line: &str, code: i32| {
         let result = fixture.run(format!("run -q {line}"), SOON).ended_with(code);
-        result.stderr
+        result
+            .stderr
             .contains("1 input of this command, such as \"out/b\"")
     };
     let first = |final_command: &str| {
@@ -138,7 +141,7 @@ fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
 }
 
 #[test]
-fn a_step_with_another_list_gets_each_file_from_its_writer() {
+fn after_each_with_a_shorter_list_takes_files_from_their_producer() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     fixture.write("b.mid", "old");

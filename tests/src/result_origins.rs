@@ -40,14 +40,14 @@ fn the_retry_of_a_foreign_task_replaces_no_file() {
 }
 
 #[test]
-fn the_last_foreign_task_has_the_name_and_no_result_is_lost() {
+fn latest_foreign_result_wins_and_earlier_results_are_renamed() {
     let fixture = Fixture::new();
     let (_daemons, address) = start(&fixture);
     fixture
-        .run(format!("submit --wait {}", writing("first")), SOON)
+        .run(format!("submit --wait {}", write_task_args("first")), SOON)
         .ended_with(0);
     for text in ["second", "third"] {
-        submit_foreign(&fixture, &address, &writing(text)).ended_with(0);
+        submit_foreign(&fixture, &address, &write_task_args(text)).ended_with(0);
     }
 
     fixture.run("wait 2-3", SOON).ended_with(0);
@@ -57,12 +57,12 @@ fn the_last_foreign_task_has_the_name_and_no_result_is_lost() {
 }
 
 #[test]
-fn a_task_of_another_directory_replaces_only_results_from_there() {
+fn task_from_another_directory_overwrites_only_that_directorys_results() {
     let fixture = Fixture::new();
     let (_daemons, _) = start(&fixture);
     fs::create_dir(fixture.path("other")).expect("a directory");
     let submit_elsewhere_and_wait = |text: &str| {
-        let mut submit = fixture.muster(format!("submit {}", writing(text)));
+        let mut submit = fixture.muster(format!("submit {}", write_task_args(text)));
         submit.current_dir(fixture.path("other"));
         finished(submit, SOON).ended_with(0);
         fixture.run("wait all", SOON).ended_with(0);
@@ -86,7 +86,7 @@ fn start(fixture: &Fixture) -> ([Daemon<'_>; 2], String) {
 }
 
 /// Returns the options and the command of a task that writes `text` to its output.
-fn writing(text: &str) -> String {
+fn write_task_args(text: &str) -> String {
     format!("--output out -- {}", sh(&format!("echo {text} > out")))
 }
 

@@ -29,7 +29,10 @@ fn u2_a_resumed_run_leaves_the_tasks_of_a_running_one_alone() {
     );
     assert_eq!(fixture.read("a.ran"), "\n");
     let run_details = fixture.run("runs 1", SOON).ended_with(0).stdout;
-    assert!(run_details.contains("1 ok and 0 failed of 1"), "{run_details}");
+    assert!(
+        run_details.contains("1 ok and 0 failed of 1"),
+        "{run_details}"
+    );
     assert!(
         run_details.contains(&format!("muster {}\n", line("a"))),
         "{run_details}"
@@ -37,7 +40,7 @@ fn u2_a_resumed_run_leaves_the_tasks_of_a_running_one_alone() {
 }
 
 #[test]
-fn u2_files_that_stay_where_they_are_count_as_inputs() {
+fn u2_absolute_paths_and_wildcard_matches_count_as_inputs() {
     for options in ["--in-place", "--output {}.all"] {
         let fixture = Fixture::new();
         let (reference, ledger) = (fixture.work().join("reference"), fixture.path("ledger"));
@@ -66,7 +69,7 @@ fn u2_files_that_stay_where_they_are_count_as_inputs() {
 }
 
 #[test]
-fn u2_a_success_that_only_a_job_log_knows_is_checked_for_its_outputs() {
+fn u2_job_log_success_is_kept_only_if_its_outputs_exist() {
     let fixture = Fixture::new();
     fixture.write(
         "log",
@@ -89,7 +92,7 @@ fn u2_a_success_that_only_a_job_log_knows_is_checked_for_its_outputs() {
 }
 
 #[test]
-fn u2_an_input_directory_counts_by_its_files_except_outputs() {
+fn u2_input_directory_changes_are_detected_ignoring_outputs() {
     let fixture = Fixture::new();
     let line = "run --resume-changed --input data --output data/sum 'cat data/deep/* > data/sum'";
     let is_up_to_date = || {
@@ -104,5 +107,8 @@ fn u2_an_input_directory_counts_by_its_files_except_outputs() {
 
     fixture.write("data/deep/a", "2");
 
-    assert_eq!((is_up_to_date(), fixture.read("data/sum").as_str()), (false, "2"));
+    assert_eq!(
+        (is_up_to_date(), fixture.read("data/sum").as_str()),
+        (false, "2")
+    );
 }

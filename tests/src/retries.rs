@@ -6,7 +6,7 @@ use crate::fixture::{Fixture, finished, sh};
 use crate::wait::{SOON, until_true};
 
 #[test]
-fn a_retry_has_the_variables_of_its_submit() {
+fn retry_keeps_the_original_environment() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let with_seed = |seed: &str, line: String| {
@@ -77,7 +77,7 @@ fn a_retry_runs_each_dependent_once_with_corrected_files_and_prints_all_numbers(
 }
 
 #[test]
-fn a_retry_keeps_a_made_input_unless_its_producer_runs_again() {
+fn retry_reuses_a_predecessors_output_unless_it_is_retried_too() {
     let fixture = Fixture::new();
     let mut master = Daemon::listening(&fixture, "master-p", "master --project p --output-cache 0");
     fixture.write("make", "echo bad > x");
@@ -100,7 +100,7 @@ fn a_retry_keeps_a_made_input_unless_its_producer_runs_again() {
 }
 
 #[test]
-fn a_retry_does_not_begin_from_the_state_that_its_failure_has_returned() {
+fn retry_ignores_the_failed_attempts_checkpoint() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
@@ -122,7 +122,7 @@ fn a_retry_does_not_begin_from_the_state_that_its_failure_has_returned() {
 }
 
 #[test]
-fn the_count_of_retries_outlasts_a_restart() {
+fn retry_count_survives_a_master_restart() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
@@ -149,7 +149,7 @@ fn the_count_of_retries_outlasts_a_restart() {
 }
 
 #[test]
-fn a_second_try_fits_the_worker_with_the_feature() {
+fn out_of_memory_retry_is_capped_at_the_eligible_workers_size() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
@@ -179,7 +179,7 @@ fn a_second_try_fits_the_worker_with_the_feature() {
 }
 
 #[test]
-fn a_retry_reads_the_corrected_script_and_not_what_the_failure_has_returned() {
+fn retry_reads_corrected_script_but_not_failed_output() {
     for options in ["--output res", "--output '*'", "--input res --output res"] {
         let fixture = Fixture::new();
         let mut master = Daemon::master(&fixture, "p");
@@ -201,7 +201,7 @@ fn a_retry_reads_the_corrected_script_and_not_what_the_failure_has_returned() {
 }
 
 #[test]
-fn a_second_retry_of_one_number_repeats_the_last_try_with_its_dependents() {
+fn second_retry_repeats_the_latest_retry_and_its_dependents() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
@@ -223,7 +223,7 @@ fn a_second_retry_of_one_number_repeats_the_last_try_with_its_dependents() {
 }
 
 #[test]
-fn a_retry_reads_a_corrected_script_and_no_returned_file_of_the_same_directory() {
+fn retry_separates_corrections_from_failed_output_in_one_directory() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);

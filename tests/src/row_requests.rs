@@ -7,7 +7,7 @@ use crate::fixture::sh;
 use crate::hosts::Hosts;
 
 #[test]
-fn each_task_has_the_request_of_its_row_and_the_number_of_its_place() {
+fn each_task_gets_its_rows_resources_and_number() {
     let hosts = Hosts::new();
     let host = hosts.host("owner");
     let master = host.start("p", "master --project p");
@@ -110,7 +110,10 @@ fn a_bad_cell_is_named_and_nothing_runs() {
     ] {
         let result = host.run(format!("run --from-csv t.csv {option} -- echo {{id}}"));
 
-        assert!(result.code > Some(1) && result.stdout.is_empty(), "{result:?}");
+        assert!(
+            result.code > Some(1) && result.stdout.is_empty(),
+            "{result:?}"
+        );
         assert!(result.stderr.contains(message), "{result:?}");
     }
 }

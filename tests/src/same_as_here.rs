@@ -75,7 +75,7 @@ struct Case<'a> {
     /// Existing files, relative to `top`.
     files: Vec<PathBuf>,
     directories: Vec<PathBuf>,
-    made: u32,
+    names_generated: u32,
 }
 
 impl Case<'_> {
@@ -86,7 +86,8 @@ impl Case<'_> {
     /// Fills `top` with random files, directories and symbolic links.
     fn fill(&mut self) {
         for (n, name) in NAMES.into_iter().enumerate() {
-            let relative_path = Self::pick(self.rng, &self.directories).join(OsStr::from_bytes(name));
+            let relative_path =
+                Self::pick(self.rng, &self.directories).join(OsStr::from_bytes(name));
             let path = self.top.join(&relative_path);
             match self.rng.below(8) {
                 0 | 1 => {
@@ -119,9 +120,9 @@ impl Case<'_> {
 
     /// Returns an unused path in a random directory.
     fn new_name(&mut self) -> PathBuf {
-        self.made += 1;
+        self.names_generated += 1;
         let name = NAMES[self.rng.below(NAMES.len() as u64) as usize];
-        let name = [name, format!(".{}", self.made).as_bytes()].concat();
+        let name = [name, format!(".{}", self.names_generated).as_bytes()].concat();
         Self::pick(self.rng, &self.directories).join(OsString::from_vec(name))
     }
 
@@ -129,10 +130,10 @@ impl Case<'_> {
     fn script(&mut self) -> OsString {
         let mut script = Vec::new();
         for _ in 0..=self.rng.below(5) {
-            let file = quoted(Self::pick(self.rng, &self.files));
-            let other = quoted(Self::pick(self.rng, &self.files));
-            let dir = quoted(Self::pick(self.rng, &self.directories));
-            let new = quoted(&self.new_name());
+            let file = shell_quote(Self::pick(self.rng, &self.files));
+            let other = shell_quote(Self::pick(self.rng, &self.files));
+            let dir = shell_quote(Self::pick(self.rng, &self.directories));
+            let new = shell_quote(&self.new_name());
             let parts: [&[u8]; 3] = match self.rng.below(13) {
                 0 => [b"cp ", &file, b" NEW"],
                 1 => [b"cp -p ", &file, b" NEW"],
@@ -148,8 +149,8 @@ impl Case<'_> {
                 11 => [b"sort ", &file, b" > NEW; chmod 700 NEW"],
                 _ => [b"cat ", &file, b" >> OTHER"],
             };
-            let line = replaced(&parts.concat(), b"NEW", &new);
-            script.extend(replaced(&line, b"OTHER", &other));
+            let line = replace_bytes(&parts.concat(), b"NEW", &new);
+            script.extend(replace_bytes(&line, b"OTHER", &other));
             script.push(b'\n');
         }
         script.extend(b"true");
@@ -158,12 +159,12 @@ impl Case<'_> {
 }
 
 /// Quotes a path for a shell, and prepends `./` so that the path cannot be taken for an option.
-fn quoted(name: &Path) -> Vec<u8> {
+fn shell_quote(name: &Path) -> Vec<u8> {
     let name = [b"./", name.as_os_str().as_bytes()].concat();
-    [b"'", &*replaced(&name, b"'", b"'\\''"), b"'"].concat()
+    [b"'", &*replace_bytes(&name, b"'", b"'\\''"), b"'"].concat()
 }
 
-fn replaced(text: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
+fn replace_bytes(text: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     let mut rest = text;
     while !rest.is_empty() {
@@ -209,7 +210,7 @@ fn random_scripts_give_the_same_files_as_without_muster() {
             top: before.clone(),
             files: Vec::new(),
             directories: vec![PathBuf::new()],
-            made: 0,
+            names_generated: 0,
         };
         generator.fill();
         let script = generator.script();
@@ -247,7 +248,11 @@ fn random_scripts_give_the_same_files_as_without_muster() {
         for (name, entry) in &original {
             let is_gone = !expected.contains_key(name);
             let expected_entry = expected.get(name).filter(|_| !is_gone).unwrap_or(entry);
-            assert_eq!(actual.get(name), Some(expected_entry), "{name:?} after {script:?}");
+            assert_eq!(
+                actual.get(name),
+                Some(expected_entry),
+                "{name:?} after {script:?}"
+            );
         }
         for (name, entry) in &expected {
             assert_eq!(actual.get(name), Some(entry), "{name:?} after {script:?}");

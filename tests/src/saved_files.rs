@@ -18,7 +18,7 @@ fn utf_16(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_job_log_that_was_saved_again_is_read_or_refused() {
+fn edited_job_log_is_parsed_or_rejected() {
     let fixture = Fixture::new();
     fixture.write("step", "echo $1 >> ran; test $1 != b\n");
     let run = |options: &str| {
@@ -57,7 +57,7 @@ fn a_job_log_that_was_saved_again_is_read_or_refused() {
 }
 
 #[test]
-fn reads_give_the_same_overlaps_however_they_are_saved() {
+fn sand_finds_the_same_overlaps_in_every_fasta_variant() {
     let (fixture, mut rng) = (Fixture::new(), Rng::new(1));
     let genome = String::from_iter((0..1_400).map(|_| *rng.pick(&['A', 'C', 'G', 'T'])));
     let fasta = |name: fn(usize) -> String| {
@@ -104,7 +104,7 @@ fn reads_give_the_same_overlaps_however_they_are_saved() {
 }
 
 #[test]
-fn each_cell_has_the_whole_result_of_its_own_pair() {
+fn allpairs_handles_duplicate_entries_and_multiline_results() {
     let fixture = Fixture::new();
     for name in ["a", "b", "c", "d"] {
         fixture.write(name, format!("{name}\n"));
@@ -119,7 +119,10 @@ fn each_cell_has_the_whole_result_of_its_own_pair() {
     };
     let full_table = table("whole.csv", "");
     assert_eq!(full_table.matches("\"a\nc\"").count(), 3, "{full_table}");
-    assert!(!full_table.contains(",,") && !full_table.contains(",\r"), "{full_table}");
+    assert!(
+        !full_table.contains(",,") && !full_table.contains(",\r"),
+        "{full_table}"
+    );
     assert_eq!(table("half.csv", "--symmetric"), full_table);
 }
 

@@ -15,7 +15,7 @@ setsid --fork sh -c "$(sed -n 's/^ExecStart=/exec /p' "$HOME/.config/systemd/use
 
 impl Host {
     /// Returns the PID of the only service, if it is running.
-    fn process(&self) -> Option<String> {
+    fn service_pid(&self) -> Option<String> {
         let list = self.run("service list").ended_with(0).stdout;
         let (_, rest) = list.split_once("runs as process ")?;
         Some(rest.split_whitespace().next()?.to_owned())
@@ -23,19 +23,19 @@ impl Host {
 }
 
 #[test]
-fn cron_starts_a_master_again_that_was_killed() {
+fn cron_restarts_a_killed_master() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     let table = host.fixture.path("crontab");
     fs::write(&table, "0 3 * * * backup\n").expect("a file");
     host.run("service install master --project kept --listen 127.0.0.1:0")
         .ended_with(0);
-    let first = until("the service runs", SOON, || host.process());
+    let first = until("the service runs", SOON, || host.service_pid());
     until_true("its master answers", SOON, || {
         host.run("status --project kept").code == Some(0)
     });
     let killed = Command::new("kill").args(["-9", &first]).status();
     assert!(killed.expect("POSIX has it").success());
-    until_true("it is dead", SOON, || host.process().is_none());
+    until_true("it is dead", SOON, || host.service_pid().is_none());
     let lines = fs::read_to_string(&table).expect("a table");
     let line = lines
         .lines()
@@ -51,10 +51,10 @@ fn cron_starts_a_master_again_that_was_killed() {
         assert!(started.expect("util-linux is there").success());
     };
     run_cron_entry();
-    let second = until("it runs again", SOON, || host.process());
+    let second = until("it runs again", SOON, || host.service_pid());
     assert_ne!(first, second);
     run_cron_entry();
-    let listed = until("it is listed", SOON, || host.process());
+    let listed = until("it is listed", SOON, || host.service_pid());
     assert_eq!(listed, second, "it is not started twice");
     host.run("service remove muster-master-kept").ended_with(0);
     let remaining = fs::read_to_string(&table).expect("a table");
@@ -128,7 +128,7 @@ fn a_worker_that_outlives_its_foreman_does_not_hold_the_lock_of_the_service() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     host.run("service install foreman --site campus --listen 127.0.0.1:0 --parent 127.0.0.1:9")
         .ended_with(0);
-    let foreman = until("the service runs", SOON, || host.process());
+    let foreman = until("the service runs", SOON, || host.service_pid());
     until_true("it takes a pool", SOON, || {
         host.run("pool add local --min-workers 1").code == Some(0)
     });
@@ -146,11 +146,14 @@ fn a_worker_that_outlives_its_foreman_does_not_hold_the_lock_of_the_service() {
 }
 
 #[test]
-fn an_installation_applies_what_differs_and_keeps_what_worked_if_it_fails() {
+fn install_applies_changes_and_rolls_back_on_failure() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     let install = |options: &str| host.run(format!("service install master --project p {options}"));
     let occupied_port = UdpSocket::bind("127.0.0.1:0").expect("a port");
-    let occupied_port = format!("--listen {}", occupied_port.local_addr().expect("its address"));
+    let occupied_port = format!(
+        "--listen {}",
+        occupied_port.local_addr().expect("its address")
+    );
     let refused = install(&occupied_port).ended_with(1);
     assert!(refused.stderr.contains("in use"), "{refused:?}");
     assert!(!host.run("service list").stdout.contains("muster-master-p"));
@@ -161,22 +164,22 @@ fn an_installation_applies_what_differs_and_keeps_what_worked_if_it_fails() {
         installed.stderr.contains("unoptimised build"),
         simulated.stderr.contains("unoptimised build"),
     );
-    let first = host.process();
+    let first = host.service_pid();
     install("--listen 127.0.0.1:0").ended_with(0);
-    assert_eq!(host.process(), first, "nothing differs");
+    assert_eq!(host.service_pid(), first, "nothing differs");
     install("--listen 127.0.0.1:0 --max-open-tasks 2").ended_with(0);
     install(&occupied_port).ended_with(1);
-    let before = host.process();
+    let before = host.service_pid();
     host.run("service restart muster-master-p").ended_with(0);
 
-    assert!(first.is_some() && before.is_some() && host.process() != before);
+    assert!(first.is_some() && before.is_some() && host.service_pid() != before);
     let refused = host.run("submit true ::: 1 2 3");
     assert!(refused.stderr.contains("--max-open-tasks"), "{refused:?}");
     host.run("service remove muster-master-p").ended_with(0);
 }
 
 #[test]
-fn a_master_uses_a_new_catalog_and_the_pages_keep_their_link() {
+fn master_adopts_a_new_catalog_and_the_dashboard_keeps_its_url() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     for command in ["master --project p", "catalog start"] {
         let address = muster_testkit::reserve_address();
@@ -191,7 +194,8 @@ fn a_master_uses_a_new_catalog_and_the_pages_keep_their_link() {
     });
     let link = || {
         let stdout = host.run("service install web").ended_with(0).stdout;
-        stdout.lines()
+        stdout
+            .lines()
             .find(|line| line.starts_with("http"))
             .map(str::to_owned)
     };

@@ -76,7 +76,7 @@ fn a_counted_resource_of_a_worker_is_found_through_a_foreman() {
 }
 
 #[test]
-fn tasks_share_a_gpu_by_their_parts_of_it() {
+fn fractional_requests_share_a_gpu() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let master = master.address();

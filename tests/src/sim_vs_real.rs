@@ -45,7 +45,7 @@ fn a_workload_runs_for_real_and_simulated() {
 }
 
 #[test]
-fn the_recorded_runs_with_people_and_pools_can_be_measured_again() {
+fn validate_runs_the_people_and_pool_workloads() {
     let fixture = Fixture::new();
 
     let result = fixture.run(
@@ -88,7 +88,7 @@ fn a_sweep_over_a_job_log_lists_the_tasks_of_each_simulation() {
 }
 
 #[test]
-fn the_scenario_of_a_project_has_the_sizes_of_the_workers_behind_a_foreman() {
+fn sim_from_includes_worker_sizes_behind_a_foreman() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "s", &[master.address()]);
@@ -167,7 +167,7 @@ fn the_directory_that_a_run_has_kept_is_replayed() {
 }
 
 #[test]
-fn the_scenario_of_a_project_has_its_slots_and_dependencies() {
+fn sim_from_includes_slots_and_dependencies() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
@@ -192,7 +192,7 @@ fn the_scenario_of_a_project_has_its_slots_and_dependencies() {
 }
 
 #[test]
-fn the_benchmark_of_scale_measures_each_role_and_both_restarts() {
+fn scale_benchmark_measures_each_role_and_both_restarts() {
     let line = Fixture::new()
         .run(
             "bench scale --workers 6 --foremen 2 --seconds 1 --json",
@@ -216,7 +216,7 @@ fn the_benchmark_of_scale_measures_each_role_and_both_restarts() {
 }
 
 #[test]
-fn the_run_time_of_a_rule_at_a_project_leaves_its_wait_out() {
+fn makeflow_log_run_times_exclude_waiting() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 2);

@@ -6,7 +6,7 @@ use crate::fixture::Fixture;
 use crate::wait::{LONG, SOON};
 
 #[test]
-fn an_error_in_a_scenario_is_one_sentence_with_its_line() {
+fn scenario_error_is_one_line_with_a_line_number() {
     let fixture = Fixture::new();
     let path = fixture.path("mine.toml");
     let name = path.to_string_lossy().into_owned();
@@ -21,17 +21,30 @@ fn an_error_in_a_scenario_is_one_sentence_with_its_line() {
         ),
         ("at_once = 2", "at_once", "line 11"),
     ] {
-        let bad = GOOD.replacen(from, to, 1);
+        let bad = VALID_SCENARIO.replacen(from, to, 1);
         fs::write(&path, &bad).expect("a file");
         let result = fixture.run(format!("sim run {name}"), SOON);
         assert_eq!(result.code, Some(2), "{result:#?}");
         assert_eq!(result.stdout, "");
-        assert!(result.stderr.contains(expected_message), "{to}: {}", result.stderr);
-        assert_eq!(result.stderr.trim_end().lines().count(), 1, "{}", result.stderr);
+        assert!(
+            result.stderr.contains(expected_message),
+            "{to}: {}",
+            result.stderr
+        );
+        assert_eq!(
+            result.stderr.trim_end().lines().count(),
+            1,
+            "{}",
+            result.stderr
+        );
     }
     let result = fixture.run("sim run folding-at-wrok", SOON);
     assert_eq!(result.code, Some(2));
-    assert!(result.stderr.contains("folding-at-work"), "{}", result.stderr);
+    assert!(
+        result.stderr.contains("folding-at-work"),
+        "{}",
+        result.stderr
+    );
 }
 
 /// A smoke test only, because the simulator's own tests run hundreds of seeds in an optimised
@@ -47,7 +60,7 @@ fn chaos_runs_from_the_command_line() {
     }
 }
 
-const GOOD: &str = r#"about = "Ten tasks of a minute on two workers."
+const VALID_SCENARIO: &str = r#"about = "Ten tasks of a minute on two workers."
 [[master]]
 name = "m"
 [[work]]

@@ -15,7 +15,7 @@ use crate::rng::Rng;
 use crate::wait::{LONG, SOON, until_true};
 
 #[test]
-fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
+fn x12_output_is_stored_from_any_site_without_a_copy_at_the_master() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut upper = site(&fixture, "upper", &master.address(), "");
@@ -66,7 +66,7 @@ fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
 }
 
 #[test]
-fn an_output_that_the_storage_has_not_taken_is_stored_later_without_computing() {
+fn failed_write_is_retried_without_rerunning_the_task() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut storage_site = writable_site(&fixture, &master.address());
@@ -300,7 +300,7 @@ fn a_foreman_reports_at_its_start_why_it_cannot_read_a_remote() {
 }
 
 #[test]
-fn arguments_stay_text_in_the_name_and_the_place_of_an_output() {
+fn arguments_in_output_to_are_not_treated_as_patterns() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut storage_site = writable_site(&fixture, &master.address());
@@ -363,7 +363,11 @@ fn x12_a_write_that_would_lose_a_file_is_refused() {
     refused(line("dn:results/x", "x"), "no foreman");
     refused(line("nd:results/../x", "x"), "write it as");
     refused(line("nd:results/x", "{}") + " ::: a b", "placeholder");
-    fs::write(storage_site.state_dir().join("site.toml"), "writers = ['guest']").unwrap();
+    fs::write(
+        storage_site.state_dir().join("site.toml"),
+        "writers = ['guest']",
+    )
+    .unwrap();
     storage_site.kill_and_start();
     wait_for_site(&fixture, "nd", "do not let this person");
 
@@ -374,7 +378,7 @@ fn x12_a_write_that_would_lose_a_file_is_refused() {
 }
 
 #[test]
-fn x12_objects_pass_no_master_while_processes_are_killed() {
+fn x12_objects_bypass_the_master_despite_crashes() {
     if !require_program("object store", "rclone") {
         return;
     }
@@ -391,7 +395,8 @@ fn x12_objects_pass_no_master_while_processes_are_killed() {
     let mut master = Daemon::master(&fixture, "p");
     let options = "--remote-data results=test:bucket --writable-data results";
     let mut sites = ["a", "b"].map(|name| site(&fixture, name, &master.address(), options));
-    let mut workers = [0, 1].map(|index| worker(&fixture, ["a", "b"][index], &sites[index].address()));
+    let mut workers =
+        [0, 1].map(|index| worker(&fixture, ["a", "b"][index], &sites[index].address()));
     wait_for_site(&fixture, "a", "no such file");
     let script = sh(
         "sleep 1; name=$(cat /proc/sys/kernel/random/uuid); echo $name | cat - in > out; echo $name",

@@ -19,7 +19,8 @@ fn a_huge_array_is_submitted_a_window_at_a_time() {
     );
     let result = fixture.run(line, LONG).ended_with(8);
     assert!(
-        result.stdout
+        result
+            .stdout
             .starts_with(&(1..2_000).map(|n| format!("{n}\n")).collect::<String>())
     );
     let submitted = fixture.read("log").lines().count();
@@ -27,7 +28,7 @@ fn a_huge_array_is_submitted_a_window_at_a_time() {
 }
 
 #[test]
-fn a_run_stays_within_the_open_tasks_of_its_master() {
+fn run_respects_max_open_tasks() {
     let fixture = Fixture::new();
     let mut master = Daemon::listening(&fixture, "p", "master --project p --max-open-tasks 20");
     let address = master.address();
@@ -51,7 +52,12 @@ fn workflows_nest_64_deep_here_and_at_workers() {
         [{"command": "echo deep > out", "outputs": ["out"]} for i in [0] if n == 0]}"#;
     fixture.write("w.jx", workflow);
     for options in ["", "--on p"] {
-        let run = |depth| fixture.run(format!("makeflow {options} --jx-define n={depth} w.jx"), LONG);
+        let run = |depth| {
+            fixture.run(
+                format!("makeflow {options} --jx-define n={depth} w.jx"),
+                LONG,
+            )
+        };
         assert!(run(65).ended_with(2).stderr.contains(TOO_DEEP));
         run(64).ended_with(0);
         assert_eq!(fixture.read("out"), "deep\n");

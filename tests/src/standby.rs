@@ -134,7 +134,7 @@ fn a_paused_primary_is_replaced_exits_and_returns_as_the_standby() {
 }
 
 #[test]
-fn a_hand_over_changes_the_roles_of_both_processes_and_back() {
+fn hand_over_swaps_the_roles_in_both_directions() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
     let owner = &pair.owner;
@@ -193,9 +193,12 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
         .map(|entry| entry.path())
         .find(|path| path.join("journal").exists());
     assert!(
-        follower
-            .log()
-            .contains(preserved_state.expect("the later state is kept").to_str().unwrap())
+        follower.log().contains(
+            preserved_state
+                .expect("the later state is kept")
+                .to_str()
+                .unwrap()
+        )
     );
 }
 
@@ -258,7 +261,7 @@ fn only_the_owner_decides_which_host_may_be_the_standby() {
 }
 
 #[test]
-fn a_primary_that_has_lost_its_directory_does_not_start_an_empty_project_under_the_name() {
+fn wiped_primary_refuses_to_start_an_empty_project() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
     pair.owner.output("submit --project p echo kept");
@@ -288,7 +291,8 @@ fn a_submit_whose_files_only_the_lost_primary_had_sends_them_again() {
     pair.catalog.kill();
     pair.masters[1].kill();
     owner.write("input", "sent twice\n");
-    let submit = Running::start(owner.muster(format!("submit {master_option} --input input cat input")));
+    let submit =
+        Running::start(owner.muster(format!("submit {master_option} --input input cat input")));
     until_true("the primary has the task", SOON, || {
         owner.run(format!("status {master_option} --json")).json()["tasks"]["submitted"] == 1
     });
@@ -302,7 +306,7 @@ fn a_submit_whose_files_only_the_lost_primary_had_sends_them_again() {
 }
 
 #[test]
-fn a_workflow_follows_the_primary_with_the_files_between_its_rules() {
+fn workflow_keeps_its_intermediate_files_across_a_takeover() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
     let (owner, home) = (&pair.owner, pair.owner.home.display());

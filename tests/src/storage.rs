@@ -8,19 +8,20 @@ use crate::fixture::{Fixture, finished};
 use crate::wait::{SOON, until_true};
 
 /// The size of the test data, chosen to differ from the size of any of Muster's own files.
-const BYTES: usize = 3_000_017;
+const TEST_DATA_BYTES: usize = 3_000_017;
 
 #[test]
 fn x10_a_lost_file_fails_its_task_by_name_and_the_others_are_delivered() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut worker = Daemon::worker(&fixture, "w", &master.address(), 2);
-    let line = format!("submit --output {{}}.out 'yes | head -c {{}} > {{}}.out' ::: {BYTES} 4");
+    let line =
+        format!("submit --output {{}}.out 'yes | head -c {{}} > {{}}.out' ::: {TEST_DATA_BYTES} 4");
     fixture.run(line, SOON).ended_with(0);
     await_outcomes(&fixture, 2);
     worker.kill();
     master.kill();
-    for file in data_below(&fixture.path("")) {
+    for file in test_data_files(&fixture.path("")) {
         fs::remove_file(file).expect("a file");
     }
     master.start();
@@ -28,7 +29,7 @@ fn x10_a_lost_file_fails_its_task_by_name_and_the_others_are_delivered() {
     let waited = fixture.run("wait", SOON).ended_with(1);
 
     assert!(
-        waited.stderr.contains(&format!("{BYTES}.out")),
+        waited.stderr.contains(&format!("{TEST_DATA_BYTES}.out")),
         "{waited:?}"
     );
     assert_eq!(fixture.read("4.out"), "y\ny\n");
@@ -36,7 +37,7 @@ fn x10_a_lost_file_fails_its_task_by_name_and_the_others_are_delivered() {
 }
 
 #[test]
-fn streams_that_wait_in_the_store_arrive_after_a_restart() {
+fn undelivered_output_survives_a_master_restart() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
@@ -63,20 +64,20 @@ fn streams_that_wait_in_the_store_arrive_after_a_restart() {
 }
 
 #[test]
-fn a_new_master_has_its_files_in_the_scratch_directory_and_finds_them_without_the_variable() {
+fn master_remembers_its_scratch_directory() {
     let mut fixture = Fixture::new();
     let scratch = fixture.path("scratch");
     fixture.set_prefix(vec![
         "env".to_owned(),
         format!("MUSTER_SCRATCH={}", scratch.display()),
     ]);
-    fixture.write("in", vec![7; BYTES]);
+    fixture.write("in", vec![7; TEST_DATA_BYTES]);
     let master = Daemon::master(&fixture, "p");
     fixture.run("submit cksum in", SOON).ended_with(0);
     assert_eq!(
         [
-            data_below(&master.state_dir()).len(),
-            data_below(&scratch).len()
+            test_data_files(&master.state_dir()).len(),
+            test_data_files(&scratch).len()
         ],
         [0, 1]
     );
@@ -93,7 +94,7 @@ fn a_new_master_has_its_files_in_the_scratch_directory_and_finds_them_without_th
 }
 
 #[test]
-fn the_next_worker_of_a_job_removes_the_files_of_a_killed_one_and_then_its_own() {
+fn batch_worker_cleans_up_after_a_killed_worker_and_itself() {
     let mut fixture = Fixture::new();
     let scratch = fixture.path("scratch");
     // Initialize the master before setting `MUSTER_SCRATCH`, so that only the worker's files go to
@@ -107,15 +108,15 @@ fn the_next_worker_of_a_job_removes_the_files_of_a_killed_one_and_then_its_own()
     let mut master = Daemon::master(&fixture, "p");
     let line = format!("worker {} --cores 1", master.address());
     let mut worker = Daemon::mute_with_state(&fixture, "w", line);
-    fixture.write("in", vec![7; BYTES]);
+    fixture.write("in", vec![7; TEST_DATA_BYTES]);
     fixture.run("run --on p cksum in", SOON).ended_with(0);
     worker.kill();
-    assert!(!data_below(&scratch).is_empty());
+    assert!(!test_data_files(&scratch).is_empty());
 
     worker.start();
     fixture.run("run --on p true", SOON).ended_with(0);
     until_true("the files are removed", SOON, || {
-        data_below(&scratch).is_empty()
+        test_data_files(&scratch).is_empty()
     });
     worker.leave();
 
@@ -131,7 +132,7 @@ fn disk_shows_a_cache_and_cleans_it_without_touching_a_result() {
         "w",
         format!("worker {} --cores 1", master.address()),
     );
-    fixture.write("in", vec![7; BYTES]);
+    fixture.write("in", vec![7; TEST_DATA_BYTES]);
     fixture
         .run("submit --output out 'tr \"\\7\" x < in > out'", SOON)
         .ended_with(0);
@@ -145,16 +146,19 @@ fn disk_shows_a_cache_and_cleans_it_without_touching_a_result() {
             .any(|place| place["purpose"] == "master_files"),
         "{report}"
     );
-    assert!(report["bytes"].as_u64() > Some(2 * BYTES as u64), "{report}");
+    assert!(
+        report["bytes"].as_u64() > Some(2 * TEST_DATA_BYTES as u64),
+        "{report}"
+    );
     let workers = fixture.path("state/workers");
-    assert!(!data_below(&workers).is_empty());
+    assert!(!test_data_files(&workers).is_empty());
     until_true("the cache is empty", SOON, || {
         fixture.run("disk --clean", SOON).ended_with(0);
-        data_below(&workers).is_empty()
+        test_data_files(&workers).is_empty()
     });
 
     fixture.run("wait", SOON).ended_with(0);
-    assert!(fixture.read("out") == "x".repeat(BYTES));
+    assert!(fixture.read("out") == "x".repeat(TEST_DATA_BYTES));
 }
 
 #[test]
@@ -188,10 +192,10 @@ fn await_outcomes(fixture: &Fixture, count: u64) {
     });
 }
 
-fn data_below(dir: &Path) -> Vec<PathBuf> {
+fn test_data_files(dir: &Path) -> Vec<PathBuf> {
     let files = files_below(dir).into_iter();
     files
-        .filter(|(_, bytes)| *bytes == BYTES as u64)
+        .filter(|(_, bytes)| *bytes == TEST_DATA_BYTES as u64)
         .map(|(path, _)| path)
         .collect()
 }

@@ -13,7 +13,7 @@ fn start(fixture: &Fixture) -> [Daemon<'_>; 2] {
 }
 
 #[test]
-fn a_result_that_could_not_be_placed_is_placed_later_without_computing() {
+fn unsaved_result_is_saved_later_without_rerunning() {
     for (first, second) in [
         ("run", "run --resume TASK"),
         ("run --on p", "run --on p --resume TASK"),
@@ -74,7 +74,7 @@ fn a_script_of_submits_repeats_only_the_changed_chain() {
 }
 
 #[test]
-fn last_says_when_it_is_not_the_newest_command_and_views_show_bash() {
+fn last_selector_explains_itself_and_commands_are_shown_with_bash() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
     fixture
@@ -119,7 +119,7 @@ fn a_resume_applies_its_limit_to_the_tasks_that_still_wait() {
 }
 
 #[test]
-fn in_place_a_resume_names_a_changed_module_and_repeats_for_an_input_saved_during_the_run() {
+fn in_place_resume_reruns_for_edited_inputs_and_warns_of_other_changes() {
     let fixture = Fixture::new();
     let line = "run --resume-changed --in-place --output out/ sh s ::: deck";
     fixture.write(
@@ -147,7 +147,7 @@ fn in_place_a_resume_names_a_changed_module_and_repeats_for_an_input_saved_durin
 }
 
 #[test]
-fn a_variable_beyond_the_limit_is_named() {
+fn oversized_environment_variable_is_reported() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
     let mut command = fixture.muster("run --on p --in-place true");
@@ -229,7 +229,7 @@ fn a_step_warns_of_an_old_output_until_its_failed_task_succeeds_again() {
 }
 
 #[test]
-fn a_submit_names_failed_predecessors_and_the_project_that_was_probably_meant() {
+fn submit_reports_failed_predecessors_and_suggests_projects() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
     fixture

@@ -9,7 +9,7 @@ use crate::fixture::{Fixture, Running};
 use crate::wait::{LONG, SOON, until_true};
 
 #[test]
-fn a_resumed_run_takes_up_only_the_tasks_that_it_would_submit() {
+fn resume_adopts_only_unchanged_tasks() {
     let first = "--env V=old --input s 'sh s {}' ::: a/in";
     for (second, edit, expected, submitted) in [
         (first, None, "old a\n", 1),
@@ -63,7 +63,7 @@ fn a_resumed_run_takes_up_only_the_tasks_that_it_would_submit() {
 }
 
 #[test]
-fn a_resumed_run_keeps_its_tasks_after_a_new_login_and_waits_for_those_that_it_replaces() {
+fn resume_ignores_login_variables_and_waits_for_replaced_tasks() {
     let script = "trap 'sleep 1; echo partial > out; exit 1' TERM; echo start >> ran; \
                   [ $V = new ] || until [ -e go ]; do sleep 0.05; done; echo complete > out";
     for (value, starts) in [("old", "start\n"), ("new", "start\nstart\n")] {
@@ -118,7 +118,7 @@ fn a_resumed_run_fails_while_its_log_has_a_failure() {
 }
 
 #[test]
-fn a_retry_replaces_the_files_of_the_failure_in_their_directory() {
+fn retry_overwrites_failed_outputs_in_their_output_dir() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
@@ -176,7 +176,7 @@ fn a_retry_does_not_evaluate_a_selection_of_dependencies_again() {
 }
 
 #[test]
-fn a_retry_runs_no_other_row_of_a_table_that_has_changed() {
+fn retry_keeps_its_row_when_the_table_changes() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);

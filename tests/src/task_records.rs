@@ -29,7 +29,7 @@ fn no_more_tasks_run_at_once_than_an_array_allows() {
 }
 
 #[test]
-fn a_killed_run_at_a_standing_master_goes_on_without_running_tasks_twice() {
+fn killed_remote_run_resumes_without_repeating_tasks() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
@@ -50,7 +50,7 @@ fn a_killed_run_at_a_standing_master_goes_on_without_running_tasks_twice() {
 }
 
 #[test]
-fn a_killed_run_goes_on_and_at_most_one_task_a_slot_runs_twice() {
+fn killed_local_run_repeats_at_most_one_task_per_slot() {
     let fixture = Fixture::new();
     // Each task logs its execution, prints a line and writes an output file.
     let with_task = |text: &str| {
@@ -104,7 +104,9 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
     let exit_codes = listed
         .iter()
         .map(|task| (&task["task"], &task["exit_code"]));
-    let exit_codes: Vec<String> = exit_codes.map(|(task, code)| format!("{task} {code}")).collect();
+    let exit_codes: Vec<String> = exit_codes
+        .map(|(task, code)| format!("{task} {code}"))
+        .collect();
     assert_eq!(exit_codes, ["2 3", "4 4"]);
     assert_eq!(listed[0]["command"], "bash -c 'test -e good || exit 3'");
     // Retry from another directory. The tasks must still use the files of the original directory.

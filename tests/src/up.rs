@@ -94,7 +94,7 @@ fn down_keeps_the_queue_and_up_continues_it() {
 }
 
 #[test]
-fn a_run_that_is_told_to_end_does_not_wait_for_a_master_that_is_down() {
+fn terminated_run_exits_although_the_master_is_down() {
     let host = host(&[("crontab", CRONTAB)]);
     host.run("up lab --pool local").ended_with(0);
     let started = host.fixture.path("started");
@@ -113,19 +113,19 @@ fn a_run_that_is_told_to_end_does_not_wait_for_a_master_that_is_down() {
 }
 
 #[test]
-fn up_again_starts_only_what_has_ended() {
+fn repeated_up_restarts_only_dead_services() {
     let host = host(&[]);
     host.run("up lab --pool local").ended_with(0);
-    let before = processes(&host);
+    let before = service_pids(&host);
     let again = host.run("up lab").ended_with(0);
     assert!(again.stdout.contains("(unchanged)"), "{again:?}");
-    assert_eq!(processes(&host), before);
+    assert_eq!(service_pids(&host), before);
 
     kill_process(before[0], Signal::KILL).expect("the foreman runs");
-    until_true("it is dead", SOON, || processes(&host).len() == 1);
+    until_true("it is dead", SOON, || service_pids(&host).len() == 1);
     host.run("up lab").ended_with(0);
 
-    let after = processes(&host);
+    let after = service_pids(&host);
     assert!(after[0] != before[0] && after[1] == before[1], "{after:?}");
     host.run("run --on lab true").ended_with(0);
     host.run("down").ended_with(0);
@@ -145,9 +145,9 @@ fn up_offers_data_until_other_data_are_given() {
 
     host.run(format!("up lab --writable-data a={}", first.display()).as_str())
         .ended_with(0);
-    let before = processes(&host);
+    let before = service_pids(&host);
     host.run("up lab").ended_with(0);
-    assert_eq!(processes(&host), before);
+    assert_eq!(service_pids(&host), before);
     write("a").ended_with(0);
     host.run(format!("up lab --writable-data b={}", second.display()).as_str())
         .ended_with(0);
@@ -191,19 +191,19 @@ fn up_refuses_a_foreman_that_was_started_by_hand() {
     let refused = host.run("up lab --pool local").ended_with(2);
 
     assert!(refused.stderr.contains("started by hand"), "{refused:?}");
-    assert_eq!(processes(&host), []);
+    assert_eq!(service_pids(&host), []);
 }
 
 #[test]
-fn a_port_that_is_taken_is_replaced_also_at_a_later_start() {
+fn occupied_port_is_replaced_even_on_restart() {
     let host = host(&[]);
     // Occupy the default ports. If a bind fails, the port is already taken.
     let _defaults = [9123, 9124].map(|port| UdpSocket::bind(("127.0.0.1", port)));
     host.run("up lab --pool local").ended_with(0);
     let port = || read(&host, "state/masters/lab/port").trim().parse::<u16>();
     let first = port().expect("a port");
-    kill_process(processes(&host)[1], Signal::KILL).expect("the master runs");
-    until_true("it is dead", SOON, || processes(&host).len() == 1);
+    kill_process(service_pids(&host)[1], Signal::KILL).expect("the master runs");
+    until_true("it is dead", SOON, || service_pids(&host).len() == 1);
     let address = ("127.0.0.1", first);
     let _taken = (UdpSocket::bind(address), TcpListener::bind(address));
 
@@ -215,7 +215,7 @@ fn a_port_that_is_taken_is_replaced_also_at_a_later_start() {
 }
 
 #[test]
-fn other_options_replace_the_jobs_that_wait() {
+fn changed_options_replace_queued_jobs() {
     let host = host(&SLURM);
     let up = host.run("up lab --address 127.0.0.1 -- --partition short");
     assert!(up.ended_with(0).stdout.contains("slurm"));
@@ -248,13 +248,16 @@ fn nothing_starts_if_the_batch_system_refuses_or_is_down() {
         .ended_with(2);
 
     assert!(refused.stderr.contains("invalid partition"), "{refused:?}");
-    assert!(during_outage.stderr.contains("--pool local"), "{during_outage:?}");
-    assert_eq!(processes(&host), []);
+    assert!(
+        during_outage.stderr.contains("--pool local"),
+        "{during_outage:?}"
+    );
+    assert_eq!(service_pids(&host), []);
     host.run("down lab").ended_with(2);
 }
 
 #[test]
-fn commands_without_a_cluster_are_no_batch_system() {
+fn detection_skips_a_batch_system_whose_commands_fail() {
     let host = host(&[
         ("sbatch", "exit 1"),
         ("condor_submit", "exit 0"),
@@ -268,7 +271,7 @@ fn commands_without_a_cluster_are_no_batch_system() {
 }
 
 #[test]
-fn a_pool_within_a_job_passes_nothing_of_that_job_on() {
+fn pool_inside_a_batch_job_does_not_leak_job_variables() {
     let host = host(&SLURM);
     let job_variables = [
         ("SLURM_JOB_ID", "17"),
@@ -338,7 +341,7 @@ fn a_second_project_uses_the_first_site_and_down_leaves_no_catalog() {
 
     host.run("down two").ended_with(0);
     host.run("down lab").ended_with(0);
-    assert_eq!(processes(&host), []);
+    assert_eq!(service_pids(&host), []);
 }
 
 #[test]
@@ -365,7 +368,7 @@ fn host(programs: &[(&str, &str)]) -> Host {
 }
 
 /// Returns the PIDs of the running services: the foreman first, then the master.
-fn processes(host: &Host) -> Vec<Pid> {
+fn service_pids(host: &Host) -> Vec<Pid> {
     let list = host.run("service list").ended_with(0).stdout;
     let pid = |rest: &str| Pid::from_raw(rest.split_whitespace().next()?.parse().ok()?);
     list.split("runs as process ")

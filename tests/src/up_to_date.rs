@@ -57,7 +57,8 @@ fn a_rule_runs_again_after_a_change_deep_in_its_directory() {
     fixture.write("d/e/a", "one");
     assert_eq!(make(&fixture), "one");
     assert_is_complete(&fixture);
-    let output_mtime = fs::metadata(fixture.work().join("b")).and_then(|metadata| metadata.modified());
+    let output_mtime =
+        fs::metadata(fixture.work().join("b")).and_then(|metadata| metadata.modified());
     let output_mtime = output_mtime.expect("it was made");
     fixture.write("d/e/a", "two");
     set_time(&fixture, "d/e/a", output_mtime + Duration::from_secs(1));
@@ -114,7 +115,7 @@ fn a_rule_runs_again_after_a_file_of_its_directory_is_replaced_by_an_older_one()
 }
 
 #[test]
-fn a_source_directory_may_hold_outputs_and_files_of_the_future() {
+fn source_directory_may_hold_outputs_and_future_timestamps() {
     let fixture = Fixture::new();
     fixture.write("Makeflow", "b d/out: d\n\tcat d/*.in > b; touch d/out\n");
     fixture.write("d/1.in", "one");
@@ -149,7 +150,7 @@ fn an_output_directory_may_be_a_link_be_read_only_or_hold_a_source() {
 }
 
 #[test]
-fn files_that_no_rule_has_made_survive_failures_and_collection() {
+fn user_files_survive_failures_and_garbage_collection() {
     let fixture = Fixture::new();
     fixture.write(
         "Makeflow",
@@ -166,7 +167,7 @@ fn files_that_no_rule_has_made_survive_failures_and_collection() {
 }
 
 #[test]
-fn a_directory_of_the_user_stays_where_a_rule_has_made_nothing_or_a_file() {
+fn user_directory_at_a_former_output_path_is_kept() {
     for (first, code) in [("false", 1), ("echo 1 > d", 0)] {
         let fixture = Fixture::new();
         fixture.write("Makeflow", format!("d:\n\t{first}\n"));
@@ -176,7 +177,9 @@ fn a_directory_of_the_user_stays_where_a_rule_has_made_nothing_or_a_file() {
         for (word, options) in [("one", ""), ("two", "--sandbox")] {
             let rules = format!("d:\n\tmkdir -p d; echo {word} >> d/x\n");
             fixture.write("Makeflow", rules);
-            fixture.run(format!("makeflow {options}"), LONG).ended_with(0);
+            fixture
+                .run(format!("makeflow {options}"), LONG)
+                .ended_with(0);
             assert_eq!(fixture.read("d/x"), format!("{word}\n"));
             assert_eq!(fixture.read("d/notes"), "mine");
         }
@@ -258,7 +261,7 @@ fn wrappers_and_variables_reach_the_rules_of_nested_workflows() {
 }
 
 #[test]
-fn collection_leaves_a_file_of_the_user_in_an_output_directory() {
+fn garbage_collection_keeps_user_files_in_an_output_directory() {
     let fixture = Fixture::new();
     fixture.write("d/notes", "mine\n");
     fixture.write(
@@ -289,7 +292,7 @@ fn an_output_may_change_between_a_directory_and_a_file_in_it() {
 }
 
 #[test]
-fn the_rule_of_a_killed_run_ends_though_its_command_was_edited() {
+fn leftover_rule_process_is_killed_even_after_an_edit() {
     let fixture = Fixture::new();
     fixture.write(
         "Makeflow",

@@ -71,7 +71,7 @@ fn submit_gated(owner: &Host<'_>, options: &str) {
     owner.output(format!("submit --project p {options} -- {}", sh(&script)));
 }
 
-fn recorded(owner: &Host<'_>) -> BTreeSet<u64> {
+fn running_task_ids(owner: &Host<'_>) -> BTreeSet<u64> {
     let marks = fs::read_dir(owner.home.join("running")).unwrap().flatten();
     marks
         .map(|mark| mark.file_name().to_str().unwrap().parse().unwrap())
@@ -80,16 +80,20 @@ fn recorded(owner: &Host<'_>) -> BTreeSet<u64> {
 
 /// Fills each worker with a four-core task and then with one-core tasks. Returns the ids of the
 /// running tasks.
-fn fill(federation: &Federation<'_>) -> BTreeSet<u64> {
+fn fill_workers(federation: &Federation<'_>) -> BTreeSet<u64> {
     let owner = &federation.owner;
     submit_gated(owner, "--cores 4 --array 1-2");
-    until_true("the wide tasks run", LONG, || recorded(owner).len() == 2);
+    until_true("the wide tasks run", LONG, || {
+        running_task_ids(owner).len() == 2
+    });
     submit_gated(owner, "--array 1-20");
-    until_true("all cores are used", LONG, || recorded(owner).len() == 5);
+    until_true("all cores are used", LONG, || {
+        running_task_ids(owner).len() == 5
+    });
     until_true("the master knows it", SOON, || {
         owner.status("p").unwrap()["phases"]["running"] == 5
     });
-    recorded(owner)
+    running_task_ids(owner)
 }
 
 #[test]
@@ -97,7 +101,7 @@ fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
     let hosts = Hosts::new();
     let federation = start(&hosts);
     let (owner, observer) = (&federation.owner, &federation.observer);
-    let running = fill(&federation);
+    let running = fill_workers(&federation);
     owner.output("submit --project p --after 22 true");
 
     let text = observer.output("status --project p");
@@ -247,7 +251,7 @@ fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
     let hosts = Hosts::new();
     let federation = start(&hosts);
     let observer = &federation.observer;
-    fill(&federation);
+    fill_workers(&federation);
     let pages = Pages::serve(observer.muster("web --project p"));
     let page = until("the catalog is shown", SOON, || {
         Some(pages.get("/federation")).filter(|page| page.contains("leader"))
@@ -287,7 +291,7 @@ fn a_nested_site_has_its_own_workers_and_is_named_when_it_is_silent() {
     let hosts = Hosts::new();
     let federation = start(&hosts);
     let observer = &federation.observer;
-    fill(&federation);
+    fill_workers(&federation);
     until_true("each site has one worker", SOON, || {
         let status = observer.status("p").unwrap();
         let pools = status["pools"].as_array().unwrap().iter();
@@ -323,7 +327,7 @@ fn a_nested_site_has_its_own_workers_and_is_named_when_it_is_silent() {
 }
 
 #[test]
-fn a_second_run_of_a_straggler_takes_nothing_from_the_queued_tasks() {
+fn speculative_copy_does_not_distort_task_counts() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
     let master = owner.start_registered("p");
@@ -356,11 +360,11 @@ fn a_second_run_of_a_straggler_takes_nothing_from_the_queued_tasks() {
 }
 
 #[test]
-fn cancelled_tasks_are_no_lost_attempts_and_retried_ones_count_as_submitted() {
+fn cancellations_are_not_losses_and_retries_count_as_submitted() {
     let hosts = Hosts::new();
     let federation = start(&hosts);
     let owner = &federation.owner;
-    fill(&federation);
+    fill_workers(&federation);
 
     owner.output("cancel all --project p");
     owner.output("retry cancelled --project p");
@@ -378,7 +382,7 @@ fn cancelled_tasks_are_no_lost_attempts_and_retried_ones_count_as_submitted() {
 }
 
 #[test]
-fn a_paused_pool_is_a_warning_of_the_federation() {
+fn federation_page_warns_of_a_paused_pool() {
     let hosts = Hosts::new();
     let federation = start(&hosts);
     let owner = &federation.owner;
@@ -398,11 +402,11 @@ fn a_paused_pool_is_a_warning_of_the_federation() {
 }
 
 #[test]
-fn f6_a_project_sees_how_many_tasks_of_others_run_and_not_which() {
+fn f6_project_sees_only_the_count_of_other_projects_tasks() {
     let hosts = Hosts::new();
     let federation = start(&hosts);
     let _other = federation.owner.start_registered("q");
-    fill(&federation);
+    fill_workers(&federation);
 
     let workers = until("q has the site", LONG, || {
         let listed = federation.observer.run("workers --project q --json").json();

@@ -204,7 +204,7 @@ fn a_later_wait_warns_of_a_pattern_that_has_matched_nothing() {
 }
 
 #[test]
-fn a_run_whose_result_a_wait_has_taken_says_so_and_resumes() {
+fn run_reports_a_result_collected_by_another_wait() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut running = Running::start(fixture.muster("run --on p --joblog log echo result"));
@@ -225,7 +225,7 @@ fn a_run_whose_result_a_wait_has_taken_says_so_and_resumes() {
 }
 
 #[test]
-fn the_name_and_the_address_of_a_master_have_one_last_submit() {
+fn last_is_the_same_by_project_name_and_by_address() {
     let fixture = Fixture::new();
     let (mut master, _worker) = start(&fixture);
     run(&fixture, "submit true", 0);
@@ -258,7 +258,10 @@ fn equal_failures_are_reported_once_with_their_count_and_numbers() {
             assert_eq!(result.stderr.matches(text).count(), 1, "{text}: {result:?}");
         }
         let task_lines = result.stderr.lines().filter(|line| *line == "no licence");
-        assert_eq!((result.stdout.lines().count(), task_lines.count()), (30, 30));
+        assert_eq!(
+            (result.stdout.lines().count(), task_lines.count()),
+            (30, 30)
+        );
     }
 }
 
@@ -282,7 +285,7 @@ fn the_status_leaves_out_failures_that_a_retry_has_repeated() {
 }
 
 #[test]
-fn an_output_that_could_not_be_placed_fails_each_wait() {
+fn unsaved_output_fails_every_wait() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
     fixture.write("file", "");
@@ -345,7 +348,7 @@ fn run(fixture: &Fixture, line: &str, code: i32) -> Ran {
 }
 
 #[test]
-fn a_wait_ends_with_its_failures_and_a_stopped_project_is_named() {
+fn wait_prints_failures_last_and_status_explains_a_stopped_project() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "lab");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
@@ -372,7 +375,8 @@ fn a_wait_ends_with_its_failures_and_a_stopped_project_is_named() {
         kill $!; wait; $MUSTER status";
     let result = crate::fixture::finished(crate::exec::script(&fixture, text), SOON);
     assert!(
-        result.stderr
+        result
+            .stderr
             .contains("`muster master --project lab` starts the master"),
         "{result:?}"
     );

@@ -39,7 +39,10 @@ impl Web {
                 answer(stream, &page, &log);
             }
         });
-        Web { address, asked: offsets }
+        Web {
+            address,
+            asked: offsets,
+        }
     }
 
     /// Returns the URL of the served file.
@@ -82,7 +85,8 @@ fn answer(mut stream: TcpStream, page: &Page, log: &Mutex<Vec<usize>>) {
             total - 1
         ),
     };
-    let head = format!("HTTP/1.1 {status}\r\nContent-Length: {remaining}\r\nConnection: close\r\n\r\n");
+    let head =
+        format!("HTTP/1.1 {status}\r\nContent-Length: {remaining}\r\nConnection: close\r\n\r\n");
     // Ignore write errors, because the client may close the connection early.
     let sent = stream.write_all(head.as_bytes());
     let sent = sent.and_then(|()| stream.write_all(&contents[from..end]));

@@ -34,7 +34,10 @@ fn a_task_sees_the_workers_environment_without_secrets_of_muster() {
     let outcome = result.last_json();
     let output = outcome["stdout"].as_str().expect("text");
     for hidden in ["swordfish", "MUSTER_KEYS", "MUSTER_STATE"] {
-        assert!(!output.contains(hidden), "{hidden} is not for tasks: {output}");
+        assert!(
+            !output.contains(hidden),
+            "{hidden} is not for tasks: {output}"
+        );
     }
     for expected in [
         "MUSTER_TASK_ID=1",
@@ -89,7 +92,10 @@ fn a_task_that_changes_its_input_does_not_affect_the_next() {
             ),
             SOON,
         );
-        result.last_json()["stdout"].as_str().expect("text").to_owned()
+        result.last_json()["stdout"]
+            .as_str()
+            .expect("text")
+            .to_owned()
     };
     assert_eq!(submit("cat shared.txt"), "original\n");
     // The attempt to change the input may fail; the next task must see the original.
@@ -165,7 +171,7 @@ fn a_worker_leaves_within_its_time_limit() {
 }
 
 #[test]
-fn a_copy_with_the_name_of_work_queues_worker_is_a_worker() {
+fn executable_named_work_queue_worker_runs_a_worker() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
@@ -174,7 +180,9 @@ fn a_copy_with_the_name_of_work_queues_worker_is_a_worker() {
     let line = format!("-t 24h --wall-time 1h {}", address.replace(':', " "));
     let template = fixture.muster(line);
     let mut command = Command::new(copy);
-    command.args(template.get_args()).current_dir(fixture.work());
+    command
+        .args(template.get_args())
+        .current_dir(fixture.work());
     command.envs(
         template
             .get_envs()
@@ -187,7 +195,7 @@ fn a_copy_with_the_name_of_work_queues_worker_is_a_worker() {
 
 /// A task that exceeds its memory limit is killed without affecting other tasks (guarantee W3).
 #[test]
-fn a_task_that_takes_too_much_memory_ends_alone_with_both_numbers() {
+fn memory_limit_kills_only_the_offending_task() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();

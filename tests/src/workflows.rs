@@ -22,7 +22,7 @@ fn runs(fixture: &Fixture) -> Vec<String> {
 }
 
 #[test]
-fn a_killed_workflow_goes_on_without_running_a_complete_rule_again() {
+fn killed_workflow_resumes_without_repeating_finished_rules() {
     let fixture = Fixture::new();
     let mut text = String::new();
     for rule in 0..60 {
@@ -30,7 +30,8 @@ fn a_killed_workflow_goes_on_without_running_a_complete_rule_again() {
             0..6 => String::new(),
             _ => format!("f{}", rule - 6),
         };
-        text += &format!("f{rule}: {dependency}\n\techo {rule} >> runs; sleep 0.02; touch f{rule}\n");
+        text +=
+            &format!("f{rule}: {dependency}\n\techo {rule} >> runs; sleep 0.02; touch f{rule}\n");
     }
     fixture.write("Makeflow", text);
     let log = fixture.work().join("Makeflow.makeflowlog");
@@ -105,11 +106,14 @@ fn a_failed_rule_is_named_and_the_others_run() {
     assert_eq!(fixture.read("makeflow.failed.0/stderr"), "why\n");
     fixture.write("Makeflow", "a: b\n\ttouch a\nc d\n");
     let syntax_error = fixture.run("makeflow", SOON).ended_with(2);
-    assert!(syntax_error.stderr.contains("line 3, column"), "{syntax_error:?}");
+    assert!(
+        syntax_error.stderr.contains("line 3, column"),
+        "{syntax_error:?}"
+    );
 }
 
 /// Runs a workflow command with `-T wq` and one worker, and checks that the command succeeds.
-fn at_a_worker(fixture: &Fixture, line: &str) {
+fn run_on_worker(fixture: &Fixture, line: &str) {
     let command = Running::start(fixture.muster(format!("{line} -T wq -Z port").as_str()));
     let port = fixture.work().join("port");
     let port = until("the port is known", SOON, || fs::read_to_string(&port).ok());
@@ -121,7 +125,7 @@ fn at_a_worker(fixture: &Fixture, line: &str) {
 }
 
 #[test]
-fn tables_are_the_same_here_and_at_workers() {
+fn allpairs_and_wavefront_match_locally_and_on_workers() {
     let fixture = Fixture::new();
     for member in 1..=6 {
         fixture.write(&format!("m{member}"), format!("{member}\n"));
@@ -136,7 +140,7 @@ fn tables_are_the_same_here_and_at_workers() {
     fixture
         .run("allpairs -o here.csv set set ./times", SOON)
         .ended_with(0);
-    at_a_worker(&fixture, "allpairs -x 4 -y 4 -o there.csv set set ./times");
+    run_on_worker(&fixture, "allpairs -x 4 -y 4 -o there.csv set set ./times");
     assert_eq!(fixture.read("here.csv"), fixture.read("there.csv"));
     assert!(fixture.read("here.csv").contains("m6,6,12,18,24,30,36"));
 
@@ -146,7 +150,7 @@ fn tables_are_the_same_here_and_at_workers() {
     fixture
         .run("wavefront ./sum 6 6 borders here", SOON)
         .ended_with(0);
-    at_a_worker(&fixture, "wavefront -b 4 ./sum 6 6 borders there");
+    run_on_worker(&fixture, "wavefront -b 4 ./sum 6 6 borders there");
     let sorted = |name: &str| {
         let text = fixture.read(name);
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
@@ -159,7 +163,7 @@ fn tables_are_the_same_here_and_at_workers() {
 }
 
 #[test]
-fn a_table_goes_on_where_it_was_interrupted() {
+fn allpairs_resumes_after_an_interruption() {
     let fixture = Fixture::new();
     fixture.write("set", "a\nb\nc\nd\n");
     for member in ["a", "b", "c", "d"] {
@@ -183,7 +187,7 @@ fn a_table_goes_on_where_it_was_interrupted() {
 }
 
 #[test]
-fn scripts_find_the_programs_under_their_old_names() {
+fn links_provide_the_original_command_names() {
     let fixture = Fixture::new();
     fixture.run("links bin", SOON).ended_with(0);
     let bin = fixture.work().join("bin");
@@ -217,7 +221,7 @@ fn scripts_find_the_programs_under_their_old_names() {
 }
 
 #[test]
-fn a_project_goes_on_with_the_rules_of_a_command_that_was_killed() {
+fn master_finishes_the_rules_of_a_killed_workflow() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);

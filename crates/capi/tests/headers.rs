@@ -8,9 +8,9 @@ use cbindgen::{Builder, Config};
 
 #[test]
 fn headers_match_the_sources() {
-    check("muster", "", "native", "error task result queue run_all");
-    check("rmsummary", "cctools/", "work_queue", "resources");
-    check(
+    check_header("muster", "", "native", "error task result queue run_all");
+    check_header("rmsummary", "cctools/", "work_queue", "resources");
+    check_header(
         "work_queue",
         "cctools/",
         "work_queue",
@@ -18,7 +18,7 @@ fn headers_match_the_sources() {
     );
 }
 
-fn check(name: &str, dir: &str, module: &str, files: &str) {
+fn check_header(name: &str, dir: &str, module: &str, files: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut config =
         Config::from_file(root.join(format!("cbindgen/{name}.toml"))).expect("its settings");
@@ -41,7 +41,7 @@ fn check(name: &str, dir: &str, module: &str, files: &str) {
         .expect("the sources are valid")
         .write(&mut bytes);
     let mut header = String::from_utf8(bytes).expect("a text");
-    for (generated, replacement) in SPELLINGS {
+    for (generated, replacement) in REPLACEMENTS {
         header = header.replace(generated, replacement);
     }
     let path = root.join(format!("include/{dir}{name}.h"));
@@ -56,7 +56,7 @@ fn check(name: &str, dir: &str, module: &str, files: &str) {
 
 /// Text replacements applied to cbindgen's output. They translate the string wrappers that cbindgen
 /// does not know, and remove `const` from handles that use interior mutability.
-const SPELLINGS: [(&str, &str); 7] = [
+const REPLACEMENTS: [(&str, &str); 7] = [
     ("const Text *", "const char *const *"),
     ("OwnedText ", "char *"),
     ("Text ", "const char *"),

@@ -32,7 +32,11 @@ fn body_to_raft(body: MessageBody, raft_message: &mut RaftMessage) -> Option<Mes
             commit,
             entries,
         } => {
-            (raft_message.index, raft_message.log_term, raft_message.commit) = (index, log_term, commit);
+            (
+                raft_message.index,
+                raft_message.log_term,
+                raft_message.commit,
+            ) = (index, log_term, commit);
             raft_message.set_entries(
                 entries
                     .into_iter()
@@ -52,7 +56,12 @@ fn body_to_raft(body: MessageBody, raft_message: &mut RaftMessage) -> Option<Mes
             hint_term,
             commit,
         } => {
-            (raft_message.index, raft_message.reject_hint, raft_message.log_term, raft_message.commit) = (index, hint, hint_term, commit);
+            (
+                raft_message.index,
+                raft_message.reject_hint,
+                raft_message.log_term,
+                raft_message.commit,
+            ) = (index, hint, hint_term, commit);
             raft_message.reject = true;
             MessageType::MsgAppendResponse
         }
@@ -93,7 +102,12 @@ fn vote_to_raft(body: &MessageBody, raft_message: &mut RaftMessage) -> Option<Me
             commit,
             commit_term,
         } => {
-            (raft_message.index, raft_message.log_term, raft_message.commit, raft_message.commit_term) = (index, log_term, commit, commit_term);
+            (
+                raft_message.index,
+                raft_message.log_term,
+                raft_message.commit,
+                raft_message.commit_term,
+            ) = (index, log_term, commit, commit_term);
             Some(match kind {
                 VoteKind::PreVote => MessageType::MsgRequestPreVote,
                 VoteKind::Vote => MessageType::MsgRequestVote,
@@ -105,7 +119,11 @@ fn vote_to_raft(body: &MessageBody, raft_message: &mut RaftMessage) -> Option<Me
                 commit_term,
             } = result
             {
-                (raft_message.reject, raft_message.commit, raft_message.commit_term) = (true, commit, commit_term);
+                (
+                    raft_message.reject,
+                    raft_message.commit,
+                    raft_message.commit_term,
+                ) = (true, commit, commit_term);
             }
             Some(match kind {
                 VoteKind::PreVote => MessageType::MsgRequestPreVoteResponse,
@@ -142,7 +160,11 @@ pub(crate) fn snapshot_message_to_raft(
 /// Converts a Raft library message to its wire form. Returns `None` for snapshots, which are sent
 /// separately in chunks, and for message types that the catalog never sends.
 pub(crate) fn message_from_raft(raft_message: RaftMessage) -> Option<Message> {
-    let (from, to, term) = (NodeId(raft_message.from), NodeId(raft_message.to), raft_message.term);
+    let (from, to, term) = (
+        NodeId(raft_message.from),
+        NodeId(raft_message.to),
+        raft_message.term,
+    );
     let body = body_from_raft(raft_message)?;
     Some(Message {
         from,
@@ -158,7 +180,11 @@ fn body_from_raft(mut raft_message: RaftMessage) -> Option<MessageBody> {
             index: raft_message.index,
             log_term: raft_message.log_term,
             commit: raft_message.commit,
-            entries: raft_message.take_entries().into_iter().map(entry_from_raft).collect(),
+            entries: raft_message
+                .take_entries()
+                .into_iter()
+                .map(entry_from_raft)
+                .collect(),
         },
         MessageType::MsgAppendResponse if raft_message.reject => MessageBody::AppendRejected {
             index: raft_message.index,
@@ -180,8 +206,12 @@ fn body_from_raft(mut raft_message: RaftMessage) -> Option<MessageBody> {
         },
         MessageType::MsgRequestPreVote => request_vote_from_raft(VoteKind::PreVote, &raft_message),
         MessageType::MsgRequestVote => request_vote_from_raft(VoteKind::Vote, &raft_message),
-        MessageType::MsgRequestPreVoteResponse => vote_response_from_raft(VoteKind::PreVote, &raft_message),
-        MessageType::MsgRequestVoteResponse => vote_response_from_raft(VoteKind::Vote, &raft_message),
+        MessageType::MsgRequestPreVoteResponse => {
+            vote_response_from_raft(VoteKind::PreVote, &raft_message)
+        }
+        MessageType::MsgRequestVoteResponse => {
+            vote_response_from_raft(VoteKind::Vote, &raft_message)
+        }
         MessageType::MsgReadIndex => MessageBody::ReadIndex {
             context: raft_message.entries.first()?.data.to_vec(),
         },
@@ -263,7 +293,8 @@ pub(crate) fn entry_from_raft(raft_entry: RaftEntry) -> Entry {
 
 pub(crate) fn hard_state_to_raft(hard_state: HardState) -> RaftHardState {
     let mut raft_state = RaftHardState::default();
-    (raft_state.term, raft_state.vote, raft_state.commit) = (hard_state.term, hard_state.vote.0, hard_state.commit);
+    (raft_state.term, raft_state.vote, raft_state.commit) =
+        (hard_state.term, hard_state.vote.0, hard_state.commit);
     raft_state
 }
 

@@ -88,7 +88,9 @@ impl Directory {
             (_, CatalogCommand::OpenSession) => self.open_session(index, requester),
             (Some(command_id), command) => self.run_once(index, command_id, requester, command),
             // Only the catalog's internal commands may omit the id, because they are idempotent.
-            (None, command) if requester.role == Role::Catalog => self.run_command(requester, command),
+            (None, command) if requester.role == Role::Catalog => {
+                self.run_command(requester, command)
+            }
             (None, _) => CommandReply::Refused(Refusal::NotAllowed),
         }
     }
@@ -154,17 +156,25 @@ impl Directory {
                 record,
                 expect,
             } => self.set_primary(requester, *master, record, *expect),
-            CatalogCommand::Register { key, value, lease } => self.register(requester, key, value, *lease),
+            CatalogCommand::Register { key, value, lease } => {
+                self.register(requester, key, value, *lease)
+            }
             CatalogCommand::Renew { key, value } => self.renew(requester, key, value.as_ref()),
             CatalogCommand::Remove { key } => self.remove(requester, key),
-            CatalogCommand::Invite { hash, grant, lease } => self.invite(requester, hash, grant, *lease),
+            CatalogCommand::Invite { hash, grant, lease } => {
+                self.invite(requester, hash, grant, *lease)
+            }
             CatalogCommand::Redeem { hash } => return self.redeem(hash),
             CatalogCommand::MoveReplica { node, addresses } => {
-                return self.move_member(requester, *node, addresses);
+                return self.set_member_addresses(requester, *node, addresses);
             }
-            CatalogCommand::Put { key, value, expect } => self.put_setting(requester, key, value, *expect),
+            CatalogCommand::Put { key, value, expect } => {
+                self.put_setting(requester, key, value, *expect)
+            }
             CatalogCommand::Delete { key, expect } => self.delete(requester, key, *expect),
-            CatalogCommand::SetCommandVersion { version } => self.set_command_version(requester, *version),
+            CatalogCommand::SetCommandVersion { version } => {
+                self.set_command_version(requester, *version)
+            }
             CatalogCommand::Expire { key, renewals } => self.expire(requester, key, *renewals),
             CatalogCommand::OpenSession | CatalogCommand::CheckHash { .. } => Ok(0),
         };
@@ -177,7 +187,13 @@ impl Directory {
         }
     }
 
-    fn register(&mut self, requester: &Peer, key: &Key, value: &Value, lease: Span) -> CommandResult {
+    fn register(
+        &mut self,
+        requester: &Peer,
+        key: &Key,
+        value: &Value,
+        lease: Span,
+    ) -> CommandResult {
         let is_role_allowed = match key.kind {
             KeyKind::Project => matches!(requester.role, Role::Master | Role::User),
             KeyKind::Site | KeyKind::Foreman => requester.role == Role::Foreman,
@@ -193,7 +209,7 @@ impl Directory {
         let Some(old) = self.items.get(key) else {
             let item = self.new_item(requester, value.clone(), Some(lease));
             return self
-                .check_room(key, &item)
+                .check_capacity(key, &item)
                 .map(|()| self.insert_item(key.clone(), item));
         };
         let item = self.renewed_item(requester, key, old, Some(value), Some(lease))?;
@@ -221,8 +237,9 @@ impl Directory {
         );
         require_allowed(is_leased_kind)?;
         // All foremen of a site may update the site; any other name has one owner.
-        let is_shared_site =
-            key.kind == KeyKind::Site && old.owner.site == requester.site && requester.role == Role::Foreman;
+        let is_shared_site = key.kind == KeyKind::Site
+            && old.owner.site == requester.site
+            && requester.role == Role::Foreman;
         if old.owner != *requester && !is_shared_site {
             return Err(Refusal::OwnedByOther);
         }
@@ -239,7 +256,7 @@ impl Directory {
             item.version += 1;
             item.changed = Revision(self.revision.0 + 1);
         }
-        self.check_room(key, &item).map(|()| item)
+        self.check_capacity(key, &item).map(|()| item)
     }
 
     fn remove(&mut self, requester: &Peer, key: &Key) -> CommandResult {
@@ -255,14 +272,20 @@ impl Directory {
         Ok(0)
     }
 
-    fn invite(&mut self, requester: &Peer, hash: &[u8; 32], grant: &Grant, lease: Span) -> CommandResult {
+    fn invite(
+        &mut self,
+        requester: &Peer,
+        hash: &[u8; 32],
+        grant: &Grant,
+        lease: Span,
+    ) -> CommandResult {
         require_allowed(requester.role == Role::User)?;
         let key = token_key(hash);
         if self.items.contains_key(&key) {
             return Err(Refusal::OwnedByOther);
         }
         let item = self.new_item(requester, Value::Token(grant.clone()), Some(lease));
-        self.check_room(&key, &item)
+        self.check_capacity(&key, &item)
             .map(|()| self.insert_item(key, item))
     }
 
@@ -287,7 +310,7 @@ impl Directory {
         let Some(old) = self.items.get(key) else {
             let item = self.new_item(requester, value.clone(), None);
             return self
-                .check_room(key, &item)
+                .check_capacity(key, &item)
                 .map(|()| self.insert_item(key.clone(), item));
         };
         let item = Item {
@@ -296,7 +319,7 @@ impl Directory {
             version: old.version + 1,
             ..old.clone()
         };
-        self.check_room(key, &item)
+        self.check_capacity(key, &item)
             .map(|()| self.insert_item(key.clone(), item))
     }
 
@@ -309,7 +332,12 @@ impl Directory {
         Ok(0)
     }
 
-    fn check_may_set(&self, requester: &Peer, key: &Key, expect: Precondition) -> Result<(), Refusal> {
+    fn check_may_set(
+        &self,
+        requester: &Peer,
+        key: &Key,
+        expect: Precondition,
+    ) -> Result<(), Refusal> {
         require_allowed(requester.role == Role::User)?;
         require_allowed(matches!(
             key.kind,
@@ -359,7 +387,7 @@ impl Directory {
     }
 
     /// Checks that storing `item` under `key` keeps the directory within its count and size limits.
-    fn check_room(&self, key: &Key, item: &Item) -> Result<(), Refusal> {
+    fn check_capacity(&self, key: &Key, item: &Item) -> Result<(), Refusal> {
         let old = self.items.get(key).map(|old| hash_and_size(key, old).1);
         let count = self.count_by_kind.get(&key.kind).copied().unwrap_or(0);
         let bytes = self.item_bytes - old.unwrap_or(0) + hash_and_size(key, item).1;

@@ -58,14 +58,14 @@ impl CatalogReplica {
         request: ForwardedRequest,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        self.give_up_forwarded(out);
+        self.fail_orphaned_forwards(out);
         let leader = NodeId(self.raft_node.raft.leader_id);
         self.requests.remove(request.id);
         (self.requests).insert(request.id, request.until, RequestStage::Proposed);
         self.forwarding.leader = Some(leader);
         self.forwarding.sent.insert(request.id);
         let body = MessageBody::Forward {
-            number: self.number_on_links(request.id),
+            number: self.wire_request_number(request.id),
             requester: request.requester,
             timeout: request.until.since(now),
             operation: Box::new(request.operation),
@@ -82,7 +82,7 @@ impl CatalogReplica {
         out: &mut Vec<ReplicaOutput>,
     ) {
         self.forwarding.received_count += 1;
-        let id = RequestId(RECEIVED_FIRST + self.forwarding.received_count);
+        let id = RequestId(FORWARDED_ID_BASE + self.forwarding.received_count);
         self.forwarding.received.insert(id, (from, incoming.id.0));
         self.handle_request(now, IncomingRequest { id, ..incoming }, out);
     }
@@ -95,7 +95,7 @@ impl CatalogReplica {
         response: Response,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let request = RequestId(self.number_on_links(RequestId(number)));
+        let request = RequestId(self.wire_request_number(RequestId(number)));
         if self.forwarding.leader != Some(from) || !self.forwarding.sent.remove(&request) {
             return;
         }
@@ -111,7 +111,7 @@ impl CatalogReplica {
 
     /// Fails all forwarded requests with `OutcomeUnknown` if the leader has changed or
     /// disconnected. Also stops tracking requests that are already answered.
-    pub(crate) fn give_up_forwarded(&mut self, out: &mut Vec<ReplicaOutput>) {
+    pub(crate) fn fail_orphaned_forwards(&mut self, out: &mut Vec<ReplicaOutput>) {
         let (forwarding, leader) = (&mut self.forwarding, NodeId(self.raft_node.raft.leader_id));
         if forwarding.leader != Some(leader) || !forwarding.takers.contains(&leader) {
             for request in std::mem::take(&mut forwarding.sent) {
@@ -126,7 +126,7 @@ impl CatalogReplica {
 
     /// Rewrites each response to a forwarded request into a message to the replica that forwarded
     /// it.
-    pub(crate) fn return_responses(&mut self, outputs: &mut [ReplicaOutput]) {
+    pub(crate) fn route_forwarded_responses(&mut self, outputs: &mut [ReplicaOutput]) {
         for output in outputs {
             if let ReplicaOutput::Respond { request, response } = output
                 && let Some((node, number)) = self.forwarding.received.remove(request)
@@ -139,7 +139,7 @@ impl CatalogReplica {
 
     /// Converts a local request id to its wire number, or back. Mixing in `process_run` keeps a
     /// response to an earlier process of this replica from matching a current request.
-    fn number_on_links(&self, request: RequestId) -> u64 {
+    fn wire_request_number(&self, request: RequestId) -> u64 {
         request.0 ^ self.process_run
     }
 
@@ -169,6 +169,6 @@ impl CatalogReplica {
 
 /// The base of the ids given to requests that other replicas forward. It is above the range that
 /// the driver uses for client requests.
-const RECEIVED_FIRST: u64 = 1 << 63;
+const FORWARDED_ID_BASE: u64 = 1 << 63;
 /// The cap on the round-trip time from which timeouts are derived.
 const ROUND_TRIP_MAX: Span = Span::millis(1_500);

@@ -77,7 +77,7 @@ impl RegistrationLeases {
     /// `EXPIRE_RETRY`, because a proposal can be lost.
     pub(crate) fn take_expired(&mut self, now: Time) -> Vec<CatalogCommand> {
         let mut commands = Vec::new();
-        while commands.len() < EXPIRED_PER_TURN_MAX
+        while commands.len() < EXPIRIES_PER_TICK_MAX
             && let Some((deadline, key)) = self.deadlines.first().cloned()
             && deadline <= now
         {
@@ -102,6 +102,6 @@ impl RegistrationLeases {
 }
 
 /// The maximum number of lease expiries proposed in one tick.
-const EXPIRED_PER_TURN_MAX: usize = 256;
+const EXPIRIES_PER_TICK_MAX: usize = 256;
 /// The delay before a lease's expiry is proposed again.
 const EXPIRE_RETRY: Span = Span::secs(5);

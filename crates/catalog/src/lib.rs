@@ -229,7 +229,7 @@ pub struct CatalogReplica {
     leases: RegistrationLeases,
     /// Internal commands waiting to be proposed, each with the request, if any, to answer once it
     /// is applied.
-    own_commands: Vec<(Option<RequestId>, CatalogCommand)>,
+    internal_commands: Vec<(Option<RequestId>, CatalogCommand)>,
     pending_change: Option<PendingChange>,
     /// Recent `(log index, state hash)` pairs, to compare with the leader's hashes.
     recent_hashes: VecDeque<(u64, u64)>,
@@ -242,7 +242,7 @@ pub struct CatalogReplica {
     /// snapshot that does not list it.
     needs_snapshot: bool,
     /// Snapshots being sent, with their time-outs.
-    snapshots_out: BTreeMap<NodeId, Time>,
+    outgoing_snapshots: BTreeMap<NodeId, Time>,
     /// When this replica last heard from the leader or, if it is the leader, from a follower.
     last_contact: Time,
     next_tick: Time,
@@ -318,14 +318,14 @@ impl CatalogReplica {
             forwarding: Forwarding::default(),
             reads: PendingReads::default(),
             leases: RegistrationLeases::default(),
-            own_commands: Vec::new(),
+            internal_commands: Vec::new(),
             pending_change: None,
             recent_hashes: VecDeque::new(),
             incoming_snapshot: None,
             received_directory: None,
             needs_commit_record: false,
             needs_snapshot: false,
-            snapshots_out: BTreeMap::new(),
+            outgoing_snapshots: BTreeMap::new(),
             last_contact: now,
             next_tick: now,
             stepped_bytes: 0,
@@ -433,7 +433,7 @@ impl Machine for CatalogReplica {
             ReplicaInput::Request(request) => self.handle_request(now, request, out),
             ReplicaInput::CancelRequest { request } => self.requests.cancel(request),
         }
-        self.return_responses(&mut out[first_output..]);
+        self.route_forwarded_responses(&mut out[first_output..]);
         if !self.is_halted {
             self.set_election_timeout();
         }

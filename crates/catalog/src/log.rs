@@ -156,7 +156,7 @@ impl Storage for Log {
         let max = max_size.into().unwrap_or(u64::MAX);
         let (mut bytes, mut batch) = (0, Vec::new());
         for entry in self.entries.range(range) {
-            bytes += (entry.data.len() + entry.context.len()) as u64 + ENTRY_BYTES;
+            bytes += (entry.data.len() + entry.context.len()) as u64 + ENTRY_OVERHEAD_BYTES;
             if bytes > max && !batch.is_empty() {
                 break;
             }
@@ -198,4 +198,4 @@ impl Storage for Log {
 }
 
 /// The bytes counted for each entry in addition to its data.
-const ENTRY_BYTES: u64 = 16;
+const ENTRY_OVERHEAD_BYTES: u64 = 16;

@@ -117,7 +117,8 @@ impl CatalogReplica {
         };
         match proposal_result {
             Ok(id) => {
-                self.requests.insert(request, deadline, RequestStage::Proposed);
+                self.requests
+                    .insert(request, deadline, RequestStage::Proposed);
                 self.pending_change = Some(PendingChange { request, id });
             }
             Err(error) => {
@@ -129,13 +130,22 @@ impl CatalogReplica {
 
     /// Returns whether a peer may request this change. Users may request any change. A replica may
     /// only add itself, which includes replacing its own lost storage.
-    pub(crate) fn may_change_membership(&self, requester: &Peer, change: &MembershipChange) -> bool {
-        let belongs_to_requester = |node: &NodeId| self.member(*node).is_some_and(|member| member.peer == *requester);
+    pub(crate) fn may_change_membership(
+        &self,
+        requester: &Peer,
+        change: &MembershipChange,
+    ) -> bool {
+        let belongs_to_requester = |node: &NodeId| {
+            self.member(*node)
+                .is_some_and(|member| member.peer == *requester)
+        };
         match (requester.role, change) {
             (Role::User, _) => true,
             (Role::Catalog, MembershipChange::AddLearner(member)) => member.peer == *requester,
             (Role::Catalog, MembershipChange::Promote(node)) => belongs_to_requester(node),
-            (Role::Catalog, MembershipChange::Replace { old, new }) => belongs_to_requester(old) && belongs_to_requester(new),
+            (Role::Catalog, MembershipChange::Replace { old, new }) => {
+                belongs_to_requester(old) && belongs_to_requester(new)
+            }
             (Role::Catalog, MembershipChange::Remove(_))
             | (Role::Master | Role::Foreman | Role::Worker | Role::Submitter | Role::Observer, _) => {
                 false
@@ -152,7 +162,8 @@ impl CatalogReplica {
         match change {
             MembershipChange::AddLearner(member) => {
                 let is_new = member.is_within() && !members.contains(&member.node);
-                (is_new && members.len() < MEMBERS_MAX).then_some(MembershipStep::AddLearner(member))
+                (is_new && members.len() < MEMBERS_MAX)
+                    .then_some(MembershipStep::AddLearner(member))
             }
             MembershipChange::Promote(node) => (learners.contains(&node)
                 && self.has_caught_up(node))
@@ -271,7 +282,8 @@ impl CatalogReplica {
         }
         self.needs_commit_record = true;
         self.needs_snapshot |= newcomer.is_some();
-        self.snapshots_out.retain(|node, _| after.contains(node));
+        self.outgoing_snapshots
+            .retain(|node, _| after.contains(node));
         self.needs_tick = true;
     }
 
@@ -296,7 +308,7 @@ impl CatalogReplica {
                 self.requests
                     .respond(request, Response::MembershipChanged, out)
             }
-            Some(request) => self.own_commands.push((
+            Some(request) => self.internal_commands.push((
                 Some(request),
                 CatalogCommand::CheckHash { index: 0, hash: 0 },
             )),

@@ -85,7 +85,8 @@ impl CatalogReplica {
     pub(crate) fn reads_confirmed(&mut self, now: Time, states: Vec<ReadState>) {
         for state in states {
             let rounds = &self.reads.rounds;
-            let matches_context = |round: &ReadRound| self.read_context(round.number) == state.request_ctx;
+            let matches_context =
+                |round: &ReadRound| self.read_context(round.number) == state.request_ctx;
             if let Some(position) = rounds.iter().position(matches_context)
                 && let Some(round) = self.reads.rounds.remove(position)
             {

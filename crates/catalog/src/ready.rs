@@ -169,7 +169,11 @@ impl CatalogReplica {
     }
 
     fn update_leadership(&mut self, now: Time, is_leader: bool) {
-        let term = if is_leader { self.raft_node.raft.term } else { 0 };
+        let term = if is_leader {
+            self.raft_node.raft.term
+        } else {
+            0
+        };
         if term == self.leading_term {
             return;
         }
@@ -190,7 +194,11 @@ impl CatalogReplica {
         messages: Vec<RaftMessage>,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let lsn = if is_leader { self.leader_gate } else { self.lsn };
+        let lsn = if is_leader {
+            self.leader_gate
+        } else {
+            self.lsn
+        };
         let gate = if lsn > self.durable {
             Gate::Durable(lsn)
         } else {
@@ -202,7 +210,7 @@ impl CatalogReplica {
                 // Drop the message. The Raft library must be told about a lost snapshot, so make
                 // the snapshot time out immediately. It detects other losses itself.
                 if raft_message.get_msg_type() == MessageType::MsgSnapshot {
-                    self.snapshots_out.insert(node, now);
+                    self.outgoing_snapshots.insert(node, now);
                 }
                 continue;
             }
@@ -241,10 +249,10 @@ impl CatalogReplica {
         self.applied = (index, term);
         if index.is_multiple_of(CHECK_ENTRIES) {
             let hash = self.directory.hash();
-            self.recent_hashes.truncate(CHECKS_KEPT - 1);
+            self.recent_hashes.truncate(RECENT_HASHES_MAX - 1);
             self.recent_hashes.push_front((index, hash));
             if self.is_leader() {
-                self.own_commands
+                self.internal_commands
                     .push((None, CatalogCommand::CheckHash { index, hash }));
                 self.needs_tick = true;
             }
@@ -290,7 +298,11 @@ impl CatalogReplica {
             .iter()
             .find(|(hashed_index, _)| *hashed_index == index)?;
         let is_from_catalog = proposal.requester.role == Role::Catalog && proposal.id.is_none();
-        (is_from_catalog && local_hash != leader).then_some(HaltReason::Diverged { index, own: local_hash, leader })
+        (is_from_catalog && local_hash != leader).then_some(HaltReason::Diverged {
+            index,
+            own: local_hash,
+            leader,
+        })
     }
 
     /// Takes a snapshot and truncates the log if the log is too long or a new member needs a
@@ -299,7 +311,8 @@ impl CatalogReplica {
         let (index, term) = self.applied;
         let log = self.raft_node.store();
         let new_entries = index - log.snapshot().index;
-        let is_long = new_entries >= self.compact_entries || log.bytes() > COMPACT_BYTES && new_entries > 0;
+        let is_long =
+            new_entries >= self.compact_entries || log.bytes() > COMPACT_BYTES && new_entries > 0;
         let is_installing = self
             .unsynced_readies
             .iter()
@@ -359,6 +372,6 @@ fn split_append(message: Message) -> Vec<Message> {
 
 /// The number of local state hashes kept for comparison with the leader's. Must cover all entries
 /// that can be in flight.
-const CHECKS_KEPT: usize = 64;
+const RECENT_HASHES_MAX: usize = 64;
 /// The log is compacted once its entries exceed this size, regardless of their number.
 const COMPACT_BYTES: usize = DIRECTORY_BYTES_MAX as usize;

@@ -53,7 +53,7 @@ impl Requests {
         self.by_id.insert(id, (until, stage));
     }
 
-    pub(crate) fn has_room(&self, id: RequestId) -> bool {
+    pub(crate) fn can_accept(&self, id: RequestId) -> bool {
         self.by_id.len() < PENDING_REQUESTS_MAX && !self.by_id.contains_key(&id)
     }
 
@@ -175,7 +175,7 @@ impl CatalogReplica {
             timeout,
             operation,
         } = incoming;
-        if !self.requests.has_room(request) {
+        if !self.requests.can_accept(request) {
             let response = Response::Error(RequestError::Busy);
             return out.push(ReplicaOutput::Respond { request, response });
         }
@@ -308,7 +308,7 @@ impl CatalogReplica {
     /// leader or redirects the clients to it.
     pub(crate) fn propose_waiting(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         if self.is_leader() {
-            let own_commands = std::mem::take(&mut self.own_commands);
+            let own_commands = std::mem::take(&mut self.internal_commands);
             let mut batch: Vec<(Option<RequestId>, Vec<u8>)> = Vec::new();
             for (request, command) in own_commands {
                 let (requester, id) = (self.peer.clone(), None);
@@ -332,7 +332,7 @@ impl CatalogReplica {
             }
             return;
         }
-        self.own_commands.clear();
+        self.internal_commands.clear();
         if let Some(hint) = self.leader_hint() {
             for request in std::mem::take(&mut self.requests.commands) {
                 if let Some(waiting) = self

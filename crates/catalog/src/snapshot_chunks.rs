@@ -96,7 +96,7 @@ impl CatalogReplica {
         snapshot: &Snapshot,
     ) -> Vec<Message> {
         let bytes = snapshot.bytes.len() as u64;
-        self.snapshots_out.insert(
+        self.outgoing_snapshots.insert(
             to,
             now + SNAPSHOT_TIMEOUT + Span(bytes * SNAPSHOT_TIME_PER_BYTE.0),
         );

@@ -31,11 +31,11 @@ impl CatalogReplica {
         self.answer_expired(now, out);
         if self.is_leader() {
             let expiries = self.leases.take_expired(now);
-            self.own_commands
+            self.internal_commands
                 .extend(expiries.into_iter().map(|command| (None, command)));
             self.leave_joint();
         }
-        self.give_up_forwarded(out);
+        self.fail_orphaned_forwards(out);
         self.propose_waiting(now, out);
         self.confirm_reads(now);
         self.process_ready(now, out);
@@ -57,7 +57,8 @@ impl CatalogReplica {
         // trips. An election takes two.
         let tick = Span(4 * self.round_trip().0 / ELECTION_TICKS as u64);
         self.next_tick = now + tick.max(TICK);
-        let is_sole_voter = self.membership.voters == [self.id] && self.membership.outgoing.is_empty();
+        let is_sole_voter =
+            self.membership.voters == [self.id] && self.membership.outgoing.is_empty();
         if self.is_leader() {
             self.raft_node.tick();
         } else if self.is_log_durable() && is_sole_voter {
@@ -75,13 +76,13 @@ impl CatalogReplica {
             let progress = progress_tracker.get(node.0);
             progress.is_some_and(|progress| progress.state == ProgressState::Snapshot)
         };
-        self.snapshots_out.retain(|node, _| is_sending(node));
+        self.outgoing_snapshots.retain(|node, _| is_sending(node));
         let timed_out = self
-            .snapshots_out
+            .outgoing_snapshots
             .iter()
             .filter(|(_, until)| **until <= now);
         for node in timed_out.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.snapshots_out.remove(&node);
+            self.outgoing_snapshots.remove(&node);
             self.raft_node
                 .report_snapshot(node.0, SnapshotStatus::Failure);
         }
@@ -116,7 +117,7 @@ impl CatalogReplica {
         self.forwarding.takers.remove(&node);
         // Report the loss, or the Raft library would wait for responses forever.
         self.raft_node.report_unreachable(node.0);
-        if self.snapshots_out.remove(&node).is_some() {
+        if self.outgoing_snapshots.remove(&node).is_some() {
             self.raft_node
                 .report_snapshot(node.0, SnapshotStatus::Failure);
         }

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use futures_util::StreamExt;
 use muster_client::{Error, Queue, Task};
 
-const PART: u32 = 100_000;
+const PART_SIZE: u32 = 100_000;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<ExitCode, Error> {
@@ -20,7 +20,11 @@ async fn main() -> Result<ExitCode, Error> {
 
     let mut sum = Task::shell("cat part-* | awk '{ sum += $1 } END { print sum }'");
     for part in 0..10 {
-        let (first, last, name) = (part * PART, (part + 1) * PART - 1, format!("part-{part}"));
+        let (first, last, name) = (
+            part * PART_SIZE,
+            (part + 1) * PART_SIZE - 1,
+            format!("part-{part}"),
+        );
         let count = Task::shell(format!(
             "seq {first} {last} | factor | awk 'NF == 2' | wc -l > {name}"
         ))

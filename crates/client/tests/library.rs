@@ -75,12 +75,14 @@ fn every_kind_of_failure_is_an_error() {
             FailureKind::TimeLimit,
         ),
         (
-            Task::shell("echo > a").output("a").output_dir(&not_a_directory),
+            Task::shell("echo > a")
+                .output("a")
+                .output_dir(&not_a_directory),
             FailureKind::Other,
         ),
     ] {
         queue.submit(task).unwrap();
-        assert_eq!(failure_of(queue.wait()), kind);
+        assert_eq!(expect_failure(queue.wait()), kind);
     }
 }
 
@@ -115,17 +117,21 @@ fn an_invalid_task_is_refused_and_has_no_outcome() {
 }
 
 #[test]
-fn tasks_wait_for_others_also_after_their_outcomes_were_returned() {
+fn task_can_depend_on_an_already_returned_task() {
     let (dir, queue) = local_queue();
     let failed = queue.submit(Task::new("false")).unwrap();
-    assert_eq!(failure_of(queue.wait()), FailureKind::Exit(1));
+    assert_eq!(expect_failure(queue.wait()), FailureKind::Exit(1));
 
     let producer = Task::shell("echo made > a")
         .output("a")
         .output_dir(dir.path());
     let producer_number = queue.submit(producer.after_failure(failed)).unwrap();
     queue
-        .submit(Task::shell("cat a").input_from(producer_number, "a").after_end(failed))
+        .submit(
+            Task::shell("cat a")
+                .input_from(producer_number, "a")
+                .after_end(failed),
+        )
         .unwrap();
     let stdouts = queue
         .outcomes()
@@ -135,7 +141,7 @@ fn tasks_wait_for_others_also_after_their_outcomes_were_returned() {
     queue
         .submit(Task::new("true").after(producer_number).after(failed))
         .unwrap();
-    assert_eq!(failure_of(queue.wait()), FailureKind::Dependency);
+    assert_eq!(expect_failure(queue.wait()), FailureKind::Dependency);
 }
 
 #[test]
@@ -149,7 +155,7 @@ fn a_wait_times_out_and_a_cancelled_task_has_an_outcome() {
     ));
     queue.cancel(number).unwrap();
 
-    assert_eq!(failure_of(queue.wait()), FailureKind::Cancelled);
+    assert_eq!(expect_failure(queue.wait()), FailureKind::Cancelled);
 }
 
 #[tokio::test]
@@ -209,7 +215,7 @@ fn a_connected_queue_runs_tasks_and_reports_the_loss_of_its_master_once() {
 }
 
 #[test]
-fn a_task_with_a_key_is_continued_by_the_next_queue() {
+fn resubmitting_a_key_from_a_new_queue_does_not_rerun_the_task() {
     let dir = tempdir().unwrap();
     let (master, options) = master_with_a_worker(dir.path());
     let connect = || Queue::connect_with(&master.address().to_string(), options.clone()).unwrap();
@@ -234,7 +240,7 @@ fn a_task_with_a_key_is_continued_by_the_next_queue() {
 /// The master and its worker share a disk that is too small for all inputs at once. Every task
 /// whose own inputs fit must still run (guarantee X11).
 #[test]
-fn inputs_that_together_exceed_the_disk_follow_as_tasks_end() {
+fn tasks_run_when_their_total_input_exceeds_the_disk() {
     let dir = tempdir().unwrap();
     let Some(_disk) = SmallDisk::mount_or_skip(dir.path().join("small"), 40) else {
         return;
@@ -269,7 +275,7 @@ fn inputs_that_together_exceed_the_disk_follow_as_tasks_end() {
 }
 
 #[test]
-fn a_task_that_waits_for_room_holds_up_no_other_and_can_be_cancelled() {
+fn task_waiting_for_disk_space_blocks_no_others_and_can_be_cancelled() {
     let dir = tempdir().unwrap();
     let Some(_disk) = SmallDisk::mount_or_skip(dir.path().join("small"), 40) else {
         return;
@@ -288,12 +294,12 @@ fn a_task_that_waits_for_room_holds_up_no_other_and_can_be_cancelled() {
     assert_eq!(queue.wait().unwrap().unwrap().number(), later);
     for task in [waiting, long] {
         queue.cancel(task).unwrap();
-        assert_eq!(failure_of(queue.wait()), FailureKind::Cancelled);
+        assert_eq!(expect_failure(queue.wait()), FailureKind::Cancelled);
     }
 }
 
 #[test]
-fn a_missing_program_is_named() {
+fn error_names_the_missing_executable() {
     let error = Queue::local_with(LocalOptions::default().program("/no/muster")).unwrap_err();
     assert!(error.to_string().contains("/no/muster"), "{error}");
 }
@@ -328,7 +334,7 @@ fn local_options(dir: &Path) -> LocalOptions {
         .scratch_dir(dir)
 }
 
-fn failure_of(outcome: Option<Outcome>) -> FailureKind {
+fn expect_failure(outcome: Option<Outcome>) -> FailureKind {
     match outcome {
         Some(Err(Error::Task(failure))) => failure.kind(),
         other => panic!("a task has failed, but the outcome is {other:?}"),

@@ -58,21 +58,26 @@ pub fn join_with_free_name(
     token: &Token,
     replace_keys: bool,
 ) -> Result<JoinedHost, JoinError> {
-    let base_name = own_name();
+    let base_name = default_name();
     let mut result = join_as(dir, token, &base_name, replace_keys);
     for number in 2..=NUMBERED_NAMES_MAX {
         if !matches!(&result, Err(JoinError::Identity(IdentityError::Refused(refusal))) if refusal.is_name_taken())
         {
             break;
         }
-        result = join_as(dir, token, &format!("{base_name:.58}-{number}"), replace_keys);
+        result = join_as(
+            dir,
+            token,
+            &format!("{base_name:.58}-{number}"),
+            replace_keys,
+        );
     }
     result
 }
 
 /// Returns `USER-HOST`, which is unlikely to be taken, or just the host name if that is not a valid
 /// name.
-fn own_name() -> String {
+fn default_name() -> String {
     let host = host_name();
     let login = std::env::var("USER").unwrap_or_default();
     let name = format!("{login}-{host}");

@@ -26,11 +26,11 @@ use crate::notice::{Notice, notify};
 #[derive(Debug, Default)]
 pub struct Spread {
     /// The processes that confirmed the list directly to this command.
-    told: BTreeMap<Peer, SocketAddr>,
-    /// The host keys of the processes in `told`.
+    reached: BTreeMap<Peer, SocketAddr>,
+    /// The host keys of the processes in `reached`.
     hosts: BTreeSet<Digest>,
     /// The processes that were found but did not confirm.
-    silent: BTreeSet<String>,
+    unconfirmed: BTreeSet<String>,
     /// Hosts that may run a master that this command could not reach.
     pub unknown_masters: Vec<Peer>,
 }
@@ -58,16 +58,17 @@ impl Spread {
             ));
         }
         let mut spread = Spread::default();
-        spread.tell_all(targets, &credentials, args).await;
+        spread.send_to_all(targets, &credentials, args).await;
         if replicas.is_none() {
             replicas = spread.find_catalog(authority, &credentials, args).await;
         }
         let mut has_all_projects = false;
         if let Some(replicas) = replicas {
-            let mut targets = registered(replicas, &credentials).await;
+            let mut targets = list_registered_daemons(replicas, &credentials).await;
             has_all_projects = !targets.is_empty();
-            targets.retain(|(name, _)| !spread.told.keys().any(|peer| peer.to_string() == *name));
-            spread.tell_all(targets, &credentials, args).await;
+            targets
+                .retain(|(name, _)| !spread.reached.keys().any(|peer| peer.to_string() == *name));
+            spread.send_to_all(targets, &credentials, args).await;
         }
         let mut hosts = authority.members()?;
         hosts.retain(|host| {
@@ -85,7 +86,7 @@ impl Spread {
         let master_prefix = |host: &JoinedMember| format!("{}/master/", host.peer.site);
         let has_unconfirmed_master = |host: &JoinedMember| {
             spread
-                .silent
+                .unconfirmed
                 .iter()
                 .any(|name| name.starts_with(&master_prefix(host)))
         };
@@ -101,7 +102,7 @@ impl Spread {
     /// Returns the project name and address of each master that was reached.
     pub fn masters(&self) -> impl Iterator<Item = (&str, SocketAddr)> {
         let masters = self
-            .told
+            .reached
             .iter()
             .filter(|(peer, _)| peer.role == Role::Master);
         masters.map(|(peer, address)| (peer.name.as_str(), *address))
@@ -115,22 +116,22 @@ impl Spread {
         credentials: &Arc<Credentials>,
         args: &MasterLocation,
     ) -> Option<Vec<String>> {
-        let unconfirmed = self.silent.clone();
+        let unconfirmed = self.unconfirmed.clone();
         let targets = authority
             .invited_addresses()
             .into_iter()
             .map(|address| (address.clone(), vec![address]));
-        self.tell_all(targets.collect(), credentials, args).await;
-        self.silent = unconfirmed;
+        self.send_to_all(targets.collect(), credentials, args).await;
+        self.unconfirmed = unconfirmed;
         let replicas = self
-            .told
+            .reached
             .iter()
             .filter(|(peer, _)| peer.role == Role::Catalog);
         let replicas: Vec<String> = replicas.map(|(_, address)| address.to_string()).collect();
         (!replicas.is_empty()).then_some(replicas)
     }
 
-    async fn tell_all(
+    async fn send_to_all(
         &mut self,
         targets: Vec<Target>,
         credentials: &Arc<Credentials>,
@@ -143,7 +144,7 @@ impl Spread {
                 let addresses = resolve(&address_strings).await;
                 for address in &addresses {
                     if let Ok(Some(confirmation)) =
-                        timeout(TELL_TIMEOUT, tell(&credentials, *address)).await
+                        timeout(SEND_TIMEOUT, tell(&credentials, *address)).await
                     {
                         sender.send(Ok((confirmation, *address))).await.ok();
                         return;
@@ -159,14 +160,14 @@ impl Spread {
         while let Some(answer) = answers.recv().await {
             match answer {
                 Ok(((peer, host), address)) => {
-                    self.told.insert(peer, address);
+                    self.reached.insert(peer, address);
                     self.hosts.extend(host);
                 }
                 Err((name, address)) => {
                     if let Some(address) = address {
-                        link_once(address, args).await;
+                        send_to_legacy_master(address, args).await;
                     }
-                    self.silent.insert(name);
+                    self.unconfirmed.insert(name);
                 }
             }
         }
@@ -180,7 +181,7 @@ impl Spread {
                 .map(|host| format!("the host {}", host.peer))
         };
         let confirmed: Vec<String> = self
-            .told
+            .reached
             .keys()
             .map(ToString::to_string)
             .chain(hosts_where(true))
@@ -197,7 +198,7 @@ impl Spread {
                 .filter(is_foreman_host)
                 .any(|host| authority.has_confirmed(host))
         };
-        let unconfirmed = self.silent.iter().filter(|name| !has_confirmed(name));
+        let unconfirmed = self.unconfirmed.iter().filter(|name| !has_confirmed(name));
         let unconfirmed: Vec<String> = unconfirmed.cloned().chain(hosts_where(false)).collect();
         if confirmed.is_empty() {
             notify(&Notice::NoKeyConfirmation)
@@ -222,7 +223,10 @@ fn has_daemons(member: &JoinedMember) -> bool {
 }
 
 /// Returns the masters, foremen and replicas that the catalog knows.
-async fn registered(replicas: Vec<String>, credentials: &Arc<Credentials>) -> Vec<Target> {
+async fn list_registered_daemons(
+    replicas: Vec<String>,
+    credentials: &Arc<Credentials>,
+) -> Vec<Target> {
     let client = CatalogClient::new(replicas, Arc::clone(credentials));
     let mut targets = Vec::new();
     for kind in [KeyKind::Project, KeyKind::Foreman, KeyKind::Member] {
@@ -233,7 +237,7 @@ async fn registered(replicas: Vec<String>, credentials: &Arc<Credentials>) -> Ve
                     names: Pattern::All,
                 },
                 Freshness::Stale,
-                TELL_TIMEOUT,
+                SEND_TIMEOUT,
             )
             .await
         else {
@@ -255,7 +259,7 @@ async fn registered(replicas: Vec<String>, credentials: &Arc<Credentials>) -> Ve
 
 /// Connects to a master and disconnects again. This delivers the list to a master with wire version
 /// 8, which receives it during the handshake and sends no confirmation.
-async fn link_once(address: SocketAddr, args: &MasterLocation) {
+async fn send_to_legacy_master(address: SocketAddr, args: &MasterLocation) {
     if let Ok(Ok(client)) = timeout(
         LINK_TIMEOUT,
         location_at(address, args).connect(CONNECT_TIMEOUT),
@@ -275,7 +279,7 @@ pub fn location_at(address: SocketAddr, args: &MasterLocation) -> MasterLocation
     }
 }
 
-const TELL_TIMEOUT: Duration = Duration::from_millis(2_500);
+const SEND_TIMEOUT: Duration = Duration::from_millis(2_500);
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for confirmations from hosts that this command cannot find. Those hosts poll

@@ -144,7 +144,7 @@ pub enum SiteError {
 
 impl SiteError {
     /// Builds an error from the standard error of a failed `ssh`.
-    fn of_ssh(host: &str, stderr: &str) -> SiteError {
+    fn from_ssh_stderr(host: &str, stderr: &str) -> SiteError {
         let (failure, reason) = ssh::SshFailure::of(stderr);
         let message = format!(
             "ssh to {host} has failed: {}",

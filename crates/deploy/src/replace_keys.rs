@@ -18,9 +18,9 @@ use crate::notice::{Notice, notify};
      old keys aside and install the new ones, or choose another directory with --keys",
     .0.display()
 )]
-struct HasKeys(PathBuf);
+struct KeysInUse(PathBuf);
 
-impl Diagnostic for HasKeys {
+impl Diagnostic for KeysInUse {
     fn code(&self) -> &'static str {
         "MU0104"
     }
@@ -44,7 +44,7 @@ pub fn check_replaceable(dir: &Path, force: bool) -> Result<(), CommandError> {
         .iter()
         .any(|name| state.join(name).exists());
     if is_used && !force {
-        return Err(HasKeys(dir.to_owned()).into());
+        return Err(KeysInUse(dir.to_owned()).into());
     }
     Ok(())
 }

@@ -210,21 +210,21 @@ pub fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
 }
 
 /// Runs a command, and fails unless it exits with status 0.
-fn succeed(mut command: Command) -> Result<(), CommandError> {
+fn run_checked(mut command: Command) -> Result<(), CommandError> {
     let status = command.status();
-    check(status, &command)
+    check_status(status, &command)
 }
 
-fn check(status: io::Result<ExitStatus>, command: &Command) -> Result<(), CommandError> {
+fn check_status(status: io::Result<ExitStatus>, command: &Command) -> Result<(), CommandError> {
     let failure = match status {
         Ok(status) if status.success() => return Ok(()),
-        Ok(status) => io::Error::other(format!("{} failed: {status}", program_of(command))),
-        Err(error) => io::Error::new(error.kind(), format!("{}: {error}", program_of(command))),
+        Ok(status) => io::Error::other(format!("{} failed: {status}", program_name(command))),
+        Err(error) => io::Error::new(error.kind(), format!("{}: {error}", program_name(command))),
     };
     Err(DaemonError::System(failure).into())
 }
 
-fn program_of(command: &Command) -> String {
+fn program_name(command: &Command) -> String {
     command.get_program().to_string_lossy().into_owned()
 }
 

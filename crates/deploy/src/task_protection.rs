@@ -108,7 +108,7 @@ impl ProtectionArgs {
             .chain(self.hide.iter().flat_map(|path| with_former_keys(path)));
         let convert_paths = |paths: &[PathBuf]| paths.iter().map(Into::into).collect();
         let access = FileAccess {
-            protection: self.choose()?,
+            protection: self.choose_mechanism()?,
             hidden: hidden
                 .filter_map(|path| std::path::absolute(path).ok())
                 .map(Into::into)
@@ -150,11 +150,14 @@ impl ProtectionArgs {
         options
     }
 
-    fn choose(&self) -> Result<Protection, Unavailable> {
+    fn choose_mechanism(&self) -> Result<Protection, Unavailable> {
         let require = |protection, option, mechanism| {
             is_available(protection)
                 .then_some(protection)
-                .ok_or(Unavailable { option, means: mechanism })
+                .ok_or(Unavailable {
+                    option,
+                    means: mechanism,
+                })
         };
         match self.hide_keys {
             _ if self.confine => require(Protection::Confined, "--confine", "Landlock"),

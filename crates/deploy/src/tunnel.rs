@@ -105,7 +105,7 @@ pub fn remove(service: &ServiceDefinition) -> Result<(), CommandError> {
 
 /// Restarts this host's tunnels to sites if they are down or run an older program.
 pub fn start_all(manager: Manager) -> Result<(), CommandError> {
-    for (_, service) in all() {
+    for (_, service) in site_tunnels() {
         if matches!(service.whereabouts()?, ServiceLocation::Elsewhere(_)) {
             continue;
         }
@@ -128,8 +128,12 @@ pub(crate) fn wait_until_open(service: &ServiceDefinition) -> Result<Step, SiteE
     let host = host_of(service).to_owned();
     let finished_attempt =
         || Some(TunnelState::of(service)).filter(|state| state.is_open || state.reason.is_some());
-    let state =
-        wait_for(&format!("the ssh tunnel to {host}"), OPEN_TIMEOUT, finished_attempt).unwrap_or_default();
+    let state = wait_for(
+        &format!("the ssh tunnel to {host}"),
+        OPEN_TIMEOUT,
+        finished_attempt,
+    )
+    .unwrap_or_default();
     if state.is_open {
         return Ok(Step::TunnelOpen { host });
     }
@@ -156,7 +160,7 @@ pub fn notes() -> Vec<NoteKind> {
             needs_login,
         })
     };
-    all().filter_map(note).collect()
+    site_tunnels().filter_map(note).collect()
 }
 
 fn restart(
@@ -179,7 +183,7 @@ fn host_of(service: &ServiceDefinition) -> &str {
         .map_or("", String::as_str)
 }
 
-fn all() -> impl Iterator<Item = (String, ServiceDefinition)> {
+fn site_tunnels() -> impl Iterator<Item = (String, ServiceDefinition)> {
     let services = definition::of_current_keys()
         .unwrap_or_default()
         .into_iter();

@@ -21,7 +21,7 @@ impl Waiting {
     pub fn for_event(event: &str) -> Waiting {
         let ((cancel, cancelled), event) = (mpsc::sync_channel(1), event.to_owned());
         spawn_thread(move || {
-            if cancelled.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+            if cancelled.recv_timeout(NOTICE_DELAY) == Err(RecvTimeoutError::Timeout) {
                 notify(&Notice::Waiting { event });
             }
         });
@@ -38,9 +38,9 @@ pub fn wait_for<T>(event: &str, timeout: Span, mut check: impl FnMut() -> Option
         if result.is_some() || clock.now() > deadline {
             return result;
         }
-        thread::sleep(INTERVAL);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(3);
-const INTERVAL: Duration = Duration::from_millis(250);
+const NOTICE_DELAY: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -127,10 +127,10 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
         comparison: Arc::new(comparison),
         blocks: Blocks::open(&options.place, reporter)?,
         results,
-        open: pairs.open(),
+        total_pairs: pairs.open(),
         pairs,
         running: Default::default(),
-        seconds: options.estimated_time,
+        seconds_per_pair: options.estimated_time,
         missing: 0,
         first_failure: None,
     };
@@ -138,7 +138,7 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     if let (ExitCode::Success, Some(output), Some(format)) = (exit, &options.output, format) {
         let lines_path = partial_results_path(output);
         let text = fs::read(&lines_path).map_err(|source| FileError::new(&lines_path, source))?;
-        matrix(&sets, &text, options.symmetric).write(output, format)?;
+        build_matrix(&sets, &text, options.symmetric).write(output, format)?;
         fs::remove_file(&lines_path).map_err(|source| FileError::new(&lines_path, source))?;
     }
     Ok(exit)
@@ -158,7 +158,7 @@ fn partial_results_path(output: &Path) -> PathBuf {
     name.into()
 }
 
-fn matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
+fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
     let names = [0, 1].map(|set| {
         sets.members[set]
             .iter()
@@ -168,14 +168,16 @@ fn matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
     let width = sets.members[1].len();
     let mut cells = vec![None; sets.members[0].len() * width];
     for (first, second, result) in sets.results(text) {
-        let result = String::from_utf8_lossy(result).replace(char::from(LINE_MARK), "\n");
+        let result = String::from_utf8_lossy(result).replace(char::from(NEWLINE_PLACEHOLDER), "\n");
         cells[first * width + second] = Some(result);
     }
     let [in_second, in_first] = sets.places_in_other();
     for index in (0..cells.len()).filter(|_| is_symmetric) {
-        if let (None, Some(first), Some(second)) =
-            (&cells[index], in_first[index % width], in_second[index / width])
-        {
+        if let (None, Some(first), Some(second)) = (
+            &cells[index],
+            in_first[index % width],
+            in_second[index / width],
+        ) {
             cells[index] = cells[first * width + second].clone();
         }
     }
@@ -190,11 +192,11 @@ struct Run<'a> {
     blocks: Blocks,
     results: ResultWriter,
     /// Number of pairs that this run has to compare.
-    open: usize,
+    total_pairs: usize,
     pairs: Pairs,
     running: BTreeMap<u64, PairBlock>,
     /// The estimated duration of one comparison.
-    seconds: Option<f64>,
+    seconds_per_pair: Option<f64>,
     /// Number of pairs in finished blocks that produced no result.
     missing: usize,
     first_failure: Option<String>,
@@ -205,7 +207,7 @@ impl Run<'_> {
         let (mut number, mut done) = (0, 0);
         loop {
             while self.blocks.has_room()
-                && (self.seconds.is_some() || self.running.len() < FIRST_BLOCKS)
+                && (self.seconds_per_pair.is_some() || self.running.len() < FIRST_BLOCKS)
             {
                 let (width, height) = self.block_size();
                 let Some(block) = self.pairs.next_block(width, height) else {
@@ -219,19 +221,19 @@ impl Run<'_> {
                 break;
             }
             match self.blocks.next()? {
-                BlockEvent::Ended(end) => done += self.ended(&end)?,
+                BlockEvent::Ended(end) => done += self.handle_block_end(&end)?,
                 BlockEvent::Nothing => {}
                 BlockEvent::Interrupted => {
                     self.reporter.message(&format!(
                         "interrupted after {done} of {} pairs; run the same command again to \
                          resume",
-                        self.open
+                        self.total_pairs
                     ));
                     return Ok(ExitCode::Interrupted);
                 }
             }
             self.reporter
-                .progress(&format!("{done} of {} pairs", self.open));
+                .progress(&format!("{done} of {} pairs", self.total_pairs));
         }
         self.reporter.clear_progress();
         let Some(failure) = &self.first_failure else {
@@ -256,10 +258,13 @@ impl Run<'_> {
             (60.0, 1.0)
         };
         // Cap the block size, so that workers do not sit idle while a few large blocks finish.
-        let max_pairs = self.open as f64 / SHARES;
-        let cells = self.seconds.map_or(FIRST_PAIRS, |seconds| {
+        let max_pairs = self.total_pairs as f64 / BLOCKS_MIN;
+        let cells = self.seconds_per_pair.map_or(FIRST_PAIRS, |seconds| {
             let seconds = seconds.max(1e-6);
-            max_pairs.min(target_seconds / seconds).max(min_seconds / seconds).max(1.0)
+            max_pairs
+                .min(target_seconds / seconds)
+                .max(min_seconds / seconds)
+                .max(1.0)
         });
         let side = cells.sqrt().max(1.0);
         let width = self.options.width.unwrap_or(side as usize);
@@ -270,7 +275,7 @@ impl Run<'_> {
     fn start(&mut self, number: u64, block: &PairBlock) -> Result<(), CommandError> {
         if !self.options.place.is_local() {
             let program = std::env::current_exe().map_err(SystemError)?;
-            let job = self.job(&program, block);
+            let job = self.build_job(&program, block);
             return self.blocks.submit(number, job);
         }
         let (comparison, block) = (Arc::clone(&self.comparison), block.clone());
@@ -280,7 +285,7 @@ impl Run<'_> {
     }
 
     /// Builds the job that computes a block on a worker with a copy of this executable.
-    fn job(&self, program: &Path, block: &PairBlock) -> WorkflowJob {
+    fn build_job(&self, program: &Path, block: &PairBlock) -> WorkflowJob {
         let mut inputs = vec![JobFile::path(program, "muster")];
         // Only the block's members are uploaded, so they are renumbered from 0.
         let used_members = members_of(block);
@@ -295,7 +300,9 @@ impl Run<'_> {
             }
             inputs.push(JobFile::bytes(list.into_bytes(), ["A.list", "B.list"][set]));
         }
-        let renumber = |set: usize, member: usize| used_members[set].partition_point(|used_members| *used_members < member);
+        let renumber = |set: usize, member: usize| {
+            used_members[set].partition_point(|used_members| *used_members < member)
+        };
         let renumber_row = |(row, columns): &(usize, Range<usize>)| {
             let start = renumber(0, columns.start);
             (renumber(1, *row), start..start + columns.len())
@@ -347,8 +354,14 @@ impl Run<'_> {
             .split(|byte| *byte == b'\n');
         text.extend(lines.next().unwrap_or_default());
         for line in lines {
-            text.push(if writes_matrix { LINE_MARK } else { b'\n' });
-            text.extend((!writes_matrix && self.sets.results(line).next().is_some()).then_some(b' '));
+            text.push(if writes_matrix {
+                NEWLINE_PLACEHOLDER
+            } else {
+                b'\n'
+            });
+            text.extend(
+                (!writes_matrix && self.sets.results(line).next().is_some()).then_some(b' '),
+            );
             text.extend(line);
         }
         text.push(b'\n');
@@ -356,7 +369,7 @@ impl Run<'_> {
 
     /// Writes a finished block's results and updates the time estimate. Returns the number of
     /// results.
-    fn ended(&mut self, end: &JobEnd) -> Result<usize, CommandError> {
+    fn handle_block_end(&mut self, end: &JobEnd) -> Result<usize, CommandError> {
         let block = self.running.remove(&end.number).unwrap_or_default();
         let total = cells(&block).count();
         let used_members = members_of(&block);
@@ -391,8 +404,8 @@ impl Run<'_> {
         }
         if done > 0 && end.wall > Span::ZERO && self.options.estimated_time.is_none() {
             let seconds = end.wall.as_secs_f64() / done as f64;
-            self.seconds = Some(
-                self.seconds
+            self.seconds_per_pair = Some(
+                self.seconds_per_pair
                     .map_or(seconds, |previous| previous.midpoint(seconds)),
             );
         }
@@ -415,7 +428,7 @@ fn members_of(block: &PairBlock) -> [Vec<usize>; 2] {
 }
 
 /// Replaces newlines within a result until the matrix is written.
-const LINE_MARK: u8 = 0x1e;
+const NEWLINE_PLACEHOLDER: u8 = 0x1e;
 /// The maximum number of pairs in one run. Each pair takes a byte of memory.
 const PAIRS_MAX: usize = 1_000_000_000;
 /// Number of pairs per block until the first timing is known.
@@ -423,4 +436,4 @@ const FIRST_PAIRS: f64 = 9.0;
 /// The maximum number of concurrent blocks until the first timing is known.
 const FIRST_BLOCKS: usize = 8;
 /// The pairs are split into at least this many blocks, unless remote blocks would get too short.
-const SHARES: f64 = 200.0;
+const BLOCKS_MIN: f64 = 200.0;

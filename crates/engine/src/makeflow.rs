@@ -118,7 +118,7 @@ impl Diagnostic for MakeflowError {
     }
 }
 
-fn missing_text(files: &[(String, String)]) -> String {
+fn describe_missing(files: &[(String, String)]) -> String {
     let listed = files.iter().take(MISSING_SHOWN_MAX);
     let listed = listed.map(|(file, rule)| {
         format!("{file} does not exist and is not made by any rule; the rule for {rule} needs it")
@@ -267,7 +267,7 @@ fn check_inputs(makeflow: &Makeflow, graph: &Graph) -> Result<(), MakeflowError>
 }
 
 /// Builds the dependency graph of a workflow.
-fn graph_of(file: &Path, makeflow: &Makeflow) -> Result<Graph, MakeflowError> {
+fn build_graph(file: &Path, makeflow: &Makeflow) -> Result<Graph, MakeflowError> {
     Graph::of(makeflow).map_err(|error: GraphError| invalid(file, &error))
 }
 

@@ -44,7 +44,9 @@ impl Matrix {
     pub fn write(&self, path: &Path, format: MatrixFormat) -> Result<(), FileError> {
         let bytes = match format {
             MatrixFormat::Csv => self.csv().into_bytes(),
-            MatrixFormat::Npy => self.npy().map_err(|source| FileError::new(path, source))?,
+            MatrixFormat::Npy => self
+                .to_npy()
+                .map_err(|source| FileError::new(path, source))?,
         };
         fs::write(path, bytes).map_err(|source| FileError::new(path, source))
     }
@@ -67,14 +69,14 @@ impl Matrix {
 
     /// Encodes NPY version 1.0: a Python-syntax header padded to a multiple of 64 bytes, then the
     /// numbers.
-    fn npy(&self) -> io::Result<Vec<u8>> {
+    fn to_npy(&self) -> io::Result<Vec<u8>> {
         let [rows, columns] = self.names.each_ref().map(Vec::len);
         let mut header =
             format!("{{'descr': '<f8', 'fortran_order': False, 'shape': ({rows}, {columns}), }}");
-        let padding = 64 - (NPY_START.len() + 2 + header.len() + 1) % 64;
+        let padding = 64 - (NPY_MAGIC.len() + 2 + header.len() + 1) % 64;
         header.extend(std::iter::repeat_n(' ', padding));
         header.push('\n');
-        let mut bytes = NPY_START.to_vec();
+        let mut bytes = NPY_MAGIC.to_vec();
         bytes.extend((header.len() as u16).to_le_bytes());
         bytes.extend(header.as_bytes());
         for (index, cell) in self.cells.iter().enumerate() {
@@ -97,7 +99,7 @@ impl Matrix {
     }
 }
 
-const NPY_START: &[u8] = b"\x93NUMPY\x01\x00";
+const NPY_MAGIC: &[u8] = b"\x93NUMPY\x01\x00";
 
 #[cfg(test)]
 mod tests {
@@ -119,11 +121,11 @@ mod tests {
     }
 
     #[test]
-    fn numbers_begin_at_a_multiple_of_64_bytes() {
-        let bytes = matrix(["1", "2.5", "", "-3e2"]).npy().unwrap();
+    fn npy_data_is_aligned_and_must_be_numeric() {
+        let bytes = matrix(["1", "2.5", "", "-3e2"]).to_npy().unwrap();
         assert_eq!(bytes.len() % 64, 32);
         assert_eq!(bytes[bytes.len() - 8..], (-300.0_f64).to_le_bytes());
-        let error = matrix(["1", "x", "", ""]).npy().unwrap_err();
+        let error = matrix(["1", "x", "", ""]).to_npy().unwrap_err();
         assert!(
             error.to_string().contains("=a and b is not a number"),
             "{error}"

@@ -95,9 +95,9 @@ impl Place {
         // a master on this host if no catalog was given explicitly and the default catalog does not
         // list the project.
         let has_local_master = self.catalog.is_none()
-            && project
-                .as_ref()
-                .is_some_and(|name| projects_here().is_ok_and(|local_projects| local_projects.contains(name)));
+            && project.as_ref().is_some_and(|name| {
+                projects_here().is_ok_and(|local_projects| local_projects.contains(name))
+            });
         let mut master = MasterLocation {
             project,
             address,

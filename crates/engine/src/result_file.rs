@@ -18,7 +18,7 @@ pub struct ResultWriter {
     file: Option<File>,
     path: PathBuf,
     /// The file's modification time when it was opened.
-    written: Option<SystemTime>,
+    last_written: Option<SystemTime>,
 }
 
 impl ResultWriter {
@@ -34,7 +34,7 @@ impl ResultWriter {
                 ResultWriter {
                     file: None,
                     path,
-                    written: None,
+                    last_written: None,
                 },
                 Vec::new(),
             ));
@@ -64,7 +64,7 @@ impl ResultWriter {
             ResultWriter {
                 file,
                 path,
-                written: last_written,
+                last_written,
             },
             text,
         ))
@@ -83,7 +83,7 @@ impl ResultWriter {
         sources: &[&Path],
         reporter: &dyn Reporter,
     ) -> Result<(), FileError> {
-        let Some(last_written) = self.written else {
+        let Some(last_written) = self.last_written else {
             return Ok(());
         };
         let fingerprints = ResultSources::read(&self.path, sources).ok();
@@ -91,8 +91,7 @@ impl ResultWriter {
         let now = UNIX_EPOCH + Duration::from_millis(wall_ms() + 1);
         let is_newer = |source: &Path| {
             let stat = fs::metadata(source).ok().filter(fs::Metadata::is_file);
-            stat
-                .and_then(|metadata| metadata.modified().ok())
+            stat.and_then(|metadata| metadata.modified().ok())
                 .is_some_and(|modified| last_written < modified && modified <= now)
         };
         // Compare recorded fingerprints where possible. Results from an earlier release or another

@@ -34,7 +34,8 @@ pub fn compress(
     let mut input =
         fasta_text::plain_fasta(input).map_err(|source| FileError::new(name, source))?;
     let (mut name_counts, mut renamed) = (HashMap::new(), 0);
-    let write_error = |source| FileError::new(output.unwrap_or(Path::new("standard output")), source);
+    let write_error =
+        |source| FileError::new(output.unwrap_or(Path::new("standard output")), source);
     let file: Box<dyn io::Write> = match output {
         Some(path) => Box::new(File::create(path).map_err(write_error)?),
         None => Box::new(io::stdout().lock()),
@@ -66,7 +67,9 @@ fn make_unique(name: &mut Vec<u8>, name_counts: &mut HashMap<Vec<u8>, u64>) -> b
         number += 1;
         *name = [&original[..], format!("/{number}").as_bytes()].concat();
     }
-    name_counts.entry(original.clone()).and_modify(|last| *last = number);
+    name_counts
+        .entry(original.clone())
+        .and_modify(|last| *last = number);
     name_counts.insert(name.clone(), 1);
     *name != original
 }

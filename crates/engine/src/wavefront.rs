@@ -99,7 +99,7 @@ fn compute(
         table,
         results,
         running: BTreeMap::new(),
-        seconds: None,
+        seconds_per_cell: None,
         first_failure: None,
     };
     run.run()
@@ -117,7 +117,7 @@ struct Run<'a> {
     results: Option<ResultWriter>,
     running: BTreeMap<u64, WavefrontBlock>,
     /// The measured duration of one cell.
-    seconds: Option<f64>,
+    seconds_per_cell: Option<f64>,
     first_failure: Option<String>,
 }
 
@@ -134,7 +134,7 @@ impl Run<'_> {
         let mut number = 0;
         loop {
             while self.blocks.has_room() {
-                let side = self.side();
+                let side = self.block_side();
                 let Some(block) = self.wavefront.next_block(side) else {
                     break;
                 };
@@ -146,7 +146,7 @@ impl Run<'_> {
                 break;
             }
             match self.blocks.next()? {
-                BlockEvent::Ended(end) => self.ended(&end)?,
+                BlockEvent::Ended(end) => self.handle_block_end(&end)?,
                 BlockEvent::Nothing => {}
                 BlockEvent::Interrupted => {
                     self.reporter
@@ -193,16 +193,17 @@ impl Run<'_> {
             ));
             return Ok(ExitCode::Failed);
         }
-        self.reporter.message(&format!("all {total} cells are known"));
+        self.reporter
+            .message(&format!("all {total} cells are known"));
         Ok(ExitCode::Success)
     }
 
     /// Returns the side length of the next block. Local blocks are single cells.
-    fn side(&self) -> usize {
+    fn block_side(&self) -> usize {
         if self.options.place.is_local() {
             return 1;
         }
-        let seconds = self.seconds.unwrap_or(BLOCK_SECONDS);
+        let seconds = self.seconds_per_cell.unwrap_or(BLOCK_SECONDS);
         let side = (BLOCK_SECONDS / seconds.max(1e-6)).sqrt() as usize;
         // Cap the size, because a few large blocks would mostly wait for each other.
         let max = self.options.width.min(self.options.height) / 8;
@@ -214,7 +215,7 @@ impl Run<'_> {
 
     fn start(&mut self, number: u64, block: WavefrontBlock) -> Result<(), CommandError> {
         if !self.options.place.is_local() {
-            let job = self.job(block)?;
+            let job = self.build_job(block)?;
             return self.blocks.submit(number, job);
         }
         let function = Arc::clone(&self.function);
@@ -231,7 +232,7 @@ impl Run<'_> {
     }
 
     /// Builds the job that computes a block on a worker with a copy of this executable.
-    fn job(&self, block: WavefrontBlock) -> Result<WorkflowJob, CommandError> {
+    fn build_job(&self, block: WavefrontBlock) -> Result<WorkflowJob, CommandError> {
         let program = std::env::current_exe().map_err(SystemError)?;
         let function = self.function.program();
         let name = function.file_name().unwrap_or_default().to_string_lossy();
@@ -249,7 +250,7 @@ impl Run<'_> {
         Ok(WorkflowJob::of_block(command, inputs, "wavefront"))
     }
 
-    fn ended(&mut self, end: &JobEnd) -> Result<(), CommandError> {
+    fn handle_block_end(&mut self, end: &JobEnd) -> Result<(), CommandError> {
         let Some(block) = self.running.remove(&end.number) else {
             return Ok(());
         };
@@ -258,7 +259,7 @@ impl Run<'_> {
         }
         self.table.add(&end.stdout);
         let cells = block.width * block.height;
-        self.seconds = Some(end.wall.as_secs_f64() / cells as f64);
+        self.seconds_per_cell = Some(end.wall.as_secs_f64() / cells as f64);
         match &end.failure {
             None => self.wavefront.complete(block),
             Some(_) if self.blocks.is_interrupted() => {}

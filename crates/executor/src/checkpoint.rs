@@ -35,7 +35,7 @@ pub(crate) struct SavedFiles {
 ///
 /// # Errors
 /// Fails if the snapshot cannot be written to the store.
-pub(crate) fn snapshot(
+pub(crate) fn build_snapshot(
     store: &ContentStore,
     run: &RunSpec,
     finished: &FinishedRun,
@@ -55,9 +55,11 @@ pub(crate) fn snapshot(
     Ok(Checkpoint {
         files: outputs.map(ReturnedFile::to_input).collect(),
         withheld: saved.outputs.len() as u32,
-        layout: store_bytes(store, &layout)?.map(|file| part("layout", file)),
-        stdout: stream_file(store, &finished.stdout)?.map(|file| part("stdout", file)),
-        stderr: stream_file(store, &finished.stderr)?.map(|file| part("stderr", file)),
+        layout: store_bytes(store, &layout)?.map(|file| to_snapshot_input("layout", file)),
+        stdout: store_stream(store, &finished.stdout)?
+            .map(|file| to_snapshot_input("stdout", file)),
+        stderr: store_stream(store, &finished.stderr)?
+            .map(|file| to_snapshot_input("stderr", file)),
         run_time: spec.previous.run_time + finished.wall.max(Span(1)),
         charged_time: Span::ZERO,
         empty_stops: 0,
@@ -65,7 +67,7 @@ pub(crate) fn snapshot(
     })
 }
 
-fn stream_file(store: &ContentStore, stream: &CapturedStream) -> io::Result<Option<FileRef>> {
+fn store_stream(store: &ContentStore, stream: &CapturedStream) -> io::Result<Option<FileRef>> {
     match stream.file {
         Some(digest) => Ok(Some(FileRef {
             digest,
@@ -87,7 +89,7 @@ fn store_bytes(store: &ContentStore, bytes: &[u8]) -> io::Result<Option<FileRef>
 
 /// Wraps the layout or an output stream as an input of the next attempt. `name` only appears in
 /// messages.
-fn part(name: &str, file: FileRef) -> InputFile {
+fn to_snapshot_input(name: &str, file: FileRef) -> InputFile {
     let name = RelPath::new(&format!("(checkpoint's {name})")).expect("plain words are a path");
     InputFile {
         name,

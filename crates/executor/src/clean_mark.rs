@@ -41,7 +41,7 @@ impl CleanMark {
 
     /// Returns whether `name` in `parent` is still the directory that was marked, is unchanged, and
     /// has nothing mounted on it.
-    pub fn holds(&self, parent: BorrowedFd<'_>, name: &CStr) -> bool {
+    pub fn is_valid(&self, parent: BorrowedFd<'_>, name: &CStr) -> bool {
         self.0.is_some() && self.0 == read_attributes(parent, name)
     }
 }
@@ -76,14 +76,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_holds_until_something_changes_in_the_directory() {
+    fn directory_change_invalidates_mark() {
         let base = tempfile::tempdir().expect("a directory");
         let parent = rustix::fs::openat(CWD, base.path(), OFlags::RDONLY, Mode::empty());
         let parent = parent.expect("open");
         let dir = base.path().join("dir");
         fs::create_dir(&dir).expect("a directory");
         let mut mark = CleanMark::default();
-        assert!(!mark.holds(parent.as_fd(), c"dir"), "never marked");
+        assert!(!mark.is_valid(parent.as_fd(), c"dir"), "never marked");
         let changes: [&dyn Fn(); 4] = [
             &|| fs::write(dir.join("file"), "").expect("a file"),
             &|| fs::remove_file(dir.join("file")).expect("removed"),
@@ -98,13 +98,13 @@ mod tests {
         ];
         for (index, change) in changes.iter().enumerate() {
             mark.set(parent.as_fd(), c"dir");
-            assert!(mark.holds(parent.as_fd(), c"dir"), "{index}");
+            assert!(mark.is_valid(parent.as_fd(), c"dir"), "{index}");
             change();
-            assert!(!mark.holds(parent.as_fd(), c"dir"), "{index}");
+            assert!(!mark.is_valid(parent.as_fd(), c"dir"), "{index}");
         }
         mark.set(parent.as_fd(), c"");
-        assert!(mark.holds(parent.as_fd(), c""), "the directory itself");
+        assert!(mark.is_valid(parent.as_fd(), c""), "the directory itself");
         fs::write(base.path().join("beside"), "").expect("a file");
-        assert!(!mark.holds(parent.as_fd(), c""));
+        assert!(!mark.is_valid(parent.as_fd(), c""));
     }
 }

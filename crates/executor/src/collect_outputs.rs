@@ -33,7 +33,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
 use super::checkpoint::SavedFiles;
-use super::direct_files::take_output;
+use super::direct_files::move_output;
 use super::glob::{self, ExcludedPaths, PathPattern, SEARCH_STEPS_MAX, SearchError};
 use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
 use super::open_within::open_within;
@@ -86,7 +86,7 @@ pub(super) fn collect(
         outputs: Vec::new(),
         dropped: Vec::new(),
         missing: Vec::new(),
-        taken: HashSet::new(),
+        collected_names: HashSet::new(),
         links: Vec::new(),
         unsearched_links: Vec::new(),
         unchanged: Vec::new(),
@@ -106,18 +106,20 @@ pub(super) fn collect(
     }
     collector.collect_links()?;
     collector.finish_pack()?;
-    collector.name_unsearched_links();
+    collector.report_unsearched_links();
     if let Some(saved) = saved {
-        saved.outputs = collector.collect_rest(run, &saved.undeclared)?;
+        saved.outputs = collector.collect_snapshot_files(run, &saved.undeclared)?;
     } else if has_succeeded {
         collector.collect_unchanged(run)?;
     }
     if has_succeeded && !sources.is_empty {
         // Undeclared files only cause a warning, so ignore errors and stay within the result's file
         // limit.
-        let undeclared_files = collector.find_unnamed(run).unwrap_or_default();
+        let undeclared_files = collector.find_undeclared_files(run).unwrap_or_default();
         let entries_left = FILES_PER_TASK_MAX.saturating_sub(collector.listed_count());
-        collector.dropped.extend(undeclared_files.into_iter().take(entries_left));
+        collector
+            .dropped
+            .extend(undeclared_files.into_iter().take(entries_left));
     }
     Ok(CollectedOutputs {
         outputs: collector.outputs,
@@ -182,7 +184,7 @@ struct Collector<'a> {
     dropped: Vec<DroppedFile>,
     missing: Vec<MissingOutput>,
     /// The names of all entries collected so far.
-    taken: HashSet<RelPath>,
+    collected_names: HashSet<RelPath>,
     /// Symbolic links, which are collected after all other entries.
     links: Vec<FoundLink>,
     /// Symbolic links that a pattern did not follow, and that may hide matches.
@@ -221,7 +223,7 @@ impl Collector<'_> {
         if name.levels_up() > 0 {
             return self.record_missing(name.as_str(), MissingReason::BadName, output);
         }
-        let found_before = self.taken.len() + self.links.len();
+        let found_before = self.collected_names.len() + self.links.len();
         let mut pending = vec![];
         // Staged inputs do not satisfy a declaration unless the task has written something there.
         let mut had_inputs = false;
@@ -262,12 +264,12 @@ impl Collector<'_> {
                 }
             };
             let names = self.list_directory(dir.as_fd(), name.as_str())?;
-            if names.is_empty() || self.is_private(&name, dir.as_fd(), output) {
+            if names.is_empty() || self.has_restricted_permissions(&name, dir.as_fd(), output) {
                 self.add_directory(&name, dir.as_fd(), output)?;
             }
             self.collect_entries(dir.as_fd(), name.as_str(), names, output, &mut pending)?;
         }
-        if had_inputs && self.taken.len() + self.links.len() == found_before {
+        if had_inputs && self.collected_names.len() + self.links.len() == found_before {
             self.record_missing(name.as_str(), MissingReason::Unchanged, output)?;
         }
         Ok(())
@@ -291,7 +293,7 @@ impl Collector<'_> {
         // files into the store.
         if !has_matches
             && !self
-                .taken
+                .collected_names
                 .iter()
                 .any(|collected_name| pattern.covers(collected_name.as_str()))
         {
@@ -323,7 +325,7 @@ impl Collector<'_> {
             )
         };
         let add_link = |path: Vec<u8>| {
-            if self.unsearched_links.len() < UNNAMED_SEEN_MAX {
+            if self.unsearched_links.len() < UNDECLARED_SCANNED_MAX {
                 self.unsearched_links
                     .extend(RelPath::new(full_name(&path).trim_start_matches('/')));
             }
@@ -334,24 +336,30 @@ impl Collector<'_> {
             let names = matches.entry(parent.to_owned()).or_default();
             names.insert(file_name.to_owned());
             count += 1;
-            if count > LISTED_MAX {
+            if count > DIRECTORY_ENTRIES_MAX {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         };
         match pattern.search(base, &mut self.search_steps_left, add_match, add_link) {
-            Ok(()) if count <= LISTED_MAX => Ok(matches),
+            Ok(()) if count <= DIRECTORY_ENTRIES_MAX => Ok(matches),
             Ok(()) | Err(SearchError::TooLarge) => Err(ExitReason::TooMuchOutput),
             Err(SearchError::Io(error)) => Err(store_failure(name, &error)),
         }
     }
 
     /// Returns whether the task created this directory with stricter permissions than the default.
-    fn is_private(&self, name: &RelPath, dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
+    fn has_restricted_permissions(
+        &self,
+        name: &RelPath,
+        dir: BorrowedFd<'_>,
+        output: &OutputFile,
+    ) -> bool {
         let default_bits = 0o055 & !self.sources.umask.as_raw_mode();
-        let is_restricted =
-            |stat: Stat| stat.st_mode & 0o700 == 0o700 && stat.st_mode & default_bits != default_bits;
+        let is_restricted = |stat: Stat| {
+            stat.st_mode & 0o700 == 0o700 && stat.st_mode & default_bits != default_bits
+        };
         output.location != OutputLocation::Site
             && rustix::fs::fstat(dir).is_ok_and(is_restricted)
             && !self.sources.staged.contains(&name.as_bytes())
@@ -368,7 +376,7 @@ impl Collector<'_> {
         let bytes = name.as_bytes();
         let prefix = format!("{name}/");
         let had_outputs = self
-            .taken
+            .collected_names
             .iter()
             .any(|collected_name| collected_name.as_str().starts_with(&prefix));
         if had_outputs {
@@ -383,7 +391,7 @@ impl Collector<'_> {
         let result = rustix::fs::fstat(dir)
             .map_err(io::Error::from)
             .and_then(|stat| self.pack.add_directory(&bytes, self.attributes_of(&stat)));
-        self.taken.insert(name.clone());
+        self.collected_names.insert(name.clone());
         result.map_err(|error| store_failure(name.as_str(), &error))
     }
 
@@ -413,7 +421,7 @@ impl Collector<'_> {
             };
             match self.collect_entry(dir, &name, output)? {
                 Ok(EntryKind::File) => {}
-                Ok(EntryKind::Unchanged) => self.note_unchanged(name, parent, output),
+                Ok(EntryKind::Unchanged) => self.record_unchanged_input(name, parent, output),
                 Ok(EntryKind::Directory) => pending.push(name),
                 Ok(EntryKind::Link) => self.links.push(FoundLink {
                     name,
@@ -421,7 +429,7 @@ impl Collector<'_> {
                     is_named: false,
                 }),
                 Err(MissingReason::SpecialFile) => {
-                    self.taken.insert(name.clone());
+                    self.collected_names.insert(name.clone());
                     self.dropped.push(DroppedFile::special(name));
                 }
                 Err(reason) => self.record_missing(name.as_str(), reason, output)?,
@@ -445,7 +453,9 @@ impl Collector<'_> {
         let stat = match rustix::fs::statat(dir, &*file_name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => stat,
             // An earlier declaration of the same file has moved it into the store.
-            Err(Errno::NOENT) if self.taken.contains(name) => return Ok(Ok(EntryKind::File)),
+            Err(Errno::NOENT) if self.collected_names.contains(name) => {
+                return Ok(Ok(EntryKind::File));
+            }
             Err(Errno::NOENT) => return Ok(Err(MissingReason::Absent)),
             // The task removed its own permission to search the directory.
             Err(Errno::ACCESS) => return Ok(Err(MissingReason::Unreadable)),
@@ -469,7 +479,7 @@ impl Collector<'_> {
         if output.need != OutputNeed::Present && self.is_unchanged(name, &stat) {
             return Ok(Ok(EntryKind::Unchanged));
         }
-        match self.take_file(dir, &file_name, name, output, &stat) {
+        match self.collect_file(dir, &file_name, name, output, &stat) {
             Ok(()) => Ok(Ok(EntryKind::File)),
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
                 Err(ExitReason::TooMuchOutput)
@@ -492,7 +502,7 @@ impl Collector<'_> {
 
     /// Collects a regular file, either separately or packed if there are many files. Small files
     /// are packed first; large files are packed when their names no longer fit into the result.
-    fn take_file(
+    fn collect_file(
         &mut self,
         dir: BorrowedFd<'_>,
         file_name: &[u8],
@@ -501,7 +511,8 @@ impl Collector<'_> {
         stat: &Stat,
     ) -> io::Result<()> {
         let bytes = stat.st_size as u64;
-        let fits_in_result = self.listed_count() < LISTED_FILES_MAX && self.name_bytes < LISTED_BYTES_MAX;
+        let fits_in_result =
+            self.listed_count() < LISTED_FILES_MAX && self.name_bytes < LISTED_BYTES_MAX;
         let is_separate = fits_in_result
             && (bytes > PACKED_BYTES_MAX || self.outputs.len() < SEPARATE_FILES_MAX)
             || output.location == OutputLocation::Site;
@@ -513,7 +524,7 @@ impl Collector<'_> {
         if is_separate {
             let direct_dir = self.direct_dir.filter(|_| !output.location.is_at_site());
             let direct =
-                direct_dir.and_then(|destination| take_output(destination, dir, file_name, stat));
+                direct_dir.and_then(|destination| move_output(destination, dir, file_name, stat));
             let digest = match &direct {
                 Some(direct) => direct.digest,
                 None => adopt(self.sources.store, dir, file_name, stat)?,
@@ -521,7 +532,7 @@ impl Collector<'_> {
             self.name_bytes += name.as_str().len();
             self.outputs.push(ReturnedFile {
                 direct_number: direct.and_then(|moved| std::num::NonZeroU64::new(moved.number)),
-                ..self.returned(name, FileRef { digest, bytes }, stat, output)
+                ..self.to_returned_file(name, FileRef { digest, bytes }, stat, output)
             });
         } else {
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -531,7 +542,7 @@ impl Collector<'_> {
                 .add_file(&name.as_bytes(), attributes, bytes, file)?;
             rustix::fs::unlinkat(dir, file_name, AtFlags::empty())?;
         }
-        self.taken.insert(name.clone());
+        self.collected_names.insert(name.clone());
         Ok(())
     }
 
@@ -540,7 +551,7 @@ impl Collector<'_> {
         self.outputs.len() + self.dropped.len()
     }
 
-    fn returned(
+    fn to_returned_file(
         &self,
         name: &RelPath,
         file: FileRef,
@@ -555,7 +566,7 @@ impl Collector<'_> {
     /// too. Otherwise it is replaced by the target's contents.
     fn collect_links(&mut self) -> Result<(), ExitReason> {
         for link in std::mem::take(&mut self.links) {
-            if self.taken.contains(&link.name) {
+            if self.collected_names.contains(&link.name) {
                 continue;
             }
             if self.leads_to_unreturned_directory(&link) {
@@ -564,7 +575,7 @@ impl Collector<'_> {
             }
             match self.collect_link(&link) {
                 Ok(Ok(())) => {
-                    self.taken.insert(link.name);
+                    self.collected_names.insert(link.name);
                 }
                 Ok(Err(reason)) if link.is_named => {
                     self.record_missing(link.name.as_str(), reason, &link.output)?;
@@ -586,7 +597,7 @@ impl Collector<'_> {
         let attributes = self.attributes_of(&stat);
         let target_name = resolve_name(&name, target.as_bytes());
         let user_has_file = |name: &RelPath| {
-            self.taken.contains(name)
+            self.collected_names.contains(name)
                 || (!link.is_named && self.sources.staged.contains(&name.as_bytes()))
         };
         if target_name.as_ref().is_some_and(user_has_file) {
@@ -594,7 +605,8 @@ impl Collector<'_> {
             return Ok(Ok(()));
         }
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
+        let resolve_flags =
+            ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
         let Ok(file) = open_within(work, &*name, flags, resolve_flags) else {
             return Ok(Err(MissingReason::Link));
         };
@@ -610,7 +622,7 @@ impl Collector<'_> {
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let imported = self.sources.store.import(path.as_ref());
         let (digest, bytes) = imported.map_err(io::Error::from)?;
-        self.outputs.push(self.returned(
+        self.outputs.push(self.to_returned_file(
             &link.name,
             FileRef { digest, bytes },
             &stat,
@@ -647,20 +659,21 @@ impl Collector<'_> {
     fn open_subdirectory(&self, name: &str) -> Result<OwnedFd, MissingReason> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let resolve_flags = ResolveFlags::NO_XDEV;
-        let open = |dir: BorrowedFd<'_>, part: &[u8]| match open_within(dir, part, flags, resolve_flags) {
-            Ok(dir) => Ok(dir),
-            Err(Errno::XDEV) => Err(MissingReason::Link),
-            Err(Errno::ACCESS) => Err(MissingReason::Unreadable),
-            Err(Errno::LOOP | Errno::NOTDIR) => {
-                match rustix::fs::statat(dir, part, AtFlags::SYMLINK_NOFOLLOW) {
-                    Ok(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink => {
-                        Err(MissingReason::Link)
+        let open =
+            |dir: BorrowedFd<'_>, part: &[u8]| match open_within(dir, part, flags, resolve_flags) {
+                Ok(dir) => Ok(dir),
+                Err(Errno::XDEV) => Err(MissingReason::Link),
+                Err(Errno::ACCESS) => Err(MissingReason::Unreadable),
+                Err(Errno::LOOP | Errno::NOTDIR) => {
+                    match rustix::fs::statat(dir, part, AtFlags::SYMLINK_NOFOLLOW) {
+                        Ok(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink => {
+                            Err(MissingReason::Link)
+                        }
+                        _ => Err(MissingReason::Absent),
                     }
-                    _ => Err(MissingReason::Absent),
                 }
-            }
-            Err(_) => Err(MissingReason::Absent),
-        };
+                Err(_) => Err(MissingReason::Absent),
+            };
         let mut dir = open(self.sources.work, b".")?;
         for part in name.split('/').filter(|part| !part.is_empty()) {
             dir = open(dir.as_fd(), &os_text::decode(part))?;
@@ -674,10 +687,10 @@ impl Collector<'_> {
         let mut names = BTreeSet::new();
         let result = remove_tree::read_entries(dir, &mut buffer, |entry: &CStr, _| {
             names.insert(os_text::encode_except(entry.to_bytes(), char::is_control).into_owned());
-            names.len() <= LISTED_MAX
+            names.len() <= DIRECTORY_ENTRIES_MAX
         });
         result.map_err(|error| store_failure(name, &error))?;
-        if names.len() > LISTED_MAX {
+        if names.len() > DIRECTORY_ENTRIES_MAX {
             return Err(ExitReason::TooMuchOutput);
         }
         Ok(names)
@@ -748,10 +761,10 @@ fn is_same_file(a: &Stat, b: &Stat) -> bool {
 /// The size above which a file is returned separately rather than packed, if possible.
 const PACKED_BYTES_MAX: u64 = 1 << 20;
 /// The maximum number of entries in one directory, or of matches of one pattern.
-const LISTED_MAX: usize = 1 << 20;
+const DIRECTORY_ENTRIES_MAX: usize = 1 << 20;
 /// The maximum number of undeclared files to report.
-const UNNAMED_MAX: usize = 4;
+const UNDECLARED_REPORTED_MAX: usize = 4;
 /// The maximum number of entries to inspect when looking for undeclared files.
-const UNNAMED_SEEN_MAX: usize = 1_000;
+const UNDECLARED_SCANNED_MAX: usize = 1_000;
 /// The name under which the archive of outputs is returned.
 const PACK_NAME: &str = "outputs.tar";

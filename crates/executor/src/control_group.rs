@@ -20,8 +20,8 @@ pub(super) struct ControlGroup {
     /// Set up for the first task with a memory limit, because memory accounting slows tiny tasks by
     /// a few percent.
     memory: Option<MemoryControl>,
-    has_looked_for_memory: bool,
-    processors: Option<CpuControl>,
+    has_tried_memory_setup: bool,
+    cpu: Option<CpuControl>,
 }
 
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl ControlGroup {
         let hash = blake3::hash(slot_dir.as_bytes()).to_hex();
         let name = format!("{PREFIX}{}", &hash[..12]);
         let unified = unified_parent();
-        let joined = enter_own(&name, "cpu", unified.as_deref());
+        let joined = enter_slot_group(&name, "cpu", unified.as_deref());
         if let Some((group, Version::Second)) = &joined {
             // Clear the memory limit, because a previous supervisor may have left one behind.
             let _ = fs::write(group.join("memory.max"), Version::Second.unlimited());
@@ -63,7 +63,7 @@ impl ControlGroup {
         Self {
             name,
             unified,
-            processors: joined.and_then(|(group, version)| CpuControl::open(&group, version).ok()),
+            cpu: joined.and_then(|(group, version)| CpuControl::open(&group, version).ok()),
             ..Self::default()
         }
     }
@@ -71,7 +71,7 @@ impl ControlGroup {
     /// Sets the slot's CPU share, in thousandths of a core. The slot may use more while other slots
     /// are idle.
     pub fn set_cores(&mut self, cores_milli: u32) {
-        if let Some(control) = &mut self.processors
+        if let Some(control) = &mut self.cpu
             && control.cores_milli != cores_milli
         {
             control.cores_milli = cores_milli;
@@ -85,8 +85,8 @@ impl ControlGroup {
 
     /// Limits the memory of the next task. Returns whether the kernel enforces the limit.
     pub fn limit_memory(&mut self, bytes_max: Option<u64>) -> bool {
-        if bytes_max.is_some() && !std::mem::replace(&mut self.has_looked_for_memory, true) {
-            let joined = enter_own(&self.name, "memory", self.unified.as_deref());
+        if bytes_max.is_some() && !std::mem::replace(&mut self.has_tried_memory_setup, true) {
+            let joined = enter_slot_group(&self.name, "memory", self.unified.as_deref());
             self.memory =
                 joined.and_then(|(group, version)| MemoryControl::open(&group, version).ok());
         }
@@ -102,7 +102,7 @@ impl ControlGroup {
             control.bytes_max = bytes_max;
         }
         if bytes_max.is_some() {
-            control.kills_before = control.kills();
+            control.kills_before = control.read_oom_kills();
         }
         bytes_max.is_some()
     }
@@ -112,7 +112,8 @@ impl ControlGroup {
     pub fn exceeded_memory(&self) -> Option<u64> {
         let control = self.memory.as_ref()?;
         let bytes_max = control.bytes_max?;
-        (control.kills() > control.kills_before).then(|| bytes_max.saturating_add(RESERVED_BYTES))
+        (control.read_oom_kills() > control.kills_before)
+            .then(|| bytes_max.saturating_add(RESERVED_BYTES))
     }
 }
 
@@ -141,7 +142,7 @@ impl MemoryControl {
         })
     }
 
-    fn kills(&self) -> u64 {
+    fn read_oom_kills(&self) -> u64 {
         let mut buffer = [0; 512];
         let length = self.events.read_at(&mut buffer, 0).unwrap_or(0);
         let text = String::from_utf8_lossy(&buffer[..length]);
@@ -185,7 +186,7 @@ impl Version {
 
 /// Removes the cgroups of slots whose processes have exited. With cgroup v2, also prepares the
 /// parent cgroup for having children.
-pub(super) fn tidy() {
+pub(super) fn clean_up_groups() {
     prepare_unified_parent();
     let unified = unified_parent();
     let find = |controller| find_parent(controller, unified.as_deref());
@@ -207,7 +208,7 @@ pub(super) fn tidy() {
 /// Does nothing unless the cgroup is delegated to Muster, for example by `systemd-run --scope -p
 /// Delegate=yes`: either systemd has marked it, or all its processes run this executable.
 fn prepare_unified_parent() {
-    let Some(current_group) = unified_parent().or_else(|| own_directory("")) else {
+    let Some(current_group) = unified_parent().or_else(|| current_group_directory("")) else {
         return;
     };
     let read = |name: &str| fs::read_to_string(current_group.join(name)).unwrap_or_default();
@@ -224,14 +225,18 @@ fn prepare_unified_parent() {
         return;
     }
     // Retry, because the processes may fork while they are being moved.
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         if enter(&current_group.join(WORKER_GROUP)).is_err() {
             return;
         }
         for process in read("cgroup.procs").lines() {
-            let _ = fs::write(current_group.join(WORKER_GROUP).join("cgroup.procs"), process);
+            let _ = fs::write(
+                current_group.join(WORKER_GROUP).join("cgroup.procs"),
+                process,
+            );
         }
-        let enable = |controller| fs::write(current_group.join("cgroup.subtree_control"), controller);
+        let enable =
+            |controller| fs::write(current_group.join("cgroup.subtree_control"), controller);
         if enable("+memory").is_ok() {
             let _ = enable("+cpu");
             return;
@@ -250,7 +255,7 @@ pub fn limits_memory() -> bool {
 /// Finds the parent of the slots' cgroups in a controller's hierarchy. `unified` is the parent in
 /// cgroup v2.
 fn find_parent(controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Version)> {
-    if let Some(current_group) = own_directory(controller) {
+    if let Some(current_group) = current_group_directory(controller) {
         return Some((current_group, Version::First));
     }
     let parent = unified?;
@@ -260,16 +265,21 @@ fn find_parent(controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Ver
 
 /// Finds the parent of the slots' cgroups in cgroup v2.
 fn unified_parent() -> Option<PathBuf> {
-    let current_group = own_directory("").filter(|current_group| current_group.ends_with(WORKER_GROUP))?;
+    let current_group = current_group_directory("")
+        .filter(|current_group| current_group.ends_with(WORKER_GROUP))?;
     current_group.parent().map(Path::to_owned)
 }
 
 /// Moves this process into its slot's cgroup for `controller`. Returns the cgroup's directory.
-fn enter_own(name: &str, controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Version)> {
+fn enter_slot_group(
+    name: &str,
+    controller: &str,
+    unified: Option<&Path>,
+) -> Option<(PathBuf, Version)> {
     let (parent, version) = find_parent(controller, unified)?;
     let group = parent.join(name);
     // Retry, because another worker may remove the cgroup while it is empty.
-    let mut tries = (0..TRIES).map(|_| enter(&group));
+    let mut tries = (0..ATTEMPTS_MAX).map(|_| enter(&group));
     tries.find_map(Result::ok).map(|()| (group, version))
 }
 
@@ -283,7 +293,7 @@ fn enter(group: &Path) -> io::Result<()> {
 }
 
 /// Finds this process's cgroup directory for `controller`. An empty name selects cgroup v2.
-fn own_directory(controller: &str) -> Option<PathBuf> {
+fn current_group_directory(controller: &str) -> Option<PathBuf> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     find_directory(&groups, &mounts, controller)
@@ -299,7 +309,10 @@ fn find_directory(groups: &str, mounts: &str, controller: &str) -> Option<PathBu
         let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);
         let (root, mount_point) = (mount.next()?, mount.next()?);
-        let (kind, options) = (file_system.split(' ').next()?, file_system.split(' ').next_back()?);
+        let (kind, options) = (
+            file_system.split(' ').next()?,
+            file_system.split(' ').next_back()?,
+        );
         let is_wanted = match controller {
             "" => kind == "cgroup2",
             _named => kind == "cgroup" && has_word(options, ',', controller),
@@ -310,7 +323,9 @@ fn find_directory(groups: &str, mounts: &str, controller: &str) -> Option<PathBu
 }
 
 fn has_word(text: &str, separator: char, word: &str) -> bool {
-    text.trim().split(separator).any(|candidate| candidate == word)
+    text.trim()
+        .split(separator)
+        .any(|candidate| candidate == word)
 }
 
 /// Replaces the value of a control file.
@@ -323,10 +338,10 @@ const PREFIX: &str = "muster-slot-";
 /// The cgroup of the worker's own processes, in cgroup v2.
 const WORKER_GROUP: &str = "muster-worker";
 /// The maximum number of attempts to enter a cgroup.
-const TRIES: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 /// Added to each memory limit for the supervisor, which shares the task's cgroup.
 const RESERVED_BYTES: u64 = 8 << 20;
-/// The maximum number of directory entries that `tidy` inspects.
+/// The maximum number of directory entries that `clean_up_groups` inspects.
 const ENTRIES_MAX: usize = 10_000;
 
 #[cfg(test)]
@@ -340,7 +355,7 @@ mod tests {
 36 30 0:31 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct";
 
     #[test]
-    fn a_group_is_found_where_its_tree_is_mounted() {
+    fn finds_cgroup_below_its_mount_point() {
         let groups =
             "5:memory:/docker/1f/job\\n4:cpu,cpuacct:/user\\n0::/user.slice/a".replace("\\n", "\n");
         let find = |controller| find_directory(&groups, MOUNTS, controller);
@@ -356,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn more_cores_weigh_more_in_both_versions() {
+    fn cpu_weight_scales_with_cores() {
         assert_eq!(
             [500, 1_000, 8_000].map(|cores| Version::First.weight(cores)),
             [512, 1_024, 8_192]
@@ -388,7 +403,7 @@ mod tests {
             let memory = MemoryControl::open(group.path(), version).expect("the files are there");
             let mut slot = ControlGroup {
                 memory: Some(memory),
-                has_looked_for_memory: true,
+                has_tried_memory_setup: true,
                 ..ControlGroup::default()
             };
             assert!(slot.limit_memory(Some(200 << 20)));

@@ -60,7 +60,7 @@ pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), 
 
 /// Moves the regular file `name` from `dir` to `direct_dir`. Returns `None` if the file must go
 /// through the store, because it has other hard links or cannot be moved.
-pub(super) fn take_output(
+pub(super) fn move_output(
     direct_dir: &Path,
     dir: BorrowedFd<'_>,
     name: &[u8],

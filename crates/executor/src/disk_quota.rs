@@ -36,7 +36,7 @@ impl DiskQuota {
     /// Returns the quota of `run`, whose inputs have just been placed in `sandbox`.
     pub fn new(run: &RunSpec, sandbox: &Sandbox, now: Time) -> Self {
         let is_limited = run.disk_bytes_max.is_some();
-        let inputs = is_limited.then(|| sandbox.staged.lengths());
+        let inputs = is_limited.then(|| sandbox.staged.sizes_by_inode());
         Self {
             bytes_max: run.disk_bytes_max,
             files_max: run.files_max.saturating_add(sandbox.staged.count()),
@@ -113,15 +113,19 @@ impl DiskQuota {
                     // In an overlay sandbox, a character device (a whiteout) marks a removed input.
                     // Credit the input's size, because renaming an input leaves both a whiteout and
                     // a copy.
-                    Ok(stat) if kind_of(&stat) == FileType::CharacterDevice => {
-                        usage.removed +=
+                    Ok(stat) if file_type(&stat) == FileType::CharacterDevice => {
+                        usage.removed_input_bytes +=
                             path(b"").map_or(0, |removed| sandbox.lower_bytes(&removed));
                     }
                     Ok(stat) => {
                         // Do not charge for an input's original size. This includes inputs that the
                         // overlay copied up when they were opened for writing.
                         let lower_layer_bytes = || Some(sandbox.lower_bytes(&path(b"")?));
-                        let input = self.inputs.get(&stat.st_ino).copied().or_else(lower_layer_bytes);
+                        let input = self
+                            .inputs
+                            .get(&stat.st_ino)
+                            .copied()
+                            .or_else(lower_layer_bytes);
                         usage.add(&stat, input.unwrap_or(0));
                     }
                     Err(Errno::NOENT | Errno::ACCESS) => {}
@@ -135,7 +139,7 @@ impl DiskQuota {
                 levels.push(subdirectory);
             }
         }
-        usage.bytes = usage.bytes.saturating_sub(usage.removed);
+        usage.bytes = usage.bytes.saturating_sub(usage.removed_input_bytes);
         Ok(usage)
     }
 }
@@ -145,16 +149,16 @@ struct DiskUsage {
     bytes: u64,
     files: u64,
     /// The total size of the inputs that the task removed from an overlay sandbox.
-    removed: u64,
+    removed_input_bytes: u64,
     /// Hard-linked files that have been counted already.
-    linked: BTreeSet<FileId>,
+    counted_hard_links: BTreeSet<FileId>,
 }
 
 impl DiskUsage {
     /// Adds a file's size minus `input_bytes`, its original size if it is an input.
     fn add(&mut self, stat: &Stat, input_bytes: u64) {
         let file_id = file_id(stat);
-        if stat.st_nlink > 1 && !self.linked.insert(file_id) {
+        if stat.st_nlink > 1 && !self.counted_hard_links.insert(file_id) {
             return;
         }
         // A sparse file is charged for its allocated blocks only.
@@ -190,7 +194,7 @@ fn open(dir: BorrowedFd<'_>, name: &std::ffi::CStr) -> io::Result<OwnedFd> {
     Ok(rustix::fs::openat(dir, name, flags, Mode::empty())?)
 }
 
-fn kind_of(stat: &Stat) -> FileType {
+fn file_type(stat: &Stat) -> FileType {
     FileType::from_raw_mode(stat.st_mode)
 }
 

@@ -50,7 +50,7 @@ pub(super) struct Restriction {
     /// The paths that the process may access, except for their hidden parts.
     allowed: Vec<(PathBuf, Access)>,
     /// The paths that the process may always access: its slot and its software.
-    own: Vec<(PathBuf, Access)>,
+    always_allowed: Vec<(PathBuf, Access)>,
     directory: PathBuf,
 }
 
@@ -65,7 +65,11 @@ pub(super) enum Access {
 
 impl Restriction {
     /// Returns the restrictions of a process that starts in `directory`.
-    pub fn new(rules: &FileAccess, always_allowed: Vec<(PathBuf, Access)>, directory: PathBuf) -> Restriction {
+    pub fn new(
+        rules: &FileAccess,
+        always_allowed: Vec<(PathBuf, Access)>,
+        directory: PathBuf,
+    ) -> Restriction {
         let links = rules
             .state_links
             .iter()
@@ -83,7 +87,7 @@ impl Restriction {
         hidden.sort();
         hidden.dedup_by(|descendant, ancestor| descendant.starts_with(ancestor));
         let allowed: Vec<(&Path, Access)> = if rules.protection == Protection::Confined {
-            let readable = SYSTEM
+            let readable = SYSTEM_PATHS
                 .iter()
                 .map(Path::new)
                 .chain(rules.readable.iter().map(Path::new));
@@ -107,7 +111,7 @@ impl Restriction {
             protection: rules.protection,
             hidden,
             allowed,
-            own: always_allowed,
+            always_allowed,
             directory,
         }
     }
@@ -132,9 +136,10 @@ impl Restriction {
     }
 
     fn allows(&self, path: &Path, requested_access: Access) -> bool {
-        let covers =
-            |(tree, access): &(PathBuf, Access)| path.starts_with(tree) && *access >= requested_access;
-        self.own.iter().any(covers)
+        let covers = |(tree, access): &(PathBuf, Access)| {
+            path.starts_with(tree) && *access >= requested_access
+        };
+        self.always_allowed.iter().any(covers)
             || self.allowed.iter().any(covers)
                 && !self.hidden.iter().any(|hidden| path.starts_with(hidden))
     }
@@ -144,7 +149,7 @@ impl Restriction {
     pub fn apply(&self) -> io::Result<()> {
         match self.protection {
             Protection::None => {}
-            Protection::Namespace => mounts::hide(&self.hidden, &self.own)?,
+            Protection::Namespace => mounts::hide(&self.hidden, &self.always_allowed)?,
             Protection::Landlock | Protection::Confined => landlock_rules::restrict(self)?,
         }
         // Enter the directory again, because `..` from the old one would bypass the new mounts.
@@ -158,7 +163,7 @@ pub(super) fn path_of(file: BorrowedFd<'_>) -> io::Result<PathBuf> {
 }
 
 /// The system paths that confined tasks may read.
-const SYSTEM: [&str; 15] = [
+const SYSTEM_PATHS: [&str; 15] = [
     "/bin",
     "/etc",
     "/etc/resolv.conf",

@@ -103,7 +103,7 @@ impl ForkServer {
     /// Fails if old slot directories cannot be removed, a path is not UTF-8, or the program cannot
     /// be started.
     pub fn start(program: Command, config: ForkServerConfig) -> io::Result<Self> {
-        control_group::tidy();
+        control_group::clean_up_groups();
         let slots = config.state_dir.join("slots");
         remove_tree::remove_tree(&slots)?;
         remove_tree::remove_tree(&config.state_dir.join(super::TREES_DIR))?;

@@ -99,7 +99,7 @@ struct ForkServerLoop {
     gid: u32,
     /// Caches the strongest confinement that works on this system, indexed by whether a user
     /// namespace is allowed.
-    available: [Option<Confinement>; 2],
+    confinement_cache: [Option<Confinement>; 2],
 }
 
 impl ForkServerLoop {
@@ -128,7 +128,7 @@ impl ForkServerLoop {
             relay: SuspensionRelay::start()?,
             uid: rustix::process::getuid().as_raw(),
             gid: rustix::process::getgid().as_raw(),
-            available: [None; 2],
+            confinement_cache: [None; 2],
         })
     }
 
@@ -240,7 +240,11 @@ impl ForkServerLoop {
         let result = catch_unwind(AssertUnwindSafe(|| {
             // SAFETY: the owners of the other descriptors are in frames that are never returned to.
             unsafe {
-                sys::close_all_except(&[link.as_fd(), self.alive_reader.as_fd(), exit_pipe_writer.as_fd()])?
+                sys::close_all_except(&[
+                    link.as_fd(),
+                    self.alive_reader.as_fd(),
+                    exit_pipe_writer.as_fd(),
+                ])?
             };
             if confinement == Confinement::UserNamespace {
                 sys::map_user(self.uid, self.gid)?;
@@ -269,7 +273,7 @@ impl ForkServerLoop {
             *confinement >= request.confinement
                 && (request.user_namespace || *confinement != Confinement::UserNamespace)
         };
-        *self.available[usize::from(request.user_namespace)].get_or_insert_with(|| {
+        *self.confinement_cache[usize::from(request.user_namespace)].get_or_insert_with(|| {
             [Confinement::MountNamespace, Confinement::UserNamespace]
                 .into_iter()
                 .filter(is_allowed)
@@ -285,7 +289,7 @@ impl ForkServerLoop {
             .for_each(Supervisor::kill);
         self.relay = None;
         self.kill_orphans()?;
-        control_group::tidy();
+        control_group::clean_up_groups();
         Ok(())
     }
 }

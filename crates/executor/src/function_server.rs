@@ -15,7 +15,7 @@ use rustix::event::PollFlags;
 use rustix::process::Pid;
 
 use super::message::{ExitReason, RunSpec, SharedSpec};
-use super::start_program::{ProgramStarter, WorkPlace};
+use super::start_program::{ProgramContext, ProgramStarter};
 use super::sys::{self, StandardStream};
 
 /// A running function server, idle or with a call in progress.
@@ -28,7 +28,7 @@ pub(super) struct FunctionServer {
     software: Option<Digest>,
     environment: [Vec<(String, String)>; 2],
     /// The number of the last call.
-    call: u32,
+    call_number: u32,
     /// The unsent bytes of the last call.
     unsent: Vec<u8>,
     /// A buffer for the answer, of which `answer_read` bytes have been received.
@@ -60,13 +60,16 @@ impl FunctionServer {
     pub fn start(
         starter: &mut ProgramStarter,
         run: &RunSpec,
-        place: &WorkPlace<'_>,
+        place: &ProgramContext<'_>,
     ) -> Result<Self, ExitReason> {
         let to_exit_reason =
             |error: io::Error| ExitReason::CannotStart(error.raw_os_error().unwrap_or(libc::EIO));
         let (ours, theirs) = UnixStream::pair().map_err(to_exit_reason)?;
         ours.set_nonblocking(true).map_err(to_exit_reason)?;
-        let saved_stdin = io::stdin().as_fd().try_clone_to_owned().map_err(to_exit_reason)?;
+        let saved_stdin = io::stdin()
+            .as_fd()
+            .try_clone_to_owned()
+            .map_err(to_exit_reason)?;
         sys::redirect(StandardStream::In, theirs.as_fd()).map_err(to_exit_reason)?;
         let start_result = starter.start(run, place);
         sys::redirect(StandardStream::In, saved_stdin.as_fd()).map_err(to_exit_reason)?;
@@ -75,9 +78,12 @@ impl FunctionServer {
             link: ours,
             shared: Arc::clone(&run.shared),
             argv: run.argv.clone(),
-            software: run.software.as_ref().map(|saved_stdin| saved_stdin.file.digest),
+            software: run
+                .software
+                .as_ref()
+                .map(|saved_stdin| saved_stdin.file.digest),
             environment: [run.environment.clone(), run.user_environment.clone()],
-            call: 0,
+            call_number: 0,
             unsent: Vec::new(),
             answer: [0; ANSWER_BYTES],
             answer_read: 0,
@@ -96,18 +102,22 @@ impl FunctionServer {
         run.call.is_some()
             && run.argv == self.argv
             && [&run.environment, &run.user_environment] == self.environment.each_ref()
-            && run.software.as_ref().map(|saved_stdin| saved_stdin.file.digest) == self.software
+            && run
+                .software
+                .as_ref()
+                .map(|saved_stdin| saved_stdin.file.digest)
+                == self.software
             && has_same_spec()
     }
 
     /// Queues a call with these arguments. The previous call must have been answered.
     pub fn send_call(&mut self, argv: &Argv) {
         let text = argv.as_str().as_bytes();
-        self.call = self.call.wrapping_add(1);
+        self.call_number = self.call_number.wrapping_add(1);
         self.answer_read = 0;
         self.cpu_time_before = sys::cpu_time(self.pid);
         self.unsent.clear();
-        self.unsent.extend(self.call.to_le_bytes());
+        self.unsent.extend(self.call_number.to_le_bytes());
         // The cast cannot truncate, because arguments are limited to far less than `u32::MAX`
         // bytes.
         self.unsent.extend((text.len() as u32).to_le_bytes());
@@ -157,7 +167,7 @@ impl FunctionServer {
             return CallState::Refused;
         }
         let [a, b, c, d, code @ .., reusable_flag] = self.answer;
-        if u32::from_le_bytes([a, b, c, d]) != self.call || !self.unsent.is_empty() {
+        if u32::from_le_bytes([a, b, c, d]) != self.call_number || !self.unsent.is_empty() {
             return CallState::Failed;
         }
         CallState::Answered {

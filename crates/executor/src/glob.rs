@@ -58,6 +58,6 @@ pub fn is_pattern(name: &str) -> bool {
 
 /// Returns whether a character in a file name is escaped with [`muster_proto::os_text`] before
 /// matching. Patterns escape their literal characters in the same way.
-pub(super) fn is_special(character: char) -> bool {
+pub(super) fn needs_escaping(character: char) -> bool {
     character.is_control() || matches!(character, '*' | '?' | '[')
 }

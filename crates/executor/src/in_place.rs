@@ -56,9 +56,9 @@ impl UserDirectory {
             rustix::fs::fstat(&marker).ok()?,
         );
         // Ignore the setgid bit, which the marker inherits in a group's project directory.
-        let is_private = proof.st_uid == rustix::process::geteuid().as_raw()
-            && Mode::from_raw_mode(proof.st_mode) - Mode::SGID == Mode::RWXU;
-        let is_same = found.st_ino == place.inode && found.st_dev == proof.st_dev;
+        let is_private = marker_stat.st_uid == rustix::process::geteuid().as_raw()
+            && Mode::from_raw_mode(marker_stat.st_mode) - Mode::SGID == Mode::RWXU;
+        let is_same = dir_stat.st_ino == spec.inode && dir_stat.st_dev == marker_stat.st_dev;
         (is_private && is_same).then_some(Self { dir, marker })
     }
 }
@@ -70,7 +70,9 @@ pub(super) fn lower_limits(spec: &InPlace) -> Vec<LowerLimit> {
     }
     let lower = spec.limits.iter().filter_map(|(number, _, user_limit)| {
         let (resource, kind) = LIMITS.get(usize::from(*number)).cloned().flatten()?;
-        let value = getrlimit(resource).maximum.filter(|host_limit| host_limit < user_limit)?;
+        let value = getrlimit(resource)
+            .maximum
+            .filter(|host_limit| host_limit < user_limit)?;
         Some(LowerLimit { kind, value })
     });
     lower.collect()
@@ -99,7 +101,7 @@ impl OutputStamps {
         Self(
             run.outputs
                 .iter()
-                .map(|output| stamp(dir, output))
+                .map(|output| read_stamp(dir, output))
                 .collect(),
         )
     }
@@ -122,13 +124,15 @@ impl OutputStamps {
         outputs
             .filter(|(output, _)| applies(output))
             .filter_map(|(output, before)| {
-                let reason = match stamp(dir, output) {
+                let reason = match read_stamp(dir, output) {
                     None if has_match(dir, output) => return None,
                     None => MissingReason::Absent,
                     // Accept any existing directory, because overwriting the files in it does not
                     // change its own metadata.
                     Some(_) if is_directory(dir, output) => return None,
-                    current_stamp if current_stamp == *before && output.need == OutputNeed::Required => {
+                    current_stamp
+                        if current_stamp == *before && output.need == OutputNeed::Required =>
+                    {
                         MissingReason::Unchanged
                     }
                     Some(_) => return None,
@@ -142,7 +146,7 @@ impl OutputStamps {
     }
 }
 
-fn stamp(dir: BorrowedFd<'_>, output: &OutputFile) -> Option<FileStamp> {
+fn read_stamp(dir: BorrowedFd<'_>, output: &OutputFile) -> Option<FileStamp> {
     let stat = rustix::fs::statat(dir, &*output.name.as_bytes(), AtFlags::empty());
     stat.ok().map(|stat| FileStamp::of(&stat))
 }
@@ -162,7 +166,7 @@ fn has_match(dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
     let mut buffer = [std::mem::MaybeUninit::uninit(); 4 << 10];
     if let (true, Ok(parent)) = (glob::is_pattern(pattern), parent) {
         let result = remove_tree::read_entries(parent.as_fd(), &mut buffer, |entry, _| {
-            let text = os_text::encode_except(entry.to_bytes(), glob::is_special);
+            let text = os_text::encode_except(entry.to_bytes(), glob::needs_escaping);
             is_found = muster_proto::text::glob::matches_file_name(pattern, &text);
             !is_found
         });

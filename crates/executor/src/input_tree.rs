@@ -49,17 +49,21 @@ impl<'a> InputTree<'a> {
         {
             archives.entry(&input.name).or_default().push(input);
         }
-        let has_overlay = run.made_inputs.iter().any(|made_input| made_input.overlay.is_some());
+        let has_overlay = run
+            .made_inputs
+            .iter()
+            .any(|made_input| made_input.overlay.is_some());
         if has_overlay || archives.keys().any(|name| name.as_str() == HERE) {
             return Vec::new();
         }
         let has_no_overlap = |name: &RelPath| {
             let others = archives.keys().copied().filter(|other| *other != name);
-            let mut others = others.chain(run.made_inputs.iter().map(|made_input| &made_input.name));
+            let mut others =
+                others.chain(run.made_inputs.iter().map(|made_input| &made_input.name));
             others.all(|other| other.below(name).is_none() && name.below(other).is_none())
         };
         let large_directories = (archives.iter())
-            .filter(|(name, parts)| bytes_of(parts) >= PACKED_BYTES_MIN && has_no_overlap(name));
+            .filter(|(name, parts)| total_bytes(parts) >= PACKED_BYTES_MIN && has_no_overlap(name));
         let trees = large_directories.map(|(name, parts)| {
             let files = (run.inputs.iter()).filter(|input| {
                 input.kind != InputKind::Archive && input.name.below(name).is_some()
@@ -74,13 +78,13 @@ impl<'a> InputTree<'a> {
     }
 
     /// Returns whether an input is a part of this tree.
-    pub fn has(&self, input: &InputFile) -> bool {
+    pub fn contains(&self, input: &InputFile) -> bool {
         input.name.below(self.name).is_some()
     }
 
     /// Returns the total size of the tree's parts. Compressed archives are larger once unpacked.
     pub fn bytes(&self) -> u64 {
-        bytes_of(&self.archives).saturating_add(bytes_of(&self.files))
+        total_bytes(&self.archives).saturating_add(total_bytes(&self.files))
     }
 
     /// Returns a digest of the tree's parts and of its destination `destination`.
@@ -141,7 +145,7 @@ impl RunSpec {
         }
         let trees = self.shareable_trees();
         let files = super::layer::large_inputs(self, &trees);
-        let bytes = bytes_of(&files);
+        let bytes = total_bytes(&files);
         if trees.is_empty() && bytes < super::layer::LAYER_BYTES_MIN {
             return 0;
         }
@@ -194,7 +198,7 @@ fn place_file(
     Ok(())
 }
 
-pub(super) fn bytes_of(inputs: &[&InputFile]) -> u64 {
+pub(super) fn total_bytes(inputs: &[&InputFile]) -> u64 {
     let sizes = inputs.iter().map(|input| input.file.bytes);
     sizes.fold(0, u64::saturating_add)
 }

@@ -12,7 +12,7 @@ pub(super) struct IoCounter {
     /// The `/proc` IO statistics for this process (which include reaped children) and for its only
     /// thread (which do not). `None` on systems without IO accounting.
     files: Option<[File; 2]>,
-    counted: [u64; 2],
+    previous_totals: [u64; 2],
 }
 
 impl IoCounter {
@@ -21,7 +21,7 @@ impl IoCounter {
             .and_then(|process_io| Ok([process_io, File::open("/proc/thread-self/io")?]));
         let mut counter = Self {
             files: files.ok(),
-            counted: [0; 2],
+            previous_totals: [0; 2],
         };
         counter.take();
         counter
@@ -32,15 +32,16 @@ impl IoCounter {
         let Some([process_io, thread_io]) = &self.files else {
             return [0; 2];
         };
-        let (process_io, thread_io) = (read(process_io), read(thread_io));
-        let before = self.counted;
-        self.counted = [0, 1].map(|index| process_io[index].saturating_sub(thread_io[index]));
-        [0, 1].map(|index| self.counted[index].saturating_sub(before[index]))
+        let (process_io, thread_io) = (read_counters(process_io), read_counters(thread_io));
+        let before = self.previous_totals;
+        self.previous_totals =
+            [0, 1].map(|index| process_io[index].saturating_sub(thread_io[index]));
+        [0, 1].map(|index| self.previous_totals[index].saturating_sub(before[index]))
     }
 }
 
 /// Returns the `rchar` and `wchar` counters from a `/proc` IO statistics file.
-fn read(file: &File) -> [u64; 2] {
+fn read_counters(file: &File) -> [u64; 2] {
     let mut buffer = [0; 256];
     let length = file.read_at(&mut buffer, 0).unwrap_or(0);
     let text = String::from_utf8_lossy(&buffer[..length]);

@@ -15,7 +15,8 @@ use super::message::RunSpec;
 pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
     let task = run.variables().find(|(name, _)| name == "MUSTER_TASK_ID");
     let task = task.map(|(_, task)| task);
-    let (Some(retention), Some(task), false) = (run.shared.keep_failed, task, dir.is_empty()) else {
+    let (Some(retention), Some(task), false) = (run.shared.keep_failed, task, dir.is_empty())
+    else {
         return;
     };
     let expires_ms = wall_ms().saturating_add(retention.0.div_ceil(1_000));
@@ -23,13 +24,13 @@ pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
     remove_expired(dir);
     let copy = dir.join(format!("{task}-{expires_ms}"));
     let source = PathBuf::from(format!("/proc/self/fd/{}", work.as_raw_fd()));
-    if let Err(error) = copy_tree(&source, &copy).and_then(|()| keep_variables(run, &copy)) {
+    if let Err(error) = copy_tree(&source, &copy).and_then(|()| save_variables(run, &copy)) {
         tracing::warn!(%error, path = %copy.display(), "the sandbox of a failed task cannot be kept");
     }
 }
 
 /// Saves the environment variables that the user set for `run` in a file next to `copy`.
-fn keep_variables(run: &RunSpec, copy: &Path) -> io::Result<()> {
+fn save_variables(run: &RunSpec, copy: &Path) -> io::Result<()> {
     let entry = |(name, value): &(String, String)| {
         os_text::decode(&format!("{name}={value}\0")).into_owned()
     };
@@ -50,7 +51,7 @@ pub fn kept_variables(sandbox: &Path) -> PathBuf {
 
 /// Returns the most recent kept sandbox of `task` below `dir`, if any.
 pub fn find_kept_sandbox(dir: &Path, task: u64) -> Option<PathBuf> {
-    let sandboxes = kept_sandboxes(dir).filter(|(task_id, ..)| *task_id == task);
+    let sandboxes = list_kept_sandboxes(dir).filter(|(task_id, ..)| *task_id == task);
     let (.., path) = sandboxes.max_by_key(|(_, expires_ms, _)| *expires_ms)?;
     Some(path)
 }
@@ -58,7 +59,7 @@ pub fn find_kept_sandbox(dir: &Path, task: u64) -> Option<PathBuf> {
 /// Removes the expired sandboxes below `dir`.
 pub fn remove_expired(dir: &Path) {
     let now_ms = wall_ms();
-    for (_, expires_ms, path) in kept_sandboxes(dir) {
+    for (_, expires_ms, path) in list_kept_sandboxes(dir) {
         if expires_ms <= now_ms {
             // Ignore errors, because another worker may be removing the same sandbox.
             drop(fs::remove_file(kept_variables(&path)));
@@ -68,7 +69,7 @@ pub fn remove_expired(dir: &Path) {
 }
 
 /// Lists the task ID, expiry (Unix time in milliseconds) and path of each sandbox below `dir`.
-fn kept_sandboxes(dir: &Path) -> impl Iterator<Item = (u64, u64, PathBuf)> + use<> {
+fn list_kept_sandboxes(dir: &Path) -> impl Iterator<Item = (u64, u64, PathBuf)> + use<> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| {
         let name = entry.file_name();
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sandboxes_are_found_by_task_until_their_time_is_over() {
+    fn finds_newest_sandbox_and_removes_expired_ones() {
         let dir = tempfile::tempdir().expect("a directory");
         let later = wall_ms() + 1_000_000;
         for name in [

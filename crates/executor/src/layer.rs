@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, CWD, Mode};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
-use super::input_tree::{InputTree, bytes_of};
+use super::input_tree::{InputTree, total_bytes};
 use super::message::RunSpec;
 use super::remove_tree;
 use super::sandbox::{SANDBOX_DIR, WORK_DIR, open_directory};
@@ -45,7 +45,7 @@ pub(super) struct LayerFile {
 
 /// Which kinds of input a run gets through its overlay.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Layered {
+pub(super) struct OverlayInputs {
     pub has_files: bool,
     pub has_trees: bool,
 }
@@ -56,7 +56,7 @@ pub(super) fn large_inputs<'a>(run: &'a RunSpec, trees: &[InputTree<'_>]) -> Vec
         |input: &InputFile| input.kind != InputKind::Archive && input.file.bytes > COPIED_BYTES_MAX;
     let inputs = run.inputs.iter();
     inputs
-        .filter(|input| is_large(input) && !trees.iter().any(|tree| tree.has(input)))
+        .filter(|input| is_large(input) && !trees.iter().any(|tree| tree.contains(input)))
         .collect()
 }
 
@@ -69,7 +69,7 @@ pub(super) fn choose_files(
     levels: usize,
 ) -> Vec<LayerFile> {
     let inputs = large_inputs(run, trees);
-    if !run.allows_overlay() || trees.is_empty() && bytes_of(&inputs) < LAYER_BYTES_MIN {
+    if !run.allows_overlay() || trees.is_empty() && total_bytes(&inputs) < LAYER_BYTES_MIN {
         return Vec::new();
     }
     let files = inputs.into_iter().map(|input| {
@@ -79,7 +79,7 @@ pub(super) fn choose_files(
         let object = store
             .apply_user_attributes(input.file.digest, attributes)
             .ok()??;
-        let name = path_below_top(&input.name, levels)?;
+        let name = path_from_sandbox_root(&input.name, levels)?;
         Some(LayerFile { name, object })
     });
     files
@@ -89,7 +89,7 @@ pub(super) fn choose_files(
 
 /// Returns an input's path relative to the sandbox root. The working directory is `levels`
 /// directories below the root.
-pub(super) fn path_below_top(name: &RelPath, levels: usize) -> Option<PathBuf> {
+pub(super) fn path_from_sandbox_root(name: &RelPath, levels: usize) -> Option<PathBuf> {
     let work = OsStr::from_bytes(WORK_DIR.to_bytes());
     let mut path: PathBuf = (0..levels).map(|_| work).collect();
     for part in name.as_bytes().split(|byte| *byte == b'/') {
@@ -140,7 +140,13 @@ pub(super) fn mount_layer(
     );
     let options = CString::new(options)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
-    rustix::mount::mount("muster", path(sandbox_root), "overlay", flags, options.as_c_str())?;
+    rustix::mount::mount(
+        "muster",
+        path(sandbox_root),
+        "overlay",
+        flags,
+        options.as_c_str(),
+    )?;
     open_directory(slot, SANDBOX_DIR)
 }
 

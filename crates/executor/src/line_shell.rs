@@ -15,7 +15,7 @@ use muster_proto::text::shell::{BASH_OR_SH, line_start, quote};
 
 /// Where to look for bash.
 #[derive(Clone, Copy)]
-pub(super) enum BashPlace {
+pub(super) enum BashLocation {
     /// The host has bash.
     Host,
     /// The task runs in a container image, which may lack bash.
@@ -23,14 +23,14 @@ pub(super) enum BashPlace {
 }
 
 /// If `args` ends with `sh -c COMMAND`, replaces `sh` with bash. Returns whether it did.
-pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashPlace) -> bool {
+pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashLocation) -> bool {
     let Some(start) = line_start(args) else {
         return false;
     };
     let shell: &[&'static str] = match location {
-        BashPlace::Host if sh_expands_escapes() => &["bash", "--norc", "-O", "xpg_echo", "-c"],
-        BashPlace::Host => &["bash", "--norc", "-c"],
-        BashPlace::Image => &BASH_OR_SH,
+        BashLocation::Host if sh_expands_escapes() => &["bash", "--norc", "-O", "xpg_echo", "-c"],
+        BashLocation::Host => &["bash", "--norc", "-c"],
+        BashLocation::Image => &BASH_OR_SH,
     };
     let shell = shell.iter().map(|arg| Cow::Borrowed(arg.as_bytes()));
     args.splice(start..start + 2, shell);
@@ -42,7 +42,7 @@ pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashPlace) -> bo
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub(super) fn move_long_line(args: &mut [Cow<'_, [u8]>], dir: &Path) -> io::Result<()> {
+pub(super) fn move_long_command_to_file(args: &mut [Cow<'_, [u8]>], dir: &Path) -> io::Result<()> {
     let is_long_command = |window: &[Cow<'_, [u8]>]| {
         let shell = window[0].rsplit(|byte| *byte == b'/').next();
         window[2].len() >= WORD_BYTES_MAX

@@ -70,7 +70,10 @@ mod tests {
         fs::write(slot.path().join("out"), &contents).expect("written");
         let read_from =
             |from| read_output(slot.path(), &OutputSource::Stdout, from).expect("it is there");
-        assert_eq!(read_from(0), (0, contents[..OUTPUT_CHUNK_BYTES_MAX].to_vec()));
+        assert_eq!(
+            read_from(0),
+            (0, contents[..OUTPUT_CHUNK_BYTES_MAX].to_vec())
+        );
         assert_eq!(read_from(20), (20, contents[20..].to_vec()));
         let length = contents.len() as u64;
         assert_eq!(read_from(length), (length, Vec::new()));
@@ -78,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_opened_that_is_not_a_file_of_the_task() {
+    fn rejects_symlinks_and_special_files() {
         let temp_dir = tempfile::tempdir().expect("a directory");
         let secret = temp_dir.path().join("secret");
         fs::write(&secret, "secret").expect("written");

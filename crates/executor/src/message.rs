@@ -452,7 +452,7 @@ pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) {
 #[derive(Debug, Default)]
 pub struct Decoder {
     bytes: Vec<u8>,
-    read: usize,
+    read_offset: usize,
 }
 
 /// A frame could not be decoded, so the connection is unusable.
@@ -463,8 +463,8 @@ pub struct MalformedFrame;
 impl Decoder {
     /// Appends bytes that were read from the connection.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.bytes.drain(..self.read);
-        self.read = 0;
+        self.bytes.drain(..self.read_offset);
+        self.read_offset = 0;
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -473,7 +473,9 @@ impl Decoder {
     /// # Errors
     /// Fails if the frame is too long, or not exactly one message.
     pub fn next_message<T: DeserializeOwned>(&mut self) -> Result<Option<T>, MalformedFrame> {
-        let Some((header, rest)) = self.bytes[self.read..].split_first_chunk::<HEADER_BYTES>() else {
+        let Some((header, rest)) =
+            self.bytes[self.read_offset..].split_first_chunk::<HEADER_BYTES>()
+        else {
             return Ok(None);
         };
         let length = u32::from_le_bytes(*header) as usize;
@@ -487,7 +489,7 @@ impl Decoder {
         if !trailing.is_empty() {
             return Err(MalformedFrame);
         }
-        self.read += HEADER_BYTES + length;
+        self.read_offset += HEADER_BYTES + length;
         Ok(Some(message))
     }
 }

@@ -38,7 +38,7 @@ fn open_and_check(
 ) -> Result<OwnedFd, Errno> {
     let path = path.into_c_str()?;
     let fd = if resolve_flags.contains(ResolveFlags::NO_SYMLINKS) {
-        open_parts(dir, path.to_bytes(), flags)?
+        open_without_symlinks(dir, path.to_bytes(), flags)?
     } else {
         openat(dir, &*path, flags, Mode::empty())?
     };
@@ -54,7 +54,11 @@ fn open_and_check(
 }
 
 /// Opens a path one component at a time, failing on any symbolic link.
-fn open_parts(dir: BorrowedFd<'_>, path: &[u8], flags: OFlags) -> Result<OwnedFd, Errno> {
+fn open_without_symlinks(
+    dir: BorrowedFd<'_>,
+    path: &[u8],
+    flags: OFlags,
+) -> Result<OwnedFd, Errno> {
     let mut parts = path.split(|byte| *byte == b'/').peekable();
     let mut current: Option<OwnedFd> = None;
     while let Some(part) = parts.next() {
@@ -120,8 +124,10 @@ mod tests {
                 beneath | no_mounts | no_links,
             ] {
                 let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-                let kernel_result = openat2(&dir, path, flags, Mode::empty(), resolve_flags).map(|_| ());
-                let fallback_result = open_and_check(dir.as_fd(), path, flags, resolve_flags).map(|_| ());
+                let kernel_result =
+                    openat2(&dir, path, flags, Mode::empty(), resolve_flags).map(|_| ());
+                let fallback_result =
+                    open_and_check(dir.as_fd(), path, flags, resolve_flags).map(|_| ());
                 assert_eq!(fallback_result, kernel_result, "{path} {resolve_flags:?}");
             }
         }

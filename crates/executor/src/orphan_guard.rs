@@ -24,7 +24,7 @@ pub(super) struct OrphanGuard<'a> {
     /// Kills the program's own process group. Reused from task to task.
     program_group: KillOnClose,
     /// Kills the other process groups found while the task runs, keyed by group ID.
-    found_groups: BTreeMap<i32, KillOnClose>,
+    other_groups: BTreeMap<i32, KillOnClose>,
 }
 
 impl<'a> OrphanGuard<'a> {
@@ -38,7 +38,7 @@ impl<'a> OrphanGuard<'a> {
             fork_server_exit,
             is_armed: true,
             program_group: KillOnClose::new()?,
-            found_groups: BTreeMap::new(),
+            other_groups: BTreeMap::new(),
         };
         guard.disarm()?;
         Ok(guard)
@@ -60,7 +60,7 @@ impl<'a> OrphanGuard<'a> {
         if !std::mem::take(&mut self.is_armed) {
             return Ok(());
         }
-        self.found_groups.clear();
+        self.other_groups.clear();
         set_parent_process_death_signal(Some(Signal::KILL))?;
         let mut exit = [PollFd::new(&self.fork_server_exit, PollFlags::IN)];
         if retry_on_intr(|| poll(&mut exit, Some(&Timespec::default())))? != 0 {
@@ -78,7 +78,7 @@ impl<'a> OrphanGuard<'a> {
     pub fn register_groups(&mut self, processes: &[Pid]) {
         // Probe each group instead of relying on `processes`. That list may miss a live group, and
         // dropping the group's entry would kill it.
-        self.found_groups.retain(|group, _| {
+        self.other_groups.retain(|group, _| {
             Pid::from_raw(*group).is_some_and(|group| test_kill_process_group(group).is_ok())
         });
         for group in processes
@@ -86,12 +86,12 @@ impl<'a> OrphanGuard<'a> {
             .copied()
             .filter_map(process_tree::find_task_group)
         {
-            if self.found_groups.len() < GROUPS_MAX
-                && !self.found_groups.contains_key(&group.as_raw_pid())
+            if self.other_groups.len() < GROUPS_MAX
+                && !self.other_groups.contains_key(&group.as_raw_pid())
                 && let Ok(pipe) = KillOnClose::new()
             {
                 pipe.set_group(group);
-                self.found_groups.insert(group.as_raw_pid(), pipe);
+                self.other_groups.insert(group.as_raw_pid(), pipe);
             }
         }
     }

@@ -18,11 +18,13 @@ pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
         return Vec::new();
     }
     let stages = processes.iter().map(|pid| Stage::read(*pid));
-    let (savers, mut others): (Vec<Stage>, Vec<Stage>) = stages.partition(|stage| stage.may_save);
+    let (savers, mut others): (Vec<Stage>, Vec<Stage>) =
+        stages.partition(|stage| stage.may_save_checkpoint);
     let mut pipes: BTreeSet<Pipe> = savers.into_iter().flat_map(|saver| saver.outputs).collect();
     let mut filters = Vec::new();
     loop {
-        let reads_known_pipe = |stage: &mut Stage| stage.inputs.iter().any(|pipe| pipes.contains(pipe));
+        let reads_known_pipe =
+            |stage: &mut Stage| stage.inputs.iter().any(|pipe| pipes.contains(pipe));
         let downstream_stages: Vec<Stage> = others.extract_if(.., reads_known_pipe).collect();
         if downstream_stages.is_empty() {
             return filters;
@@ -44,7 +46,7 @@ struct Stage {
     /// pipes are ignored, because a script that captures a program's output is not a filter.
     inputs: Vec<Pipe>,
     outputs: Vec<Pipe>,
-    may_save: bool,
+    may_save_checkpoint: bool,
 }
 
 impl Stage {
@@ -56,7 +58,7 @@ impl Stage {
             .into_iter()
             .flatten()
             .flatten()
-            .take(DESCRIPTORS_SEEN_MAX)
+            .take(DESCRIPTORS_INSPECTED_MAX)
         {
             let Some(pipe) = fs::metadata(link.path())
                 .ok()
@@ -93,15 +95,15 @@ impl Stage {
             outputs,
             // Count a blocked SIGTERM as handled, because a program blocks the signal to wait for
             // it in a dedicated thread.
-            may_save: (has_sigterm("SigCgt:") || has_sigterm("SigBlk:"))
-                && field("Name:").is_none_or(|name| !CATCHING_FILTERS.contains(&name)),
+            may_save_checkpoint: (has_sigterm("SigCgt:") || has_sigterm("SigBlk:"))
+                && field("Name:").is_none_or(|name| !FILTERS_WITH_SIGTERM_HANDLER.contains(&name)),
         }
     }
 }
 
 /// The maximum number of file descriptors to inspect per process, lowest first.
-const DESCRIPTORS_SEEN_MAX: usize = 64;
+const DESCRIPTORS_INSPECTED_MAX: usize = 64;
 /// Filters that handle SIGTERM only to remove their temporary files.
-const CATCHING_FILTERS: [&str; 8] = [
+const FILTERS_WITH_SIGTERM_HANDLER: [&str; 8] = [
     "gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "sort",
 ];

@@ -23,13 +23,13 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode};
 use rustix::io::Errno;
 
 use super::input_tree::InputTree;
-use super::layer::Layered;
+use super::layer::OverlayInputs;
 use super::message::{ExitReason, RunSpec};
 use super::place_overlays::{StagedOverlay, place_overlays};
 use super::private_copies::PrivateCopies;
 use super::remove_tree;
 use super::sandbox::Sandbox;
-use super::slot_trees::TreePlaces;
+use super::slot_trees::TreeDirectories;
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
 use super::{collect_outputs, direct_files};
 
@@ -99,7 +99,7 @@ impl Sandbox {
         run: &RunSpec,
         umask: Mode,
     ) -> Result<(), ExitReason> {
-        let run = &*with_usual_modes(run, umask);
+        let run = &*mask_made_input_modes(run, umask);
         self.private_copies
             .iter_mut()
             .for_each(PrivateCopies::begin_run);
@@ -111,7 +111,7 @@ impl Sandbox {
         let current_dir = || RelPath::new(HERE).expect("the directory itself is a path");
         (self.enter(levels)).map_err(|error| staging_failure(&current_dir(), &error))?;
         let trees = InputTree::find_all(run);
-        let is_outside_trees = |input: &&InputFile| !trees.iter().any(|tree| tree.has(input));
+        let is_outside_trees = |input: &&InputFile| !trees.iter().any(|tree| tree.contains(input));
         let inputs = run.inputs.iter().filter(is_outside_trees);
         let is_archive = |input: &&InputFile| input.kind == InputKind::Archive;
         for input in inputs.clone().filter(|input| !is_archive(input)) {
@@ -123,7 +123,7 @@ impl Sandbox {
         self.place_direct_inputs(run)?;
         let (slot, work) = (self.slot.as_fd(), self.work.as_fd());
         for tree in trees.iter().filter(|_| !overlay_inputs.has_trees) {
-            let places = TreePlaces { slot, work };
+            let places = TreeDirectories { slot, work };
             (self.slot_trees).place(store, run, tree, places, &mut self.staged)?;
         }
         // Unpack archives last, so that no input is written through a symbolic link from an
@@ -138,9 +138,9 @@ impl Sandbox {
                 || ancestors.any(|ancestor| made_names.contains(ancestor))
         };
         for input in inputs.clone().filter(is_archive) {
-            unpacked.push(
-                self.unpack_archive(store, run, input, &|name| (!is_from_other_task(&name)).then_some(name))?,
-            );
+            unpacked.push(self.unpack_archive(store, run, input, &|name| {
+                (!is_from_other_task(&name)).then_some(name)
+            })?);
         }
         unpacked.extend(self.place_made_inputs(store, run, umask)?);
         let outputs = run.outputs.iter();
@@ -189,7 +189,7 @@ impl Sandbox {
         let (mut placed, mut overlays) = (Vec::new(), Vec::new());
         for made in &run.made_inputs {
             let mut unpacked = self
-                .unpack_made(store, run, made, umask)?
+                .unpack_made_input(store, run, made, umask)?
                 .unwrap_or_default();
             if let Some(overlay) = &made.overlay {
                 unpacked
@@ -222,7 +222,7 @@ impl Sandbox {
     }
 
     /// Unpacks the entries that this run needs from another task's output archive.
-    fn unpack_made(
+    fn unpack_made_input(
         &self,
         store: &ContentStore,
         run: &RunSpec,
@@ -239,8 +239,8 @@ impl Sandbox {
             };
             moved.filter(|name| name.levels_up() == 0)
         };
-        let unpacker = Unpacker::new(self.work.as_fd(), &pack.name, run).selecting(&select);
-        unpack_with(store, unpacker.masking(umask), pack).map(Some)
+        let unpacker = Unpacker::new(self.work.as_fd(), &pack.name, run).with_selection(&select);
+        unpack_with(store, unpacker.with_umask(umask), pack).map(Some)
     }
 
     pub(super) fn unpack_archive(
@@ -281,7 +281,8 @@ impl Sandbox {
             }
             let current_stamp = store.stamp(linked.0, linked.1);
             let cutoff_ms = i128::from(staged_ms.saturating_sub(FILE_TIME_SLACK_MS));
-            let is_old_enough = |current_stamp: Stamp| current_stamp.mtime_ns / 1_000_000 < cutoff_ms;
+            let is_old_enough =
+                |current_stamp: Stamp| current_stamp.mtime_ns / 1_000_000 < cutoff_ms;
             current_stamp != **before || !current_stamp.is_some_and(is_old_enough)
         };
         let suspects = links.linked.iter().filter(is_suspect);
@@ -306,7 +307,7 @@ impl Sandbox {
         store: &ContentStore,
         run: &RunSpec,
         input: &InputFile,
-        overlay_inputs: Layered,
+        overlay_inputs: OverlayInputs,
     ) -> io::Result<()> {
         let FileRef { digest, bytes } = input.file;
         let usage = usage_of(input.kind);
@@ -412,7 +413,7 @@ impl Sandbox {
 }
 
 /// Applies `umask` to the inputs that other tasks produced, restoring their original permissions.
-fn with_usual_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
+fn mask_made_input_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
     if run.made_inputs.is_empty() {
         return Cow::Borrowed(run);
     }
@@ -425,14 +426,14 @@ fn with_usual_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
         .filter(|input| made.contains(&input.name))
     {
         if let InputKind::File(attributes) = &mut input.kind {
-            attributes.mode = usual_mode(attributes.mode, umask);
+            attributes.mode = mask_default_mode(attributes.mode, umask);
         }
     }
     Cow::Owned(run)
 }
 
 /// Applies `umask` to the modes 666 and 777, which outputs use to mean "default permissions".
-pub(super) fn usual_mode(mode: u16, umask: Mode) -> u16 {
+pub(super) fn mask_default_mode(mode: u16, umask: Mode) -> u16 {
     if matches!(mode, 0o666 | 0o777) {
         mode & !(umask.as_raw_mode() as u16)
     } else {
@@ -482,7 +483,7 @@ pub(super) fn unpack_archive(
 ) -> Result<Unpacked, ExitReason> {
     unpack_with(
         store,
-        Unpacker::new(dir, &input.name, run).selecting(select),
+        Unpacker::new(dir, &input.name, run).with_selection(select),
         input,
     )
 }

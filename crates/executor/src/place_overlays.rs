@@ -73,9 +73,9 @@ fn find_conflicting_producer(
     others: &[(&StagedOverlay<'_>, &RelPath)],
 ) -> io::Result<Option<TaskId>> {
     if !others.is_empty() {
-        let contents = file.contents()?;
+        let contents = file.hash_contents()?;
         for (staged, name) in others {
-            if Entry::open(work, name)?.contents()? != contents {
+            if Entry::open(work, name)?.hash_contents()? != contents {
                 return Ok(Some(staged.producer));
             }
         }
@@ -146,7 +146,7 @@ impl Entry {
     }
 
     /// Returns the entry's type, and a digest of a file's contents or a symbolic link's target.
-    fn contents(&self) -> io::Result<(Option<FileType>, blake3::Hash)> {
+    fn hash_contents(&self) -> io::Result<(Option<FileType>, blake3::Hash)> {
         let (kind, mut hasher) = (self.kind()?, blake3::Hasher::new());
         if kind == Some(FileType::Symlink) {
             hasher.update(rustix::fs::readlinkat(&self.parent, &*self.name, [])?.as_bytes());

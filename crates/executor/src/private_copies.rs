@@ -32,7 +32,7 @@ pub(super) struct PrivateCopies {
     /// Keys of the copies that were removed after a single use. A copy that is requested again
     /// counts as reused.
     used_once: BTreeSet<CopyKey>,
-    runs: u64,
+    run_count: u64,
 }
 
 /// Identifies a copy by its contents and its attributes in the sandbox.
@@ -84,13 +84,13 @@ impl PrivateCopies {
             slot,
             copies: BTreeMap::new(),
             used_once: BTreeSet::new(),
-            runs: 0,
+            run_count: 0,
         })
     }
 
     /// Advances the run counter, which orders copies by last use.
     pub fn begin_run(&mut self) {
-        self.runs += 1;
+        self.run_count += 1;
     }
 
     /// Links a copy of `input` into the sandbox, and creates the copy if necessary.
@@ -122,7 +122,7 @@ impl PrivateCopies {
         }
         let copy = PrivateCopy {
             bytes: input.file.bytes,
-            last_run: self.runs,
+            last_run: self.run_count,
             is_reused,
             state: CopyState::InUse(self.stat(key).map_err(io::Error::from)?),
         };
@@ -149,7 +149,9 @@ impl PrivateCopies {
                 modified_keys.push(*key);
             }
         }
-        modified_keys.into_iter().try_for_each(|key| self.remove(key))?;
+        modified_keys
+            .into_iter()
+            .try_for_each(|key| self.remove(key))?;
         self.remove_used_once()?;
         if sandbox::free_bytes(self.dir.as_fd())? < self.bytes() {
             // Free space is scarce, so drop all copies.
@@ -160,7 +162,7 @@ impl PrivateCopies {
             let unused = self
                 .copies
                 .iter()
-                .filter(|(_, copy)| copy.last_run < self.runs);
+                .filter(|(_, copy)| copy.last_run < self.run_count);
             let Some((key, _)) = unused.min_by_key(|(_, copy)| copy.last_run) else {
                 break;
             };
@@ -177,7 +179,7 @@ impl PrivateCopies {
             self.used_once.clear();
         }
         let copies = self.copies.iter();
-        let unused = copies.filter(|(_, copy)| !copy.is_reused && copy.last_run < self.runs);
+        let unused = copies.filter(|(_, copy)| !copy.is_reused && copy.last_run < self.run_count);
         for key in Vec::from_iter(unused.map(|(key, _)| *key)) {
             self.used_once.insert(key);
             self.remove(key)?;
@@ -191,7 +193,9 @@ impl PrivateCopies {
         remove_tree::clear_immutable(self.dir.as_fd());
         let open_dir_stat = rustix::fs::fstat(&self.dir)?;
         let path_stat = remove_tree::stat_entry(self.slot.as_fd(), COPIES_DIR);
-        if !path_stat.is_ok_and(|path_stat| (path_stat.st_dev, path_stat.st_ino) == (open_dir_stat.st_dev, open_dir_stat.st_ino)) {
+        if !path_stat.is_ok_and(|path_stat| {
+            (path_stat.st_dev, path_stat.st_ino) == (open_dir_stat.st_dev, open_dir_stat.st_ino)
+        }) {
             self.copies.clear();
             if open_dir_stat.st_nlink > 0 {
                 remove_tree::remove_contents(self.dir.as_fd())?;
@@ -216,9 +220,9 @@ impl PrivateCopies {
     /// Even idle copies need this check, because tasks can access their directory.
     fn is_unchanged(&self, key: CopyKey) -> bool {
         match self.copies.get(&key).map(|copy| &copy.state) {
-            Some(CopyState::Idle(before) | CopyState::InUse(before)) => {
-                self.stat(key).is_ok_and(|current| is_same(before, &current))
-            }
+            Some(CopyState::Idle(before) | CopyState::InUse(before)) => self
+                .stat(key)
+                .is_ok_and(|current| is_same(before, &current)),
             Some(CopyState::Returned) | None => false,
         }
     }

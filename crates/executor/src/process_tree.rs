@@ -19,7 +19,7 @@ pub(super) fn list_descendants() -> io::Result<Vec<Pid>> {
 }
 
 /// Returns up to `count_max` distinct command names from among this process's descendants.
-pub(super) fn name_descendants(count_max: usize) -> io::Result<Vec<String>> {
+pub(super) fn list_descendant_names(count_max: usize) -> io::Result<Vec<String>> {
     let name = |process: Pid| {
         let name = fs::read(format!("/proc/{}/comm", process.as_raw_pid())).ok()?;
         let name = String::from_utf8_lossy(name.trim_ascii_end());
@@ -30,7 +30,8 @@ pub(super) fn name_descendants(count_max: usize) -> io::Result<Vec<String>> {
     let table = ProcessTable::open()?;
     let children = table.list_children(getpid())?;
     let grandchildren = children.iter().take(count_max);
-    let grandchildren = grandchildren.flat_map(|child| table.list_children(*child).unwrap_or_default());
+    let grandchildren =
+        grandchildren.flat_map(|child| table.list_children(*child).unwrap_or_default());
     let processes = children
         .iter()
         .copied()
@@ -225,7 +226,8 @@ impl ProcessTable {
 /// zero.
 pub(super) fn read_proc_file(path: impl AsRef<Path>) -> String {
     let mut text = String::with_capacity(4096);
-    let result = fs::File::open(path).and_then(|file| file.take(u64::MAX).read_to_string(&mut text));
+    let result =
+        fs::File::open(path).and_then(|file| file.take(u64::MAX).read_to_string(&mut text));
     result.map_or_else(|_| String::new(), |_| text)
 }
 

@@ -83,7 +83,7 @@ pub(super) fn remove_contents(top: BorrowedFd<'_>) -> io::Result<()> {
         if depth == DEPTH_MAX {
             // Move the subtree up to `top` and remove it later, to limit the number of open
             // descriptors.
-            rustix::fs::renameat(current_dir, &name, top, fresh_name()?)?;
+            rustix::fs::renameat(current_dir, &name, top, random_name()?)?;
         } else {
             levels.push(OpenDirectory::new(fd, name));
         }
@@ -91,7 +91,7 @@ pub(super) fn remove_contents(top: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 /// Returns a random name, so that a task cannot have created a conflicting entry.
-fn fresh_name() -> io::Result<String> {
+fn random_name() -> io::Result<String> {
     let mut name = [0; 16];
     let filled = rustix::rand::getrandom(&mut name, rustix::rand::GetRandomFlags::empty())?;
     if filled < name.len() {

@@ -36,7 +36,7 @@ pub(super) struct RunningProgram {
     /// The names of some processes that outlived the program and were killed.
     pub killed_processes: Vec<String>,
     /// Whether the supervisor also received an external SIGTERM.
-    pub has_outside_signal: bool,
+    pub has_external_sigterm: bool,
     /// Whether the task ran a shell pipeline with filters, such as `tee`, which an external SIGTERM
     /// would kill before they have written all output.
     pub has_filters: bool,
@@ -54,11 +54,11 @@ pub(super) struct Stop {
     pub reason: Option<ExitReason>,
     pub kill_at: Time,
     /// Whether the program has been sent SIGTERM.
-    pub is_told: bool,
+    pub has_received_sigterm: bool,
 }
 
 /// Work that is done at intervals while a program runs.
-pub(super) enum Upkeep {
+pub(super) enum PeriodicWork {
     /// Measure the sandbox's disk usage.
     Quota(DiskQuota),
     /// Renew the claim that keeps other attempts of the task out of the user's directory.
@@ -67,13 +67,13 @@ pub(super) enum Upkeep {
     None,
 }
 
-impl Upkeep {
+impl PeriodicWork {
     /// Does the work if it is due. Returns an exit reason if the run must be stopped.
     pub fn perform(&mut self, clock: &Clock, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
         match self {
-            Upkeep::None => Ok(None),
-            Upkeep::Quota(quota) => quota.check(clock, sandbox),
-            Upkeep::Claim(claim) => {
+            PeriodicWork::None => Ok(None),
+            PeriodicWork::Quota(quota) => quota.check(clock, sandbox),
+            PeriodicWork::Claim(claim) => {
                 Ok((!claim.renew(clock.now())).then_some(ExitReason::Overlapped))
             }
         }
@@ -94,7 +94,7 @@ impl RunningProgram {
             stop: None,
             survivors_kill_at: None,
             killed_processes: Vec::new(),
-            has_outside_signal: false,
+            has_external_sigterm: false,
             has_filters: false,
             has_crashed: false,
             user_us: 0,
@@ -116,7 +116,7 @@ impl RunningProgram {
                 self.stop = Some(Stop {
                     reason: Some(reason),
                     kill_at,
-                    is_told: false,
+                    has_received_sigterm: false,
                 });
             }
         }
@@ -130,13 +130,14 @@ impl RunningProgram {
         // If the supervisor got SIGTERM too, the whole job was signalled, so the remaining
         // processes need no second signal.
         let has_received_sigterm = sys::take_pending_sigterm();
-        let is_terminated = has_received_sigterm || matches!(self.exit, Some((Err(libc::SIGTERM), _)));
-        self.has_outside_signal |= has_received_sigterm;
+        let is_terminated =
+            has_received_sigterm || matches!(self.exit, Some((Err(libc::SIGTERM), _)));
+        self.has_external_sigterm |= has_received_sigterm;
         if (is_terminated || will_resume) && self.stop.is_none() {
             self.stop = Some(Stop {
                 reason: None,
                 kill_at: self.clock.now() + self.grace,
-                is_told: has_received_sigterm,
+                has_received_sigterm,
             });
         }
     }
@@ -199,13 +200,13 @@ impl RunningProgram {
     }
 
     /// Returns whether the program exited with the code that requests another attempt.
-    pub fn asks_to_continue(&self) -> bool {
+    pub fn requests_restart(&self) -> bool {
         self.exit_code() == Some(muster_proto::task::EXIT_CODE_RESTART)
     }
 
     /// Returns whether a process crashed or was killed, and so may not have finished writing. A
     /// shell reports this as exit code 128 plus the signal.
-    pub fn was_cut_short(&self) -> bool {
+    pub fn was_killed_or_crashed(&self) -> bool {
         self.has_crashed
             || self
                 .exit_code()
@@ -222,7 +223,7 @@ impl RunningProgram {
 
     /// Records a wait for events. A wait that lasts far longer than [`CHECK_INTERVAL`] means that
     /// the supervisor was suspended together with its job.
-    pub fn note_wait(&mut self, waited_from: Time) {
+    pub fn record_wait(&mut self, waited_from: Time) {
         let waited = self.clock.now().since(waited_from);
         if waited > Span::secs(2) && crate::job_membership::is_in_job() {
             self.suspended += waited;

@@ -28,13 +28,13 @@ use rustix::path::Arg;
 
 use super::clean_mark::CleanMark;
 use super::input_tree::InputTree;
-use super::layer::{self, Layered, Mounts};
+use super::layer::{self, Mounts, OverlayInputs};
 use super::message::{ExitReason, RunSpec};
 use super::place_inputs::{StoreLinks, staging_failure};
 use super::private_copies::{COPIES_DIR, PrivateCopies};
 use super::remove_tree;
 use super::shared_trees::SharedTrees;
-use super::slot_trees::{SLOT_TREES_DIR, SlotTrees, TreePlaces};
+use super::slot_trees::{SLOT_TREES_DIR, SlotTrees, TreeDirectories};
 use super::staged_files::{LowerTree, StagedFiles};
 use super::streams::{STDERR_FILE, STDOUT_FILE};
 
@@ -42,9 +42,9 @@ use super::streams::{STDERR_FILE, STDOUT_FILE};
 pub(super) struct Sandbox {
     /// The directory of the slot, which holds the sandbox and the streams.
     pub(super) slot: OwnedFd,
-    top: OwnedFd,
+    root: OwnedFd,
     /// The underlying root directory, while an overlay is mounted on it.
-    below_layer: Option<OwnedFd>,
+    underlying_root: Option<OwnedFd>,
     /// Whether layers can be mounted.
     pub(super) mounts: Mounts,
     /// The current run's working directory: the sandbox root or a subdirectory.
@@ -55,7 +55,7 @@ pub(super) struct Sandbox {
     /// Valid while the slot's directory is known to contain no stray entries.
     clean_slot: CleanMark,
     /// Valid while the sandbox root is known to be empty.
-    clean_top: CleanMark,
+    clean_root: CleanMark,
     /// Valid while the temporary directory is known to be empty.
     clean_temp: CleanMark,
     /// Whether tasks run as root, and so can write regardless of permissions.
@@ -88,14 +88,14 @@ impl Sandbox {
         let root = create_sandbox_dir(&slot)?;
         let mut sandbox = Self {
             work: root.try_clone()?,
-            top: root,
-            below_layer: None,
+            root,
+            underlying_root: None,
             mounts,
             levels: 0,
             slot,
             path: format!("{slot_path}/{}", SANDBOX_DIR.to_string_lossy()),
             clean_slot: CleanMark::default(),
-            clean_top: CleanMark::default(),
+            clean_root: CleanMark::default(),
             clean_temp: CleanMark::default(),
             is_root: rustix::process::geteuid().is_root(),
             private_copies: None,
@@ -125,7 +125,10 @@ impl Sandbox {
     /// lower layers.
     pub fn measured_dirs(&self) -> io::Result<[OwnedFd; 2]> {
         Ok([
-            open_directory(self.below_layer.as_ref().unwrap_or(&self.top).as_fd(), c".")?,
+            open_directory(
+                self.underlying_root.as_ref().unwrap_or(&self.root).as_fd(),
+                c".",
+            )?,
             open_directory(self.slot.as_fd(), TEMP_DIR)?,
         ])
     }
@@ -141,7 +144,7 @@ impl Sandbox {
         if levels == self.levels {
             return Ok(());
         }
-        self.work = self.top.try_clone()?;
+        self.work = self.root.try_clone()?;
         self.levels = 0;
         for _ in 0..levels {
             match rustix::fs::mkdirat(&self.work, WORK_DIR, Mode::RWXU) {
@@ -158,7 +161,7 @@ impl Sandbox {
     /// Returns the size of the overlay's inputs at or below `path`, which is relative to the
     /// sandbox root.
     pub(super) fn lower_bytes(&self, path: &[u8]) -> u64 {
-        if self.below_layer.is_none() {
+        if self.underlying_root.is_none() {
             return 0;
         }
         layer::bytes_below(self.slot.as_fd(), self.staged.trees(), path)
@@ -171,24 +174,28 @@ impl Sandbox {
         store: &ContentStore,
         run: &RunSpec,
         levels: usize,
-    ) -> Result<Layered, ExitReason> {
+    ) -> Result<OverlayInputs, ExitReason> {
         if self.mounts == Mounts::None {
-            return Ok(Layered::default());
+            return Ok(OverlayInputs::default());
         }
         let trees = run.shareable_trees();
         let mut lower_trees = Vec::new();
         for tree in &trees {
-            let place = layer::path_below_top(tree.name, levels);
+            let place = layer::path_from_sandbox_root(tree.name, levels);
             let place = place.and_then(|path| RelPath::of_bytes(path.as_os_str().as_bytes()).ok());
             if let Some(place) = place
                 && let Some(dir) = self.shared_trees.open(store, run, tree, &place)?
             {
                 let [place, name] = [&place, tree.name].map(|path| path.as_bytes().into_owned());
-                lower_trees.push(LowerTree { dir, place, name });
+                lower_trees.push(LowerTree {
+                    dir,
+                    path_in_layer: place,
+                    name,
+                });
             }
         }
         if lower_trees.len() < trees.len() {
-            return Ok(Layered::default());
+            return Ok(OverlayInputs::default());
         }
         // Exclude files in any tree, because a tree that is not mounted is copied together with its
         // large files.
@@ -197,9 +204,9 @@ impl Sandbox {
         // Skip the overlay if any large file needs a private copy, because a copy cannot be
         // hard-linked into an overlay.
         if files.is_empty() && !layer::large_inputs(run, &all_trees).is_empty() {
-            return Ok(Layered::default());
+            return Ok(OverlayInputs::default());
         }
-        let overlay_inputs = Layered {
+        let overlay_inputs = OverlayInputs {
             has_files: !files.is_empty(),
             has_trees: !lower_trees.is_empty(),
         };
@@ -208,36 +215,38 @@ impl Sandbox {
         }
         let to_exit_reason = |error| staging_failure(&run.inputs[0].name, &error);
         self.enter(0).map_err(to_exit_reason)?;
-        let (slot, root) = (self.slot.as_fd(), self.top.as_fd());
+        let (slot, root) = (self.slot.as_fd(), self.root.as_fd());
         match layer::mount_layer(slot, root, &files, &lower_trees, self.mounts) {
             Ok(merged) => {
-                self.below_layer = Some(std::mem::replace(&mut self.top, merged));
+                self.underlying_root = Some(std::mem::replace(&mut self.root, merged));
                 self.staged.set_trees(lower_trees);
-                self.enter_top().map(|()| overlay_inputs).map_err(to_exit_reason)
+                self.enter_root()
+                    .map(|()| overlay_inputs)
+                    .map_err(to_exit_reason)
             }
             Err(error) => {
                 tracing::debug!(%error, "large inputs are copied: no overlay can be mounted");
                 self.mounts = Mounts::None;
                 drop(lower_trees);
                 self.shared_trees.remove_idle();
-                Ok(Layered::default())
+                Ok(OverlayInputs::default())
             }
         }
     }
 
     fn unmount_layer(&mut self) -> io::Result<()> {
-        let Some(root) = self.below_layer.take() else {
+        let Some(root) = self.underlying_root.take() else {
             return Ok(());
         };
-        let merged = std::mem::replace(&mut self.top, root);
-        self.enter_top()?;
+        let merged = std::mem::replace(&mut self.root, root);
+        self.enter_root()?;
         layer::unmount_layer(self.slot.as_fd(), &merged)?;
         self.staged.set_trees(Vec::new());
         Ok(())
     }
 
-    fn enter_top(&mut self) -> io::Result<()> {
-        (self.work, self.levels) = (self.top.try_clone()?, 0);
+    fn enter_root(&mut self) -> io::Result<()> {
+        (self.work, self.levels) = (self.root.try_clone()?, 0);
         Ok(rustix::process::fchdir(&self.work)?)
     }
 
@@ -261,15 +270,15 @@ impl Sandbox {
 
     /// Returns whether the disk is nearly out of space or inodes.
     pub fn is_nearly_full(&self) -> io::Result<bool> {
-        let disk = rustix::fs::fstatvfs(&self.top)?;
+        let disk = rustix::fs::fstatvfs(&self.root)?;
         let tenth_of_disk = (disk.f_blocks / 10).saturating_mul(disk.f_frsize);
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        Ok(free < tenth_of_disk.min(FREE_BYTES_MIN) || lacks_files(&disk))
+        Ok(free < tenth_of_disk.min(FREE_BYTES_MIN) || is_low_on_inodes(&disk))
     }
 
     /// Returns whether the sandbox is still at the path that tasks are given.
-    pub fn is_in_place(&self) -> io::Result<bool> {
-        let root_stat = rustix::fs::fstat(&self.top)?;
+    pub fn is_at_expected_path(&self) -> io::Result<bool> {
+        let root_stat = rustix::fs::fstat(&self.root)?;
         let stat = rustix::fs::statat(CWD, &self.path, AtFlags::SYMLINK_NOFOLLOW);
         Ok(stat.is_ok_and(|stat| is_same_file(&stat, &root_stat)))
     }
@@ -283,24 +292,24 @@ impl Sandbox {
     }
 
     /// Returns whether the working directory is known to be empty without listing it.
-    pub fn is_surely_empty(&self) -> bool {
+    pub fn is_known_empty(&self) -> bool {
         self.levels == 0
-            && self.below_layer.is_none()
-            && self.clean_top.holds(self.slot.as_fd(), SANDBOX_DIR)
+            && self.underlying_root.is_none()
+            && self.clean_root.is_valid(self.slot.as_fd(), SANDBOX_DIR)
     }
 
-    fn is_surely_clean(&self) -> bool {
+    fn is_known_clean(&self) -> bool {
         self.private_copies.is_none()
             && self.slot_trees.is_empty()
-            && self.is_surely_empty()
-            && self.clean_slot.holds(self.slot.as_fd(), c"")
-            && self.clean_temp.holds(self.slot.as_fd(), TEMP_DIR)
+            && self.is_known_empty()
+            && self.clean_slot.is_valid(self.slot.as_fd(), c"")
+            && self.clean_temp.is_valid(self.slot.as_fd(), TEMP_DIR)
     }
 
     /// Restores the slot directory's permissions, which the last task may have changed. All of the
     /// task's processes must be dead.
     pub fn restore_slot_mode(&self) -> io::Result<()> {
-        if self.clean_slot.holds(self.slot.as_fd(), c"") {
+        if self.clean_slot.is_valid(self.slot.as_fd(), c"") {
             return Ok(());
         }
         if self.is_root {
@@ -319,16 +328,19 @@ impl Sandbox {
     ///
     /// If the task left nothing behind, this takes only a few system calls and writes nothing.
     pub fn reset(&mut self) -> io::Result<()> {
-        if self.is_surely_clean() {
+        if self.is_known_clean() {
             self.store_links.release();
             return Ok(());
         }
         let (slot, work) = (self.slot.as_fd(), self.work.as_fd());
-        (self.slot_trees).reclaim(TreePlaces { slot, work }, self.cache_bytes_max / IDLE_SHARE)?;
+        (self.slot_trees).reclaim(
+            TreeDirectories { slot, work },
+            self.cache_bytes_max / IDLE_SHARE,
+        )?;
         self.unmount_layer()?;
         self.enter(0)?;
         if self.is_root {
-            remove_tree::clear_immutable(self.top.as_fd());
+            remove_tree::clear_immutable(self.root.as_fd());
         }
         if let Some(private_copies) = &mut self.private_copies {
             private_copies.reclaim()?;
@@ -336,18 +348,18 @@ impl Sandbox {
         self.reset_directory()?;
         self.store_links.release();
         self.reset_temp()?;
-        self.remove_foreign_entries()?;
+        self.remove_stray_entries()?;
         self.private_copies
             .iter_mut()
             .try_for_each(PrivateCopies::record_attributes)
     }
 
     fn reset_directory(&mut self) -> io::Result<()> {
-        let root_stat = rustix::fs::fstat(&self.top)?;
+        let root_stat = rustix::fs::fstat(&self.root)?;
         match remove_tree::stat_entry(self.slot.as_fd(), SANDBOX_DIR) {
             Ok(stat) if is_same_file(&stat, &root_stat) => {
                 if Mode::from_raw_mode(root_stat.st_mode) != Mode::RWXU {
-                    rustix::fs::fchmod(&self.top, Mode::RWXU)?;
+                    rustix::fs::fchmod(&self.root, Mode::RWXU)?;
                 }
                 return self.remove_contents();
             }
@@ -356,18 +368,18 @@ impl Sandbox {
             Err(Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
         }
-        if rustix::fs::fstat(&self.top)?.st_nlink > 0 {
+        if rustix::fs::fstat(&self.root)?.st_nlink > 0 {
             // The task has moved the sandbox. Empty it at its new location.
             self.remove_contents()?;
         }
-        self.top = create_sandbox_dir(&self.slot)?;
-        self.work = self.top.try_clone()?;
+        self.root = create_sandbox_dir(&self.slot)?;
+        self.work = self.root.try_clone()?;
         Ok(())
     }
 
     /// Recreates the temporary directory if the last task has touched it.
     fn reset_temp(&mut self) -> io::Result<()> {
-        if self.clean_temp.holds(self.slot.as_fd(), TEMP_DIR) {
+        if self.clean_temp.is_valid(self.slot.as_fd(), TEMP_DIR) {
             return Ok(());
         }
         remove_tree::remove_at(self.slot.as_fd(), TEMP_DIR)?;
@@ -377,8 +389,8 @@ impl Sandbox {
     }
 
     /// Removes stray entries that the task has created in the slot's directory.
-    fn remove_foreign_entries(&mut self) -> io::Result<()> {
-        if self.clean_slot.holds(self.slot.as_fd(), c"") {
+    fn remove_stray_entries(&mut self) -> io::Result<()> {
+        if self.clean_slot.is_valid(self.slot.as_fd(), c"") {
             return Ok(());
         }
         let has_copies = self.private_copies.is_some();
@@ -405,7 +417,7 @@ impl Sandbox {
     fn remove_contents(&mut self) -> io::Result<()> {
         let mut has_entries = self.staged.count() > 0;
         if !has_entries {
-            remove_tree::read_entries(self.top.as_fd(), &mut self.buffer, |_, _| {
+            remove_tree::read_entries(self.root.as_fd(), &mut self.buffer, |_, _| {
                 has_entries = true;
                 false
             })?;
@@ -413,9 +425,9 @@ impl Sandbox {
         if has_entries {
             // Later tasks will probably leave files too, so a clean mark would cost more than it
             // saves.
-            return remove_tree::remove_contents(self.top.as_fd());
+            return remove_tree::remove_contents(self.root.as_fd());
         }
-        self.clean_top.set(self.slot.as_fd(), SANDBOX_DIR);
+        self.clean_root.set(self.slot.as_fd(), SANDBOX_DIR);
         Ok(())
     }
 }
@@ -427,15 +439,15 @@ pub(super) fn free_bytes(dir: BorrowedFd<'_>) -> io::Result<u64> {
 }
 
 /// Returns whether the disk is nearly out of inodes. File systems without a limit report 0 inodes.
-fn lacks_files(disk: &StatVfs) -> bool {
-    disk.f_files > 0 && disk.f_favail < FREE_FILES_MIN
+fn is_low_on_inodes(disk: &StatVfs) -> bool {
+    disk.f_files > 0 && disk.f_favail < FREE_INODES_MIN
 }
 
 /// A slot's idle trees may use the cache size divided by this number.
 const IDLE_SHARE: u64 = 8;
 /// The number of free inodes below which a disk counts as full: enough for the sandboxes and
 /// streams of a few slots.
-const FREE_FILES_MIN: u64 = 64;
+const FREE_INODES_MIN: u64 = 64;
 /// The free space below which a disk counts as nearly full. For a small disk, the threshold is a
 /// tenth of its size.
 const FREE_BYTES_MIN: u64 = 256 << 20;

@@ -61,7 +61,7 @@ impl SharedTrees {
     ) -> Result<Option<OwnedFd>, ExitReason> {
         let path = (self.dir).join(format!("{}-{}", tree.bytes(), tree.digest(destination)));
         let build_path = path.with_extension("new");
-        for _ in 0..TRIES_MAX {
+        for _ in 0..OPEN_ATTEMPTS_MAX {
             if let Some(tree_dir) = lock(&path, FlockOperation::LockShared) {
                 // The mtime only determines the eviction order, so errors are ignored.
                 rustix::fs::futimens(&tree_dir, &MODIFIED_NOW).ok();
@@ -106,14 +106,15 @@ impl SharedTrees {
     /// Removes idle trees, except for the most recently used ones that fit into `bytes_max`.
     fn remove_idle_beyond(&self, bytes_max: u64) -> bool {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        let mut trees = Vec::from_iter(entries.filter_map(|entry| KnownTree::of(entry.path())));
-        trees.sort_by_key(|tree| std::cmp::Reverse(tree.used));
+        let mut trees = Vec::from_iter(entries.filter_map(|entry| CachedTree::of(entry.path())));
+        trees.sort_by_key(|tree| std::cmp::Reverse(tree.last_used));
         let (mut bytes_left, mut kept_count, mut has_removed) = (bytes_max, 0, false);
         for tree in trees {
             let Some(_lock) = lock(&tree.path, FlockOperation::NonBlockingLockExclusive) else {
                 continue;
             };
-            if tree.bytes <= bytes_left && kept_count < IDLE_MAX && tree.path.extension().is_none() {
+            if tree.bytes <= bytes_left && kept_count < IDLE_MAX && tree.path.extension().is_none()
+            {
                 (bytes_left, kept_count) = (bytes_left - tree.bytes, kept_count + 1);
                 continue;
             }
@@ -129,18 +130,22 @@ impl SharedTrees {
 }
 
 /// An entry in the cache directory.
-struct KnownTree {
+struct CachedTree {
     path: PathBuf,
     bytes: u64,
-    used: SystemTime,
+    last_used: SystemTime,
 }
 
-impl KnownTree {
+impl CachedTree {
     fn of(path: PathBuf) -> Option<Self> {
         let (bytes, _) = path.file_name()?.to_str()?.split_once('-')?;
         let bytes = bytes.parse().ok()?;
         let last_used = fs::symlink_metadata(&path).ok()?.modified().ok()?;
-        Some(Self { path, bytes, used: last_used })
+        Some(Self {
+            path,
+            bytes,
+            last_used,
+        })
     }
 }
 
@@ -156,7 +161,8 @@ fn lock(path: &Path, operation: FlockOperation) -> Option<File> {
         }
     }
     let (locked_metadata, path_metadata) = (dir.metadata().ok()?, fs::symlink_metadata(path).ok()?);
-    (locked_metadata.dev() == path_metadata.dev() && locked_metadata.ino() == path_metadata.ino()).then_some(dir)
+    (locked_metadata.dev() == path_metadata.dev() && locked_metadata.ino() == path_metadata.ino())
+        .then_some(dir)
 }
 
 const MODIFIED_NOW: Timestamps = Timestamps {
@@ -171,6 +177,6 @@ const MODIFIED_NOW: Timestamps = Timestamps {
 };
 /// The maximum number of attempts to open a tree, which another slot may evict right after it is
 /// built. If all attempts fail, the slot makes its own copy.
-const TRIES_MAX: usize = 5;
+const OPEN_ATTEMPTS_MAX: usize = 5;
 /// The maximum number of idle trees. A directory that is specific to one task is rarely reused.
 const IDLE_MAX: usize = 16;

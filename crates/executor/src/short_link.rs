@@ -53,11 +53,11 @@ impl Drop for ShortLink {
 }
 
 fn create_link(base: &Path, target: &Path) -> io::Result<PathBuf> {
-    let prefix = own_prefix();
+    let prefix = namespace_prefix();
     remove_dangling(base, &prefix)?;
     let hash = blake3::hash(target.as_os_str().as_encoded_bytes());
     let link = base.join(format!("{prefix}{}", &hash.to_hex()[..8]));
-    if is_own_link(&link) {
+    if is_link_owned_by_user(&link) {
         // Replace a link left behind by a killed worker.
         fs::remove_file(&link)?;
     }
@@ -67,7 +67,7 @@ fn create_link(base: &Path, target: &Path) -> io::Result<PathBuf> {
 
 /// Returns a name prefix that is specific to this mount namespace. It protects links from other
 /// namespaces, which can look dangling here although they are in use.
-fn own_prefix() -> String {
+fn namespace_prefix() -> String {
     let namespace = fs::metadata("/proc/self/ns/mnt").map_or(0, |metadata| metadata.ino());
     format!("{PREFIX}{:04x}", namespace & 0xffff)
 }
@@ -76,7 +76,8 @@ fn own_prefix() -> String {
 fn remove_dangling(base: &Path, prefix: &str) -> io::Result<()> {
     for entry in fs::read_dir(base)?.take(ENTRIES_MAX).flatten() {
         let has_prefix = entry.file_name().to_string_lossy().starts_with(prefix);
-        if has_prefix && is_own_link(&entry.path()) && fs::metadata(entry.path()).is_err() {
+        if has_prefix && is_link_owned_by_user(&entry.path()) && fs::metadata(entry.path()).is_err()
+        {
             // Ignore errors, because another worker may be removing the same link.
             let _ = fs::remove_file(entry.path());
         }
@@ -84,9 +85,10 @@ fn remove_dangling(base: &Path, prefix: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn is_own_link(path: &Path) -> bool {
+fn is_link_owned_by_user(path: &Path) -> bool {
     let owner = rustix::process::geteuid().as_raw();
-    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_symlink() && metadata.uid() == owner)
+    fs::symlink_metadata(path)
+        .is_ok_and(|metadata| metadata.is_symlink() && metadata.uid() == owner)
 }
 
 fn length(path: &Path) -> usize {
@@ -110,13 +112,16 @@ mod tests {
     #[test]
     fn only_dangling_links_from_this_mount_namespace_are_removed() {
         let base = tempfile::tempdir().unwrap();
-        let local_link = base.path().join(own_prefix() + "00000000");
+        let local_link = base.path().join(namespace_prefix() + "00000000");
         let foreign_link = base.path().join(format!("{PREFIX}other0000000"));
         symlink("invisible", &local_link).unwrap();
         symlink("invisible", &foreign_link).unwrap();
 
         create_link(base.path(), base.path()).unwrap();
 
-        assert_eq!((local_link.is_symlink(), foreign_link.is_symlink()), (false, true));
+        assert_eq!(
+            (local_link.is_symlink(), foreign_link.is_symlink()),
+            (false, true)
+        );
     }
 }

@@ -40,7 +40,7 @@ use rustix::fs::Mode;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
 
-use self::interruption::Saving;
+use self::interruption::CheckpointAction;
 use super::checkpoint::{self, SavedFiles};
 use super::collect_outputs::{self, OutputSources};
 use super::control_group::ControlGroup;
@@ -55,12 +55,12 @@ use super::message::{
 };
 use super::orphan_guard::OrphanGuard;
 use super::result_log::ResultLog;
-use super::running_program::{RunningProgram, Upkeep};
+use super::running_program::{PeriodicWork, RunningProgram};
 use super::sandbox::Sandbox;
 use super::software::{Software, SoftwareDir};
 use super::space_watch::SpaceWatch;
-use super::start_program::{ProgramStarter, WorkPlace};
-use super::streams::{Streams, is_cut_short};
+use super::start_program::{ProgramContext, ProgramStarter};
+use super::streams::{Streams, is_truncated};
 use super::sys;
 use super::usage_watch::UsageWatch;
 use crate::in_place::claim::Heartbeat;
@@ -107,7 +107,7 @@ struct SlotSupervisor<'a> {
     sandbox: Sandbox,
     /// The heartbeat file with which the last in-place run claimed the user's directory, kept for
     /// reuse.
-    beat: Option<Heartbeat>,
+    heartbeat: Option<Heartbeat>,
     streams: Streams,
     space: SpaceWatch,
     store: ContentStore,
@@ -131,7 +131,7 @@ struct SlotSupervisor<'a> {
 }
 
 /// Events that can be handled without waiting.
-struct Ready {
+struct ReadyEvents {
     /// The link has data, or is closed.
     has_message: bool,
     /// Children have exited.
@@ -176,7 +176,7 @@ impl<'a> SlotSupervisor<'a> {
             starter: ProgramStarter::new(request.slot, &request.slot_dir, confinement),
             server: None,
             sandbox,
-            beat: None,
+            heartbeat: None,
             streams,
             store,
             space: SpaceWatch::default(),
@@ -275,7 +275,7 @@ impl<'a> SlotSupervisor<'a> {
         let staged_ms = wall_ms();
         let staging_result = self.sandbox.stage_inputs(&self.store, run, self.umask);
         let quota = DiskQuota::new(run, &self.sandbox, self.clock.now());
-        let mut upkeep = Upkeep::Quota(quota);
+        let mut upkeep = PeriodicWork::Quota(quota);
         let software = match staging_result {
             Ok(()) => self.prepare_software(run)?,
             Err(reason) => Err(reason),
@@ -286,32 +286,41 @@ impl<'a> SlotSupervisor<'a> {
         let start_result = software.and_then(|software| {
             let checkpoint_before = self.begin_checkpointed_attempt(run, self.sandbox.dir())?;
             let start_time = self.clock.now();
-            Ok((self.start_program(run, software.as_ref())?, start_time, checkpoint_before))
+            Ok((
+                self.start_program(run, software.as_ref())?,
+                start_time,
+                checkpoint_before,
+            ))
         });
         let mut finished = match start_result {
             Ok((pid, start_time, checkpoint_before)) => {
-                let mut program = self.running(run, pid, start_time, kernel_limits_memory);
+                let mut program = self.track_program(run, pid, start_time, kernel_limits_memory);
                 match self.wait_for_end(run, &mut program, &mut upkeep)? {
                     LinkState::Open => {
                         self.sandbox.restore_slot_mode()?;
                         // Check the disk quota once more, because the task may have exceeded it
                         // after the last periodic check.
-                        if let (None, Upkeep::Quota(quota)) = (&program.stop, &mut upkeep)
+                        if let (None, PeriodicWork::Quota(quota)) = (&program.stop, &mut upkeep)
                             && let Some(reason) = quota.check_final(&self.sandbox)?
                         {
                             program.stop(reason, Span::ZERO);
                         }
                         let corrupted_inputs =
                             self.sandbox.find_corrupted_inputs(&self.store, staged_ms);
-                        let checkpoint_action =
-                            self.saving(run, &program, checkpoint_before.as_ref(), self.sandbox.dir())?;
+                        let checkpoint_action = self.choose_checkpoint_action(
+                            run,
+                            &program,
+                            checkpoint_before.as_ref(),
+                            self.sandbox.dir(),
+                        )?;
                         let mut finished = self.build_result(run, program, checkpoint_action)?;
-                        if let Upkeep::Quota(quota) = &mut upkeep {
+                        if let PeriodicWork::Quota(quota) = &mut upkeep {
                             if finished.reason == ExitReason::NoSpace {
                                 quota.find_exceeded_limit(&self.sandbox)?;
                                 // Include space that the task used for temporary files and has
                                 // freed again.
-                                let deleted_bytes = self.space.filled_bytes().saturating_sub(quota.peak);
+                                let deleted_bytes =
+                                    self.space.filled_bytes().saturating_sub(quota.peak);
                                 finished.disk_bytes = finished.disk_bytes.max(deleted_bytes);
                             }
                             finished.disk_bytes += quota.peak;
@@ -355,7 +364,7 @@ impl<'a> SlotSupervisor<'a> {
         {
             finished.reason = ExitReason::DiskFull;
         }
-        if !self.sandbox.is_in_place()? {
+        if !self.sandbox.is_at_expected_path()? {
             self.kill_survivors(None)?;
             self.recreate_slot()?;
         }
@@ -366,7 +375,7 @@ impl<'a> SlotSupervisor<'a> {
     fn assign_cpus(&mut self, shared: &SharedSpec) -> io::Result<()> {
         self.group.set_cores(shared.cores_milli);
         if self.processors != shared.processors {
-            sys::run_on(&shared.processors)?;
+            sys::set_cpu_affinity(&shared.processors)?;
             self.processors.clone_from(&shared.processors);
         }
         Ok(())
@@ -374,7 +383,13 @@ impl<'a> SlotSupervisor<'a> {
 
     /// Tracks a started program. `start_time` is read before the start, because on a busy host the
     /// program may run for a while before this process gets the CPU again.
-    fn running(&self, run: &RunSpec, pid: Pid, start_time: Time, kernel_limits_memory: bool) -> RunningProgram {
+    fn track_program(
+        &self,
+        run: &RunSpec,
+        pid: Pid,
+        start_time: Time,
+        kernel_limits_memory: bool,
+    ) -> RunningProgram {
         self.guard.register_program(pid);
         // A function server is not told about cancelled calls, so a grace period is useless.
         let grace = match run.call {
@@ -383,7 +398,8 @@ impl<'a> SlotSupervisor<'a> {
         };
         let mut program = RunningProgram::new(pid.as_raw_pid(), self.clock, grace);
         program.started = start_time;
-        program.watch = UsageWatch::new(run.memory_bytes_max, kernel_limits_memory, program.started);
+        program.watch =
+            UsageWatch::new(run.memory_bytes_max, kernel_limits_memory, program.started);
         program
     }
 
@@ -395,7 +411,7 @@ impl<'a> SlotSupervisor<'a> {
         software: Option<&Software>,
     ) -> Result<Pid, ExitReason> {
         let path = self.sandbox.path();
-        let place = WorkPlace {
+        let place = ProgramContext {
             dir: self.sandbox.dir(),
             umask: self.umask,
             sandbox: Some((&path, self.temp_path)),
@@ -425,7 +441,7 @@ impl<'a> SlotSupervisor<'a> {
 
     /// Waits at most `timeout` until something is ready. If the fork server has died, kills the
     /// task and exits.
-    fn wait_ready(&mut self, timeout: Duration) -> io::Result<Ready> {
+    fn wait_ready(&mut self, timeout: Duration) -> io::Result<ReadyEvents> {
         let timeout = Timespec {
             tv_sec: timeout.as_secs() as i64,
             tv_nsec: i64::from(timeout.subsec_nanos()),
@@ -433,24 +449,29 @@ impl<'a> SlotSupervisor<'a> {
         let link = PollFd::new(self.link, PollFlags::IN);
         let signals = PollFd::new(&self.signals, PollFlags::IN);
         let exit = PollFd::new(&self.guard.fork_server_exit, PollFlags::IN);
-        let wait = |fds: &mut [PollFd<'_>]| match poll(fds, Some(&timeout)) {
-            Ok(_) | Err(Errno::INTR) => {
-                Ok([0, 1, 2, 3].map(|index| fds.get(index).is_some_and(|fd| !fd.revents().is_empty())))
-            }
-            Err(error) => Err(error),
-        };
+        let wait =
+            |fds: &mut [PollFd<'_>]| match poll(fds, Some(&timeout)) {
+                Ok(_) | Err(Errno::INTR) => Ok([0, 1, 2, 3]
+                    .map(|index| fds.get(index).is_some_and(|fd| !fd.revents().is_empty()))),
+                Err(error) => Err(error),
+            };
         let ready = match self.server.as_ref().map(FunctionServer::poll_interest) {
             None => wait(&mut [exit, link, signals])?,
             Some((server, flags)) => {
                 wait(&mut [exit, link, signals, PollFd::from_borrowed_fd(server, flags)])?
             }
         };
-        let [has_fork_server_died, has_message, has_exited_children, is_server_ready] = ready;
+        let [
+            has_fork_server_died,
+            has_message,
+            has_exited_children,
+            is_server_ready,
+        ] = ready;
         if has_fork_server_died {
             self.kill_survivors(None)?;
             sys::exit_immediately(1);
         }
-        Ok(Ready {
+        Ok(ReadyEvents {
             has_message,
             has_exited_children,
             is_server_ready,
@@ -462,7 +483,7 @@ impl<'a> SlotSupervisor<'a> {
         &mut self,
         run: &RunSpec,
         program: RunningProgram,
-        checkpoint_action: Saving,
+        checkpoint_action: CheckpointAction,
     ) -> io::Result<FinishedRun> {
         let (code, exit_time) = program
             .exit
@@ -483,7 +504,7 @@ impl<'a> SlotSupervisor<'a> {
                 | ExitReason::Signalled(_)
                 | ExitReason::Stopped
                 | ExitReason::TimedOut
-        ) && self.has_lacked_space(program.started)?
+        ) && self.was_disk_full_since(program.started)?
         {
             // Report the full disk even if the task succeeded, because most scripts ignore failed
             // writes. The task is then retried elsewhere (guarantee W4).
@@ -514,7 +535,7 @@ impl<'a> SlotSupervisor<'a> {
         [finished.read_bytes, finished.written_bytes] = self.io.take();
         match self.streams.collect(&self.store, run)? {
             Ok((stdout, stderr)) => {
-                if is_cut_short(&stdout, run) || is_cut_short(&stderr, run) {
+                if is_truncated(&stdout, run) || is_truncated(&stderr, run) {
                     finished.reason = ExitReason::TooMuchOutput;
                 }
                 (finished.stdout, finished.stderr) = (stdout, stderr);
@@ -531,14 +552,15 @@ impl<'a> SlotSupervisor<'a> {
                 | ExitReason::Stopped
                 | ExitReason::Exhausted { .. }
         );
-        let mut saved = (checkpoint_action == Saving::Snapshot).then(|| self.prepare_snapshot(run));
-        if checkpoint_action == Saving::CutShort {
-            self.sandbox.restore_named(&self.store, run);
+        let mut saved =
+            (checkpoint_action == CheckpointAction::Snapshot).then(|| self.prepare_snapshot(run));
+        if checkpoint_action == CheckpointAction::CutShort {
+            self.sandbox.roll_back_checkpoint_files(&self.store, run);
         }
         if may_have_outputs && run.in_place.is_none() {
             self.collect_outputs(run, &mut finished, saved.as_mut())?;
         }
-        if checkpoint_action != Saving::NotDue {
+        if checkpoint_action != CheckpointAction::NotDue {
             self.add_interruption(run, &mut finished, saved.as_ref());
         }
         Ok(finished)
@@ -557,7 +579,7 @@ impl<'a> SlotSupervisor<'a> {
             ExitReason::Exited(_) | ExitReason::Stopped | ExitReason::TimedOut
         ) {
             match saved
-                .map(|saved| checkpoint::snapshot(&self.store, run, finished, saved))
+                .map(|saved| checkpoint::build_snapshot(&self.store, run, finished, saved))
                 .transpose()
             {
                 Ok(checkpoint) => {
@@ -580,7 +602,7 @@ impl<'a> SlotSupervisor<'a> {
         let sources = OutputSources {
             store: &self.store,
             work: self.sandbox.dir(),
-            is_empty: self.sandbox.is_surely_empty(),
+            is_empty: self.sandbox.is_known_empty(),
             slot: slot.as_fd(),
             staged: &self.sandbox.staged,
             umask: self.umask,

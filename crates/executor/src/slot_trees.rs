@@ -49,7 +49,7 @@ struct TreeEntry {
 
 /// The two directories between which trees are moved.
 #[derive(Clone, Copy)]
-pub(super) struct TreePlaces<'a> {
+pub(super) struct TreeDirectories<'a> {
     pub slot: BorrowedFd<'a>,
     /// The working directory of the run.
     pub work: BorrowedFd<'a>,
@@ -62,7 +62,7 @@ impl SlotTrees {
 
     /// Returns the total size of the slot's trees.
     pub fn bytes(&self) -> u64 {
-        bytes_of(&self.idle).saturating_add(bytes_of(&self.placed))
+        total_bytes(&self.idle).saturating_add(total_bytes(&self.placed))
     }
 
     /// Puts a tree into the sandbox, reusing an idle copy if possible, and records its entries in
@@ -72,14 +72,18 @@ impl SlotTrees {
         store: &ContentStore,
         run: &RunSpec,
         tree: &InputTree<'_>,
-        dirs: TreePlaces<'_>,
+        dirs: TreeDirectories<'_>,
         staged: &mut StagedFiles,
     ) -> Result<(), ExitReason> {
         let to_exit_reason = |error| staging_failure(tree.name, &error);
         let digest = tree.digest(tree.name);
         create_parents(dirs.work, tree.name).map_err(to_exit_reason)?;
         let reused_tree = match self.idle.iter().position(|idle| idle.digest == digest) {
-            Some(index) => self.idle.remove(index).move_in(dirs).map_err(to_exit_reason)?,
+            Some(index) => self
+                .idle
+                .remove(index)
+                .move_in(dirs)
+                .map_err(to_exit_reason)?,
             None => None,
         };
         let slot_tree = match reused_tree {
@@ -98,7 +102,7 @@ impl SlotTrees {
         store: &ContentStore,
         run: &RunSpec,
         tree: &InputTree<'_>,
-        dirs: TreePlaces<'_>,
+        dirs: TreeDirectories<'_>,
     ) -> Result<SlotTree, ExitReason> {
         let to_exit_reason = |error| staging_failure(tree.name, &error);
         if free_bytes(dirs.slot).map_err(to_exit_reason)? < tree.bytes().saturating_mul(2) {
@@ -117,7 +121,7 @@ impl SlotTrees {
         // Entries of an inaccessible directory get no stamp. They cannot change unnoticed, because
         // the directory's permissions would have to change first.
         let entries = names.filter_map(|name| {
-            let stamp = stamp_of(dirs.work, &name).ok()?;
+            let stamp = read_stamp(dirs.work, &name).ok()?;
             Some(TreeEntry { name, stamp })
         });
         Ok(SlotTree {
@@ -131,7 +135,7 @@ impl SlotTrees {
     ///
     /// All of the task's processes must be dead. Older idle trees are evicted while the total
     /// exceeds `bytes_max`.
-    pub fn reclaim(&mut self, dirs: TreePlaces<'_>, bytes_max: u64) -> io::Result<()> {
+    pub fn reclaim(&mut self, dirs: TreeDirectories<'_>, bytes_max: u64) -> io::Result<()> {
         let older_tree_count = self.idle.len();
         for tree in std::mem::take(&mut self.placed) {
             // A tree that is not moved out is deleted when the sandbox is emptied.
@@ -140,12 +144,12 @@ impl SlotTrees {
         if self.idle.is_empty() {
             return Ok(());
         }
-        if free_bytes(dirs.slot)? < bytes_of(&self.idle) {
+        if free_bytes(dirs.slot)? < total_bytes(&self.idle) {
             // Free space is scarce, so drop all idle trees.
             return self.drop_idle(dirs.slot);
         }
         for _ in 0..older_tree_count {
-            if self.idle.len() > IDLE_MAX || bytes_of(&self.idle) > bytes_max {
+            if self.idle.len() > IDLE_MAX || total_bytes(&self.idle) > bytes_max {
                 let name = CString::new(self.idle.remove(0).digest.to_string())?;
                 remove_tree::remove_at(open_idle(dirs.slot)?.as_fd(), &name)?;
             }
@@ -162,12 +166,13 @@ impl SlotTrees {
 
 impl SlotTree {
     /// Moves an idle tree into the sandbox. If the tree has changed, deletes it and returns `None`.
-    fn move_in(mut self, dirs: TreePlaces<'_>) -> io::Result<Option<Self>> {
+    fn move_in(mut self, dirs: TreeDirectories<'_>) -> io::Result<Option<Self>> {
         let (idle, key) = (open_idle(dirs.slot)?, self.digest.to_string());
         let TreeEntry { name, stamp } = &mut self.entries[0];
-        let is_same = stamp_of(idle.as_fd(), key.as_bytes()).is_ok_and(|current_stamp| current_stamp == *stamp);
+        let is_same = read_stamp(idle.as_fd(), key.as_bytes())
+            .is_ok_and(|current_stamp| current_stamp == *stamp);
         if is_same && rename(idle.as_fd(), key.as_bytes(), dirs.work, name).is_ok() {
-            *stamp = stamp_of(dirs.work, name)?;
+            *stamp = read_stamp(dirs.work, name)?;
             if self
                 .entries
                 .iter()
@@ -187,7 +192,7 @@ impl SlotTree {
     }
 
     /// Moves a tree out of the sandbox, unless an entry was added or removed.
-    fn move_out(mut self, dirs: TreePlaces<'_>) -> io::Result<Option<Self>> {
+    fn move_out(mut self, dirs: TreeDirectories<'_>) -> io::Result<Option<Self>> {
         let mut directories = self
             .entries
             .iter()
@@ -198,7 +203,7 @@ impl SlotTree {
         let (idle, key) = (open_idle(dirs.slot)?, self.digest.to_string());
         let TreeEntry { name, stamp } = &mut self.entries[0];
         rename(dirs.work, name, idle.as_fd(), key.as_bytes())?;
-        *stamp = stamp_of(idle.as_fd(), key.as_bytes())?;
+        *stamp = read_stamp(idle.as_fd(), key.as_bytes())?;
         Ok(Some(self))
     }
 }
@@ -222,12 +227,12 @@ fn parents_within(name: &RelPath, root: &RelPath) -> Vec<Vec<u8>> {
 }
 
 fn is_unchanged(work: BorrowedFd<'_>, entry: &TreeEntry) -> bool {
-    stamp_of(work, &entry.name).is_ok_and(|current_stamp| current_stamp == entry.stamp)
+    read_stamp(work, &entry.name).is_ok_and(|current_stamp| current_stamp == entry.stamp)
 }
 
-fn stamp_of(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<FileStamp> {
+fn read_stamp(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<FileStamp> {
     let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    Ok(FileStamp::exact(&stat))
+    Ok(FileStamp::with_ctime(&stat))
 }
 
 /// Opens the directory of idle trees, recreating it if it is missing or a task has replaced it.
@@ -241,7 +246,7 @@ fn open_idle(slot: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     })
 }
 
-fn bytes_of(trees: &[SlotTree]) -> u64 {
+fn total_bytes(trees: &[SlotTree]) -> u64 {
     (trees.iter().map(|tree| tree.bytes)).fold(0, u64::saturating_add)
 }
 

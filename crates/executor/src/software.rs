@@ -70,7 +70,7 @@ pub(super) enum Preparation {
 /// A newly unpacked environment that other slots wait for. It is deleted on drop unless marked
 /// complete.
 pub(super) struct UnpackedEnvironment {
-    place: PathBuf,
+    dir: PathBuf,
     _locks: [File; 2],
 }
 
@@ -103,7 +103,9 @@ impl SoftwareDir {
             name: input.name.clone(),
             reason: error.to_string(),
         };
-        let object = store.open_object(digest).map_err(|error| to_exit_reason(&error))?;
+        let object = store
+            .open_object(digest)
+            .map_err(|error| to_exit_reason(&error))?;
         if !is_image(object).map_err(|error| to_exit_reason(&error))? {
             return self.prepare_environment(store, input);
         }
@@ -147,10 +149,10 @@ impl SoftwareDir {
             .and_then(|()| fs::create_dir(&environment_dir))
             .map_err(to_exit_reason)?;
         let environment = UnpackedEnvironment {
-            place: environment_dir,
+            dir: environment_dir,
             _locks: [unpack_lock, use_lock],
         };
-        unpack_into(&environment.place, store, input)?;
+        unpack_into(&environment.dir, store, input)?;
         Ok(Preparation::Unpacked(environment))
     }
 
@@ -159,7 +161,11 @@ impl SoftwareDir {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
         let markers = entries.map(|entry| entry.path());
         let markers = markers.filter(|path| path.extension() == Some(OsStr::new(COMPLETE)));
-        let modified_time = |path: &PathBuf| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+        let modified_time = |path: &PathBuf| {
+            fs::metadata(path)
+                .and_then(|metadata| metadata.modified())
+                .ok()
+        };
         let mut markers: Vec<(Option<SystemTime>, PathBuf)> =
             markers.map(|path| (modified_time(&path), path)).collect();
         markers.sort();
@@ -181,13 +187,13 @@ impl SoftwareDir {
 impl UnpackedEnvironment {
     /// Returns whether this is a conda-pack environment, whose paths `conda-unpack` must rewrite.
     pub fn needs_relocation(&self) -> bool {
-        self.place.join(CONDA_UNPACK).exists()
+        self.dir.join(CONDA_UNPACK).exists()
     }
 
     /// Finds a Python interpreter for `conda-unpack`, first in the environment and then in
     /// `search_path`.
     pub fn find_python(&self, search_path: &str) -> Option<PathBuf> {
-        let dirs = [self.place.join("bin")]
+        let dirs = [self.dir.join("bin")]
             .into_iter()
             .chain(std::env::split_paths(search_path).filter(|dir| dir.is_absolute()));
         dirs.flat_map(|dir| ["python", "python3"].map(|name| dir.join(name)))
@@ -207,16 +213,16 @@ impl UnpackedEnvironment {
         command.env("PATH", search_path);
         if let Some(rules) = rules {
             // The submitter supplied this program, so it is restricted like a task.
-            let writable_paths = [&self.place, slot_dir].map(|path| (path.to_owned(), Access::Write));
-            let restriction = Restriction::new(rules, writable_paths.into(), self.place.clone());
+            let writable_paths = [&self.dir, slot_dir].map(|path| (path.to_owned(), Access::Write));
+            let restriction = Restriction::new(rules, writable_paths.into(), self.dir.clone());
             // SAFETY: the supervisor is single-threaded, so the forked child may allocate.
             unsafe { command.pre_exec(move || restriction.apply()) };
         }
         let child = command
-            .arg(self.place.join(CONDA_UNPACK))
+            .arg(self.dir.join(CONDA_UNPACK))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(File::create(self.place.with_extension(LOG))?)
+            .stderr(File::create(self.dir.with_extension(LOG))?)
             .process_group(0)
             .spawn()?;
         Ok(Pid::from_child(&child))
@@ -224,7 +230,7 @@ impl UnpackedEnvironment {
 
     /// Builds an error from the last line that `conda-unpack` wrote to standard error.
     pub fn read_relocation_error(&self) -> io::Error {
-        let errors = fs::read(self.place.with_extension(LOG)).unwrap_or_default();
+        let errors = fs::read(self.dir.with_extension(LOG)).unwrap_or_default();
         let errors = String::from_utf8_lossy(&errors);
         let last_line = errors.trim().lines().next_back().unwrap_or_default();
         io::Error::other(format!("conda-unpack failed: {last_line}"))
@@ -232,16 +238,16 @@ impl UnpackedEnvironment {
 
     /// Makes the environment available to all slots.
     pub fn mark_complete(self) -> io::Result<()> {
-        fs::write(self.place.with_extension(COMPLETE), "")
+        fs::write(self.dir.with_extension(COMPLETE), "")
     }
 }
 
 impl Drop for UnpackedEnvironment {
     fn drop(&mut self) {
-        if !is_complete(&self.place) {
+        if !is_complete(&self.dir) {
             // Ignore errors, because leftovers are removed before the environment is unpacked
             // again.
-            let _ = remove_tree(&self.place);
+            let _ = remove_tree(&self.dir);
         }
     }
 }
@@ -251,9 +257,11 @@ impl Software {
     pub fn command<'a>(&'a self, args: Vec<Cow<'a, [u8]>>) -> Vec<Cow<'a, [u8]>> {
         let (shell, script, path) = match self {
             // Prefer bash, because some activation scripts require it.
-            Software::Environment(path) if Path::new(BASH).exists() => (BASH, ACTIVATE, path),
-            Software::Environment(path) => (SHELL, ACTIVATE, path),
-            Software::Image(path) => (SHELL, EXECUTE, path),
+            Software::Environment(path) if Path::new(BASH).exists() => {
+                (BASH, ACTIVATE_SCRIPT, path)
+            }
+            Software::Environment(path) => (SHELL, ACTIVATE_SCRIPT, path),
+            Software::Image(path) => (SHELL, RUN_IN_IMAGE_SCRIPT, path),
         };
         let start = [
             shell.as_bytes(),
@@ -265,14 +273,20 @@ impl Software {
     }
 }
 
-fn unpack_into(environment_dir: &Path, store: &ContentStore, input: &InputFile) -> Result<(), ExitReason> {
+fn unpack_into(
+    environment_dir: &Path,
+    store: &ContentStore,
+    input: &InputFile,
+) -> Result<(), ExitReason> {
     let digest = input.file.digest;
     let to_exit_reason = |error: &dyn ToString| ExitReason::StagingFailed {
         name: input.name.clone(),
         reason: error.to_string(),
     };
     let directory = File::open(environment_dir).map_err(|error| to_exit_reason(&error))?;
-    let contents = store.open_object(digest).map_err(|error| to_exit_reason(&error))?;
+    let contents = store
+        .open_object(digest)
+        .map_err(|error| to_exit_reason(&error))?;
     let top = RelPath::new(HERE).map_err(|error| to_exit_reason(&error))?;
     let limits = RunSpec {
         files_max: u64::MAX,
@@ -316,12 +330,12 @@ const BASH: &str = "/bin/bash";
 /// A script that activates the environment in `$0` and executes its arguments. It also corrects
 /// `PATH` and `VIRTUAL_ENV`, because the `activate` script of a venv packed with `tar` still names
 /// the original directory.
-const ACTIVATE: &str = r#"if [ -f "$0/bin/activate" ]; then . "$0/bin/activate"; else PATH=$0/bin:$PATH; fi
+const ACTIVATE_SCRIPT: &str = r#"if [ -f "$0/bin/activate" ]; then . "$0/bin/activate"; else PATH=$0/bin:$PATH; fi
 if [ -f "$0/pyvenv.cfg" ] && [ "$VIRTUAL_ENV" != "$0" ]; then PATH=$0/bin:${PATH#"$VIRTUAL_ENV/bin:"}; export VIRTUAL_ENV="$0"; fi
 export PATH; exec "$@""#;
 /// A script that runs its arguments in the image `$0`. The container gets the whole sandbox
 /// (including inputs such as `../ref`), `TMPDIR`, and the driver for the task's GPUs.
-const EXECUTE: &str = r#"hint=
+const RUN_IN_IMAGE_SCRIPT: &str = r#"hint=
 if [ "$(head -c 4 "$0" | tr -d '\0')" = hsqs ]; then
   hint="; a squashfs of conda-pack is no image: pack the environment as tar.gz"
   if unsquashfs -l "$0" conda-meta 2> /dev/null | grep -q /conda-meta; then echo "--software cannot be used$hint" >&2; exit 126; fi

@@ -27,7 +27,7 @@ pub(super) struct LowerTree {
     /// The lower directory.
     pub dir: OwnedFd,
     /// The tree's path within `dir`, which equals its path relative to the sandbox root.
-    pub place: Vec<u8>,
+    pub path_in_layer: Vec<u8>,
     /// The tree's path relative to the working directory.
     pub name: Vec<u8>,
 }
@@ -36,7 +36,7 @@ impl LowerTree {
     /// Returns the attributes of `name`, or `None` if it is not in this tree.
     fn find(&self, name: &[u8]) -> Option<Stat> {
         let rest = name.strip_prefix(&self.name[..])?;
-        let path = matches!(rest, [] | [b'/', ..]).then(|| [&self.place, rest].concat())?;
+        let path = matches!(rest, [] | [b'/', ..]).then(|| [&self.path_in_layer, rest].concat())?;
         rustix::fs::statat(&self.dir, path, AtFlags::SYMLINK_NOFOLLOW).ok()
     }
 }
@@ -66,7 +66,7 @@ impl FileStamp {
     }
 
     /// Returns a stamp that includes the ctime even if the file is hard-linked.
-    pub fn exact(stat: &Stat) -> Self {
+    pub fn with_ctime(stat: &Stat) -> Self {
         Self {
             changed: Some((stat.st_ctime, stat.st_ctime_nsec as i64)),
             ..Self::of(stat)
@@ -103,7 +103,7 @@ impl StagedFiles {
     }
 
     /// Returns the size of each recorded entry, keyed by inode.
-    pub fn lengths(&self) -> HashMap<u64, u64> {
+    pub fn sizes_by_inode(&self) -> HashMap<u64, u64> {
         let stamps = self.inputs.values();
         stamps
             .map(|stamp| (stamp.inode.1, stamp.bytes as u64))
@@ -119,7 +119,7 @@ impl StagedFiles {
         &self.trees
     }
 
-    fn find_by_name(&self, name: &[u8]) -> Option<Stat> {
+    fn find_in_trees(&self, name: &[u8]) -> Option<Stat> {
         self.trees.iter().find_map(|tree| tree.find(name))
     }
 
@@ -143,7 +143,7 @@ impl StagedFiles {
 
     /// Returns the sorted inputs below `dir` that were deleted, or that changed from or to a
     /// directory.
-    pub fn deleted(&self, dir: BorrowedFd<'_>) -> Vec<RelPath> {
+    pub fn find_deleted(&self, dir: BorrowedFd<'_>) -> Vec<RelPath> {
         let is_directory = |mode| FileType::from_raw_mode(mode) == FileType::Directory;
         let deleted = self.inputs.iter().filter(|(name, staged)| {
             match rustix::fs::statat(dir, &name[..], AtFlags::SYMLINK_NOFOLLOW) {
@@ -174,7 +174,7 @@ impl StagedFiles {
 
     /// Returns whether an entry of this name was staged.
     pub fn contains(&self, name: &[u8]) -> bool {
-        self.inputs.contains_key(name) || self.find_by_name(name).is_some()
+        self.inputs.contains_key(name) || self.find_in_trees(name).is_some()
     }
 
     /// Returns whether the entry `name`, whose current attributes are `stat`, is unchanged since
@@ -187,7 +187,7 @@ impl StagedFiles {
         // Ignore device and inode, because the overlay has its own device number. A write is still
         // detected by the ctime.
         let inode = current_stamp.inode;
-        (self.find_by_name(name)).is_some_and(|lower| {
+        (self.find_in_trees(name)).is_some_and(|lower| {
             let lower = FileStamp::of(&lower);
             current_stamp == FileStamp { inode, ..lower }
         })

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use rustix::process::Pid;
 
 use super::file_access::{self, Restriction, path_of};
-use super::line_shell::{BashPlace, move_long_line, use_bash};
+use super::line_shell::{BashLocation, move_long_command_to_file, use_bash};
 use super::message::{Confinement, ExitReason, RunSpec};
 use super::software::Software;
 use super::sys::{self, ProcessSettings};
@@ -33,7 +33,7 @@ pub(super) struct ProgramStarter {
 }
 
 /// Where and in which environment a program runs.
-pub(super) struct WorkPlace<'a> {
+pub(super) struct ProgramContext<'a> {
     /// The program's working directory.
     pub dir: BorrowedFd<'a>,
     pub umask: Mode,
@@ -64,14 +64,18 @@ impl ProgramStarter {
 
     /// Starts the run's program in a new process group. The program inherits no descriptors except
     /// the standard streams.
-    pub fn start(&mut self, run: &RunSpec, context: &WorkPlace<'_>) -> Result<Pid, ExitReason> {
-        let muster_dirs = self.own_directories(run);
+    pub fn start(
+        &mut self,
+        run: &RunSpec,
+        context: &ProgramContext<'_>,
+    ) -> Result<Pid, ExitReason> {
+        let muster_dirs = self.private_directory_variables(run);
         let environment = merge_environment(run, context.sandbox, &muster_dirs);
-        let mut args = self.words_of(run);
+        let mut args = self.expand_arguments(run);
         // Put an overlong shell command in the temporary directory, which is also visible inside
         // container images.
-        move_long_line(&mut args, &self.slot_dir.join("tmp"))
-            .map_err(|error| cannot_start(&error))?;
+        move_long_command_to_file(&mut args, &self.slot_dir.join("tmp"))
+            .map_err(|error| start_failure(&error))?;
         self.has_started_bash = run.shared.prefers_bash
             && find_bash(&environment, context).is_some_and(|bash| use_bash(&mut args, bash));
         let name = args.first().ok_or(ExitReason::NotFound)?;
@@ -130,19 +134,19 @@ impl ProgramStarter {
                 let mut script = vec![Cow::Borrowed(&b"sh"[..]), Cow::Borrowed(&*program)];
                 script.extend(args.into_iter().skip(1));
                 let result = Self::execute(&mut self.stack, SHELL, &script, &variables, &settings);
-                result.map_err(|error| cannot_start(&error))
+                result.map_err(|error| start_failure(&error))
             }
             Err(Some(libc::ENOENT | libc::ENOTDIR)) => {
                 let line = first_line(context.dir, &program);
                 let line = line.strip_prefix(b"#!").map(describe_interpreter);
                 Err(line.map_or(ExitReason::NotFound, ExitReason::NoInterpreter))
             }
-            _ => result.map_err(|error| cannot_start(&error)),
+            _ => result.map_err(|error| start_failure(&error)),
         }
     }
 
     /// Returns the run's command line, with `SLOT_MARK` replaced by this slot's number.
-    fn words_of<'a>(&self, run: &'a RunSpec) -> Vec<Cow<'a, [u8]>> {
+    fn expand_arguments<'a>(&self, run: &'a RunSpec) -> Vec<Cow<'a, [u8]>> {
         let args = run.program().iter().map(|arg| {
             if arg.contains(SLOT_MARK) {
                 Cow::Owned(os_text::decode(&arg.replace(SLOT_MARK, &self.slot)).into_owned())
@@ -155,7 +159,7 @@ impl ProgramStarter {
 
     /// Returns variables that point a restricted task to private key and state directories. The
     /// task may run Muster itself, but the user's real directories are hidden from it.
-    fn own_directories(&self, run: &RunSpec) -> Vec<(&'static str, String)> {
+    fn private_directory_variables(&self, run: &RunSpec) -> Vec<(&'static str, String)> {
         let names = [
             ("MUSTER_KEYS", "muster-keys"),
             ("MUSTER_STATE", "muster-state"),
@@ -166,15 +170,23 @@ impl ProgramStarter {
         let needed = names
             .into_iter()
             .filter(|(name, _)| run.shared.file_access.is_some() && !is_set_by_user(name));
-        let dir = |dir_name| self.slot_dir.join("tmp").join(dir_name).display().to_string();
-        needed.map(|(name, dir_name)| (name, dir(dir_name))).collect()
+        let dir = |dir_name| {
+            self.slot_dir
+                .join("tmp")
+                .join(dir_name)
+                .display()
+                .to_string()
+        };
+        needed
+            .map(|(name, dir_name)| (name, dir(dir_name)))
+            .collect()
     }
 
     /// Builds the program's file access restriction, if it has one.
     fn restriction(
         &self,
         run: &RunSpec,
-        context: &WorkPlace<'_>,
+        context: &ProgramContext<'_>,
     ) -> Result<Option<Restriction>, ExitReason> {
         let Some(rules) = &run.shared.file_access else {
             return Ok(None);
@@ -191,7 +203,7 @@ impl ProgramStarter {
         };
         let directory = match context.sandbox {
             Some((sandbox, _)) => sandbox.into(),
-            None => path_of(context.dir).map_err(|error| cannot_start(&error))?,
+            None => path_of(context.dir).map_err(|error| start_failure(&error))?,
         };
         let always_allowed = software
             .into_iter()
@@ -245,7 +257,7 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
         let opened = rustix::fs::openat(dir, &*bytes, flags, Mode::empty()).and_then(|stream| {
             rustix::fs::fcntl_setfl(&stream, access)?;
             if number == 0
-                && let Some(position) = path.strip_prefix("/proc/").and_then(position_of)
+                && let Some(position) = path.strip_prefix("/proc/").and_then(read_file_offset)
             {
                 // Continue at the other process's file offset. Ignore errors, because pipes and
                 // terminals cannot seek.
@@ -253,14 +265,14 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
             }
             Ok(stream)
         });
-        streams[number] = Some(opened.map_err(|errno| cannot_start(&errno.into()))?);
+        streams[number] = Some(opened.map_err(|errno| start_failure(&errno.into()))?);
     }
     Ok(streams)
 }
 
 /// Returns the file offset of another process's descriptor. `path` is relative to `/proc`, as in
 /// `PID/fd/0`.
-fn position_of(path: &str) -> Option<u64> {
+fn read_file_offset(path: &str) -> Option<u64> {
     let path = path.replacen("/fd/", "/fdinfo/", 1);
     let info = std::fs::read_to_string(format!("/proc/{path}")).ok()?;
     let position = info.lines().find_map(|line| line.strip_prefix("pos:"))?;
@@ -285,7 +297,10 @@ fn merge_environment<'a>(
     let pair = |(name, value): &'a (String, String)| (name.as_str(), value.as_str());
     let mut merged: Vec<(&str, &str)> = run.variables().map(pair).collect();
     let muster_dirs = muster_dirs.iter().map(|(name, dir)| (*name, dir.as_str()));
-    for (name, value) in sandbox_variables.chain(run.user_variables().map(pair)).chain(muster_dirs) {
+    for (name, value) in sandbox_variables
+        .chain(run.user_variables().map(pair))
+        .chain(muster_dirs)
+    {
         match merged.iter_mut().find(|(existing, _)| *existing == name) {
             Some(existing) => existing.1 = value,
             None => merged.push((name, value)),
@@ -335,12 +350,12 @@ impl CStrings {
 const PATH_DEFAULT: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// Returns where the task can get bash, or `None` if bash is not installed.
-fn find_bash(environment: &[(&str, &str)], context: &WorkPlace<'_>) -> Option<BashPlace> {
+fn find_bash(environment: &[(&str, &str)], context: &ProgramContext<'_>) -> Option<BashLocation> {
     if let Some(Software::Image(_)) = context.software {
-        return Some(BashPlace::Image);
+        return Some(BashLocation::Image);
     }
     let result = find_program(b"bash", environment, context.dir);
-    result.ok().map(|_| BashPlace::Host)
+    result.ok().map(|_| BashLocation::Host)
 }
 
 /// Looks up the program `name` in the task's `PATH`. Relative paths are resolved against `dir`.
@@ -412,7 +427,7 @@ fn describe_interpreter(line: &[u8]) -> String {
     text.trim_start().chars().map(escape).collect()
 }
 
-fn cannot_start(error: &io::Error) -> ExitReason {
+fn start_failure(error: &io::Error) -> ExitReason {
     match error.raw_os_error() {
         Some(libc::ENOENT | libc::ENOTDIR) => ExitReason::NotFound,
         Some(libc::EACCES | libc::ENOEXEC | libc::EISDIR) => ExitReason::NotExecutable,

@@ -74,7 +74,7 @@ impl Streams {
     /// Empties both files after a run that did not start.
     pub fn clear(&self) -> io::Result<()> {
         self.out.file.set_len(0)?;
-        self.err.file.set_len(0).map(|()| self.err.reserve())
+        self.err.file.set_len(0).map(|()| self.err.preallocate())
     }
 
     /// Returns the combined size of both files.
@@ -83,7 +83,7 @@ impl Streams {
     }
 
     /// Returns whether the end of standard error contains the system's "disk full" message.
-    pub fn names_full_disk(&self) -> io::Result<bool> {
+    pub fn mentions_full_disk(&self) -> io::Result<bool> {
         let mut end = [0; ERROR_BYTES as usize];
         let length = self
             .err
@@ -154,7 +154,7 @@ struct CollectedStream {
 }
 
 /// Returns whether a collected stream exceeded its limit, so that only its tail was kept.
-pub(super) fn is_cut_short(stream: &CapturedStream, run: &RunSpec) -> bool {
+pub(super) fn is_truncated(stream: &CapturedStream, run: &RunSpec) -> bool {
     stream.bytes > run.stream_bytes_max
         || stream.file.is_none() && stream.bytes > stream.tail.len() as u64
 }
@@ -172,12 +172,12 @@ impl StreamFile {
         let flags = OFlags::RDWR | OFlags::APPEND | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = rustix::fs::openat(slot, name, flags, Mode::RUSR | Mode::WUSR)?.into();
         let stream = Self { file, name };
-        stream.reserve();
+        stream.preallocate();
         Ok(stream)
     }
 
     /// Preallocates space for standard error, so that a program can still report a full disk.
-    fn reserve(&self) {
+    fn preallocate(&self) {
         if self.name == STDERR_FILE {
             // Ignore errors, because not every file system supports `fallocate`.
             rustix::fs::fallocate(
@@ -223,7 +223,7 @@ impl StreamFile {
             // the task.
             *self = Self::create(slot, self.name)?;
         } else if bytes > 0 {
-            self.reserve();
+            self.preallocate();
         }
         let stream = file.map(|file| CapturedStream { bytes, tail, file });
         let name = self.name.to_string_lossy();
@@ -257,6 +257,8 @@ impl StreamFile {
         let mode = Mode::from_raw_mode(file_stat.st_mode);
         file_stat.st_nlink == 1
             && mode == Mode::RUSR | Mode::WUSR
-            && path_stat.is_ok_and(|path_stat| (path_stat.st_dev, path_stat.st_ino) == (file_stat.st_dev, file_stat.st_ino))
+            && path_stat.is_ok_and(|path_stat| {
+                (path_stat.st_dev, path_stat.st_ino) == (file_stat.st_dev, file_stat.st_ino)
+            })
     }
 }

@@ -243,7 +243,9 @@ unsafe fn set_limit(resource: u8, soft: u64, hard: u64) {
             rlim_cur: soft,
             rlim_max: hard,
         };
-        if libc::setrlimit(resource, &requested_limit) != 0 && libc::getrlimit(resource, &mut current_limit) == 0 {
+        if libc::setrlimit(resource, &requested_limit) != 0
+            && libc::getrlimit(resource, &mut current_limit) == 0
+        {
             current_limit.rlim_cur = if soft < current_limit.rlim_max {
                 soft
             } else {
@@ -419,7 +421,7 @@ pub(super) unsafe fn close_all_except(kept: &[BorrowedFd<'_>]) -> io::Result<()>
             // SAFETY: the caller has no use for these descriptors.
             if unsafe { libc::syscall(libc::SYS_close_range, first as u32, last, 0_u32) } == -1 {
                 // SAFETY: as above.
-                unsafe { close_listed(first, last)? };
+                unsafe { close_range_fallback(first, last)? };
             }
         }
         first = fd.saturating_add(1);
@@ -432,7 +434,7 @@ pub(super) unsafe fn close_all_except(kept: &[BorrowedFd<'_>]) -> io::Result<()>
 ///
 /// # Safety
 /// As for [`close_all_except`].
-unsafe fn close_listed(first: RawFd, last: u32) -> io::Result<()> {
+unsafe fn close_range_fallback(first: RawFd, last: u32) -> io::Result<()> {
     let entries = std::fs::read_dir("/proc/self/fd")?;
     let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     // Finish the listing before closing anything, because the listing itself uses a descriptor.
@@ -493,7 +495,7 @@ pub(super) fn take_sigterm_sender() -> Option<i32> {
 
 /// Pins this supervisor to `processors`. An empty list restores the affinity of the fork server,
 /// which is the affinity of the batch job.
-pub(super) fn run_on(processors: &[u32]) -> io::Result<()> {
+pub(super) fn set_cpu_affinity(processors: &[u32]) -> io::Result<()> {
     let mut set = if processors.is_empty() {
         rustix::thread::sched_getaffinity(rustix::process::getppid())?
     } else {

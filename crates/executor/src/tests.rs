@@ -55,7 +55,7 @@ fn worker_process() {
     let confinement = CONFINEMENTS[argv[index + 6].parse::<usize>().expect("an index")];
     let world = World::at(PathBuf::from(&argv[index + 2]), confinement);
     let mut supervisor = world.supervisor(0);
-    supervisor.start(&daemons(&argv[index + 4]));
+    supervisor.start(&task_with_daemons(&argv[index + 4]));
     println!("ready {}", world.fork_server.pid());
     // Block until this process is killed, or until the fork server's death closes the connection.
     supervisor.receive();
@@ -80,7 +80,7 @@ const WORKER: &str = "a-worker-to-be-killed";
 
 /// Returns a command that runs only `test` from this test binary, passing each of `markers` as a
 /// `--skip` argument.
-fn again(test: &str, markers: &[&str]) -> Command {
+fn test_binary_command(test: &str, markers: &[&str]) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the test binary"));
     command.args([test, "--exact", "--nocapture", "--test-threads=1"]);
     for marker in markers {
@@ -102,11 +102,11 @@ impl World {
     }
 
     fn confined(name: &str, confinement: Confinement) -> Self {
-        Self::at(scratch(name), confinement)
+        Self::at(create_test_dir(name), confinement)
     }
 
     fn at(root: PathBuf, confinement: Confinement) -> Self {
-        let fork_server = again("tests::fork_server_process", &[FORK_SERVER]);
+        let fork_server = test_binary_command("tests::fork_server_process", &[FORK_SERVER]);
         Self::with_command(root, fork_server, confinement, true)
     }
 
@@ -158,7 +158,7 @@ impl World {
         self.store.adopt(&path).expect("adopted");
         let _ = fs::remove_file(&path);
         InputFile {
-            name: rel(name),
+            name: rel_path(name),
             file: FileRef {
                 digest,
                 bytes: contents.len() as u64,
@@ -241,7 +241,7 @@ impl Supervisor {
     }
 
     /// Returns the next result, without its list of undeclared files.
-    fn finished(&mut self) -> FinishedRun {
+    fn receive_result(&mut self) -> FinishedRun {
         match self.receive() {
             Some(FromSupervisor::Finished(mut finished)) => {
                 finished
@@ -249,14 +249,14 @@ impl Supervisor {
                     .retain(|file| file.reason != DropReason::Unnamed);
                 *finished
             }
-            Some(FromSupervisor::CopiesKept(_)) => self.finished(),
+            Some(FromSupervisor::CopiesKept(_)) => self.receive_result(),
             other => panic!("{other:?} and not an end"),
         }
     }
 
     fn run(&mut self, run: &RunSpec) -> FinishedRun {
         self.start(run);
-        self.finished()
+        self.receive_result()
     }
 
     /// Runs a shell script.
@@ -265,13 +265,13 @@ impl Supervisor {
     }
 }
 
-fn scratch(name: &str) -> PathBuf {
+fn create_test_dir(name: &str) -> PathBuf {
     let root = std::env::temp_dir().join(format!("muster-executor-{name}-{}", std::process::id()));
     fs::create_dir(&root).expect("a directory");
     root
 }
 
-fn rel(name: &str) -> RelPath {
+fn rel_path(name: &str) -> RelPath {
     RelPath::new(name).expect("a name")
 }
 
@@ -286,9 +286,9 @@ fn sh(script: &str) -> RunSpec {
     exec(&["sh", "-c", script])
 }
 
-fn outputs(run: RunSpec, names: &[&str]) -> RunSpec {
+fn with_outputs(run: RunSpec, names: &[&str]) -> RunSpec {
     let output = |name: &&str| OutputFile {
-        name: rel(name),
+        name: rel_path(name),
         need: OutputNeed::Required,
         when: ReturnWhen::Always,
         location: OutputLocation::Master,
@@ -306,7 +306,7 @@ fn text(stream: &CapturedStream) -> &str {
 /// Returns a task that runs until it is killed. It starts a child, a daemon that ignores signals,
 /// and a double-forked process in its own session. Each process has `marker` in its environment, and
 /// creates a file in the sandbox once it has started.
-fn daemons(marker: &str) -> RunSpec {
+fn task_with_daemons(marker: &str) -> RunSpec {
     let mut run = sh("sh -c 'touch a; sleep 1000; :' & \
          setsid -f sh -c 'trap \"\" TERM HUP INT; touch b; sleep 1000; :'; \
          (setsid sh -c '(touch c; sleep 1000; :) &' &); \
@@ -316,18 +316,21 @@ fn daemons(marker: &str) -> RunSpec {
 }
 
 /// Waits until all processes of [`daemons`] have started.
-fn until_daemons_live(sandbox: &Path, marker: &str) {
-    until("the daemons live", || {
+fn wait_for_daemons(sandbox: &Path, marker: &str) {
+    wait_until("the daemons live", || {
         ["a", "b", "c", "d"]
             .iter()
             .all(|name| sandbox.join(name).exists())
     });
-    assert!(marked(marker).len() >= 4, "their mark is seen");
+    assert!(
+        find_marked_processes(marker).len() >= 4,
+        "their mark is seen"
+    );
 }
 
 /// Waits until a task has created `path`.
-fn until_exists(path: &Path) {
-    until(&format!("{} exists", path.display()), || path.exists());
+fn wait_for_file(path: &Path) {
+    wait_until(&format!("{} exists", path.display()), || path.exists());
 }
 
 /// Sends a signal to a process that the test has started.
@@ -336,14 +339,15 @@ fn send_signal(process: Pid, signal: Signal) {
 }
 
 /// Returns a unique string by which a test can find its processes.
-fn mark(name: &str) -> String {
+fn unique_marker(name: &str) -> String {
     format!("muster-{name}-{}", std::process::id())
 }
 
 /// Returns the processes with `marker` in their environment.
-fn marked(marker: &str) -> Vec<i32> {
+fn find_marked_processes(marker: &str) -> Vec<i32> {
     let entries = fs::read_dir("/proc").expect("proc").flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .filter(|pid: &i32| {
             let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
             variables
@@ -369,7 +373,7 @@ fn children(pid: u32) -> Vec<Pid> {
 }
 
 /// Polls `condition` every few milliseconds, for at most ten seconds.
-fn until(description: &str, mut condition: impl FnMut() -> bool) {
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     // Sleep by polling a pidfd for this process, which never becomes ready.
     let self_pidfd = pidfd_open(rustix::process::getpid(), PidfdFlags::empty()).expect("a pidfd");
     for _ in 0..2_000 {
@@ -386,5 +390,9 @@ fn pause(self_pidfd: &OwnedFd) {
         tv_sec: 0,
         tv_nsec: 5_000_000,
     };
-    poll(&mut [PollFd::new(self_pidfd, PollFlags::IN)], Some(&timeout)).expect("poll");
+    poll(
+        &mut [PollFd::new(self_pidfd, PollFlags::IN)],
+        Some(&timeout),
+    )
+    .expect("poll");
 }

@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::message::RunSpec;
-use super::place_inputs::{create_directory, usual_mode};
+use super::place_inputs::{create_directory, mask_default_mode};
 use super::sandbox::open_directory;
 use muster_store::content::times_of;
 
@@ -81,7 +81,7 @@ pub(super) struct Unpacker<'a> {
     files: u64,
     files_max: u64,
     /// The previous entry's parent directory, cached because consecutive entries often share it.
-    last: Option<(String, OwnedFd)>,
+    cached_parent: Option<(String, OwnedFd)>,
     unpacked: Unpacked,
 }
 
@@ -94,18 +94,18 @@ impl<'a> Unpacker<'a> {
             umask: Mode::empty(),
             files: 0,
             files_max: run.files_max,
-            last: None,
+            cached_parent: None,
             unpacked: Unpacked::default(),
         }
     }
 
     /// Unpacks only the selected entries.
-    pub fn selecting(self, select: Selection<'a>) -> Self {
+    pub fn with_selection(self, select: Selection<'a>) -> Self {
         Self { select, ..self }
     }
 
     /// Applies `umask` to entries with default permissions, such as the entries of output archives.
-    pub fn masking(self, umask: Mode) -> Self {
+    pub fn with_umask(self, umask: Mode) -> Self {
         Self { umask, ..self }
     }
 
@@ -154,7 +154,7 @@ impl<'a> Unpacker<'a> {
                 let seconds = header.mtime().map_err(malformed)?;
                 let seconds = i64::try_from(seconds).unwrap_or(0);
                 let attributes = FileAttributes {
-                    mode: usual_mode(
+                    mode: mask_default_mode(
                         (header.mode().map_err(malformed)? & 0o777) as u16,
                         self.umask,
                     ),
@@ -268,12 +268,12 @@ impl<'a> Unpacker<'a> {
             .rsplit_once('/')
             .unwrap_or(("", name.as_str()));
         let file_name = os_text::decode(file_name);
-        let dir = match self.last.take() {
+        let dir = match self.cached_parent.take() {
             // The cached directory is still inside the sandbox, because no task is running yet.
             Some((cached_path, dir)) if cached_path == parent => dir,
             Some(_) | None => self.open_or_create_dir(parent)?,
         };
-        let dir: &OwnedFd = &self.last.insert((parent.to_owned(), dir)).1;
+        let dir: &OwnedFd = &self.cached_parent.insert((parent.to_owned(), dir)).1;
         match rustix::fs::unlinkat(dir, &*file_name, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok((dir.as_fd(), file_name)),
             Err(Errno::ISDIR | Errno::PERM) => Err(ArchiveFault::Malformed.into()),
@@ -341,7 +341,12 @@ impl<'a> Unpacker<'a> {
         let target_dir = self.open_or_create_dir(target_dir)?;
         let (parent, file_name) = self.prepare_entry(name)?;
         let target_name = os_text::decode(target_name);
-        match crate::second_name::link_or_copy(target_dir.as_fd(), &target_name, parent.as_fd(), &file_name) {
+        match crate::second_name::link_or_copy(
+            target_dir.as_fd(),
+            &target_name,
+            parent.as_fd(),
+            &file_name,
+        ) {
             Err(error)
                 if matches!(
                     Errno::from_io_error(&error),

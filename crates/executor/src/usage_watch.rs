@@ -126,12 +126,12 @@ fn page_bytes() -> u64 {
 /// Returns the proportional set size (PSS) of a process, or its resident set size if PSS is
 /// unavailable.
 fn proportional_bytes(process: Pid) -> u64 {
-    let share = kilobytes(process, "smaps_rollup", "Pss:");
+    let share = read_kilobytes(process, "smaps_rollup", "Pss:");
     share.map_or_else(|| resident_bytes(process), |share| share << 10)
 }
 
 /// Returns the value of `key`, in KiB, from the process's `/proc` file named `file`.
-fn kilobytes(process: Pid, file: &str, key: &str) -> Option<u64> {
+fn read_kilobytes(process: Pid, file: &str, key: &str) -> Option<u64> {
     let text = process_tree::read_proc_file(format!("/proc/{}/{file}", process.as_raw_pid()));
     let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     line.trim().trim_end_matches(" kB").parse().ok()

@@ -68,7 +68,11 @@ impl BenchCommands {
     }
 
     /// Starts a daemon on `address`, whose port may be 0, and waits until it is listening.
-    pub fn listen(&self, arguments: &str, address: SocketAddr) -> io::Result<(BenchDaemon, SocketAddr)> {
+    pub fn listen(
+        &self,
+        arguments: &str,
+        address: SocketAddr,
+    ) -> io::Result<(BenchDaemon, SocketAddr)> {
         fs::remove_file(self.work.join("port")).ok();
         let daemon = self.start(&format!("{arguments} --listen {address} --port-file port"))?;
         for _ in 0..START_POLLS_MAX {

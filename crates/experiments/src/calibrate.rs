@@ -42,8 +42,16 @@ pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, Com
         fsync_us: fsync_us(&dir.join("fsync"))?,
         latency_us: latency_us(client).await?,
         bytes_per_s: bytes_per_s(client, &dir).await?,
-        start_us: overhead_us(client, &chain(WorkloadKind::Sleeps, &dir.join("sleeps"))?).await?,
-        script_us: overhead_us(client, &chain(WorkloadKind::Files, &dir.join("files"))?).await?,
+        start_us: overhead_us(
+            client,
+            &stage_sequential_tasks(WorkloadKind::Sleeps, &dir.join("sleeps"))?,
+        )
+        .await?,
+        script_us: overhead_us(
+            client,
+            &stage_sequential_tasks(WorkloadKind::Files, &dir.join("files"))?,
+        )
+        .await?,
         back_us: if has_losses {
             back_us(&federation).await?
         } else {
@@ -72,7 +80,7 @@ fn fsync_us(path: &Path) -> Result<u64, FileError> {
 async fn latency_us(client: &Client) -> Result<u64, CommandError> {
     let clock = Clock::start();
     let mut trips = Vec::new();
-    for _ in 0..TRIPS {
+    for _ in 0..ROUND_TRIPS {
         let start = clock.now();
         client.status().await?;
         trips.push(clock.now().since(start).0);
@@ -105,9 +113,9 @@ async fn bytes_per_s(client: &Client, dir: &Path) -> Result<u64, CommandError> {
 }
 
 /// Prepares short tasks that run one after the other in one slot.
-fn chain(kind: WorkloadKind, dir: &Path) -> Result<StagedWorkload, FileError> {
-    let mut workload = Workload::new(kind, Some(CHAIN), 0);
-    workload.lengths.fill(CHAIN_SLEEP);
+fn stage_sequential_tasks(kind: WorkloadKind, dir: &Path) -> Result<StagedWorkload, FileError> {
+    let mut workload = Workload::new(kind, Some(SEQUENTIAL_TASKS), 0);
+    workload.lengths.fill(SEQUENTIAL_TASK_SLEEP);
     workload_files::stage(&workload, dir)
 }
 
@@ -132,7 +140,10 @@ async fn back_us(federation: &EmbeddedFederation) -> Result<u64, CommandError> {
     federation.kill_worker(0);
     let (time_after_kill, _) = run_tasks(client, &empty_task, Clock::start()).await?;
     let pause_us = u64::try_from(RESTART_DELAY.as_micros()).unwrap_or(u64::MAX);
-    Ok(time_after_kill.0.saturating_sub(normal_time.0).max(pause_us))
+    Ok(time_after_kill
+        .0
+        .saturating_sub(normal_time.0)
+        .max(pause_us))
 }
 
 fn median(mut values: Vec<u64>) -> u64 {
@@ -143,13 +154,13 @@ fn median(mut values: Vec<u64>) -> u64 {
 /// Number of appends in the fsync measurement. Together they take about 0.1 s.
 const FSYNCS: u64 = 200;
 /// Number of round trips in the latency measurement.
-const TRIPS: usize = 51;
+const ROUND_TRIPS: usize = 51;
 /// Number of transfers in the throughput measurement. Odd, so that the median is one of the
 /// samples.
 const TRANSFERS: u64 = 5;
 /// Size of each transfer, which takes some tens of milliseconds.
 const TRANSFER_BYTES: u64 = 8 << 20;
 /// Number of sequential tasks in the overhead measurement. Together they take two seconds.
-const CHAIN: u32 = 20;
+const SEQUENTIAL_TASKS: u32 = 20;
 /// How long each sequential task sleeps. This exceeds the time to transfer the next task's files.
-const CHAIN_SLEEP: Span = Span::millis(100);
+const SEQUENTIAL_TASK_SLEEP: Span = Span::millis(100);

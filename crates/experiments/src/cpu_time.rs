@@ -19,8 +19,7 @@ pub fn by_role() -> BTreeMap<String, f64> {
 
 /// Returns the CPU seconds that a process has used.
 pub fn seconds_of(pid: u32) -> f64 {
-    let read =
-        |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let stat = read("stat");
     // Skip the parenthesised program name before splitting, because it may contain spaces.
     let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);

@@ -70,7 +70,7 @@ impl Diagnostic for SimError {
     }
 }
 
-fn nearest(similar_names: &[String]) -> String {
+fn format_suggestions(similar_names: &[String]) -> String {
     match similar_names {
         [] => "no scenario has a similar name".to_owned(),
         [one] => format!("the nearest is {one}"),

@@ -35,7 +35,8 @@ pub fn read_as_table(path: &Path) -> Result<String, CommandError> {
     let log = default_log(path);
     let (makeflow, graph) = read_workflow(path, &Language::default(), &log)?;
     let logged_run_times = run_times(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()));
-    let is_local_or_nested = |rule: &Rule| rule.is_local || matches!(rule.action, Action::Workflow { .. });
+    let is_local_or_nested =
+        |rule: &Rule| rule.is_local || matches!(rule.action, Action::Workflow { .. });
     warn_once(makeflow.rules.iter().any(is_local_or_nested).then(|| {
         "LOCAL rules and nested workflows are simulated as single tasks at workers".to_owned()
     }));
@@ -70,7 +71,8 @@ pub fn jobs_of(
         }
     }));
     let to_named_files = |rule_files: &[RuleFile]| {
-        rule_files.iter()
+        rule_files
+            .iter()
             .map(|rule_file| files[rule_file.file as usize].clone())
             .collect()
     };

@@ -37,7 +37,7 @@ pub struct ManyWorkers {
     /// The connection to the master.
     pub client: Client,
     /// The busy thread started by `slow_master_down` runs until this is dropped.
-    competition: Arc<()>,
+    busy_thread_guard: Arc<()>,
     _dir: TempDir,
 }
 
@@ -82,7 +82,7 @@ impl ManyWorkers {
             parents,
             worker_processes: Vec::new(),
             client,
-            competition: Arc::default(),
+            busy_thread_guard: Arc::default(),
             _dir: dir,
         })
     }
@@ -131,7 +131,11 @@ impl ManyWorkers {
         self.await_workers(parent_index, clock).await
     }
 
-    async fn await_workers(&mut self, parent_index: usize, clock: Clock) -> Result<f64, CommandError> {
+    async fn await_workers(
+        &mut self,
+        parent_index: usize,
+        clock: Clock,
+    ) -> Result<f64, CommandError> {
         let ParentProcess {
             address, workers, ..
         } = self.parents[parent_index];
@@ -205,7 +209,15 @@ impl ManyWorkers {
         for (role, pids) in self.process_ids().into_iter().enumerate() {
             for thread in pids.into_iter().flat_map(threads_of).map(Pid::from_raw) {
                 // Ignore errors, because the thread may have exited.
-                sched_setaffinity(thread, if role == 0 { &master_core } else { &other_cores }).ok();
+                sched_setaffinity(
+                    thread,
+                    if role == 0 {
+                        &master_core
+                    } else {
+                        &other_cores
+                    },
+                )
+                .ok();
                 if role == 0 {
                     setpriority_process(
                         thread,
@@ -215,7 +227,7 @@ impl ManyWorkers {
                 }
             }
         }
-        let competition = Arc::downgrade(&self.competition);
+        let competition = Arc::downgrade(&self.busy_thread_guard);
         let compete = move || {
             sched_setaffinity(None, &master_core).ok();
             while competition.strong_count() > 0 {

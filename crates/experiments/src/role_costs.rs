@@ -52,7 +52,7 @@ pub struct CostMeter {
     /// The seconds until all workers were connected.
     pub connect_s: f64,
     workers: u32,
-    bare_bytes: ByRole,
+    baseline_bytes: ByRole,
     submits: u64,
 }
 
@@ -69,19 +69,19 @@ impl CostMeter {
             roles: Default::default(),
             connect_s: 0.0,
             workers,
-            bare_bytes: [0.0; 3],
+            baseline_bytes: [0.0; 3],
             submits: 0,
         };
         meter.measure_batches().await?;
         // Start fresh processes. The old ones could reuse freed memory, which would hide the memory
         // cost of connections.
         meter.federation = ManyWorkers::start(dir, foremen).await?;
-        meter.bare_bytes = meter.federation.resident_bytes();
-        let connect_phase = meter.begin();
+        meter.baseline_bytes = meter.federation.resident_bytes();
+        let connect_phase = meter.begin_phase();
         meter.connect_s = meter.federation.start_workers(workers).await?;
         // Wait for the bulk transfer connections, which workers open last.
         sleep(Duration::from_millis(1_000 + u64::from(workers))).await;
-        let idle_phase = meter.begin();
+        let idle_phase = meter.begin_phase();
         sleep(IDLE_TIME).await;
         meter.end(
             &idle_phase,
@@ -91,23 +91,26 @@ impl CostMeter {
         meter.end(&connect_phase, workers.into(), |role, us| {
             role.handshake_us = us
         });
-        meter.note_memory(workers, |role, bytes| role.idle_worker_bytes = bytes);
+        meter.record_memory(workers, |role, bytes| role.idle_worker_bytes = bytes);
         Ok(meter)
     }
 
     async fn measure_batches(&mut self) -> Result<(), CommandError> {
-        self.bare_bytes = self.federation.resident_bytes();
-        let (phase, count) = (self.begin(), (200 * self.workers).min(BATCH_TASKS_MAX));
+        self.baseline_bytes = self.federation.resident_bytes();
+        let (phase, count) = (
+            self.begin_phase(),
+            (200 * self.workers).min(BATCH_TASKS_MAX),
+        );
         let submitted = self
             .submit(vec![TaskBody::default(); count as usize])
             .await?;
-        self.note_memory(count, |role, bytes| role.waiting_task_bytes = bytes);
+        self.record_memory(count, |role, bytes| role.waiting_task_bytes = bytes);
         self.federation.start_workers(1).await?;
         await_successes(&self.federation.client, submitted).await?;
         self.end(&phase, count.into(), |role, us| role.batch_task_us = us);
         let files = self.workers.div_ceil(50).min(LARGE_FILES_MAX);
-        let bodies = self.with_inputs(files, LARGE_FILE_BYTES).await?;
-        let phase = self.begin();
+        let bodies = self.tasks_with_inputs(files, LARGE_FILE_BYTES).await?;
+        let phase = self.begin_phase();
         self.run(bodies).await?;
         self.end(
             &phase,
@@ -120,19 +123,19 @@ impl CostMeter {
     /// Runs one round of tasks with staggered end times, then several rounds of tasks of this
     /// length. Returns the slot utilisation from the submit until the last task started.
     pub async fn measure_tasks(&mut self, length: Span) -> Result<f64, CommandError> {
-        let (phase, start_ms, workers) = (self.begin(), wall_ms(), u64::from(self.workers));
+        let (phase, start_ms, workers) = (self.begin_phase(), wall_ms(), u64::from(self.workers));
         let rounds = (TASK_PHASE_MIN.0 / length.0)
             .min(TASKS_MAX / workers)
             .max(2);
         let mut submitted = self
             .submit(
                 (1..=workers)
-                    .map(|n| waiting(Span(length.0 * n / workers)))
+                    .map(|n| sleep_task(Span(length.0 * n / workers)))
                     .collect(),
             )
             .await?;
         submitted.extend(
-            self.submit(vec![waiting(length); (rounds * workers) as usize])
+            self.submit(vec![sleep_task(length); (rounds * workers) as usize])
                 .await?,
         );
         let mut runs = Vec::new();
@@ -162,7 +165,7 @@ impl CostMeter {
         for (role, seconds) in self.federation.processor_seconds().into_iter().enumerate() {
             self.roles[role].seconds = seconds - phase.1[role];
             self.roles[role].busy_worker_bytes =
-                (peak_bytes[role] - self.bare_bytes[role]) / workers as f64;
+                (peak_bytes[role] - self.baseline_bytes[role]) / workers as f64;
         }
         let last_start = runs.iter().map(|run| run.start).max().unwrap_or(0);
         let busy_ms: u64 = runs
@@ -174,9 +177,12 @@ impl CostMeter {
 
     /// Measures the cost per task in bursts. Each burst has one zero-length task per worker.
     pub async fn measure_bursts(&mut self) -> Result<(), CommandError> {
-        let (phase, rounds) = (self.begin(), BURST_TASKS_MIN.div_ceil(self.workers).min(10));
+        let (phase, rounds) = (
+            self.begin_phase(),
+            BURST_TASKS_MIN.div_ceil(self.workers).min(10),
+        );
         for _ in 0..rounds {
-            self.run(vec![waiting(Span::ZERO); self.workers as usize])
+            self.run(vec![sleep_task(Span::ZERO); self.workers as usize])
                 .await?;
         }
         self.end(&phase, (rounds * self.workers).into(), |role, us| {
@@ -187,8 +193,8 @@ impl CostMeter {
 
     /// Measures the cost per file with a burst in which each task has one small input.
     pub async fn measure_files(&mut self) -> Result<(), CommandError> {
-        let bodies = self.with_inputs(self.workers, 1_000).await?;
-        let phase = self.begin();
+        let bodies = self.tasks_with_inputs(self.workers, 1_000).await?;
+        let phase = self.begin_phase();
         self.run(bodies).await?;
         self.end(&phase, self.workers.into(), |role, us| {
             role.file_us = (us - role.burst_task_us).max(0.0)
@@ -198,7 +204,7 @@ impl CostMeter {
 
     /// Gives each worker a task that outlasts the benchmark.
     pub async fn occupy_workers(&mut self) -> Result<(), CommandError> {
-        self.submit(vec![waiting(Span::secs(3_600)); self.workers as usize])
+        self.submit(vec![sleep_task(Span::secs(3_600)); self.workers as usize])
             .await?;
         sleep(Duration::from_millis(500 + u64::from(self.workers))).await;
         Ok(())
@@ -250,7 +256,11 @@ impl CostMeter {
     }
 
     /// Uploads `count` distinct files to the master and returns one task per file.
-    async fn with_inputs(&self, count: u32, bytes: u64) -> Result<Vec<TaskBody>, CommandError> {
+    async fn tasks_with_inputs(
+        &self,
+        count: u32,
+        bytes: u64,
+    ) -> Result<Vec<TaskBody>, CommandError> {
         let (mut bodies, mut files, mut contents) =
             (Vec::new(), Vec::new(), vec![7; bytes as usize]);
         for number in 0..count {
@@ -268,14 +278,14 @@ impl CostMeter {
             };
             bodies.push(TaskBody {
                 inputs: vec![input].into(),
-                ..waiting(Span::ZERO)
+                ..sleep_task(Span::ZERO)
             });
         }
         self.federation.client.put_files(&files).await?;
         Ok(bodies)
     }
 
-    fn begin(&self) -> Phase {
+    fn begin_phase(&self) -> Phase {
         Phase(Clock::start(), self.federation.processor_seconds())
     }
 
@@ -295,12 +305,12 @@ impl CostMeter {
         }
     }
 
-    fn note_memory(&mut self, items: u32, record: fn(&mut RoleCosts, f64)) {
+    fn record_memory(&mut self, items: u32, record: fn(&mut RoleCosts, f64)) {
         for ((role, now), before) in self
             .roles
             .iter_mut()
             .zip(self.federation.resident_bytes())
-            .zip(self.bare_bytes)
+            .zip(self.baseline_bytes)
         {
             record(role, (now - before).max(0.0) / f64::from(items));
         }
@@ -317,9 +327,9 @@ pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError>
     let mut meter = CostMeter::start(dir, 0, 200).await?;
     meter.measure_tasks(Span::secs(3)).await?;
     meter.federation.slow_master_down().map_err(SystemError)?;
-    let Phase(clock, before) = meter.begin();
+    let Phase(clock, before) = meter.begin_phase();
     let lengths = (0..SATURATING_TASKS).map(|n| Span::millis(250 + n % 100));
-    meter.run(lengths.map(waiting).collect()).await?;
+    meter.run(lengths.map(sleep_task).collect()).await?;
     let used_us = 1e6 * (meter.federation.processor_seconds()[0] - before[0]);
     let speed = (used_us / clock.now().0 as f64).max(0.01);
     let message_us = (used_us / SATURATING_TASKS as f64 - meter.roles[0].batch_task_us) / 2.0;
@@ -331,7 +341,7 @@ pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError>
     Ok(SlowMaster { costs, speed })
 }
 
-fn waiting(length: Span) -> TaskBody {
+fn sleep_task(length: Span) -> TaskBody {
     TaskBody {
         argv: Argv::new(&["/bin/sleep", &length.as_secs_f64().to_string()]).unwrap_or_default(),
         ..TaskBody::default()

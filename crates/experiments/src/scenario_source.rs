@@ -22,7 +22,7 @@ pub struct ScenarioSource {
     /// The scenario in TOML format.
     pub text: String,
     /// The path as given, or the name, for error messages.
-    shown: String,
+    display_path: String,
     /// The directory against which trace paths are resolved.
     dir: PathBuf,
 }
@@ -33,7 +33,7 @@ impl ScenarioSource {
         ScenarioSource {
             name: name.to_owned(),
             text,
-            shown: name.to_owned(),
+            display_path: name.to_owned(),
             dir: PathBuf::from("."),
         }
     }
@@ -49,7 +49,7 @@ impl ScenarioSource {
         let path = Path::new(name_or_path);
         let is_path = name_or_path.contains('/') || path.extension().is_some() || path.exists();
         if !is_path {
-            return Err(unknown(name_or_path));
+            return Err(unknown_scenario_error(name_or_path));
         }
         let text = fs::read_to_string(path).map_err(|source| SimError::File {
             path: path.to_owned(),
@@ -59,7 +59,7 @@ impl ScenarioSource {
         Ok(ScenarioSource {
             name: name.into_owned(),
             text,
-            shown: name_or_path.to_owned(),
+            display_path: name_or_path.to_owned(),
             dir: path.parent().unwrap_or(Path::new(".")).to_owned(),
         })
     }
@@ -86,7 +86,7 @@ impl ScenarioSource {
                 warn_once(scenario.notes.clone());
             })
             .map_err(|bad| SimError::Scenario {
-                path: self.shown.clone(),
+                path: self.display_path.clone(),
                 bad,
             })
     }
@@ -97,7 +97,7 @@ impl ScenarioSource {
     /// Fails if a variant is invalid.
     pub fn variants(&self) -> Result<Vec<(String, Vec<Override>)>, SimError> {
         Scenario::variants(&self.text).map_err(|bad| SimError::Scenario {
-            path: self.shown.clone(),
+            path: self.display_path.clone(),
             bad,
         })
     }
@@ -136,10 +136,10 @@ fn is_new(message: &str) -> bool {
 /// # Errors
 /// Fails if no built-in scenario has this name.
 pub fn shipped_scenario(name: &str) -> Result<&'static str, SimError> {
-    scenario::shipped(name).ok_or_else(|| unknown(name))
+    scenario::shipped(name).ok_or_else(|| unknown_scenario_error(name))
 }
 
-fn unknown(name: &str) -> SimError {
+fn unknown_scenario_error(name: &str) -> SimError {
     let mut candidates: Vec<(f64, &str)> = scenario::SHIPPED
         .iter()
         .map(|(known, _)| (similarity(name, known), *known))
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traces_are_read_as_spreadsheets_save_them() {
+    fn spreadsheet_exports_are_normalised_to_csv() {
         let csv = "run,seconds\n1,2.5\n2,3.5\n";
         let utf_16 = "run\tseconds\r\n1\t2.5\r\n2\t3.5\r\n".encode_utf16();
         let utf_16 = [0xfeff]
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_scenario_is_one_sentence() {
+    fn unknown_scenario_error_suggests_similar_name() {
         let error = ScenarioSource::find("folding-at-wrok").expect_err("no such scenario");
         let message = error.to_string();
         assert!(message.contains("folding-at-work"), "{message}");
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_scenario_is_named_by_its_path() {
+    fn invalid_scenario_error_includes_path() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("bad.toml");
         fs::write(&path, "about = \"x\"\nnonsense\n").expect("a file");

@@ -87,7 +87,8 @@ pub fn simulate_all(
                 }
             });
         }
-        let (mut reports, mut out_of_order, mut next_to_report) = (vec![Vec::new(); simulations.len()], BTreeMap::new(), 0);
+        let (mut reports, mut out_of_order, mut next_to_report) =
+            (vec![Vec::new(); simulations.len()], BTreeMap::new(), 0);
         for (run_index, report) in receiver {
             out_of_order.insert(run_index, report);
             while let Some(mut report) = out_of_order.remove(&next_to_report) {
@@ -127,7 +128,11 @@ pub fn simulate_scenario(
         lists_tasks,
         placement: None,
     };
-    let overrides_text: String = options.set.iter().map(|overrides| format!(" {overrides}")).collect();
+    let overrides_text: String = options
+        .set
+        .iter()
+        .map(|overrides| format!(" {overrides}"))
+        .collect();
     eprintln!(
         "muster: simulating {}, seed {}{overrides_text}",
         options.name, options.seed

@@ -79,7 +79,11 @@ pub async fn run(scenario: &Scenario, dir: &Path) -> io::Result<RunSummary> {
     }
     for work in &scenario.work {
         let arguments = format!("wait all --master {address}");
-        output_of(&mut command_as(&commands, work.submitter.as_ref(), &arguments)?)?;
+        output_of(&mut command_as(
+            &commands,
+            work.submitter.as_ref(),
+            &arguments,
+        )?)?;
     }
     // Stop the daemons before reading the log, which is complete only after the master has exited.
     drop((sites, master));

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_writes_as_much_as_the_model_says() {
+    fn task_output_size_matches_model() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut workload = Workload::new(WorkloadKind::Files, Some(1), 0);
         workload.lengths[0] = Span::millis(1);

@@ -69,9 +69,9 @@ impl Foreman {
         let wait = times_until_spent
             .into_iter()
             .min()
-            .map(|wait| Span(wait).clamp(INTERVAL_MIN, INTERVAL_MAX));
+            .map(|wait| Span(wait).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX));
         self.budget_timer = BudgetTimer {
-            earliest: now + INTERVAL_MIN,
+            earliest: now + CHECK_INTERVAL_MIN,
             due: wait.map(|wait| now + wait),
         };
         if spent != self.policy.spent {
@@ -111,12 +111,10 @@ impl Foreman {
                         || routes
                             .any(|(master, _)| charged_project(self.spool(), master) == project)
                 });
-            (is_visible && used.0 >= budget.core_time.0 / 10 * 9).then(|| {
-                NoteKind::BudgetLow {
-                    budget: budget.clone(),
-                    used,
-                    contact: contact.clone(),
-                }
+            (is_visible && used.0 >= budget.core_time.0 / 10 * 9).then(|| NoteKind::BudgetLow {
+                budget: budget.clone(),
+                used,
+                contact: contact.clone(),
             })
         })
     }
@@ -149,5 +147,5 @@ impl Foreman {
     }
 }
 
-const INTERVAL_MIN: Span = Span::millis(100);
-const INTERVAL_MAX: Span = Span::secs(60);
+const CHECK_INTERVAL_MIN: Span = Span::millis(100);
+const CHECK_INTERVAL_MAX: Span = Span::secs(60);

@@ -157,7 +157,10 @@ impl Foreman {
             lsn.0 += 1;
         }
         let mut cache = Cache::new(config.cache_bytes_max, files);
-        let results = spool.results.values().flat_map(|run_result| run_result.files());
+        let results = spool
+            .results
+            .values()
+            .flat_map(|run_result| run_result.files());
         results.for_each(|file| cache.insert_pinned(file));
         for ((_, digest), bytes) in &spool.retained {
             let (digest, bytes) = (*digest, *bytes);

@@ -219,7 +219,7 @@ impl Foreman {
                     .unwrap_or_else(|| self.config.name.clone()),
                 state,
                 tasks: entries().count() as u64,
-                ready_tasks: inputs::with_inputs(&self.cache, entries()).count() as u64,
+                ready_tasks: inputs::entries_with_inputs(&self.cache, entries()).count() as u64,
                 span: None,
             }
         };

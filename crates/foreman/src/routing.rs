@@ -73,7 +73,10 @@ impl Foreman {
                 self.budget_timer = BudgetTimer::default();
                 self.apply_reserve_rule();
             }
-            Input::Local(ForemanInput::OwnPools { pools, room: capacity }) => {
+            Input::Local(ForemanInput::OwnPools {
+                pools,
+                room: capacity,
+            }) => {
                 self.meter_jobs(now, &pools, out);
                 self.answer_own_pools(pools, capacity, out)
             }
@@ -132,7 +135,7 @@ impl Foreman {
                 long_runs::vacate_attempts(leases, cache, links, link, &vacate)
             }
             Frame::Speculate(frame) => {
-                stragglers::pass_speculation(leases, links, journal, policy, link, &frame, out)
+                stragglers::relay_speculation(leases, links, journal, policy, link, &frame, out)
             }
             Frame::Recall(recall) => self.recalls.note_recall(&links.parents, link, &recall),
             Frame::RetainFiles(retain) => {
@@ -257,8 +260,14 @@ impl Foreman {
         match subject {
             ExplainSubject::File(digest) => {
                 let local_explanation = self.cache.explain(digest);
-                self.queries
-                    .ask_about_file(now, link, digest, local_explanation, &self.links.children, out);
+                self.queries.ask_about_file(
+                    now,
+                    link,
+                    digest,
+                    local_explanation,
+                    &self.links.children,
+                    out,
+                );
             }
             ExplainSubject::Task(_) | ExplainSubject::Tasks(..) => out.push(Output::Close {
                 link,
@@ -299,7 +308,7 @@ impl Foreman {
     /// Returns the demand for a pool or child foreman that can start up to `workers` more workers.
     fn demand_for(&mut self, link: LinkId, workers: u32, out: &mut Vec<Effect>) -> Demand {
         let Self { links, policy, .. } = self;
-        demand::set_room(&mut self.pools, &links.parents, policy, link, workers, out);
+        demand::set_pool_capacity(&mut self.pools, &links.parents, policy, link, workers, out);
         demand::current_demand(
             &mut self.pools,
             &self.leases.sched,
@@ -341,7 +350,7 @@ impl Foreman {
         self.queries.disconnect(link);
         self.note_activity(|table| table.disconnect(link));
         if self.pools.disconnect(link) {
-            demand::send_room(&self.pools, &self.links.parents, out);
+            demand::send_pool_capacity(&self.pools, &self.links.parents, out);
         }
         if self.links.parents.contains(link) {
             self.links.note_absent_masters(now, link);

@@ -117,7 +117,7 @@ impl Foreman {
             // which its previous run is being cancelled.
             links.outbox.flush_cancels(journal.gates(), out);
         }
-        projects::yield_replaced(now, leases, cache, links, journal, awaited, out);
+        projects::evict_replaced_projects(now, leases, cache, links, journal, awaited, out);
         placement::place_tasks(now, leases, links, journal, out);
         // Slots that are still free can be used for speculative runs.
         stragglers::handle_stragglers(now, leases, cache, links, journal, &self.policy, out);

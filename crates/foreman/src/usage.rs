@@ -11,7 +11,7 @@ use muster_proto::{AttemptId, LinkId, Span, TaskKey, Time};
 use muster_sched::{Ledger, send_after};
 
 use crate::links::projects::charged_project;
-use crate::views::task_log::begin_of;
+use crate::views::task_log::truncated_command;
 use crate::{Effect, Foreman, LocalRequest, SpoolEvent};
 
 impl Foreman {
@@ -216,7 +216,7 @@ impl Foreman {
                     .and_then(|lease| lease.assigned())
                 {
                     entry.command =
-                        begin_of(key.task, &task.template.command.listed(&task.body.argv));
+                        truncated_command(key.task, &task.template.command.listed(&task.body.argv));
                 }
                 out.push(Output::Local(LocalRequest::Log(Box::new(entry))));
             }

@@ -18,7 +18,7 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
     while let Some(item) = items.get(results.len()) {
         let clock = Clock::start();
         results.push(work(item));
-        if clock.now().0 > SLOW_ITEM.0 && count_waits() > waits {
+        if clock.now().0 > SLOW_ITEM_THRESHOLD.0 && count_waits() > waits {
             extend_budget();
             // Request threads again for each chunk, because other work may briefly hold the shared
             // helper threads.
@@ -68,7 +68,7 @@ fn count_waits() -> Option<u64> {
 const CHUNKS_PER_WAIT: usize = 4;
 /// The time in microseconds above which an item counts as slow: about one round trip to a nearby
 /// file server.
-const SLOW_ITEM: Span = Span(300);
+const SLOW_ITEM_THRESHOLD: Span = Span(300);
 /// Maximum number of threads per call. This leaves helper threads free for a transfer in the other
 /// direction.
 const THREADS: usize = 8;

@@ -57,7 +57,7 @@ pub use remote_master::RemoteMaster;
 pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};
 pub use task_error::TaskError;
 
-use session::{QueueSession, SubmitPosition};
+use session::{QueueSession, SubmitProgress};
 use submission_log::SubmissionLog;
 
 /// A thread that owns the connection to the master. Dropping this value submits the pending tasks
@@ -151,7 +151,7 @@ fn run(
     runtime.block_on(async {
         let client =
             Client::connect_within(options.client.clone(), options.connect_timeout).await?;
-        let mut position = SubmitPosition::default();
+        let mut position = SubmitProgress::default();
         let numbering = client.numbering().await?;
         if options.master_use == MasterUse::Exclusive {
             let all_tasks = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
@@ -162,7 +162,9 @@ fn run(
             }
             position.next_task = numbering.next_task();
             let keyed_entries = log_entries.iter().filter(|(_, entry)| entry.has_key);
-            position.keys.add_earlier(keyed_entries.map(|(task, _)| *task));
+            position
+                .keys
+                .add_earlier(keyed_entries.map(|(task, _)| *task));
             state.resume(numbering.last_used, log_entries);
         }
         let session = QueueSession::new(client, state, options);

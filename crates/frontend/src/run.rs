@@ -112,7 +112,7 @@ pub struct Run<'a> {
     stop: watch::Sender<bool>,
     window: Option<Window>,
     /// The number of tasks that the run no longer waits for.
-    ended: u64,
+    ended_count: u64,
     /// The tasks whose results another command has collected.
     pub taken: TaskSet,
     /// Other users' tasks, whose results were left at the master.
@@ -181,7 +181,7 @@ impl<'a> Run<'a> {
             parts: None,
             stop: watch::Sender::new(false),
             window: None,
-            ended: 0,
+            ended_count: 0,
             taken: TaskSet::default(),
             left: TaskSet::default(),
         })
@@ -211,8 +211,12 @@ impl<'a> Run<'a> {
         }
         let recovered = std::mem::take(&mut adopted.recovered);
         if recovered.is_empty() {
-            self.watch
-                .add(adopted.tasks.iter().map(|adopted_task| (adopted_task.task, adopted_task.task)));
+            self.watch.add(
+                adopted
+                    .tasks
+                    .iter()
+                    .map(|adopted_task| (adopted_task.task, adopted_task.task)),
+            );
         }
         self.delivery.hold_records(&adopted.tasks).await;
         let submitter =
@@ -279,7 +283,7 @@ impl<'a> Run<'a> {
         }
         self.window
             .iter()
-            .for_each(|window| window.advance(self.ended));
+            .for_each(|window| window.advance(self.ended_count));
         Ok(())
     }
 
@@ -348,7 +352,7 @@ impl<'a> Run<'a> {
     pub fn update_slots(&mut self, status: &StatusReply) {
         if let Some(window) = &mut self.window {
             window.update_slots(status);
-            window.advance(self.ended);
+            window.advance(self.ended_count);
         }
     }
 
@@ -394,7 +398,7 @@ impl<'a> Run<'a> {
             return self.sending.error.take().map_or(Ok(()), Err);
         };
         if !part.unreadable.is_empty() {
-            self.ended += part.unreadable.len() as u64;
+            self.ended_count += part.unreadable.len() as u64;
             observer.observe(RunEvent::Unreadable(&submitter.ensemble, &part.unreadable))?;
         }
         self.watch.add(part.ranges.iter().copied());
@@ -412,13 +416,13 @@ impl<'a> Run<'a> {
         } = ended;
         for task in taken.ranges().flat_map(tasks_of) {
             self.taken.insert(task);
-            self.ended += 1;
+            self.ended_count += 1;
             if let Some(row) = self.rows().and_then(|rows| rows.row(task)) {
                 observer.observe(RunEvent::Taken(row))?;
             }
         }
         let count = outcomes.len();
-        self.ended += count as u64;
+        self.ended_count += count as u64;
         if self.submitter.is_none() && !self.delivery.policy.takes_from_everyone {
             let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
             self.left.extend(
@@ -443,7 +447,7 @@ impl<'a> Run<'a> {
 impl std::fmt::Debug for Run<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Run")
-            .field("ended", &self.ended)
+            .field("ended", &self.ended_count)
             .finish_non_exhaustive()
     }
 }

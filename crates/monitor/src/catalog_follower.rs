@@ -41,12 +41,16 @@ impl CatalogFollower {
     /// Polls the catalog whenever a reader requests fresh data.
     pub(crate) async fn run(&self) -> Infallible {
         let lists = self.lists.serve(async || {
-            let error_message = self.ask_lists().await.err().map(|error| error.to_string());
+            let error_message = self
+                .fetch_lists()
+                .await
+                .err()
+                .map(|error| error.to_string());
             self.view.borrow_mut().trouble = error_message;
         });
         tokio::select! {
             never = lists => never,
-            never = self.replicas.serve(async || self.ask_replicas().await) => never,
+            never = self.replicas.serve(async || self.fetch_replicas().await) => never,
         }
     }
 
@@ -64,7 +68,7 @@ impl CatalogFollower {
         );
     }
 
-    async fn ask_lists(&self) -> Result<(), CatalogError> {
+    async fn fetch_lists(&self) -> Result<(), CatalogError> {
         let (projects, foremen) =
             tokio::try_join!(self.list(KeyKind::Project), self.list(KeyKind::Foreman))?;
         let mut sites: BTreeMap<String, SiteActivity> = BTreeMap::new();
@@ -88,8 +92,8 @@ impl CatalogFollower {
         Ok(())
     }
 
-    async fn ask_replicas(&self) {
-        // Keep the last known members. `ask_lists` reports the error.
+    async fn fetch_replicas(&self) {
+        // Keep the last known members. `fetch_lists` reports the error.
         let Ok(members) = self.list(KeyKind::Member).await else {
             self.view
                 .borrow_mut()
@@ -102,14 +106,14 @@ impl CatalogFollower {
             let Value::Member(member) = &entry.item.value else {
                 return None;
             };
-            Some(async { (member.peer.name.clone(), self.role_of(member).await) })
+            Some(async { (member.peer.name.clone(), self.fetch_raft_role(member).await) })
         });
         let mut replicas = join_all(roles).await;
         replicas.sort();
         self.view.borrow_mut().replicas = replicas;
     }
 
-    async fn role_of(&self, member: &Member) -> Option<&'static str> {
+    async fn fetch_raft_role(&self, member: &Member) -> Option<&'static str> {
         let replica_client =
             CatalogClient::of_replica(member.addresses.clone(), Arc::clone(&self.credentials));
         let status = replica_client.status(ANSWER_TIMEOUT).await;

@@ -14,8 +14,8 @@ use tokio::time::timeout;
 pub(crate) struct Poll {
     clock: Clock,
     answered_at: Cell<Option<Time>>,
-    is_wanted: Cell<bool>,
-    wanted: Notify,
+    is_requested: Cell<bool>,
+    poll_requested: Notify,
     answered: Notify,
 }
 
@@ -24,8 +24,8 @@ impl Poll {
         Poll {
             clock: Clock::start(),
             answered_at: Cell::new(None),
-            is_wanted: Cell::new(false),
-            wanted: Notify::new(),
+            is_requested: Cell::new(false),
+            poll_requested: Notify::new(),
             answered: Notify::new(),
         }
     }
@@ -40,8 +40,8 @@ impl Poll {
     /// requested.
     pub fn request(&self, age_max: Duration) -> bool {
         let is_stale = self.age().is_none_or(|age| age >= age_max);
-        if is_stale && !self.is_wanted.replace(true) {
-            self.wanted.notify_one();
+        if is_stale && !self.is_requested.replace(true) {
+            self.poll_requested.notify_one();
         }
         is_stale
     }
@@ -55,10 +55,10 @@ impl Poll {
     /// Runs the polling loop, which calls `fetch` whenever a reader has requested a poll.
     pub async fn serve(&self, mut fetch: impl AsyncFnMut()) -> Infallible {
         loop {
-            self.wanted.notified().await;
+            self.poll_requested.notified().await;
             fetch().await;
             self.answered_at.set(Some(self.clock.now()));
-            self.is_wanted.set(false);
+            self.is_requested.set(false);
             self.answered.notify_waiters();
         }
     }

@@ -27,7 +27,7 @@ pub struct ProjectFollower {
     overview: Poll,
     status: Poll,
     /// The failed task count and the master's time when the failure groups were last fetched.
-    grouped: Cell<(u64, u64)>,
+    last_failures_fetch: Cell<(u64, u64)>,
 }
 
 impl ProjectFollower {
@@ -41,14 +41,14 @@ impl ProjectFollower {
             project: RefCell::new(project),
             overview: Poll::new(),
             status: Poll::new(),
-            grouped: Cell::default(),
+            last_failures_fetch: Cell::default(),
         }
     }
 
     /// Polls the master whenever a reader requests fresh data.
     pub async fn run(&self) -> Infallible {
         let overviews = self.overview.serve(async || {
-            if let Err(error) = self.ask_overview().await {
+            if let Err(error) = self.fetch_overview().await {
                 self.client.take();
                 self.project.borrow_mut().trouble = Some(error.to_string());
             }
@@ -83,7 +83,7 @@ impl ProjectFollower {
     pub(crate) async fn refresh(&self) {
         let is_unresponsive = self.project().trouble.is_some();
         let wait_max = if is_unresponsive {
-            SILENT_TIMEOUT
+            UNRESPONSIVE_TIMEOUT
         } else {
             ANSWER_TIMEOUT
         };
@@ -132,14 +132,14 @@ impl ProjectFollower {
         request: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
     ) -> Option<T> {
         let client = self.client().filter(|_| self.project().trouble.is_none())?;
-        timeout(DETAILS_TIMEOUT, ask(&client)).await.ok()?.ok()
+        timeout(DETAILS_TIMEOUT, request(&client)).await.ok()?.ok()
     }
 
     fn client(&self) -> Option<Rc<Client>> {
         self.client.borrow().clone()
     }
 
-    async fn ask_overview(&self) -> Result<(), CommandError> {
+    async fn fetch_overview(&self) -> Result<(), CommandError> {
         let client = match self.client() {
             Some(client) => client,
             None => Rc::new(self.location.connect(CONNECT_TIMEOUT).await?),
@@ -150,7 +150,7 @@ impl ProjectFollower {
             self.project.borrow_mut().add(wall_ms(), status);
             return Ok(());
         };
-        if !self.continues(&overview) {
+        if !self.continues_history(&overview) {
             let mut history = LoadHistory::default();
             client
                 .load_history()
@@ -161,50 +161,57 @@ impl ProjectFollower {
             let mut project = self.project.borrow_mut();
             (project.history, project.failures) = (history, Vec::new());
             project.commands.clear();
-            self.grouped.take();
+            self.last_failures_fetch.take();
         }
         self.project.borrow_mut().set_overview(overview);
-        self.ask_failures(&client).await?;
-        Ok(self.ask_commands(&client).await?)
+        self.fetch_failures(&client).await?;
+        Ok(self.fetch_commands(&client).await?)
     }
 
     /// Returns whether `overview` comes from the same master process as the previous overview, and
     /// soon enough to leave no gap in the load history.
-    fn continues(&self, overview: &Overview) -> bool {
+    fn continues_history(&self, overview: &Overview) -> bool {
         let last = &self.project().overview;
         let process = |overview: &Overview| (overview.status.master, overview.status.epoch);
         process(last) == process(overview) && overview.at_ms.abs_diff(last.at_ms) <= GAP_MAX_MS
     }
 
-    async fn ask_failures(&self, client: &Client) -> Result<(), ClientError> {
+    async fn fetch_failures(&self, client: &Client) -> Result<(), ClientError> {
         let (failed, at_ms) = (
             self.project().phases().failed,
             self.project().overview.at_ms,
         );
-        let (previous_failed, previous_ms) = self.grouped.get();
+        let (previous_failed, previous_ms) = self.last_failures_fetch.get();
         if failed != previous_failed && at_ms.abs_diff(previous_ms) >= FAILURES_INTERVAL_MS {
             let failures = client.failures().await?.unwrap_or_default();
             self.project.borrow_mut().failures = failures;
-            self.grouped.set((failed, at_ms));
+            self.last_failures_fetch.set((failed, at_ms));
         }
         Ok(())
     }
 
     /// Fetches the command line of each new submit's first task.
-    async fn ask_commands(&self, client: &Client) -> Result<(), ClientError> {
+    async fn fetch_commands(&self, client: &Client) -> Result<(), ClientError> {
         let new_tasks: Vec<TaskId> = {
             let project = &mut *self.project.borrow_mut();
             let submits = project.overview.submits.iter();
             let first_tasks: Vec<TaskId> = submits
                 .filter_map(|submit| Some(submit.ranges.first()?.0))
                 .collect();
-            project.commands.retain(|first, _| first_tasks.contains(first));
+            project
+                .commands
+                .retain(|first, _| first_tasks.contains(first));
             first_tasks
                 .into_iter()
                 .filter(|first| !project.commands.contains_key(first))
                 .collect()
         };
-        let lists = join_all(new_tasks.iter().map(|first| client.list_tasks(*first, *first))).await;
+        let lists = join_all(
+            new_tasks
+                .iter()
+                .map(|first| client.list_tasks(*first, *first)),
+        )
+        .await;
         for (first, list) in new_tasks.iter().zip(lists) {
             let command = list?.into_iter().flatten().next().map(|record| {
                 // Show the category only if it differs from the default, the program's name.
@@ -230,7 +237,7 @@ const OVERVIEW_AGE_MAX: Duration = Duration::from_millis(200);
 const STATUS_AGE_MAX: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a master that did not answer the previous request.
-const SILENT_TIMEOUT: Duration = Duration::from_millis(200);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(200);
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(50);
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(10);
 /// If two overviews are further apart than this, the load history is fetched again.

@@ -47,7 +47,7 @@ pub(crate) async fn find_tasks(
     };
     let pattern = match choice.like {
         Some(task) => Some(
-            record_of(client, task)
+            fetch_record(client, task)
                 .await?
                 .map(|record| record.failure_pattern())
                 .unwrap_or_default(),
@@ -117,7 +117,7 @@ pub(crate) async fn describe_task(
     task: TaskId,
 ) -> Result<TaskDetails, ClientError> {
     let (record, history) = tokio::try_join!(
-        record_of(client, task),
+        fetch_record(client, task),
         client.explain(ExplainSubject::Task(task))
     )?;
     let mut details = TaskDetails {
@@ -134,14 +134,15 @@ pub(crate) async fn describe_task(
             tail(client, task, OutputSource::Stdout),
             tail(client, task, OutputSource::Stderr),
         );
-        let (locations, stdout, stderr) = tokio::try_join!(TaskPlaces::ask(client), tails.0, tails.1)?;
+        let (locations, stdout, stderr) =
+            tokio::try_join!(TaskPlaces::ask(client), tails.0, tails.1)?;
         locations.complete(record);
         details.output = LiveOutput { stdout, stderr };
     }
     Ok(details)
 }
 
-async fn record_of(client: &Client, task: TaskId) -> Result<Option<TaskRecord>, ClientError> {
+async fn fetch_record(client: &Client, task: TaskId) -> Result<Option<TaskRecord>, ClientError> {
     Ok(client
         .list_tasks(task, task)
         .await?

@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_in_the_documents_exist_with_their_options() {
+    fn documented_commands_and_options_exist() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mut pages = documents(&root.join("docs"));
         pages.push(root.join("README.md"));
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_examples_that_it_understands() {
+    fn every_command_has_three_valid_examples() {
         let mut with_examples: Vec<String> = examples().map(|(path, _)| path.to_owned()).collect();
         let mut all = commands("", &Muster::command());
         with_examples.sort();

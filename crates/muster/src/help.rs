@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_short_help_fits_a_screen_and_the_long_one_has_the_rest() {
+    fn short_help_fits_one_screen() {
         for name in ["run", "submit"] {
             let (short, long) = (help_of(&[name, "-h"]), help_of(&[name, "--help"]));
 
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_may_have_the_flag_of_the_short_help() {
+    fn task_command_may_contain_dash_h() {
         let args = ["muster", "run", "--tag", "--", "du", "-h"].map(OsString::from);
 
         let parsed = shorten(command_line(), &args).try_get_matches_from(&args);

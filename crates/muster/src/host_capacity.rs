@@ -40,10 +40,11 @@ impl HostCapacity {
         let mut largest = *ensemble.resources();
         for (row, request) in (0..).map_while(|row| Some((row, ensemble.request_of(row)?))) {
             let resources = request.resources;
-            self.plan(&resources, 1, None).map_err(|error| HostTooSmall {
-                task: format!("row {}", ensemble.number_of(row)),
-                ..error
-            })?;
+            self.plan(&resources, 1, None)
+                .map_err(|error| HostTooSmall {
+                    task: format!("row {}", ensemble.number_of(row)),
+                    ..error
+                })?;
             largest.cores_milli = largest.cores_milli.max(resources.cores_milli);
             largest.memory_bytes = largest.memory_bytes.max(resources.memory_bytes);
             largest.gpus = largest.gpus.max(resources.gpus);
@@ -108,11 +109,16 @@ impl HostCapacity {
             .memory_bytes
             .checked_div(task.memory_bytes)
             .unwrap_or(u64::MAX);
-        let workers_that_fit = (self.cores / cores).min(u32::try_from(limit_by_memory).unwrap_or(u32::MAX));
+        let workers_that_fit =
+            (self.cores / cores).min(u32::try_from(limit_by_memory).unwrap_or(u32::MAX));
         // For GPU tasks, plan a single large worker, because only the first worker gets the host's
         // GPUs.
         let (sites, workers, cores) = if task.gpus > 0 {
-            (sites.min(1), 1, cores * workers.unwrap_or(workers_that_fit).max(1))
+            (
+                sites.min(1),
+                1,
+                cores * workers.unwrap_or(workers_that_fit).max(1),
+            )
         } else {
             (sites, workers.unwrap_or(workers_that_fit.max(sites)), cores)
         };

@@ -43,7 +43,7 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
         site_keys::for_project(Some(project)).filter(|site| {
             site.has_role(Role::Master)
                 && site.has_project(project)
-                && !has_own_state(site, project)
+                && !has_project_outside_site(site, project)
         })
     };
     match (command, subcommand) {
@@ -82,7 +82,7 @@ fn runs_locally(command: &str) -> bool {
 }
 
 /// Returns whether the account has a project of this name outside the site's federation.
-fn has_own_state(site: &SiteKeys, project: &str) -> bool {
+fn has_project_outside_site(site: &SiteKeys, project: &str) -> bool {
     let federation = dirs::state()
         .ok()
         .and_then(|state| site_keys::federation_in(&state.join("masters").join(project)));

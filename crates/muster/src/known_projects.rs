@@ -69,7 +69,11 @@ pub fn master_addresses(
             projects.extend(name.map(|name| (name, vec![address])));
         }
     }
-    projects.retain(|name, _| args.project.as_ref().is_none_or(|requested| requested == name));
+    projects.retain(|name, _| {
+        args.project
+            .as_ref()
+            .is_none_or(|requested| requested == name)
+    });
     Ok(projects)
 }
 

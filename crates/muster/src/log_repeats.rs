@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_that_repeats_is_counted() {
+    fn repeated_lines_are_suppressed_and_counted() {
         let mut lines = RecentLines::default();
         let mut filter = |seconds: u64, line: &str| lines.filter(Time(seconds * 1_000_000), line);
         assert_eq!(

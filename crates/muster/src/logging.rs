@@ -27,7 +27,7 @@ pub fn init(format: LogFormat) {
         LogFormat::Daemon | LogFormat::DaemonJson => "info,quinn_udp=error",
     };
     let directives = env::var("MUSTER_LOG").ok();
-    let filter = directives.and_then(|text| EnvFilter::try_new(with_present_names(&text)).ok());
+    let filter = directives.and_then(|text| EnvFilter::try_new(expand_legacy_targets(&text)).ok());
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|| EnvFilter::new(level)))
         .with_ansi(false)
@@ -52,7 +52,7 @@ pub fn init(format: LogFormat) {
 
 /// For each log directive that names a module of an earlier release, adds directives for the crates
 /// that now contain the module, so that users' settings keep working.
-fn with_present_names(directives: &str) -> String {
+fn expand_legacy_targets(directives: &str) -> String {
     let mut expanded = Vec::new();
     for directive in directives.split(',') {
         expanded.push(directive.to_owned());
@@ -118,16 +118,16 @@ const FORMER_MODULES: [(&str, &[&str]); 16] = [
 
 #[cfg(test)]
 mod tests {
-    use super::with_present_names;
+    use super::expand_legacy_targets;
 
     #[test]
     fn legacy_log_targets_map_to_current_crates() {
         assert_eq!(
-            with_present_names("info,muster_node=trace"),
+            expand_legacy_targets("info,muster_node=trace"),
             "info,muster_node=trace,muster_transport=trace,muster_transfer=trace,muster_executor=trace,muster_frontend=trace"
         );
         assert_eq!(
-            with_present_names("muster_node::warden=debug"),
+            expand_legacy_targets("muster_node::warden=debug"),
             "muster_node::warden=debug,muster_executor=debug"
         );
     }
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn other_directives_stay_as_they_are() {
         for text in ["", "debug", "muster_nodes=info", "muster_node::driver=warn"] {
-            assert_eq!(with_present_names(text), text);
+            assert_eq!(expand_legacy_targets(text), text);
         }
     }
 }

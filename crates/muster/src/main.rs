@@ -306,7 +306,9 @@ fn main() -> process::ExitCode {
         }
         // Ignore a write error, because there is nowhere else to report it.
         error.print().ok();
-        let is_exec = env::args_os().nth(1).is_some_and(|argument| argument == "exec");
+        let is_exec = env::args_os()
+            .nth(1)
+            .is_some_and(|argument| argument == "exec");
         process::exit(if is_exec && error.use_stderr() {
             exec::OWN_FAILURE.into()
         } else {

@@ -6,76 +6,76 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 /// An emulated program: its name, the equivalent Muster arguments, and its renamed options.
-struct OldName {
+struct EmulatedProgram {
     name: &'static str,
-    words: &'static [&'static str],
-    options: &'static [(&'static str, &'static str)],
+    muster_args: &'static [&'static str],
+    renamed_options: &'static [(&'static str, &'static str)],
 }
 
-const fn old(name: &'static str, args: &'static [&'static str]) -> OldName {
-    OldName {
+const fn emulate(name: &'static str, args: &'static [&'static str]) -> EmulatedProgram {
+    EmulatedProgram {
         name,
-        words: args,
-        options: &[],
+        muster_args: args,
+        renamed_options: &[],
     }
 }
 
-const NAMES: [OldName; 15] = [
-    old("work_queue_worker", &["work_queue_worker"]),
-    old("work_queue_status", &["work_queue_status"]),
-    old("work_queue_factory", &["work_queue_factory"]),
-    old("makeflow", &["makeflow"]),
-    old("makeflow_analyze", &["makeflow_analyze"]),
-    old("makeflow_viz", &["makeflow_viz"]),
-    OldName {
-        options: &[("-o", "--debug-file")],
-        ..old("allpairs_master", &["allpairs", "--batch-type=wq"])
+const PROGRAMS: [EmulatedProgram; 15] = [
+    emulate("work_queue_worker", &["work_queue_worker"]),
+    emulate("work_queue_status", &["work_queue_status"]),
+    emulate("work_queue_factory", &["work_queue_factory"]),
+    emulate("makeflow", &["makeflow"]),
+    emulate("makeflow_analyze", &["makeflow_analyze"]),
+    emulate("makeflow_viz", &["makeflow_viz"]),
+    EmulatedProgram {
+        renamed_options: &[("-o", "--debug-file")],
+        ..emulate("allpairs_master", &["allpairs", "--batch-type=wq"])
     },
-    OldName {
-        options: &[("-c", "--max-local"), ("--cores", "--max-local")],
-        ..old("allpairs_multicore", &["allpairs", "--whole-names"])
+    EmulatedProgram {
+        renamed_options: &[("-c", "--max-local"), ("--cores", "--max-local")],
+        ..emulate("allpairs_multicore", &["allpairs", "--whole-names"])
     },
-    OldName {
-        options: &[("-o", "--debug-file"), ("-B", "--bitmap")],
-        ..old("wavefront_master", &["wavefront", "--batch-type=wq"])
+    EmulatedProgram {
+        renamed_options: &[("-o", "--debug-file"), ("-B", "--bitmap")],
+        ..emulate("wavefront_master", &["wavefront", "--batch-type=wq"])
     },
-    OldName {
-        options: &[
+    EmulatedProgram {
+        renamed_options: &[
             ("-n", "--max-local"),
             ("--jobs", "--max-local"),
             ("-o", "--debug-file"),
             ("-l", "--log-file"),
             ("-B", "--bitmap"),
         ],
-        ..old("wavefront", &["wavefront"])
+        ..emulate("wavefront", &["wavefront"])
     },
-    old("sand_compress_reads", &["sand", "compress"]),
-    old("sand_filter_master", &["sand", "filter", "--batch-type=wq"]),
-    old("sand_filter_kernel", &["sand", "filter-kernel"]),
-    OldName {
-        options: &[("-e", "--extra")],
-        ..old("sand_align_master", &["sand", "align", "--batch-type=wq"])
+    emulate("sand_compress_reads", &["sand", "compress"]),
+    emulate("sand_filter_master", &["sand", "filter", "--batch-type=wq"]),
+    emulate("sand_filter_kernel", &["sand", "filter-kernel"]),
+    EmulatedProgram {
+        renamed_options: &[("-e", "--extra")],
+        ..emulate("sand_align_master", &["sand", "align", "--batch-type=wq"])
     },
-    old("sand_align_kernel", &["sand", "align-kernel"]),
+    emulate("sand_align_kernel", &["sand", "align-kernel"]),
 ];
 
 /// Returns the names of all emulated programs.
 pub fn names() -> Vec<&'static str> {
-    NAMES.map(|old| old.name).into()
+    PROGRAMS.map(|old| old.name).into()
 }
 
 /// Translates `argv` into Muster's syntax if it invokes an emulated program.
 pub fn arguments(mut args: Vec<OsString>) -> Vec<OsString> {
     let name = args.first().and_then(|path| Path::new(path).file_name());
-    let program = NAMES
+    let program = PROGRAMS
         .iter()
         .find(|program| name == Some(OsStr::new(program.name)));
     if let Some(program) = program {
         let rest = args.split_off(1);
-        args.extend(program.words.iter().map(OsString::from));
+        args.extend(program.muster_args.iter().map(OsString::from));
         args.extend(
             rest.into_iter()
-                .map(|arg| rename_option(arg, program.options)),
+                .map(|arg| rename_option(arg, program.renamed_options)),
         );
     }
     if args.get(1).is_some_and(|command| command == "makeflow") {

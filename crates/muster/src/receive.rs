@@ -40,7 +40,7 @@ pub struct Waiter<'a> {
     scratch: Option<Scratch>,
     is_quiet: bool,
     /// Number of failures that `--max-fails` tolerates.
-    tolerated: u64,
+    failures_max: u64,
 }
 
 /// Saves the failures that `wait all` sees, so that the next wait reports them too. They are saved
@@ -104,7 +104,7 @@ impl<'a> Waiter<'a> {
             args,
             scratch,
             is_quiet: false,
-            tolerated: u64::MAX,
+            failures_max: u64::MAX,
         })
     }
 
@@ -132,7 +132,7 @@ impl<'a> Waiter<'a> {
         self.printer.expect(plan);
         self.is_quiet = args.quiet;
         if let Some(limit) = args.max_fails {
-            self.tolerated = limit
+            self.failures_max = limit
                 .of(plan.ensemble.task_count())
                 .saturating_add(plan.count_earlier_failures(self.client).await?);
         }
@@ -192,7 +192,7 @@ impl<'a> Waiter<'a> {
             );
         }
         self.run.finish(None).await?;
-        if matches!(exit, Ok(ExitCode::Failed)) && tally.failed > self.tolerated {
+        if matches!(exit, Ok(ExitCode::Failed)) && tally.failed > self.failures_max {
             eprintln!(" stopped: too many tasks failed (--max-fails)");
             return Ok(ExitCode::FailureLimit);
         }
@@ -208,7 +208,8 @@ impl<'a> Waiter<'a> {
             all_of: selection.all_of.is_some().then_some(selection.master),
         };
         let (run, mut last_known) = (&mut self.run, selection.last_known);
-        let mut new_tasks_tick = interval_at(Instant::now() + NEW_TASKS_INTERVAL, NEW_TASKS_INTERVAL);
+        let mut new_tasks_tick =
+            interval_at(Instant::now() + NEW_TASKS_INTERVAL, NEW_TASKS_INTERVAL);
         new_tasks_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         run.wait_for(&selection.watched).await?;
         loop {

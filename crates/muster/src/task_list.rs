@@ -167,7 +167,7 @@ impl TaskFilter {
         visit: impl FnMut(&TaskRecord) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
         let locations = if matches!(self.property, Some(Property::Phase(_))) {
-            ask_places(client).await?
+            fetch_task_locations(client).await?
         } else {
             TaskPlaces::default()
         };
@@ -191,7 +191,8 @@ impl TaskFilter {
                     client.list_tasks(first, *last).await?
                 };
                 let mut page = page.ok_or(NotListed("tasks"))?;
-                page.iter_mut().for_each(|record| locations.complete(record));
+                page.iter_mut()
+                    .for_each(|record| locations.complete(record));
                 next = page.last().map(|record| TaskId(record.task.0 + 1));
                 let is_wanted = |record: &&TaskRecord| self.holds(record);
                 page.iter().filter(is_wanted).try_for_each(&mut visit)?;
@@ -220,7 +221,7 @@ impl TaskFilter {
 }
 
 /// Asks the workers for their tasks, and warns if some have not answered.
-async fn ask_places(client: &Client) -> Result<TaskPlaces, CommandError> {
+async fn fetch_task_locations(client: &Client) -> Result<TaskPlaces, CommandError> {
     let locations = TaskPlaces::ask(client).await?;
     for note in locations.notes() {
         eprintln!(
@@ -284,7 +285,7 @@ pub fn print_tasks(
             })
         };
         filter
-            .for_each_at(client, &ask_places(client).await?, print)
+            .for_each_at(client, &fetch_task_locations(client).await?, print)
             .await
     })?;
     match out.flush() {

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_directory_of_an_earlier_release_is_taken_over_once_it_is_free() {
+    fn legacy_directory_is_migrated_once_unlocked() {
         let dir = tempfile::tempdir().expect("a directory");
         let (legacy, new) = (dir.path().join("1"), dir.path().join("node7-1"));
         fs::create_dir(&legacy).expect("a directory");

@@ -213,7 +213,7 @@ impl Diagnostic for DaemonError {
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Interval at which a daemon updates its registration in the catalog.
-const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
+const REGISTRATION_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A port file, removed when the process stops.
 #[derive(Debug)]

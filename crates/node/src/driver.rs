@@ -57,7 +57,7 @@ pub use address_book::{AddressBook, ExpectedSites};
 pub use journal_writer::{JournalBackend, JournalLost};
 pub use mirror_feed::{MirrorFeed, SuccessorNotice};
 pub use shutdown_signals::listen_for_shutdown;
-pub(crate) use shutdown_signals::{ENDING_SIGNALS, exit_after, listen_for_prompt_shutdown};
+pub(crate) use shutdown_signals::{SHUTDOWN_SIGNALS, exit_after, listen_for_prompt_shutdown};
 pub use store_tasks::CLEAN_REQUEST_FILE;
 
 /// Everything that a driver needs to run the state machine `M`. `H` performs its role-specific
@@ -325,7 +325,7 @@ where
     H: LocalEffects<C>,
 {
     event_loop::Driver::start(machine, setup)?
-        .with_upkeep()
+        .with_maintenance()
         .run()
         .await
 }

@@ -47,7 +47,7 @@ pub fn job_time_left() -> Option<Span> {
     let job = variable("SLURM_JOB_ID")?;
     let mut command = Command::new(real_program("squeue", None).ok()?);
     command.args(["--noheader", "--format=%L", "--jobs", &job]);
-    parse_span(read_output(command, ANSWER_TIMEOUT)?.trim()).ok()
+    parse_span(read_output(command, SQUEUE_TIMEOUT)?.trim()).ok()
 }
 
 /// Runs a command and returns its standard output, or `None` if it cannot start or takes longer
@@ -69,7 +69,7 @@ pub fn job_number() -> Option<String> {
             field("ProcId = ")?
         ));
     }
-    let number = JOB_NUMBERS.into_iter().find_map(variable);
+    let number = JOB_ID_VARIABLES.into_iter().find_map(variable);
     number.filter(|_| is_batch_job(&variable))
 }
 
@@ -79,7 +79,7 @@ pub fn is_in_batch_job() -> bool {
 }
 
 /// The environment variables in which batch systems pass the job id.
-const JOB_NUMBERS: [&str; 5] = [
+const JOB_ID_VARIABLES: [&str; 5] = [
     "SLURM_JOB_ID",
     "JOB_ID",
     "PBS_JOBID",
@@ -103,13 +103,14 @@ pub(crate) fn is_batch_job(variable: &impl Fn(&str) -> Option<String>) -> bool {
     .any(|name| variable(name).is_some())
 }
 
-fn scratch_of(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
-    let number = JOB_NUMBERS.iter().find_map(|name| variable(name));
+fn job_scratch_dir(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
+    let number = JOB_ID_VARIABLES.iter().find_map(|name| variable(name));
     let number = number
         .as_deref()
         .map(|number| number.split('.').next().unwrap_or(number));
     // Use `TMPDIR` only if it contains the job id. Otherwise it is shared by all jobs.
-    let job_tmpdir = variable("TMPDIR").filter(|dir| number.is_some_and(|number| dir.contains(number)));
+    let job_tmpdir =
+        variable("TMPDIR").filter(|dir| number.is_some_and(|number| dir.contains(number)));
     let dir = variable("_CONDOR_SCRATCH_DIR")
         .or_else(|| variable("SLURM_TMPDIR"))
         .or(job_tmpdir);
@@ -155,7 +156,7 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 }
 
 /// How long a worker waits for Slurm before it continues without an answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const SQUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the number at the start of a text such as `4(x2)`.
 fn first_number(text: &str) -> Option<u64> {
@@ -185,7 +186,7 @@ fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    pub(super) fn among(variables: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
+    pub(super) fn fake_env(variables: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
         |name| {
             let found = variables.iter().find(|(key, _)| *key == name);
             found.map(|(_, value)| (*value).to_owned())
@@ -212,15 +213,25 @@ mod tests {
     }
 
     #[test]
-    fn a_job_has_the_directory_that_its_batch_system_has_made() {
-        let scratch_for = |variables: &[(&str, &str)]| scratch_of(&among(variables));
+    fn job_scratch_dir_comes_from_the_batch_system() {
+        let scratch_for = |variables: &[(&str, &str)]| job_scratch_dir(&fake_env(variables));
         let some_path = |path| Some(PathBuf::from(path));
         let tmp = ("TMPDIR", "/scratch/7");
-        assert_eq!(scratch_for(&[("SLURM_JOB_ID", "7"), ("TMPDIR", "/tmp")]), None);
-        assert_eq!(scratch_for(&[("PBS_JOBID", "7.head"), tmp]), some_path("/scratch/7"));
+        assert_eq!(
+            scratch_for(&[("SLURM_JOB_ID", "7"), ("TMPDIR", "/tmp")]),
+            None
+        );
+        assert_eq!(
+            scratch_for(&[("PBS_JOBID", "7.head"), tmp]),
+            some_path("/scratch/7")
+        );
         assert_eq!(scratch_for(&[tmp]), None, "there is no job");
         for job in ["SLURM_JOB_ID", "JOB_ID", "PBS_JOBID", "LSB_JOBID"] {
-            assert_eq!(scratch_for(&[(job, "7"), tmp]), some_path("/scratch/7"), "{job}");
+            assert_eq!(
+                scratch_for(&[(job, "7"), tmp]),
+                some_path("/scratch/7"),
+                "{job}"
+            );
         }
         assert_eq!(scratch_for(&[("SLURM_JOB_ID", "7")]), None);
         let condor = ("_CONDOR_SCRATCH_DIR", "/execute/dir_7");

@@ -19,16 +19,16 @@ struct HostNotes {
 
 /// Registers `find` as the function that reports broken tunnels. The master polls it.
 pub fn watch_tunnels(find: fn() -> Vec<NoteKind>) {
-    shared().find_tunnel_notes = Some(find);
+    lock_notes().find_tunnel_notes = Some(find);
 }
 
 /// Returns a future that polls the tunnels until dropped, or `None` if `watch_tunnels` was never
 /// called.
 pub(crate) fn poll_tunnels(state_dir: &Path) -> Option<impl Future<Output = ()> + use<>> {
-    let find = shared().find_tunnel_notes?;
+    let find = lock_notes().find_tunnel_notes?;
     Some(housekeeping::repeat(Disk::of(state_dir), move || {
         let notes = find();
-        shared().tunnel_notes = notes;
+        lock_notes().tunnel_notes = notes;
         TUNNEL_INTERVAL
     }))
 }
@@ -36,15 +36,15 @@ pub(crate) fn poll_tunnels(state_dir: &Path) -> Option<impl Future<Output = ()> 
 /// Records whether the last registration of `name` failed because the catalog has no quorum.
 pub(crate) fn set_quorum_lost(name: &str, is_lost: bool) {
     if is_lost {
-        shared().without_quorum.insert(name.to_owned());
+        lock_notes().without_quorum.insert(name.to_owned());
     } else {
-        shared().without_quorum.remove(name);
+        lock_notes().without_quorum.remove(name);
     }
 }
 
 /// Returns the current notes for `project`'s master.
-pub(crate) fn of(project: &str) -> Vec<NoteKind> {
-    let notes = shared();
+pub(crate) fn for_project(project: &str) -> Vec<NoteKind> {
+    let notes = lock_notes();
     let quorum = notes
         .without_quorum
         .contains(project)
@@ -55,7 +55,7 @@ pub(crate) fn of(project: &str) -> Vec<NoteKind> {
         .collect()
 }
 
-fn shared() -> MutexGuard<'static, HostNotes> {
+fn lock_notes() -> MutexGuard<'static, HostNotes> {
     static NOTES: Mutex<HostNotes> = Mutex::new(HostNotes {
         without_quorum: BTreeSet::new(),
         find_tunnel_notes: None,

@@ -112,7 +112,7 @@ impl Hours {
     }
 
     /// Returns whether this window includes `minute` of `day`.
-    fn contain(self, day: u32, minute: u32) -> bool {
+    fn contains(self, day: u32, minute: u32) -> bool {
         let (first, last) = self.days;
         let is_day = |day: u32| {
             if first <= last {
@@ -268,7 +268,7 @@ impl RulesFile {
         let number = |value: i8| u32::from(value.unsigned_abs());
         let day = number(time.weekday().to_monday_zero_offset());
         let minute = number(time.hour()) * 60 + number(time.minute());
-        self.hours.is_empty() || self.hours.iter().any(|hours| hours.contain(day, minute))
+        self.hours.is_empty() || self.hours.iter().any(|hours| hours.contains(day, minute))
     }
 }
 
@@ -277,10 +277,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hours_are_days_and_times_and_go_past_midnight() {
+    fn hours_can_wrap_past_midnight_and_sunday() {
         let contain = |text: &str, day: u32, hour: u32| {
             let hours = Hours::parse(text).expect("these are hours");
-            hours.contain(day, hour * 60)
+            hours.contains(day, hour * 60)
         };
         let (monday, friday, saturday) = (0, 4, 5);
         let nights = "Mon-Fri 18:00-08:00";

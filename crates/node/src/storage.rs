@@ -260,7 +260,9 @@ impl SiteStorage {
             .filter(|_| relative_path.ends_with(DataPlace::ALL_BELOW))
         {
             Some(dir) => archive::import(&*offer.backend, dir, &self.store, expected, abort),
-            None => offer.backend.import(&relative_path, &self.store, expected, abort),
+            None => offer
+                .backend
+                .import(&relative_path, &self.store, expected, abort),
         }
     }
 
@@ -314,13 +316,13 @@ impl SiteStorage {
         check: StorageCheck,
         abort: &AtomicBool,
     ) -> Result<(), WriteFailure> {
-        let to_failure = |error| failure_of(path, &error);
+        let to_failure = |error| to_write_failure(path, &error);
         let existing = backend.find(relative_path, abort).map_err(to_failure)?;
         let StorageCheck::HasOutput(file) = check else {
             return Ok(());
         };
         let existing = existing.ok_or(WriteFailure::NoContents)?;
-        match self.mark_of(path, &existing) {
+        match self.find_mark(path, &existing) {
             Some(mark) if mark.version.file == file => Ok(()),
             Some(_) => Err(WriteFailure::NoContents),
             None if existing.bytes == file.bytes
@@ -332,7 +334,7 @@ impl SiteStorage {
         }
     }
 
-    fn mark_of(&self, path: &RelPath, existing: &ExistingFile) -> Option<Mark> {
+    fn find_mark(&self, path: &RelPath, existing: &ExistingFile) -> Option<Mark> {
         let mark = existing.mark.clone();
         mark.or_else(|| self.ledger.find(path, &existing.stamp))
     }
@@ -346,7 +348,7 @@ impl SiteStorage {
         abort: &AtomicBool,
     ) -> Result<(), WriteFailure> {
         let (path, file) = (&request.frame.place.path, write.version.file);
-        let to_failure = |error| failure_of(path, &error);
+        let to_failure = |error| to_write_failure(path, &error);
         let mark = Mark {
             project: request.project.clone(),
             person: request.frame.person.clone(),
@@ -354,7 +356,7 @@ impl SiteStorage {
         };
         let existing = backend.find(relative_path, abort).map_err(to_failure)?;
         if let Some(existing) = &existing {
-            let is_needed = match self.mark_of(path, existing) {
+            let is_needed = match self.find_mark(path, existing) {
                 Some(old_mark)
                     if (&old_mark.project, &old_mark.person) == (&mark.project, &mark.person) =>
                 {
@@ -389,7 +391,9 @@ impl SiteStorage {
             mark: &mark,
             replaces: existing.as_ref(),
         };
-        backend.write(relative_path, &new, abort).map_err(to_failure)?;
+        backend
+            .write(relative_path, &new, abort)
+            .map_err(to_failure)?;
         match backend
             .find(relative_path, abort)
             .map_err(to_failure)?
@@ -422,7 +426,7 @@ impl SiteStorage {
 
 /// Logs an IO error and converts it to a `WriteFailure`. A file that appeared during the write
 /// counts as a storage error, so that the retry can determine its owner.
-fn failure_of(path: &RelPath, error: &io::Error) -> WriteFailure {
+fn to_write_failure(path: &RelPath, error: &io::Error) -> WriteFailure {
     tracing::warn!(%path, %error, "cannot use the destination of an output in the site's storage");
     if muster_store::is_full(error) {
         WriteFailure::NoRoom

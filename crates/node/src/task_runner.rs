@@ -43,7 +43,7 @@ pub use translate::{BaseEnv, EnvSource};
 const SLOT_REQUESTS_MAX: usize = 64;
 
 /// Capacity of the `SharedSpec` cache, chosen to exceed the usual number of active task templates.
-const SHARED_MAX: usize = 16;
+const SPEC_CACHE_MAX: usize = 16;
 
 /// Executes the attempts of one worker. In this module's identifiers, "run" means an attempt.
 #[derive(Debug)]
@@ -57,15 +57,15 @@ pub struct TaskRunner {
     /// disk.
     threads: ThreadPool,
     /// Cache of the settings that all runs of a task template share.
-    shared: VecDeque<KnownShared>,
+    shared: VecDeque<CachedSpec>,
     store: StoreHandle,
     tasks: Tasks,
     slots: Vec<SlotHandle>,
     idle: Vec<usize>,
     busy: BTreeMap<RunId, usize>,
     /// Runs that have finished. Slots report them here before they notify the state machine.
-    freed: mpsc::Receiver<RunId>,
-    free: mpsc::Sender<RunId>,
+    finished_runs: mpsc::Receiver<RunId>,
+    finished_sender: mpsc::Sender<RunId>,
     ended: mpsc::Sender<RunnerEvent>,
 }
 
@@ -83,7 +83,7 @@ struct SlotHandle {
 
 /// A cached `SharedSpec`, keyed by template and assigned resources.
 #[derive(Debug)]
-struct KnownShared {
+struct CachedSpec {
     template: Arc<Template>,
     resources: Resources,
     gpus: Vec<u32>,
@@ -115,8 +115,8 @@ impl TaskRunner {
             slots: Vec::new(),
             idle: Vec::new(),
             busy: BTreeMap::new(),
-            freed,
-            free,
+            finished_runs: freed,
+            finished_sender: free,
             ended,
         }
     }
@@ -134,7 +134,7 @@ impl TaskRunner {
     }
 
     fn start(&mut self, start: &StartRun) {
-        while let Ok(run) = self.freed.try_recv() {
+        while let Ok(run) = self.finished_runs.try_recv() {
             if let Some(slot) = self.busy.remove(&run) {
                 self.slots[slot].runs -= 1;
                 if self.slots[slot].runs == 0 {
@@ -189,7 +189,10 @@ impl TaskRunner {
                 Ok(Err(_)) | Err(_) => Err(OutputUnavailable::NoFile),
             };
             // Ignore the error, which means that the worker has stopped.
-            events.send(RunnerEvent::OutputRead(request, output)).await.ok();
+            events
+                .send(RunnerEvent::OutputRead(request, output))
+                .await
+                .ok();
         });
     }
 
@@ -198,7 +201,7 @@ impl TaskRunner {
         let SlotHandle {
             gpus, processors, ..
         } = &self.slots[slot];
-        let is_same = |cached: &KnownShared| {
+        let is_same = |cached: &CachedSpec| {
             Arc::ptr_eq(&cached.template, &start.template)
                 && cached.resources == start.resources
                 && cached.gpus == *gpus
@@ -213,13 +216,13 @@ impl TaskRunner {
             file_access: self
                 .protection
                 .as_ref()
-                .and_then(|protection| protection.of(&start.template)),
+                .and_then(|protection| protection.access_for(&start.template)),
             ..shared
         });
-        if self.shared.len() == SHARED_MAX {
+        if self.shared.len() == SPEC_CACHE_MAX {
             self.shared.pop_front();
         }
-        self.shared.push_back(KnownShared {
+        self.shared.push_back(CachedSpec {
             template: Arc::clone(&start.template),
             resources: start.resources,
             gpus: gpus.clone(),
@@ -237,7 +240,7 @@ impl TaskRunner {
             fork_server: Arc::clone(&self.fork_server),
             requests: requests_receiver,
             store: self.store.clone(),
-            free: self.free.clone(),
+            free: self.finished_sender.clone(),
             ended: self.ended.clone(),
             shares_signals: self.base_env.belongs_to_site(),
             overlay: self.overlay,

@@ -48,7 +48,8 @@ impl Pool {
         } else {
             definition.max_workers
         };
-        let available = max_workers.saturating_sub(self.jobs.values().map(Job::connected_workers).sum());
+        let available =
+            max_workers.saturating_sub(self.jobs.values().map(Job::connected_workers).sum());
         available.max((!self.jobs.is_empty()).into())
     }
 
@@ -70,7 +71,7 @@ impl Pool {
 
     /// Records a rejection as a job limit and returns `true`. Returns `false` if something about
     /// the job itself may have caused the rejection.
-    pub(crate) fn note_ceiling(
+    pub(crate) fn try_record_ceiling(
         &mut self,
         now: WallMs,
         definition: &Definition,
@@ -104,7 +105,7 @@ impl Pool {
     }
 
     /// Clears the ceiling once the batch system has accepted more jobs than it allows.
-    pub(crate) fn check_ceiling(&mut self) {
+    pub(crate) fn clear_exceeded_ceiling(&mut self) {
         let accepted = self.jobs.values().filter(|job| job.id.is_some()).count();
         self.ceiling.take_if(|ceiling| accepted > ceiling.jobs);
     }

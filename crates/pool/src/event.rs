@@ -51,7 +51,7 @@ impl Pool {
         std::mem::take(&mut self.events)
     }
 
-    pub(crate) fn note(&mut self, at_ms: WallMs, job: u64, change: JobChange) {
+    pub(crate) fn record_event(&mut self, at_ms: WallMs, job: u64, change: JobChange) {
         self.ended_time.apply(&change);
         self.events.push(JobEvent { at_ms, job, change });
     }

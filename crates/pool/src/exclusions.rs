@@ -29,7 +29,7 @@ pub(crate) struct UnservedExclusion {
 
 impl Pool {
     /// Records workers that stay idle although waiting tasks with host exclusions would fit them.
-    pub(crate) fn note_idle_workers(
+    pub(crate) fn record_idle_workers(
         &mut self,
         now: WallMs,
         definition: &Definition,
@@ -42,19 +42,20 @@ impl Pool {
             let is_idle = job.connected_ms.is_some() && job.live.idle_since_ms.is_some();
             let would_fit = |tasks: &&WaitingTasks| {
                 let mut copy = [(*tasks).clone()];
-                self.take(now, definition, job, 1, &mut copy) > 0
+                self.subtract_runnable_tasks(now, definition, job, 1, &mut copy) > 0
             };
             let groups_with_exclusions = waiting
                 .iter()
                 .filter(|tasks| is_idle && !tasks.excluded.is_empty());
             let fitting_groups = Vec::from_iter(groups_with_exclusions.filter(would_fit));
-            let since = (!fitting_groups.is_empty()).then(|| job.live.passed_over_ms.unwrap_or(now));
+            let since =
+                (!fitting_groups.is_empty()).then(|| job.live.passed_over_ms.unwrap_or(now));
             let host = job.host.clone();
             if since.is_some_and(|since| since + idle_threshold_ms <= now) {
                 for tasks in fitting_groups {
                     let entry = self.unserved_entry(&tasks.excluded, host.as_deref());
                     entry.idle_jobs.insert(number);
-                    entry.until_ms = now + IDLE_LIFE_MS;
+                    entry.until_ms = now + IDLE_EXCLUSION_TTL_MS;
                 }
             }
             if let Some(job) = self.jobs.get_mut(&number) {
@@ -65,15 +66,19 @@ impl Pool {
 
     /// Records that the batch system refused a job with host exclusions, perhaps because no other
     /// hosts exist.
-    pub(crate) fn note_refused_exclusion(&mut self, now: WallMs, job: &Job, reason: &str) {
+    pub(crate) fn record_refused_exclusion(&mut self, now: WallMs, job: &Job, reason: &str) {
         let entry = self.unserved_entry(&job.excluded, None);
         entry.refusal = Some(reason.to_owned());
-        entry.until_ms = now + REFUSAL_LIFE_MS;
+        entry.until_ms = now + REFUSAL_TTL_MS;
     }
 
     /// Returns why the exclusions of `tasks` rule out a new worker on `host`, if they do. `host` is
     /// `None` if the batch system chooses the host.
-    pub(crate) fn exclusion(&self, host: Option<&str>, tasks: &WaitingTasks) -> Option<String> {
+    pub(crate) fn exclusion_reason(
+        &self,
+        host: Option<&str>,
+        tasks: &WaitingTasks,
+    ) -> Option<String> {
         let names = || tasks.excluded.join(", ");
         let is_named = host.is_some_and(|host| self.has_host(&tasks.excluded, host));
         let matching = || {
@@ -101,7 +106,7 @@ impl Pool {
                 .get(number)
                 .is_some_and(|candidate| std::ptr::eq(candidate, job))
         };
-        job.host.is_some() && self.exclusion(job.host.as_deref(), tasks).is_some()
+        job.host.is_some() && self.exclusion_reason(job.host.as_deref(), tasks).is_some()
             || (self.unserved_for(tasks)).any(|exclusion| exclusion.idle_jobs.iter().any(is_match))
     }
 
@@ -154,7 +159,7 @@ impl Pool {
 const IDLE_MIN_MS: u64 = 2_000;
 const IDLE_MAX_MS: u64 = 10_000;
 /// How long an exclusion inferred from idle workers is remembered, because the cluster may change.
-const IDLE_LIFE_MS: u64 = 6 * 3_600_000;
+const IDLE_EXCLUSION_TTL_MS: u64 = 6 * 3_600_000;
 /// How long a rejection is remembered. This is short because a retry costs no allocation.
-const REFUSAL_LIFE_MS: u64 = 5 * 60_000;
+const REFUSAL_TTL_MS: u64 = 5 * 60_000;
 const UNSERVED_MAX: usize = 256;

@@ -40,7 +40,7 @@ impl Pool {
         samples: &[(String, WorkerLimits)],
     ) {
         self.samples
-            .retain(|sample| now.saturating_sub(sample.at_ms) < SAMPLE_LIFE_MS);
+            .retain(|sample| now.saturating_sub(sample.at_ms) < SAMPLE_TTL_MS);
         for (name, limits) in samples {
             let Some(number) = definition.job_number(name) else {
                 continue;
@@ -76,7 +76,9 @@ impl Pool {
             if definition.system.has_whole_hosts() {
                 // A worker offers only the GPUs that no other worker on its host has claimed, so
                 // keep the maximum.
-                let known = same_host.iter().map(|index| self.samples[*index].limits.shape.gpus);
+                let known = same_host
+                    .iter()
+                    .map(|index| self.samples[*index].limits.shape.gpus);
                 sample.limits.shape.gpus = known.fold(sample.limits.shape.gpus, u32::max);
             }
             if same_host.len() >= samples_max {
@@ -111,7 +113,8 @@ impl Pool {
             .gpus
             .or_else(|| granted_beyond_request(|shape| shape.gpus))
             .or_else(|| definition.job_shape().gpus);
-        let tasks_per_gpu = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu()).min(tasks.count);
+        let tasks_per_gpu =
+            u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu()).min(tasks.count);
         let by_gpus = u64::from(gpus.unwrap_or(0) / task.gpus) * tasks_per_gpu;
         let has_fixed_cores =
             definition.cores_milli.is_some() || definition.job_shape().fixes_cores;
@@ -126,7 +129,7 @@ impl Pool {
 
     /// Predicts the limits of a worker on `host`, or on a node that the batch system chooses if
     /// `host` is `None`.
-    pub(crate) fn expect(
+    pub(crate) fn predict_worker(
         &self,
         definition: &Definition,
         request: &JobRequest,
@@ -151,7 +154,7 @@ impl Pool {
             counted: definition.counted.clone(),
             features: prediction.features(shape.gpus),
             time: prediction.time(),
-            unseen_places: prediction.unseen_places(),
+            unseen_places: prediction.inaccessible_directories(),
         };
         ExpectedWorker {
             limits,
@@ -206,7 +209,10 @@ impl Prediction<'_> {
     /// requested amount. If nothing was requested, the cores must match too, because the batch
     /// system's defaults may depend on them.
     fn amount(&self, resource: fn(&Resources) -> u64) -> Option<u64> {
-        let (requested, cores) = (resource(&self.request.shape), self.request.shape.cores_milli);
+        let (requested, cores) = (
+            resource(&self.request.shape),
+            self.request.shape.cores_milli,
+        );
         let is_similar = |sample: &&&Sample| {
             resource(&sample.request.shape) == requested
                 && (requested > 0 || sample.request.shape.cores_milli == cores)
@@ -230,7 +236,9 @@ impl Prediction<'_> {
                     .filter(|sample| !is_of_gpu(feature) || sample.limits.shape.gpus > 0)
             };
             let is_unknown = relevant_samples().next().is_none();
-            if is_unknown || relevant_samples().any(|sample| sample.limits.features.contains(feature)) {
+            if is_unknown
+                || relevant_samples().any(|sample| sample.limits.features.contains(feature))
+            {
                 self.is_guess |= features.insert(feature.to_owned()) && is_unknown;
             }
         }
@@ -256,8 +264,10 @@ impl Prediction<'_> {
         };
         let observed = same_request.map(time_with_margin).max();
         let has_queue = !self.definition.system.has_whole_hosts();
-        self.is_guess |=
-            has_queue && from_limit.is_none() && observed.is_none() && self.tasks.time_limit().is_some();
+        self.is_guess |= has_queue
+            && from_limit.is_none()
+            && observed.is_none()
+            && self.tasks.time_limit().is_some();
         from_limit
             .into_iter()
             .chain(observed)
@@ -265,7 +275,7 @@ impl Prediction<'_> {
             .filter(|time| *time < UNLIMITED)
     }
 
-    fn unseen_places(&self) -> BTreeSet<u64> {
+    fn inaccessible_directories(&self) -> BTreeSet<u64> {
         let directory_id = self.tasks.place;
         let is_inaccessible = matches!(self.definition.system, BatchSystem::Ec2(_))
             || self
@@ -283,4 +293,4 @@ const UNLIMITED: Span = Span(u64::MAX);
 /// Maximum number of samples for a batch system. Several are kept because its nodes may differ.
 const SAMPLES_MAX: usize = 16;
 /// How long a sample is kept, because the cluster may change.
-const SAMPLE_LIFE_MS: u64 = 6 * 3_600_000;
+const SAMPLE_TTL_MS: u64 = 6 * 3_600_000;

@@ -72,7 +72,7 @@ impl Pool {
             return;
         };
         inquiry.late_checks += u32::from(has_stopped);
-        let is_early = now < inquiry.since_ms + EARLY_MS;
+        let is_early = now < inquiry.since_ms + FREQUENT_CHECK_PERIOD_MS;
         inquiry.next_check_ms = now
             + if is_early {
                 CHECK_INTERVAL_MS
@@ -83,13 +83,15 @@ impl Pool {
         if let Some(cause) = cause.or_else(|| definition.system.listed_end_cause(job)) {
             self.ends.inquiries.remove(&number);
             self.ends.causes.insert(number, (cause, now));
-            self.describe_end(number, cause);
+            self.store_end_cause(number, cause);
         } else if inquiry.late_checks >= LATE_CHECKS_MAX {
             // Do not infer a time limit if a user cancelled the job or it was requeued.
-            let is_explained = job.reason.starts_with("cancelled") || self.jobs.contains_key(&number);
+            let is_explained =
+                job.reason.starts_with("cancelled") || self.jobs.contains_key(&number);
             // Idle timeouts also produce equal lifetimes, so ignore idle workers.
             let idle_ms = inquiry.since_ms.saturating_sub(job.live.busy_ms);
-            let lifetime_ms = (inquiry.life_ms).filter(|_| !is_explained && idle_ms < definition.idle_ms);
+            let lifetime_ms =
+                (inquiry.life_ms).filter(|_| !is_explained && idle_ms < definition.idle_ms);
             self.ends.inquiries.remove(&number);
             if let Some(lifetime_ms) = lifetime_ms {
                 self.infer_time_limit(now, definition, number, lifetime_ms);
@@ -110,7 +112,7 @@ impl Pool {
     }
 
     /// Opens an inquiry about a job that lost its workers, or ended before any worker connected.
-    pub(crate) fn inquire(&mut self, definition: &Definition, number: u64, end: LostJob<'_>) {
+    pub(crate) fn open_inquiry(&mut self, definition: &Definition, number: u64, end: LostJob<'_>) {
         let LostJob {
             job,
             at_ms,
@@ -134,7 +136,7 @@ impl Pool {
         (self.ends.inquiries.values()).any(|inquiry| {
             inquiry.life_ms.is_some()
                 && inquiry.next_check_ms > 0
-                && now < inquiry.since_ms + EARLY_MS
+                && now < inquiry.since_ms + FREQUENT_CHECK_PERIOD_MS
         })
     }
 
@@ -142,8 +144,9 @@ impl Pool {
     /// replacement is submitted until the cause is known, because it would get the same task, which
     /// may need a longer job.
     pub(crate) fn awaits_time_limit(&self, now: WallMs, definition: &Definition) -> bool {
-        let is_recent =
-            |inquiry: &Inquiry| inquiry.life_ms.is_some() && now < inquiry.since_ms + EARLY_MS;
+        let is_recent = |inquiry: &Inquiry| {
+            inquiry.life_ms.is_some() && now < inquiry.since_ms + FREQUENT_CHECK_PERIOD_MS
+        };
         definition.system.hides_time_limit()
             && definition.may_ask_for_time()
             && (self.ends.inquiries.values().any(is_recent)
@@ -165,10 +168,15 @@ impl Pool {
         number: u64,
         lifetime_ms: u64,
     ) {
-        let Some((previous_job, previous_lifetime_ms)) = self.ends.unexplained.replace((number, lifetime_ms)) else {
+        let Some((previous_job, previous_lifetime_ms)) =
+            self.ends.unexplained.replace((number, lifetime_ms))
+        else {
             return;
         };
-        if lifetime_ms >= LIFE_MIN_MS && lifetime_ms.abs_diff(previous_lifetime_ms) <= LIFE_SPREAD_MS + lifetime_ms / 50 {
+        if lifetime_ms >= LIFETIME_MIN_MS
+            && lifetime_ms.abs_diff(previous_lifetime_ms)
+                <= LIFETIME_TOLERANCE_MS + lifetime_ms / 50
+        {
             let finding = (JobEndCause::TimeLimit, now);
             self.ends.causes.insert(number, finding);
             // If the pool can request more time, report only this job. Two reports would fail the
@@ -176,12 +184,12 @@ impl Pool {
             if !definition.may_ask_for_time() {
                 self.ends.causes.entry(previous_job).or_insert(finding);
             }
-            self.describe_end(number, JobEndCause::TimeLimit);
+            self.store_end_cause(number, JobEndCause::TimeLimit);
         }
     }
 
     /// Stores the cause in the job, for `muster pool log`.
-    fn describe_end(&mut self, number: u64, cause: JobEndCause) {
+    fn store_end_cause(&mut self, number: u64, cause: JobEndCause) {
         let ended = self.ended.iter_mut().filter(|entry| entry.number == number);
         for job in ended
             .map(|entry| &mut entry.job)
@@ -219,7 +227,8 @@ impl JobEnds {
     /// Drops expired inquiries and causes.
     pub fn expire(&mut self, now: WallMs) {
         (self.inquiries).retain(|_, inquiry| now < inquiry.since_ms + INQUIRY_MS);
-        self.causes.retain(|_, (_, found_ms)| now < *found_ms + REPEAT_MS);
+        self.causes
+            .retain(|_, (_, found_ms)| now < *found_ms + REPEAT_MS);
     }
 }
 
@@ -246,7 +255,7 @@ impl Definition {
 
 /// How long a job is checked frequently after it loses its workers. This covers the 30 s that Slurm
 /// gives a job's processes to exit.
-const EARLY_MS: u64 = 40_000;
+const FREQUENT_CHECK_PERIOD_MS: u64 = 40_000;
 const CHECK_INTERVAL_MS: u64 = 3_000;
 const SLOW_CHECK_INTERVAL_MS: u64 = 15_000;
 /// Maximum number of checks after a job has stopped. Several are needed because Grid Engine writes
@@ -259,6 +268,6 @@ const REPEAT_MS: u64 = 5 * 60_000;
 /// The time for a cause to reach a master, and for the master's new demand to reach the pool.
 const REPORT_MS: u64 = 4_000;
 /// Two lifetimes count as equal if they differ by at most this much plus 2%.
-const LIFE_SPREAD_MS: u64 = 3_000;
-/// Shorter lifetimes are ignored, because nearly all fall within `LIFE_SPREAD_MS` of each other.
-const LIFE_MIN_MS: u64 = 4_000;
+const LIFETIME_TOLERANCE_MS: u64 = 3_000;
+/// Shorter lifetimes are ignored, because nearly all fall within `LIFETIME_TOLERANCE_MS` of each other.
+const LIFETIME_MIN_MS: u64 = 4_000;

@@ -50,10 +50,13 @@ impl JobRequest {
             .max(1)
             * 1_000;
         let needed_cores_milli = u32::try_from(needed_cores_milli).unwrap_or(u32::MAX);
-        let cores_milli =
-            definition
-                .cores_milli
-                .unwrap_or(if user_options.fixes_cores { 0 } else { needed_cores_milli });
+        let cores_milli = definition
+            .cores_milli
+            .unwrap_or(if user_options.fixes_cores {
+                0
+            } else {
+                needed_cores_milli
+            });
         let parallel_tasks = u64::from(
             cores_milli
                 .checked_div(task.cores_milli)
@@ -86,11 +89,13 @@ impl JobRequest {
         let step = user_options.ranks.unwrap_or(1).saturating_mul(1_000);
         let shape = Resources {
             cores_milli: cores_milli.div_ceil(step).saturating_mul(step),
-            gpus: definition
-                .gpus
-                .unwrap_or(if user_options.fixes_gpus { 0 } else { task.gpus }),
-            memory_bytes: whole_mib(definition.memory_bytes.unwrap_or(memory)),
-            disk_bytes: whole_mib(definition.disk_bytes.unwrap_or(disk)),
+            gpus: definition.gpus.unwrap_or(if user_options.fixes_gpus {
+                0
+            } else {
+                task.gpus
+            }),
+            memory_bytes: round_up_to_mib(definition.memory_bytes.unwrap_or(memory)),
+            disk_bytes: round_up_to_mib(definition.disk_bytes.unwrap_or(disk)),
         };
         JobRequest {
             shape,
@@ -121,7 +126,7 @@ impl JobRequest {
     }
 }
 
-fn whole_mib(bytes: u64) -> u64 {
+fn round_up_to_mib(bytes: u64) -> u64 {
     bytes.div_ceil(1 << 20).saturating_mul(1 << 20)
 }
 

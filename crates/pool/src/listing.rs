@@ -85,7 +85,7 @@ impl Pool {
                 ended_jobs.push((number, listed.reason));
             } else {
                 present.insert(number);
-                self.note_present(now, number, listed);
+                self.update_listed_job(now, number, listed);
             }
         }
         for (number, reason) in ended_jobs {
@@ -94,9 +94,9 @@ impl Pool {
                 self.end(now, definition, number, reason);
             }
         }
-        self.check_ceiling();
+        self.clear_exceeded_ceiling();
         self.is_empty = present.is_empty();
-        self.note_missing(now, definition, &present, &listing.silent_hosts);
+        self.expire_missing_jobs(now, definition, &present, &listing.silent_hosts);
     }
 
     /// Finds the job that is listed with its id but under another name. An id stored before a
@@ -116,7 +116,7 @@ impl Pool {
             .map(|(number, _)| *number)
     }
 
-    fn note_present(&mut self, now: WallMs, number: u64, listed: ListedJob) {
+    fn update_listed_job(&mut self, now: WallMs, number: u64, listed: ListedJob) {
         if !self.jobs.contains_key(&number) {
             // The job was wrongly considered ended or rejected, so track it again.
             let previous = self.ended.iter().position(|ended| ended.number == number);
@@ -125,7 +125,7 @@ impl Pool {
                 || Job::new(now, JobRequest::default(), None),
                 |ended| ended.job,
             );
-            self.note(now, number, JobChange::Found { time: job.time });
+            self.record_event(now, number, JobChange::Found { time: job.time });
             self.jobs.insert(number, job);
         }
         self.last = self.last.max(number);
@@ -152,7 +152,7 @@ impl Pool {
 
     /// Counts the jobs that are missing from this listing, and ends any that have been missing too
     /// many times.
-    fn note_missing(
+    fn expire_missing_jobs(
         &mut self,
         now: WallMs,
         definition: &Definition,
@@ -161,7 +161,10 @@ impl Pool {
     ) {
         let mut missing_jobs = Vec::new();
         for (number, job) in &mut self.jobs {
-            let is_silent = job.host.as_ref().is_some_and(|host| silent_hosts.contains(host));
+            let is_silent = job
+                .host
+                .as_ref()
+                .is_some_and(|host| silent_hosts.contains(host));
             // Do not trust the connected state in a removed pool without a foreman, because nothing
             // reports when the worker leaves.
             let is_unknown = job.was_unobserved && definition.desired == Desired::Removed;
@@ -190,7 +193,7 @@ impl Pool {
             match refusal.map(|job| job.reason.clone()) {
                 Some(reason) if reason.is_empty() => {
                     self.jobs.remove(&number);
-                    self.note(now, number, JobChange::Refused { reason });
+                    self.record_event(now, number, JobChange::Refused { reason });
                 }
                 Some(reason) => self.refused(now, definition, number, &reason),
                 None => self.end(now, definition, number, String::new()),

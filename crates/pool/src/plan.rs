@@ -42,7 +42,7 @@ impl Pool {
         waiting: &[WaitingTasks],
     ) -> PoolPlan {
         self.reset_if_resumed(definition.resumed);
-        self.note_idle_workers(now, definition, waiting);
+        self.record_idle_workers(now, definition, waiting);
         let mut misfits = waiting
             .iter()
             .filter(|tasks| tasks.count > 0)
@@ -98,7 +98,7 @@ impl Pool {
             if workers == 0 || is_late || job.cancelled_ms.is_some() {
                 continue;
             }
-            let taken = self.take(now, definition, job, workers, waiting);
+            let taken = self.subtract_runnable_tasks(now, definition, job, workers, waiting);
             if taken == 0 && (job.is_queued() || job.live.is_unused) {
                 unneeded.push(*number);
             }
@@ -178,10 +178,11 @@ impl Pool {
         }
         for index in 0..waiting.len() {
             while waiting[index].count > 0
-                && self.has_room(now, definition, queued_max)
-                && let sized = self.largest_of_step(now, definition, &waiting[index], &waiting)
+                && self.can_submit(now, definition, queued_max)
+                && let sized =
+                    self.largest_in_size_class(now, definition, &waiting[index], &waiting)
                 && let Some(job) = self.job_for(now, definition, &sized)
-                && self.take(
+                && self.subtract_runnable_tasks(
                     now,
                     definition,
                     &job,
@@ -198,15 +199,15 @@ impl Pool {
             is_guess: false,
         };
         while self.is_below_minimum(definition)
-            && self.has_room(now, definition, queued_max)
-            && let Some(job) = self.place(now, definition, &smallest)
+            && self.can_submit(now, definition, queued_max)
+            && let Some(job) = self.place_job(now, definition, &smallest)
         {
             plan.submit.push(self.add_job(now, definition, job));
         }
     }
 
     /// Returns whether one more job may be submitted.
-    fn has_room(&self, now: WallMs, definition: &Definition, queued_max: usize) -> bool {
+    fn can_submit(&self, now: WallMs, definition: &Definition, queued_max: usize) -> bool {
         let queued = self.jobs.values().filter(|job| job.is_queued()).count();
         // After a refusal, allow only one probe job until the batch system is known to work again.
         let is_probe = |job: &Job| {
@@ -244,7 +245,7 @@ impl Pool {
         if proposal.is_guess && self.jobs.values().any(is_unconfirmed) {
             return None;
         }
-        let mut job = self.place(now, definition, &proposal)?;
+        let mut job = self.place_job(now, definition, &proposal)?;
         job.excluded.clone_from(&tasks.excluded);
         Some(job)
     }
@@ -253,13 +254,13 @@ impl Pool {
         (job.stays_when_idle, job.needs_sample) = (self.is_below_minimum(definition), true);
         self.last += 1;
         self.jobs.insert(self.last, job);
-        self.note(now, self.last, JobChange::Submitted);
+        self.record_event(now, self.last, JobChange::Submitted);
         self.last
     }
 
     /// Removes from `waiting` the tasks that `workers` idle workers of `job` can run, and returns
     /// their number.
-    pub(crate) fn take(
+    pub(crate) fn subtract_runnable_tasks(
         &self,
         now: WallMs,
         definition: &Definition,
@@ -278,7 +279,7 @@ impl Pool {
             .filter(|tasks| !self.is_excluded(job, tasks))
         {
             let worker = self
-                .expect(definition, &job.request(), job.host.as_deref(), tasks)
+                .predict_worker(definition, &job.request(), job.host.as_deref(), tasks)
                 .limits;
             fitting.extend(
                 tasks
@@ -293,7 +294,7 @@ impl Pool {
 
     /// Creates a job from `proposal`. An SSH or local pool puts it on the host with the fewest
     /// workers, or returns `None` if no host is free.
-    fn place(
+    fn place_job(
         &self,
         now: WallMs,
         definition: &Definition,
@@ -314,7 +315,9 @@ impl Pool {
         let hosts = hosts.iter().copied().filter(|host| {
             let avoided = self.avoided_hosts.get(*host);
             let is_drained = self.has_host(&self.drained_hosts, host);
-            !is_drained && avoided.is_none_or(|until| *until <= now) && workers_on(host) < workers_per_host_max
+            !is_drained
+                && avoided.is_none_or(|until| *until <= now)
+                && workers_on(host) < workers_per_host_max
         });
         let chosen = hosts.min_by_key(|host| workers_on(host))?;
         Some(Job::new(now, proposal.request, Some(chosen.to_owned())))
@@ -338,9 +341,9 @@ impl Pool {
             is_uncertain || is_being_removed || self.awaits_reason(now),
             is_waiting,
         ) {
-            (true, _) => default_interval.min(DOUBT_INTERVAL_MS),
+            (true, _) => default_interval.min(FAST_LIST_INTERVAL_MS),
             (false, true) => default_interval,
-            (false, false) => CALM_INTERVAL_MS,
+            (false, false) => SLOW_LIST_INTERVAL_MS,
         };
         let needs_listing = !self.jobs.is_empty() || is_being_removed || self.asked_ms == 0;
         // Do not list in a round that submits a job, because the job might not show up yet.
@@ -397,7 +400,7 @@ fn fill_worker(groups: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
         counted.subtract(&used_counted, 1);
         let capacity = request.times_in(&worker.shape.minus(&used), &counted);
         let count = capacity.min(u32::try_from(tasks.count).unwrap_or(u32::MAX));
-        let mut occupied = times(&request.resources, count.into());
+        let mut occupied = scale_resources(&request.resources, count.into());
         occupied.gpus = occupied
             .gpus
             .div_ceil(WHOLE_GPU / request.milli_of_each_gpu());
@@ -410,7 +413,7 @@ fn fill_worker(groups: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
 }
 
 /// Returns the total resources of `count` tasks.
-fn times(per_task: &Resources, count: u64) -> Resources {
+fn scale_resources(per_task: &Resources, count: u64) -> Resources {
     let cores = u64::from(per_task.cores_milli).saturating_mul(count);
     let gpus = u64::from(per_task.gpus).saturating_mul(count);
     Resources {
@@ -434,6 +437,6 @@ const UNNEEDED_MS: u64 = 20_000;
 /// How long a cancelled job may take to exit before it is killed.
 const CANCEL_GRACE_MS: u64 = 60_000;
 /// Interval between listings while a job's state is uncertain.
-const DOUBT_INTERVAL_MS: u64 = 5_000;
+const FAST_LIST_INTERVAL_MS: u64 = 5_000;
 /// Interval between listings while every job has a connected worker.
-const CALM_INTERVAL_MS: u64 = 60_000;
+const SLOW_LIST_INTERVAL_MS: u64 = 60_000;

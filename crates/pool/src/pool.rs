@@ -181,7 +181,7 @@ impl Pool {
             let was_connected = job.connected_ms.is_some();
             let Some(worker) = worker else {
                 let since = job.connected_ms.take();
-                if now < job.live.active_ms + LEAVING_MS {
+                if now < job.live.active_ms + DISCONNECT_WINDOW_MS {
                     lost.extend(
                         since.map(|since| (*number, job.clone(), now.saturating_sub(since))),
                     );
@@ -224,7 +224,7 @@ impl Pool {
                 at_ms: now,
                 life_ms: Some(life_ms),
             };
-            self.inquire(definition, number, end);
+            self.open_inquiry(definition, number, end);
         }
         for (number, change) in changes {
             if change == JobChange::Connected {
@@ -232,7 +232,7 @@ impl Pool {
                 // only queued jobs.
                 self.retry_ceiling();
             }
-            self.note(now, number, change);
+            self.record_event(now, number, change);
         }
     }
 
@@ -257,7 +257,7 @@ impl Pool {
             // Keep the job, because only the next listing can show whether it exists.
             Err(text) => job.reason = text,
         }
-        self.check_ceiling();
+        self.clear_exceeded_ceiling();
     }
 
     /// Records that a submission was definitely refused. Removes the job and backs off.
@@ -265,15 +265,15 @@ impl Pool {
         let change = JobChange::Refused {
             reason: reason.to_owned(),
         };
-        self.note(now, number, change);
+        self.record_event(now, number, change);
         let Some(job) = self.jobs.remove(&number) else {
             return;
         };
         if let Some(host) = job.host.clone() {
             // Avoid only this host, because other hosts may work.
             self.last_failure = format!("{host}: {reason}");
-            self.avoided_hosts.insert(host, now + AVOIDED_MS);
-        } else if self.note_ceiling(now, definition, &job, reason) {
+            self.avoided_hosts.insert(host, now + HOST_AVOIDANCE_MS);
+        } else if self.try_record_ceiling(now, definition, &job, reason) {
             // The pool keeps its other jobs, and replaces them as they end.
         } else if BatchSystem::is_job_limit(reason) {
             // Only postpone, because the limit frees up as the user's other jobs end.
@@ -281,15 +281,15 @@ impl Pool {
                 self.hold.postpone(now, reason);
             }
         } else if !job.excluded.is_empty() && job.time_limit_ms.is_none() {
-            self.note_refused_exclusion(now, &job, reason);
-        } else if !self.hold_request(now, definition, job.request(), reason) {
+            self.record_refused_exclusion(now, &job, reason);
+        } else if !self.back_off_request(now, definition, job.request(), reason) {
             self.hold.refuse(now, reason);
         }
     }
 
     /// Backs off from one larger-than-minimal request, so that jobs for other tasks can still be
     /// submitted. Returns `false` if the whole pool must back off instead.
-    fn hold_request(
+    fn back_off_request(
         &mut self,
         now: WallMs,
         definition: &Definition,
@@ -361,7 +361,7 @@ impl Pool {
                 at_ms: now,
                 life_ms: None,
             };
-            self.inquire(definition, number, end);
+            self.open_inquiry(definition, number, end);
             if job.failure.is_empty() {
                 job.failure.clone_from(&job.connect_error);
             }
@@ -371,7 +371,8 @@ impl Pool {
         let is_too_large = job.is_queued() && job.cancelled_ms.is_some();
         if !job.has_connected
             && has_failed
-            && !(is_too_large && self.hold_request(now, definition, job.request(), &job.failure))
+            && !(is_too_large
+                && self.back_off_request(now, definition, job.request(), &job.failure))
         {
             self.count_failed_start(now, &job);
         }
@@ -379,7 +380,7 @@ impl Pool {
             reason: job.reason.clone(),
             time: job.time,
         };
-        self.note(now, number, change);
+        self.record_event(now, number, change);
         self.ended.push_back(EndedJob {
             number,
             job,
@@ -394,7 +395,8 @@ impl Pool {
     /// failures, and again after each further failure.
     fn count_failed_start(&mut self, now: WallMs, job: &Job) {
         if let Some(host) = &job.host {
-            self.avoided_hosts.insert(host.clone(), now + AVOIDED_MS);
+            self.avoided_hosts
+                .insert(host.clone(), now + HOST_AVOIDANCE_MS);
         }
         if !job.failure.is_empty() {
             self.last_failure.clone_from(&job.failure);
@@ -467,8 +469,8 @@ impl Job {
 const REQUEST_HOLDS_MAX: usize = 8;
 /// How long a terminated worker may take to disconnect after its last task. Only a disconnect
 /// within this time is investigated.
-const LEAVING_MS: u64 = 15_000;
+const DISCONNECT_WINDOW_MS: u64 = 15_000;
 /// Number of consecutive failed starts after which the pool backs off.
 const FAILED_STARTS_MAX: u32 = 3;
 /// How long a host is avoided after a worker failed to start there.
-const AVOIDED_MS: u64 = 600_000;
+const HOST_AVOIDANCE_MS: u64 = 600_000;

@@ -6,7 +6,7 @@ use muster_proto::text::shell::quote;
 use crate::Definition;
 
 /// Prefix of the message that a job prints when its prolog fails.
-const FAILED: &str = "the prolog failed: ";
+const FAILURE_PREFIX: &str = "the prolog failed: ";
 
 /// Returns shell code that re-executes the script at `path` in a bash login shell, if the node has
 /// bash. This is needed because `module` and `conda` are only defined in login shells. The
@@ -40,7 +40,7 @@ pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
     format!(
         r#"muster_prolog={}
 muster_checked={}
-muster_failed() {{ printf 'muster: {FAILED}`%s` ended with code %s\n' "$1" "$2" >&2; {on_failure}; }}
+muster_failed() {{ printf 'muster: {FAILURE_PREFIX}`%s` ended with code %s\n' "$1" "$2" >&2; {on_failure}; }}
 if [ "${{1-}}" = --login ]; then
 {}else
 {plain_sh_code}fi
@@ -75,6 +75,6 @@ pub fn prolog_failure(output: &str) -> Option<&str> {
         .lines()
         .filter_map(|line| line.split_once("muster: "));
     lines
-        .find(|(_, text)| text.starts_with(FAILED))
+        .find(|(_, text)| text.starts_with(FAILURE_PREFIX))
         .map(|(_, text)| text)
 }

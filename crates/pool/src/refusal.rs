@@ -75,7 +75,7 @@ impl Pool {
     /// Returns `tasks` enlarged to the largest size among the `waiting` tasks in the same size
     /// class (step), so that one job can run all of them. Ignores sizes that the pool cannot
     /// provide.
-    pub(crate) fn largest_of_step(
+    pub(crate) fn largest_in_size_class(
         &self,
         now: WallMs,
         definition: &Definition,
@@ -108,9 +108,13 @@ impl Pool {
             }
             let larger = tasks.with_size(largest.size().max_each(other.size()));
             let may_be_granted = |ProposedJob { request, .. }| {
-                let mut refused = self.request_holds.iter().map(|(refused_request, _)| refused_request);
+                let mut refused = self
+                    .request_holds
+                    .iter()
+                    .map(|(refused_request, _)| refused_request);
                 !refused.any(|refused_request| {
-                    refused_request.shape.fits(&request.shape) && refused_request.time_limit_ms <= request.time_limit_ms
+                    refused_request.shape.fits(&request.shape)
+                        && refused_request.time_limit_ms <= request.time_limit_ms
                 })
             };
             if self
@@ -122,7 +126,7 @@ impl Pool {
         }
         if concurrency > 1 && largest.size() != tasks.size() {
             // Repeat, because even larger tasks may fit into the enlarged job.
-            return self.largest_of_step(now, definition, &largest, waiting);
+            return self.largest_in_size_class(now, definition, &largest, waiting);
         }
         largest
     }
@@ -144,21 +148,22 @@ impl Pool {
         if let Some(hosts) = definition.system.hosts() {
             return self.propose_hosts(definition, request, hosts, tasks);
         }
-        if let Some(reason) = self.exclusion(None, tasks) {
+        if let Some(reason) = self.exclusion_reason(None, tasks) {
             return Err(reason);
         }
-        let mut worker = self.expect(definition, &request, None, tasks);
+        let mut worker = self.predict_worker(definition, &request, None, tasks);
         let is_too_short = tasks.misfit(&worker.limits, Span::ZERO) == Some(Misfit::Time);
         let needs_time = definition.asks_for_time && tasks.time_limit().is_some() || is_too_short;
         // Also request more time if the worker's limit is unknown, because it may be the limit that
         // the tasks have already exceeded.
-        let required = required_time(tasks).filter(|_| is_too_short || worker.limits.time.is_none());
+        let required =
+            required_time(tasks).filter(|_| is_too_short || worker.limits.time.is_none());
         if let Some(required) = required.filter(|_| definition.may_ask_for_time()) {
             request = self.longer_request(now, request, required)?;
-            worker = self.expect(definition, &request, None, tasks);
+            worker = self.predict_worker(definition, &request, None, tasks);
         } else if definition.may_ask_for_time() && needs_time {
             request = request.with_time_for(tasks.span.0 / 1_000);
-            worker = self.expect(definition, &request, None, tasks);
+            worker = self.predict_worker(definition, &request, None, tasks);
         }
         check_fit(tasks, &worker.limits)?;
         match self
@@ -182,8 +187,9 @@ impl Pool {
     /// because it may exceed every node's cores or memory.
     fn widest_request(&self, definition: &Definition, tasks: &WaitingTasks) -> JobRequest {
         let max_tasks = self.tasks_per_job(definition, tasks);
-        let mut requests = (0..HALVINGS_MAX)
-            .map(|halvings| JobRequest::for_tasks(definition, tasks, (max_tasks >> halvings).max(1)));
+        let mut requests = (0..HALVINGS_MAX).map(|halvings| {
+            JobRequest::for_tasks(definition, tasks, (max_tasks >> halvings).max(1))
+        });
         let accepted = requests.find(|request| {
             self.request_holds
                 .iter()
@@ -231,8 +237,8 @@ impl Pool {
     ) -> Result<ProposedJob<'a>, String> {
         let mut reason = String::new();
         hosts.retain(|host| {
-            let worker = self.expect(definition, &request, Some(host), tasks);
-            (self.exclusion(Some(host), tasks))
+            let worker = self.predict_worker(definition, &request, Some(host), tasks);
+            (self.exclusion_reason(Some(host), tasks))
                 .map_or_else(|| check_fit(tasks, &worker.limits), Err)
                 .map_err(|misfit| reason = misfit)
                 .is_ok()

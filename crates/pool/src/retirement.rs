@@ -47,7 +47,7 @@ impl Pool {
             retired.extend(surplus.map(|(number, _)| *number));
             retired.extend(self.undersized_jobs(now, definition, waiting));
             if self.jobs.len() >= self.jobs_max(now, definition) && !self.hold.is_on(now) {
-                self.make_way(now, definition, waiting, &mut retired);
+                self.retire_for_waiting_tasks(now, definition, waiting, &mut retired);
             }
         }
         for (number, job) in self
@@ -77,11 +77,11 @@ impl Pool {
             groups.filter_map(|tasks| Some((tasks, self.propose(now, definition, tasks).ok()?))),
         );
         let capacity = |job: &Job, tasks: &WaitingTasks| {
-            self.take(now, definition, job, 1, &mut [tasks.clone()])
+            self.subtract_runnable_tasks(now, definition, job, 1, &mut [tasks.clone()])
         };
         // Compute the actual replacement, to avoid endlessly replacing a job with an identical one.
         let replacement = || {
-            let sized = self.largest_of_step(now, definition, proposals.first()?.0, waiting);
+            let sized = self.largest_in_size_class(now, definition, proposals.first()?.0, waiting);
             Some(self.propose(now, definition, &sized).ok()?.request.shape)
         };
         let is_undersized = |job: &Job| {
@@ -117,7 +117,7 @@ impl Pool {
     }
 
     /// Adds to `retired` the jobs that a full pool must give up to serve the next waiting tasks.
-    fn make_way(
+    fn retire_for_waiting_tasks(
         &self,
         now: WallMs,
         definition: &Definition,
@@ -140,7 +140,7 @@ impl Pool {
             return;
         };
         let capacity_of = |job: &Job| {
-            self.take(
+            self.subtract_runnable_tasks(
                 now,
                 definition,
                 job,
@@ -154,7 +154,8 @@ impl Pool {
             .filter(|(_, job)| job.cancelled_ms.is_none());
         let (fitting_jobs, mut unfit_jobs): (Vec<_>, Vec<_>) =
             active_jobs.partition(|(_, job)| capacity_of(job) > 0);
-        let mut leaving_count = self.jobs.len() - fitting_jobs.len() - unfit_jobs.len() + retired.len();
+        let mut leaving_count =
+            self.jobs.len() - fitting_jobs.len() - unfit_jobs.len() + retired.len();
         let tasks_per_job = capacity_of(&Job::new(now, proposal.request, None)).max(1);
         let same_size_class = waiting.iter().filter(|other| {
             other.size().step() == tasks.size().step()
@@ -186,7 +187,8 @@ impl Pool {
                 true
             } else {
                 !job.stays_when_idle
-                    && (is_idle || leaving_count < fitting_jobs.len() && proposal.is_larger_than(job))
+                    && (is_idle
+                        || leaving_count < fitting_jobs.len() && proposal.is_larger_than(job))
             };
             if may_retire && leaving_count < jobs_needed && retired.insert(*number) {
                 leaving_count += 1;

@@ -92,10 +92,13 @@ fn quote_with_variables(path: &str) -> String {
             .strip_prefix('{')
             .and_then(|inner| inner.split_once('}'));
         let (name, rest) = braced.unwrap_or_else(|| {
-            part.split_at(part.find(|letter| !is_name_char(letter)).unwrap_or(part.len()))
+            part.split_at(
+                part.find(|letter| !is_name_char(letter))
+                    .unwrap_or(part.len()),
+            )
         });
-        let is_name =
-            name.chars().all(is_name_char) && name.starts_with(|first: char| !first.is_ascii_digit());
+        let is_name = name.chars().all(is_name_char)
+            && name.starts_with(|first: char| !first.is_ascii_digit());
         quoted += &if is_name {
             format!("\"${{{name}:?}}\"{}", quote(rest))
         } else {
@@ -124,7 +127,7 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
         quote(&format!("--name={}", files.name)) + &node_suffix,
         quote(&format!("--identity={}", files.identity)) + &node_suffix,
     ];
-    let mut options = life_options(definition, job);
+    let mut options = exit_options(definition, job);
     options.extend(
         definition
             .person
@@ -159,7 +162,7 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
 }
 
 /// Returns the options that control when the worker exits.
-fn life_options(definition: &Definition, job: &Job) -> Vec<String> {
+fn exit_options(definition: &Definition, job: &Job) -> Vec<String> {
     let mut options = Vec::new();
     if !job.stays_when_idle {
         options.push(format!(

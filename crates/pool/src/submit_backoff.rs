@@ -23,7 +23,7 @@ impl SubmitBackoff {
     /// Records a refusal, and lengthens the back-off or pauses the pool.
     pub fn refuse(&mut self, now: WallMs, reason: &str) {
         reason.clone_into(&mut self.reason);
-        match WAITS_MINUTES.get(self.refusals as usize) {
+        match BACKOFF_MINUTES.get(self.refusals as usize) {
             Some(minutes) => self.until_ms = now + minutes * 60_000,
             None => self.is_final = true,
         }
@@ -32,7 +32,7 @@ impl SubmitBackoff {
 
     /// Records a temporary refusal, which delays the next job but never pauses the pool.
     pub(crate) fn postpone(&mut self, now: WallMs, reason: &str) {
-        self.refusals = self.refusals.min(WAITS_MINUTES.len() as u32 - 1);
+        self.refusals = self.refusals.min(BACKOFF_MINUTES.len() as u32 - 1);
         self.refuse(now, reason);
     }
 
@@ -67,4 +67,4 @@ impl SubmitBackoff {
 }
 
 /// Back-off after each consecutive refusal. A refusal beyond the end of this list pauses the pool.
-const WAITS_MINUTES: [u64; 4] = [1, 15, 30, 60];
+const BACKOFF_MINUTES: [u64; 4] = [1, 15, 30, 60];

@@ -53,7 +53,7 @@ impl CommandLine {
         }
     }
 
-    fn reading(self, input: CommandInput) -> CommandLine {
+    fn with_input(self, input: CommandInput) -> CommandLine {
         CommandLine { input, ..self }
     }
 }

@@ -4,7 +4,7 @@
 use muster_pool::{BatchSystem, Definition, Ec2Settings, JobListing, Pool};
 
 #[test]
-fn an_instance_that_no_list_has_counts_as_ended_after_five_minutes() {
+fn unlisted_instance_counts_as_ended_only_after_five_minutes() {
     let settings = Ec2Settings {
         program_url: "http://127.0.0.1/muster".to_owned(),
         program_sha256: "0".repeat(64),

@@ -29,7 +29,7 @@ impl TaskInputs for NoInputs {
     fn for_each_input(&self, _: TaskKey, _: &mut dyn FnMut(FileRef)) {}
 }
 
-fn draw_definition(rng: &mut Rng) -> Definition {
+fn random_definition(rng: &mut Rng) -> Definition {
     let ssh = BatchSystem::Ssh {
         hosts: vec!["node".to_owned()],
     };
@@ -61,7 +61,7 @@ fn draw_definition(rng: &mut Rng) -> Definition {
     }
 }
 
-fn draw_class(rng: &mut Rng) -> ClassSpec {
+fn random_task_class(rng: &mut Rng) -> ClassSpec {
     let gpus = *rng.pick(&[0, 0, 0, 1, 2]);
     let resources = Resources {
         cores_milli: *rng.pick(&[500, 1_000, 1_000, 1_500, 4_000]),
@@ -108,7 +108,7 @@ fn draw_class(rng: &mut Rng) -> ClassSpec {
 }
 
 /// Returns what the worker started by `script` would offer on `node`, two seconds after it starts.
-fn worker_of(script: &str, node: &Node) -> WorkerLimits {
+fn worker_from_script(script: &str, node: &Node) -> WorkerLimits {
     let line = script.lines().last().expect("the worker's command");
     let option = |name: &str| {
         let value = line
@@ -187,7 +187,7 @@ fn scheduler_with_task(class: &ClassSpec) -> Scheduler {
 
 /// Submits jobs until a worker takes the task or the pool refuses it. Returns whether the task was
 /// taken, and the number of jobs whose workers stayed idle.
-fn serve(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32) {
+fn submit_until_served(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32) {
     let (mut pool, mut now) = (Pool::default(), 1_700_000_000_000);
     let waiting = scheduler_with_task(class).waiting_tasks(None);
     for idle_jobs in 0..10 {
@@ -211,7 +211,7 @@ fn serve(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32)
             identity: "/d/identity".to_owned(),
             hidden: Vec::new(),
         };
-        let worker = worker_of(&job_script(definition, &pool.jobs[&number], &files), node);
+        let worker = worker_from_script(&job_script(definition, &pool.jobs[&number], &files), node);
         if takes_task(&mut scheduler_with_task(class), &worker) {
             return (true, idle_jobs);
         }
@@ -242,11 +242,11 @@ fn serve(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32)
 }
 
 #[test]
-fn b1_the_worker_of_a_job_takes_the_task_that_the_job_was_submitted_for() {
+fn b1_submitted_job_can_run_its_task() {
     let mut outcomes = BTreeMap::new();
     for seed in 0..20_000 {
         let rng = &mut Rng::new(seed);
-        let (definition, class) = (draw_definition(rng), draw_class(rng));
+        let (definition, class) = (random_definition(rng), random_task_class(rng));
         let has_queue = definition.system.hosts().is_none();
         let node = Node {
             shape: Resources {
@@ -259,7 +259,7 @@ fn b1_the_worker_of_a_job_takes_the_task_that_the_job_was_submitted_for() {
                 .pick(&[None, Some(Span::secs(300))])
                 .filter(|_| has_queue),
         };
-        let (is_served, idle_jobs) = serve(&definition, &class, &node);
+        let (is_served, idle_jobs) = submit_until_served(&definition, &class, &node);
         let is_fully_configured = definition.cores_milli.is_some()
             && definition.memory_bytes.is_some()
             && definition.gpus.is_some()
@@ -308,7 +308,11 @@ fn a_pool_learns_the_size_of_exclusive_nodes_and_halves_a_refused_request() {
         &definition,
         &BTreeMap::from([(name.clone(), WorkerUse { slots: 8, tasks: 1 })]),
     );
-    pool.learn(now, &definition, &[(name, worker_of("worker", &node))]);
+    pool.learn(
+        now,
+        &definition,
+        &[(name, worker_from_script("worker", &node))],
+    );
 
     assert_eq!(pool.plan(now + 60_000, &definition, &waiting).submit, [2]);
     assert_eq!(pool.jobs[&2].shape.memory_bytes, 8 << 30);

@@ -11,7 +11,7 @@ use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span};
 
 #[test]
-fn slurm_jobs_add_only_what_the_options_leave_open() {
+fn slurm_jobs_request_only_unspecified_resources() {
     for (options, task_cores, expected_options) in [
         ("-p long", 2, "--ntasks=1 --cpus-per-task=2 --mem=100M"),
         ("--ntasks-per-node=4", 2, "--cpus-per-task=1 --mem=200M"),
@@ -34,7 +34,7 @@ fn slurm_jobs_add_only_what_the_options_leave_open() {
 }
 
 #[test]
-fn qsub_jobs_add_only_what_the_options_leave_open() {
+fn qsub_jobs_request_only_unspecified_resources() {
     for (system, options, expected_options) in [
         (
             BatchSystem::Pbs,
@@ -117,7 +117,7 @@ fn a_job_has_memory_for_the_larger_tasks_that_will_run_in_it() {
 }
 
 #[test]
-fn real_pbs_records_give_the_chunk_or_the_exclusive_node() {
+fn pbs_allocation_covers_the_whole_node_only_if_exclusive() {
     let record = include_str!("../../../tests/batch/pbs-samples/qstat-f.txt");
     for (placement, cores, gpus) in [("scatter", 2, 0), ("scatter:excl", 4, 2)] {
         let mut allocation =

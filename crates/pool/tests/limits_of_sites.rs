@@ -19,7 +19,7 @@ use muster_proto::{Resources, Span};
 fn any_rejection_while_other_jobs_work_is_a_job_limit() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.jobs_max = 2;
-    site.pass(10 * 3_600);
+    site.run_for(10 * 3_600);
     assert_eq!(site.jobs.len(), 2);
     assert!(site.refused < 20, "{} refusals", site.refused);
     assert_eq!(
@@ -29,34 +29,34 @@ fn any_rejection_while_other_jobs_work_is_a_job_limit() {
     );
 
     site.jobs.clear();
-    site.pass(40);
+    site.run_for(40);
     assert_eq!(site.jobs.len(), 2, "both are replaced");
 
     site.jobs_max = 9;
     site.jobs.pop_first();
-    site.pass(40);
+    site.run_for(40);
     assert_eq!(site.jobs.len(), 4, "the limit is gone");
 }
 
 #[test]
 fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
     let mut site = Site::new(BatchSystem::Slurm);
-    site.pass(60);
+    site.run_for(60);
     assert_eq!(site.pool.retired_jobs().count(), 0);
     // A full pool must still report capacity, or masters would not tell it about the wider task.
     assert_eq!(site.pool.room(site.now, &site.definition), 1);
 
     (site.tasks.resources, site.tasks.count) = (Resources::cores(2), 1);
-    site.pass(600);
+    site.run_for(600);
     assert_eq!(Vec::from_iter(site.pool.retired_jobs()), [1]);
     assert_eq!(site.cancelled(), [0; 0]);
 
     site.is_busy = false;
-    site.pass(10);
+    site.run_for(10);
     assert_eq!(site.cancelled(), [1]);
 
     site.jobs.remove(&1);
-    site.pass(30);
+    site.run_for(30);
     assert_eq!(site.pool.jobs[&5].shape.cores_milli, 2_000);
     assert_eq!(site.accepted, 5);
 }
@@ -64,10 +64,10 @@ fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
 #[test]
 fn a_draining_worker_returns_to_service_when_the_wider_task_is_gone() {
     let mut site = Site::new(BatchSystem::Slurm);
-    site.pass(60);
+    site.run_for(60);
     for (cores, retired) in [(2, 1), (1, 0)] {
         site.tasks.resources = Resources::cores(cores);
-        site.pass(10);
+        site.run_for(10);
         assert_eq!(site.pool.retired_jobs().count(), retired);
     }
 }
@@ -76,9 +76,9 @@ fn a_draining_worker_returns_to_service_when_the_wider_task_is_gone() {
 fn s4_a_pool_exceeds_its_backlog_once_a_worker_has_connected() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.definition.max_workers = 60;
-    site.pass(1);
+    site.run_for(1);
     assert_eq!(site.accepted, 2);
-    site.pass(5);
+    site.run_for(5);
     assert_eq!(site.accepted, 60);
 }
 
@@ -87,9 +87,9 @@ fn workers_whose_tasks_went_elsewhere_are_cancelled_but_used_workers_stay() {
     for (was_busy, cancelled) in [(false, &[2, 3, 4][..]), (true, &[])] {
         let mut site = Site::new(BatchSystem::Slurm);
         site.is_busy = was_busy;
-        site.pass(4);
+        site.run_for(4);
         (site.is_busy, site.tasks.count) = (false, 0);
-        site.pass(35);
+        site.run_for(35);
         assert_eq!(site.cancelled(), cancelled);
     }
 }
@@ -97,7 +97,7 @@ fn workers_whose_tasks_went_elsewhere_are_cancelled_but_used_workers_stay() {
 #[test]
 fn a_resumed_pool_cancels_the_jobs_that_cannot_connect() {
     let mut site = Site::new(BatchSystem::Slurm);
-    site.pass(60);
+    site.run_for(60);
     let listing = site.listing();
     site.pool
         .observe(site.now, &site.definition, &BTreeMap::new());
@@ -112,27 +112,29 @@ fn a_resumed_pool_cancels_the_jobs_that_cannot_connect() {
 }
 
 #[test]
-fn a_pool_waits_for_the_other_jobs_of_its_user_without_stopping() {
+fn per_user_job_limit_never_pauses_the_pool() {
     let mut site = Site::new(BatchSystem::Slurm);
     (site.jobs_max, site.refusal) = (0, "sbatch: error: QOSMaxSubmitJobPerUserLimit");
-    site.pass(5 * 3_600);
+    site.run_for(5 * 3_600);
     site.jobs_max = 9;
-    site.pass(3_700);
+    site.run_for(3_700);
     assert_eq!(site.jobs.len(), 4);
 }
 
 #[test]
-fn a_task_that_has_used_up_a_job_gets_the_longest_that_is_allowed() {
-    for (minutes_max, expected_minutes) in [(999, Some(41)), (30, Some(21)), (15, Some(11)), (10, None)] {
+fn task_that_exceeded_a_time_limit_gets_the_longest_allowed_job() {
+    for (minutes_max, expected_minutes) in
+        [(999, Some(41)), (30, Some(21)), (15, Some(11)), (10, None)]
+    {
         let mut site = Site::new(BatchSystem::Pbs);
         site.minutes_max = minutes_max;
         site.tasks.count = 1;
         site.tasks.time_need = Some(TimeNeed::Required(Span::secs(600)));
         site.is_busy = false;
-        site.pass(300);
+        site.run_for(300);
         let limits = site.pool.jobs.values().filter_map(|job| job.time_limit_ms);
         assert_eq!(limits.map(|ms| ms / 60_000).next(), expected_minutes);
-        assert_eq!(site.why_not().is_some(), expected_minutes.is_none());
+        assert_eq!(site.refusal_reason().is_some(), expected_minutes.is_none());
         assert!(site.refused <= 3);
     }
 }
@@ -142,21 +144,25 @@ fn a_pool_with_a_time_limit_starts_no_job_for_a_longer_task() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.definition.time_limit_ms = Some(600_000);
     site.tasks.time_need = Some(TimeNeed::Required(Span::secs(700)));
-    site.pass(60);
+    site.run_for(60);
     assert!(site.jobs.is_empty());
-    assert!(site.why_not().expect("a reason").contains("time limit"));
+    assert!(
+        site.refusal_reason()
+            .expect("a reason")
+            .contains("time limit")
+    );
     assert!(!site.definition.growable().expect("memory may grow").time);
 }
 
 #[test]
-fn the_listed_reason_of_an_end_is_repeated_for_some_minutes() {
+fn end_cause_is_reported_for_a_few_minutes() {
     let mut site = Site::new(BatchSystem::Slurm);
-    site.pass(20);
+    site.run_for(20);
     site.jobs.remove(&1);
     site.ended.insert(1, "out_of_memory: OutOfMemory");
-    site.pass(120);
+    site.run_for(120);
     assert_eq!(site.causes(), [("muster-p-0a-1".to_owned(), Memory)]);
-    site.pass(300);
+    site.run_for(300);
     assert_eq!(site.causes(), []);
 }
 
@@ -172,12 +178,12 @@ fn time_limit_is_inferred_only_from_equal_job_lifetimes() {
         site.definition.max_workers = 1;
         for lifetime in lifetimes {
             while site.jobs.is_empty() {
-                site.pass(1);
+                site.run_for(1);
             }
-            site.pass(lifetime);
+            site.run_for(lifetime);
             site.jobs.clear();
         }
-        site.pass(60);
+        site.run_for(60);
         assert_eq!(site.causes().len(), causes);
         assert!(site.causes().iter().all(|(_, cause)| *cause == TimeLimit));
     }
@@ -263,13 +269,13 @@ fn no_worker_starts_on_an_excluded_host() {
     let mut site = Site::new(BatchSystem::Ssh { hosts });
     "head".clone_into(&mut site.pool.own_host);
     site.tasks.excluded = vec!["a".to_owned(), "head".to_owned()];
-    site.pass(60);
+    site.run_for(60);
     let hosts = site.pool.jobs.values().map(|job| job.host.as_deref());
     assert_eq!(Vec::from_iter(hosts), [Some("c")]);
 }
 
 #[test]
-fn a_pool_whose_workers_stay_idle_beside_excluding_tasks_starts_no_more() {
+fn pool_stops_submitting_when_workers_land_on_excluded_hosts() {
     let alias = vec!["alias".to_owned()];
     for (system, jobs) in [
         (BatchSystem::Pbs, 2),
@@ -279,16 +285,16 @@ fn a_pool_whose_workers_stay_idle_beside_excluding_tasks_starts_no_more() {
         site.is_busy = false;
         (site.tasks.count, site.tasks.excluded) = (1, vec!["node".to_owned()]);
         for _ in 0..10 {
-            site.pass(300);
+            site.run_for(300);
             site.jobs.clear();
         }
         assert_eq!(site.accepted, jobs);
-        assert!(site.why_not().expect("a reason").contains("node"));
+        assert!(site.refusal_reason().expect("a reason").contains("node"));
     }
 }
 
 #[test]
-fn the_statements_of_pbs_give_the_number_of_nodes() {
+fn node_count_is_parsed_from_pbs_options() {
     let nodes = |options: &str| pbs(options).nodes_in_options();
     assert_eq!(nodes("-l select=3:ncpus=1"), Some(3));
     assert_eq!(
@@ -306,7 +312,7 @@ fn the_statements_of_pbs_give_the_number_of_nodes() {
 }
 
 #[test]
-fn a_job_of_whole_nodes_states_their_size_to_pbs() {
+fn whole_node_pbs_job_requests_the_smallest_node_size() {
     let stdout = "a\n  resources_available.mem = 64gb\n  resources_available.ncpus = 32\n\n\
                    b\n  resources_available.mem = 0kb\n  resources_available.ncpus = 0\n\n\
                    c\n  resources_available.mem = 33554432kb\n  resources_available.ncpus = 48\n";
@@ -332,7 +338,7 @@ fn a_job_of_whole_nodes_states_their_size_to_pbs() {
 }
 
 #[test]
-fn a_listed_job_with_more_nodes_than_workers_is_warned_of() {
+fn job_with_more_nodes_than_workers_causes_a_warning() {
     let mut pool = Pool::default();
     let listed = "Job Id: 7.h\n    Job_Name = muster-p-0a-1\n    exec_host = a/0+a/1+b/0\n";
     pool.compare_nodes(&pbs("-q wide"), listed);
@@ -407,7 +413,7 @@ impl Site {
     }
 
     /// Advances time, running one round of the pool's control loop per second.
-    fn pass(&mut self, seconds: u64) {
+    fn run_for(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now += 1_000;
             let (now, definition) = (self.now, &self.definition.clone());
@@ -462,7 +468,7 @@ impl Site {
         jobs.map(|(number, _)| *number).collect()
     }
 
-    fn why_not(&self) -> Option<String> {
+    fn refusal_reason(&self) -> Option<String> {
         self.pool.refusal(self.now, &self.definition, &self.tasks)
     }
 

@@ -10,20 +10,20 @@ use muster_proto::Resources;
 use muster_proto::wire::WaitingTasks;
 
 /// A Slurm pool with many waiting tasks.
-struct Kept {
+struct PoolFixture {
     definition: Definition,
     pool: Pool,
     now: u64,
 }
 
-impl Kept {
-    fn new(options: &[&str]) -> Kept {
+impl PoolFixture {
+    fn new(options: &[&str]) -> PoolFixture {
         let definition = Definition {
             options: options.iter().map(|option| (*option).to_owned()).collect(),
             max_workers: 1,
             ..Definition::new("p", "0a", BatchSystem::Slurm)
         };
-        Kept {
+        PoolFixture {
             definition,
             pool: Pool::default(),
             now: 1_700_000_000_000,
@@ -85,14 +85,19 @@ impl Kept {
 
 #[test]
 fn b1_a_job_is_cancelled_at_its_own_cluster_and_under_its_name() {
-    let mut fixture = Kept::new(&["-M", "other"]);
+    let mut fixture = PoolFixture::new(&["-M", "other"]);
     fixture.submit("7;other\n");
-    let list_commands = fixture
-        .definition
-        .system
-        .list(&fixture.definition, &fixture.pool.jobs, 1_000);
+    let list_commands =
+        fixture
+            .definition
+            .system
+            .list(&fixture.definition, &fixture.pool.jobs, 1_000);
     assert_eq!(
-        Vec::from_iter(list_commands.iter().map(|command| command.cluster.as_deref())),
+        Vec::from_iter(
+            list_commands
+                .iter()
+                .map(|command| command.cluster.as_deref())
+        ),
         [Some("other")]
     );
     fixture.list(&[(None, "7", "thesis")]);
@@ -105,8 +110,8 @@ fn b1_a_job_is_cancelled_at_its_own_cluster_and_under_its_name() {
 }
 
 #[test]
-fn b1_a_stored_number_that_has_gone_to_another_job_is_not_cancelled() {
-    let mut fixture = Kept::new(&[]);
+fn b1_reused_job_id_is_not_cancelled() {
+    let mut fixture = PoolFixture::new(&[]);
     fixture.submit("7\n");
     fixture.list(&[(None, "7", "muster-p-0a-1")]);
     fixture.pool.restart();
@@ -118,15 +123,18 @@ fn b1_a_stored_number_that_has_gone_to_another_job_is_not_cancelled() {
 }
 
 #[test]
-fn b1_a_job_counts_under_another_name_and_while_lists_fail() {
-    let mut fixture = Kept::new(&[]);
+fn b1_job_is_still_tracked_when_renamed_or_when_listings_fail() {
+    let mut fixture = PoolFixture::new(&[]);
     fixture.submit("7\n");
     for round in 0..200 {
         if round < 100 {
             fixture.list(&[(None, "7", "renamed-by-the-site")]);
         } else {
-            fixture.pool
-                .listed(fixture.now, &fixture.definition, Err("no answer".to_owned()));
+            fixture.pool.listed(
+                fixture.now,
+                &fixture.definition,
+                Err("no answer".to_owned()),
+            );
         }
         assert_eq!(fixture.step(), (Vec::new(), Vec::new()));
     }
@@ -135,11 +143,13 @@ fn b1_a_job_counts_under_another_name_and_while_lists_fail() {
 
 #[test]
 fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connects() {
-    let mut fixture = Kept::new(&[]);
+    let mut fixture = PoolFixture::new(&[]);
     let mut submitted = 0;
     for _ in 0..720 {
         for number in fixture.step().0 {
-            fixture.pool.submitted(number, Ok(number.to_string().into()));
+            fixture
+                .pool
+                .submitted(number, Ok(number.to_string().into()));
             submitted += 1;
         }
         fixture.list(&[]);
@@ -154,14 +164,15 @@ fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connect
         fixture.definition.job_name(number),
         WorkerUse { slots: 1, tasks: 1 },
     );
-    fixture.pool
+    fixture
+        .pool
         .observe(fixture.now, &fixture.definition, &BTreeMap::from([worker]));
     assert_eq!(fixture.pool.hold, muster_pool::SubmitBackoff::default());
 }
 
 #[test]
-fn a_job_of_several_nodes_ends_when_all_its_workers_are_idle() {
-    let mut fixture = Kept::new(&[]);
+fn multi_node_job_is_cancelled_once_all_workers_are_idle() {
+    let mut fixture = PoolFixture::new(&[]);
     (fixture.definition.nodes, fixture.definition.max_workers) = (Some(2), 2);
     fixture.submit("7\n");
     fixture.list(&[(None, "7", "muster-p-0a-1")]);
@@ -176,7 +187,8 @@ fn a_job_of_several_nodes_ends_when_all_its_workers_are_idle() {
             )
         };
         Vec::from_iter((0..65).flat_map(|_| {
-            fixture.pool
+            fixture
+                .pool
                 .observe(fixture.now, &fixture.definition, &[0, 1].map(worker).into());
             fixture.step().1
         }))
@@ -189,8 +201,8 @@ fn a_job_of_several_nodes_ends_when_all_its_workers_are_idle() {
 }
 
 #[test]
-fn options_by_which_jobs_would_escape_the_pool_are_refused() {
-    let check = |options: &[&str]| Kept::new(options).definition.check_options();
+fn options_that_break_job_tracking_are_refused() {
+    let check = |options: &[&str]| PoolFixture::new(options).definition.check_options();
     for options in [
         &["--array=1-9"][..],
         &["-a1-9"],
@@ -206,9 +218,9 @@ fn options_by_which_jobs_would_escape_the_pool_are_refused() {
 }
 
 #[test]
-fn an_idle_worker_that_is_too_small_makes_way_in_a_full_pool() {
+fn full_pool_cancels_an_undersized_idle_worker() {
     for (cores, cancelled) in [(1, 0), (2, 1)] {
-        let mut fixture = Kept::new(&[]);
+        let mut fixture = PoolFixture::new(&[]);
         fixture.submit("7\n");
         fixture.list(&[(None, "7", "muster-p-0a-1")]);
         let idle = BTreeMap::from([("muster-p-0a-1".to_owned(), WorkerUse { slots: 1, tasks: 0 })]);
@@ -220,7 +232,9 @@ fn an_idle_worker_that_is_too_small_makes_way_in_a_full_pool() {
         let mut count = 0;
         for _ in 0..8 {
             fixture.now += 2_000;
-            fixture.pool.observe(fixture.now, &fixture.definition, &idle);
+            fixture
+                .pool
+                .observe(fixture.now, &fixture.definition, &idle);
             count += fixture
                 .pool
                 .plan(fixture.now, &fixture.definition, &tasks)
@@ -233,7 +247,7 @@ fn an_idle_worker_that_is_too_small_makes_way_in_a_full_pool() {
 
 #[test]
 fn a_spent_budget_cancels_pending_jobs_at_once() {
-    let mut fixture = Kept::new(&[]);
+    let mut fixture = PoolFixture::new(&[]);
     fixture.submit("7\n");
     fixture.list(&[(None, "7", "muster-p-0a-1")]);
     fixture.definition.max_workers = 5;
@@ -245,10 +259,10 @@ fn a_spent_budget_cancels_pending_jobs_at_once() {
 }
 
 #[test]
-fn paid_time_has_the_cores_and_the_run_time_that_slurm_lists() {
-    let mut fixture = Kept::new(&["--exclusive"]);
+fn charged_time_follows_the_slurm_listing() {
+    let mut fixture = PoolFixture::new(&["--exclusive"]);
     fixture.submit("7\n");
-    let Kept {
+    let PoolFixture {
         definition,
         mut pool,
         now,

@@ -9,14 +9,14 @@ use muster_pool::{BatchSystem, Definition, Job, JobFiles, JobRequest, job_script
 
 /// The result of running a job script.
 #[derive(Debug, PartialEq)]
-struct Ran {
+struct ScriptOutcome {
     /// What the fake worker printed: `$LOADED` and the name of the first directory in `PATH`.
     /// `None` if it did not start.
     worker: Option<String>,
     failure: Option<String>,
 }
 
-fn run(prolog: &str, checks_prolog: bool, has_bash: bool) -> Ran {
+fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOutcome {
     let dir = tempfile::tempdir().expect("a temporary directory works");
     let path = |name: &str| dir.path().join(name).display().to_string();
     let profile = "PATH=/usr/bin:/bin\nmodule() { [ \"$2\" = gromacs ] && export LOADED=$2; }\n";
@@ -68,7 +68,7 @@ fn run(prolog: &str, checks_prolog: bool, has_bash: bool) -> Ran {
         .output()
         .expect("a temporary directory works");
     let stdout = String::from_utf8(output.stdout).expect("a temporary directory works");
-    Ran {
+    ScriptOutcome {
         worker: stdout.lines().last().map(str::to_owned),
         failure: prolog_failure(
             &String::from_utf8(output.stderr).expect("a temporary directory works"),
@@ -78,11 +78,11 @@ fn run(prolog: &str, checks_prolog: bool, has_bash: bool) -> Ran {
 }
 
 #[test]
-fn a_prolog_has_the_functions_of_a_login_shell_and_the_inherited_path() {
-    let outcome = run("module load gromacs", true, true);
+fn prolog_sees_login_shell_functions_and_the_inherited_path() {
+    let outcome = run_job_script("module load gromacs", true, true);
     assert_eq!(
         outcome,
-        Ran {
+        ScriptOutcome {
             worker: Some("gromacs inherited".to_owned()),
             failure: None
         }
@@ -100,7 +100,7 @@ fn false_tests_and_handled_failures_do_not_fail_a_job() {
         "true # a comment",
     ] {
         for has_bash in [true, false] {
-            let outcome = run(prolog, true, has_bash);
+            let outcome = run_job_script(prolog, true, has_bash);
             assert!(
                 outcome.worker.is_some() && outcome.failure.is_none(),
                 "{prolog}, {has_bash}: {outcome:?}"
@@ -108,7 +108,7 @@ fn false_tests_and_handled_failures_do_not_fail_a_job() {
         }
     }
     assert_eq!(
-        run(". ./setup", true, true).worker.unwrap(),
+        run_job_script(". ./setup", true, true).worker.unwrap(),
         "setup inherited"
     );
     for prolog in [
@@ -116,7 +116,7 @@ fn false_tests_and_handled_failures_do_not_fail_a_job() {
         ". ./site || true",
         "f() { absent; true; }; f || true",
     ] {
-        let outcome = run(prolog, true, true);
+        let outcome = run_job_script(prolog, true, true);
         assert!(
             outcome.worker.is_some() && outcome.failure.is_none(),
             "{prolog}: {outcome:?}"
@@ -125,7 +125,7 @@ fn false_tests_and_handled_failures_do_not_fail_a_job() {
 }
 
 #[test]
-fn a_command_that_fails_or_is_not_found_fails_the_job_and_is_named() {
+fn failing_command_fails_the_job_and_is_reported() {
     for (prolog, expected_message) in [
         ("absent --flag", "`absent --flag` ended with code 127"),
         ("cd /absent\ntrue", "`cd /absent` ended with code 1"),
@@ -147,16 +147,17 @@ fn a_command_that_fails_or_is_not_found_fails_the_job_and_is_named() {
         ),
         ("eval \"$(absent shell hook)\"", "ended with code 127"),
     ] {
-        let outcome = run(prolog, true, true);
+        let outcome = run_job_script(prolog, true, true);
         assert_eq!(outcome.worker, None, "{prolog}");
         assert!(
-            outcome.failure
+            outcome
+                .failure
                 .as_ref()
                 .is_some_and(|failure| failure.ends_with(expected_message)),
             "{prolog}: {outcome:?}"
         );
     }
-    let without_bash = run("module load gromacs; true", true, false);
+    let without_bash = run_job_script("module load gromacs; true", true, false);
     assert!(
         without_bash.worker.is_none() && without_bash.failure.is_some(),
         "{without_bash:?}"
@@ -164,9 +165,12 @@ fn a_command_that_fails_or_is_not_found_fails_the_job_and_is_named() {
 }
 
 #[test]
-fn a_pool_of_an_earlier_release_only_warns() {
+fn unchecked_prolog_failure_only_warns() {
     for has_bash in [true, false] {
-        let outcome = run("absent", false, has_bash);
-        assert!(outcome.worker.is_some() && outcome.failure.is_some(), "{outcome:?}");
+        let outcome = run_job_script("absent", false, has_bash);
+        assert!(
+            outcome.worker.is_some() && outcome.failure.is_some(),
+            "{outcome:?}"
+        );
     }
 }

@@ -21,22 +21,22 @@ fn definition() -> Definition {
 }
 
 /// The true state of a job in the simulated batch system.
-struct RealJob {
+struct SimulatedJob {
     starts_ms: u64,
     ends_ms: u64,
     task_until_ms: u64,
     idle_since_ms: u64,
 }
 
-struct Batch {
+struct FakeBatchSystem {
     rng: Rng,
-    jobs: BTreeMap<u64, RealJob>,
+    jobs: BTreeMap<u64, SimulatedJob>,
     submitted: BTreeSet<u64>,
     waiting: u64,
-    ran: u64,
+    completed_tasks: u64,
 }
 
-impl Batch {
+impl FakeBatchSystem {
     fn one_in(&mut self, n: u64) -> bool {
         self.rng.below(n) == 0
     }
@@ -53,7 +53,7 @@ impl Batch {
         }
         let starts_ms = now + 1_000 * self.rng.below(300);
         let ends_ms = starts_ms + 2_400_000;
-        let job = RealJob {
+        let job = SimulatedJob {
             starts_ms,
             // Some jobs are preempted, possibly before their worker starts.
             ends_ms: match self.rng.below(20) {
@@ -108,7 +108,7 @@ impl Batch {
                 continue;
             }
             if job.task_until_ms != 0 && now >= job.task_until_ms {
-                self.ran += 1;
+                self.completed_tasks += 1;
                 job.task_until_ms = 0;
                 job.idle_since_ms = now;
             }
@@ -138,7 +138,7 @@ impl Batch {
     }
 }
 
-fn check(pool: &Pool, batch: &Batch, definition: &Definition, now: u64) {
+fn check_invariants(pool: &Pool, batch: &FakeBatchSystem, definition: &Definition, now: u64) {
     let max_jobs = definition.max_workers as usize;
     assert!(
         batch.jobs.len() <= max_jobs,
@@ -149,15 +149,15 @@ fn check(pool: &Pool, batch: &Batch, definition: &Definition, now: u64) {
     assert_eq!(time.total, time.queued + time.used + time.idle + time.lost);
 }
 
-fn run(seed: u64) -> (Pool, Batch) {
+fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
     let mut definition = definition();
     let mut pool = Pool::default();
-    let mut batch = Batch {
+    let mut batch = FakeBatchSystem {
         rng: Rng::new(seed),
         jobs: BTreeMap::new(),
         submitted: BTreeSet::new(),
         waiting: 0,
-        ran: 0,
+        completed_tasks: 0,
     };
     let mut logged = JobTime::default();
     let mut now = 1_700_000_000_000;
@@ -198,7 +198,7 @@ fn run(seed: u64) -> (Pool, Batch) {
             let event: JobEvent = serde_json::from_str(&line).expect("an event");
             logged.apply(&event.change);
         }
-        check(&pool, &batch, &definition, now);
+        check_invariants(&pool, &batch, &definition, now);
         if now > end && pool.is_gone() {
             break;
         }
@@ -212,9 +212,9 @@ fn run(seed: u64) -> (Pool, Batch) {
 }
 
 #[test]
-fn no_job_is_forgotten_or_doubled_in_a_day_of_wrong_answers() {
+fn unreliable_batch_system_causes_no_lost_or_duplicate_jobs() {
     for seed in 1..=5 {
-        let (pool, batch) = run(seed);
+        let (pool, batch) = simulate_day(seed);
         let remaining = batch.jobs.len();
         assert!(
             pool.is_gone() && remaining == 0,
@@ -224,11 +224,13 @@ fn no_job_is_forgotten_or_doubled_in_a_day_of_wrong_answers() {
         println!(
             "seed {seed}: {} jobs, {} tasks, {} waiting, {time:?} {:?}",
             batch.submitted.len(),
-            batch.ran,
+            batch.completed_tasks,
             batch.waiting,
             pool.hold
         );
-        assert!(batch.submitted.len() > 800 && batch.ran > 10_000 && batch.waiting < 5_000);
+        assert!(
+            batch.submitted.len() > 800 && batch.completed_tasks > 10_000 && batch.waiting < 5_000
+        );
         assert!(time.used > time.idle, "{time:?}");
     }
 }
@@ -288,7 +290,7 @@ fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
 }
 
 #[test]
-fn a_worker_on_a_host_has_all_of_it_whatever_the_first_task_needs() {
+fn local_worker_takes_the_whole_host_regardless_of_task_size() {
     let mut definition = Definition {
         system: BatchSystem::Local,
         max_workers: 1,
@@ -315,7 +317,7 @@ fn a_worker_on_a_host_has_all_of_it_whatever_the_first_task_needs() {
 }
 
 #[test]
-fn workers_start_for_tasks_whose_features_they_may_have() {
+fn jobs_are_submitted_only_if_workers_may_have_the_required_features() {
     let definition = Definition {
         system: BatchSystem::Slurm,
         features: vec!["matlab".to_owned()],

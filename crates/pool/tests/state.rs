@@ -3,7 +3,7 @@
 use muster_pool::Pool;
 
 #[test]
-fn jobs_of_an_earlier_release_are_found_again() {
+fn state_from_an_older_release_is_loaded() {
     let stored = r#"{
         "jobs": {"7": {"id": "123", "host": null, "shape": {"cores_milli": 1000, "gpus": 0, "memory_bytes": 0, "disk_bytes": 0},
             "state": "running", "reason": "", "submitted_ms": 5, "connected_ms": 6, "has_connected": true, "missing": 0,

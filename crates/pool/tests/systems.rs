@@ -25,7 +25,7 @@ fn request(cores: u32) -> JobRequest {
     }
 }
 
-fn listed(system: BatchSystem, stdout: &str) -> Vec<(String, ListedState, String)> {
+fn parse_listing(system: BatchSystem, stdout: &str) -> Vec<(String, ListedState, String)> {
     let definition = definition(system);
     let mut job = Job::new(0, request(1), None);
     job.id = Some("12.head".to_owned());
@@ -41,7 +41,7 @@ fn job(name: &str, state: ListedState, reason: &str) -> (String, ListedState, St
 }
 
 #[test]
-fn slurm_says_which_jobs_wait_run_and_have_ended() {
+fn slurm_states_and_job_ids_are_parsed() {
     let stdout = "12|PENDING|muster-p-0a-1|JobHeldUser\n13|RUNNING|muster-p-0a-2|None\n14|CANCELLED by 0|muster-p-0a-3|None\n";
     let expected = [
         job(
@@ -52,7 +52,7 @@ fn slurm_says_which_jobs_wait_run_and_have_ended() {
         job("13 muster-p-0a-2", ListedState::Running, "running"),
         job("14 muster-p-0a-3", ListedState::Ended, "cancelled by 0"),
     ];
-    assert_eq!(listed(BatchSystem::Slurm, stdout), expected);
+    assert_eq!(parse_listing(BatchSystem::Slurm, stdout), expected);
     let id = |stdout| BatchSystem::Slurm.job_id(stdout);
     let remote_id = JobId {
         number: "4711".to_owned(),
@@ -68,7 +68,7 @@ fn slurm_says_which_jobs_wait_run_and_have_ended() {
 }
 
 #[test]
-fn grid_engine_says_which_jobs_are_in_error() {
+fn grid_engine_states_are_parsed() {
     let job_list = |id, state| {
         format!(
             "<job_list state=\"x\"><JB_job_number>{id}</JB_job_number><JB_name>muster-p-0a-{id}</JB_name><state>{state}</state></job_list>"
@@ -80,7 +80,7 @@ fn grid_engine_says_which_jobs_are_in_error() {
         job("2 muster-p-0a-2", ListedState::Stuck, "error state (Eqw)"),
         job("3 muster-p-0a-3", ListedState::Waiting, "held (hqw)"),
     ];
-    assert_eq!(listed(BatchSystem::GridEngine, &stdout), expected);
+    assert_eq!(parse_listing(BatchSystem::GridEngine, &stdout), expected);
     let definition = definition(BatchSystem::GridEngine);
     let truncated = definition
         .system
@@ -89,7 +89,7 @@ fn grid_engine_says_which_jobs_are_in_error() {
 }
 
 #[test]
-fn htcondor_says_why_a_job_is_held() {
+fn htcondor_hold_reason_is_parsed() {
     let stdout = "muster-p-0a-1 7 5 Cannot open the log file\nmuster-p-0a-2 8 2 undefined\n";
     let expected = [
         job(
@@ -99,11 +99,11 @@ fn htcondor_says_why_a_job_is_held() {
         ),
         job("8 muster-p-0a-2", ListedState::Running, "runs"),
     ];
-    assert_eq!(listed(BatchSystem::HtCondor, stdout), expected);
+    assert_eq!(parse_listing(BatchSystem::HtCondor, stdout), expected);
 }
 
 #[test]
-fn jobs_of_other_systems_are_found_by_name_or_number() {
+fn custom_command_jobs_are_matched_by_name_or_id() {
     let system = BatchSystem::Command {
         submit: String::new(),
         list: String::new(),
@@ -122,7 +122,7 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
             "99 muster-p-0a-7 Q",
         ),
     ];
-    assert_eq!(listed(system.clone(), stdout), expected);
+    assert_eq!(parse_listing(system.clone(), stdout), expected);
     assert_eq!(
         system.job_id("Job <31> is submitted"),
         Some("31".to_owned().into())

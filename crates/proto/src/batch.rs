@@ -7,7 +7,7 @@ use crate::limits::{BATCH_MAX, BODY_BYTES_MAX};
 ///
 /// An item larger than the limit gets a batch of its own. Runs in linear time.
 pub fn cut<T>(items: impl IntoIterator<Item = T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
-    cut_after(BATCH_MAX, items, weight).collect()
+    split_into_batches(BATCH_MAX, items, weight).collect()
 }
 
 /// Like [`cut`], but makes smaller batches. Used for the high-volume frames that are sent for every
@@ -19,7 +19,7 @@ pub fn cut_small<T>(
     items: impl IntoIterator<Item = T>,
     weight: impl Fn(&T) -> usize,
 ) -> Vec<Vec<T>> {
-    cut_after(SMALL_BATCH_MAX, items, weight).collect()
+    split_into_batches(SMALL_BATCH_MAX, items, weight).collect()
 }
 
 /// Like [`cut`], but builds each batch only when the caller asks for it.
@@ -27,10 +27,10 @@ pub fn cut_lazily<T>(
     items: impl IntoIterator<Item = T>,
     weight: impl Fn(&T) -> usize,
 ) -> impl Iterator<Item = Vec<T>> {
-    cut_after(BATCH_MAX, items, weight)
+    split_into_batches(BATCH_MAX, items, weight)
 }
 
-fn cut_after<T>(
+fn split_into_batches<T>(
     items_max: usize,
     items: impl IntoIterator<Item = T>,
     weight: impl Fn(&T) -> usize,

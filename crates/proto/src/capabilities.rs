@@ -143,8 +143,8 @@ impl Template {
             )
             | Capabilities::COUNTED.when(!self.counted.is_empty())
             | Capabilities::LARGE_TASKS.when(self.command.argv().is_some_and(is_long))
-            | texts.map(needs_of_text).collect()
-            | needs_of_files(&self.inputs, &self.outputs)
+            | texts.map(required_for_text).collect()
+            | required_for_files(&self.inputs, &self.outputs)
             | self.body_needs
     }
 }
@@ -167,8 +167,8 @@ impl TaskBody {
             | Capabilities::LARGE_TASKS
                 .when(is_long(&self.argv) || self.dependencies.len() > FILES_PER_TASK_MAX)
             | Capabilities::DESTINATIONS.when(!self.destinations.is_empty())
-            | needs_of_text(self.argv.as_str())
-            | needs_of_files(&self.inputs, &self.outputs)
+            | required_for_text(self.argv.as_str())
+            | required_for_files(&self.inputs, &self.outputs)
     }
 }
 
@@ -183,14 +183,14 @@ fn is_long(argv: &Argv) -> bool {
     argv.as_str().len() > WORD_BYTES_MAX
 }
 
-fn needs_of_text(text: &str) -> Capabilities {
+fn required_for_text(text: &str) -> Capabilities {
     Capabilities::ESCAPED_TEXT.when(os_text::has_escapes(text))
 }
 
-fn needs_of_files(inputs: &[InputFile], outputs: &[OutputFile]) -> Capabilities {
+fn required_for_files(inputs: &[InputFile], outputs: &[OutputFile]) -> Capabilities {
     let name_needs = |name: &RelPath| {
         let is_dot_or_parent = name.levels_up() > 0 || name.as_str() == HERE;
-        needs_of_text(name.as_str()) | Capabilities::OUTER_PATHS.when(is_dot_or_parent)
+        required_for_text(name.as_str()) | Capabilities::OUTER_PATHS.when(is_dot_or_parent)
     };
     let output_needs = |output: &OutputFile| {
         let (directory, _) = output.name.as_str().rsplit_once('/').unwrap_or_default();

@@ -121,7 +121,7 @@ impl CertificateRefusal {
     /// can print.
     pub fn name_taken(name: &str) -> CertificateRefusal {
         CertificateRefusal::NotAllowed {
-            holder: JOINING.to_owned(),
+            holder: JOINING_USER_LABEL.to_owned(),
             wanted: format!(
                 "the name {name}, which is taken or reserved: choose another with --name"
             ),
@@ -130,11 +130,11 @@ impl CertificateRefusal {
 
     /// Whether the request was refused because the name is taken or reserved.
     pub fn is_name_taken(&self) -> bool {
-        matches!(self, CertificateRefusal::NotAllowed { holder, .. } if holder == JOINING)
+        matches!(self, CertificateRefusal::NotAllowed { holder, .. } if holder == JOINING_USER_LABEL)
     }
 }
 
-const JOINING: &str = "a person who joins";
+const JOINING_USER_LABEL: &str = "a person who joins";
 
 /// Asks a peer whether its list of trusted and revoked keys differs from the sender's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

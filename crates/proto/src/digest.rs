@@ -48,13 +48,13 @@ impl FromStr for Digest {
         }
         let mut bytes = [0; 32];
         for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
+            *byte = parse_hex_digit(pair[0])? << 4 | parse_hex_digit(pair[1])?;
         }
         Ok(Self(bytes))
     }
 }
 
-fn nibble(digit: u8) -> Result<u8, InvalidDigest> {
+fn parse_hex_digit(digit: u8) -> Result<u8, InvalidDigest> {
     match digit {
         b'0'..=b'9' => Ok(digit - b'0'),
         b'a'..=b'f' => Ok(digit - b'a' + 10),
@@ -79,7 +79,11 @@ mod tests {
             upper.as_str(),
             "../../../etc/passwd",
         ] {
-            assert_eq!(invalid_text.parse::<Digest>(), Err(InvalidDigest), "{invalid_text}");
+            assert_eq!(
+                invalid_text.parse::<Digest>(),
+                Err(InvalidDigest),
+                "{invalid_text}"
+            );
         }
     }
 }

@@ -177,8 +177,12 @@ impl WaitingTasks {
         }
         let typical_run_time = self.is_estimate.then_some(self.span);
         let is_too_short = |total_time: Span| {
-            outlasts(self.time_limit(), typical_run_time, total_time - age, total_time)
-                || (self.time_need).is_some_and(|need| need.exceeds(total_time - age, total_time))
+            outlasts(
+                self.time_limit(),
+                typical_run_time,
+                total_time - age,
+                total_time,
+            ) || (self.time_need).is_some_and(|need| need.exceeds(total_time - age, total_time))
         };
         if worker.time.is_some_and(is_too_short) {
             return Some(Misfit::Time);
@@ -194,10 +198,17 @@ impl WaitingTasks {
 ///
 /// Uses the task's time limit if it has one, and otherwise its typical run time. A typical run time
 /// of `total_time` or more is ignored, because this particular task may be shorter.
-pub fn outlasts(limit: Option<Span>, typical_run_time: Option<Span>, time_left: Span, total_time: Span) -> bool {
+pub fn outlasts(
+    limit: Option<Span>,
+    typical_run_time: Option<Span>,
+    time_left: Span,
+    total_time: Span,
+) -> bool {
     match limit {
         Some(limit) => limit >= time_left,
-        None => typical_run_time.is_some_and(|typical_run_time| typical_run_time < total_time && typical_run_time >= time_left),
+        None => typical_run_time.is_some_and(|typical_run_time| {
+            typical_run_time < total_time && typical_run_time >= time_left
+        }),
     }
 }
 

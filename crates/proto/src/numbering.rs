@@ -68,7 +68,8 @@ impl Numbering {
 
     /// Returns the greatest issued number that does not exceed `task`.
     pub fn last_up_to(&self, task: TaskId) -> Option<TaskId> {
-        self.range_from(task).map(|range| range.last.min(task))
+        self.range_at_or_before(task)
+            .map(|range| range.last.min(task))
     }
 
     /// Returns the greatest issued number.
@@ -78,7 +79,8 @@ impl Numbering {
 
     /// Returns the range in which a number was issued. O(log n).
     pub fn range_of(&self, task: TaskId) -> Option<&IssuedRange> {
-        self.range_from(task).filter(|range| task <= range.last)
+        self.range_at_or_before(task)
+            .filter(|range| task <= range.last)
     }
 
     /// Whether a number names a task.
@@ -112,11 +114,13 @@ impl Numbering {
     /// Returns the issued parts of a range, in order.
     pub fn issued_in(&self, (first, last): TaskRange) -> impl Iterator<Item = IssuedRange> {
         let start_index = self.issued.partition_point(|range| range.last < first);
-        let parts = self.issued[start_index..].iter().map(move |range| IssuedRange {
-            first: range.first.max(first),
-            last: range.last.min(last),
-            ..*range
-        });
+        let parts = self.issued[start_index..]
+            .iter()
+            .map(move |range| IssuedRange {
+                first: range.first.max(first),
+                last: range.last.min(last),
+                ..*range
+            });
         parts.take_while(|part| part.first <= part.last)
     }
 
@@ -149,11 +153,13 @@ impl Numbering {
             |range: &IssuedRange| range.first <= range.last && range.last <= self.last_used;
         self.issued.len() <= ISSUED_RANGES_MAX
             && self.issued.iter().all(is_used)
-            && self.issued.is_sorted_by(|previous, next| previous.last < next.first)
+            && self
+                .issued
+                .is_sorted_by(|previous, next| previous.last < next.first)
     }
 
     /// Returns the last range that begins at `task` or before.
-    fn range_from(&self, task: TaskId) -> Option<&IssuedRange> {
+    fn range_at_or_before(&self, task: TaskId) -> Option<&IssuedRange> {
         let end_index = self.issued.partition_point(|range| range.first <= task);
         self.issued[..end_index].last()
     }

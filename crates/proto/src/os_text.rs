@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_comes_back_unchanged() {
+    fn names_round_trip() {
         for bytes in [
             &b""[..],
             b"plain",

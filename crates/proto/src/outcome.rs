@@ -220,7 +220,9 @@ impl RunResult {
                 | Failure::OutputGone(_, name),
             ) => name.as_str().len(),
             Err(Failure::NoInterpreter(name)) => name.len(),
-            Err(Failure::NotStored(destination, _)) => destination.site.len() + destination.path.as_str().len(),
+            Err(Failure::NotStored(destination, _)) => {
+                destination.site.len() + destination.path.as_str().len()
+            }
             Ok(()) | Err(_) => 0,
         };
         self.worker.len()

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_on_a_disk_has_a_path() {
+    fn unusual_file_names_round_trip() {
         for name in [
             &b"caf\xe9"[..],
             b"line\nbreak",

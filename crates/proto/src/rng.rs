@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_published_sequence_of_the_generator() {
+    fn output_matches_the_reference_sequence() {
         let mut rng = Rng::new(1_234_567);
         let first: Vec<u64> = (0..3).map(|_| rng.next()).collect();
         assert_eq!(

@@ -27,6 +27,7 @@ impl ServedPeople {
             Some(submitter) => submitter == name,
             None => name == OWNER,
         };
-        (self.served.is_empty() || self.served.iter().any(is_submitter)) && !self.banned.iter().any(is_submitter)
+        (self.served.is_empty() || self.served.iter().any(is_submitter))
+            && !self.banned.iter().any(is_submitter)
     }
 }

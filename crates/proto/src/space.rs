@@ -30,9 +30,13 @@ impl StalledDisk {
     /// Creates a stall report. Truncates `dir` and replaces its control characters, so that it can
     /// be shown in a status note.
     pub fn new(dir: &str, time: Span) -> StalledDisk {
-        let printable = dir
-            .chars()
-            .map(|character| if character.is_control() { '?' } else { character });
+        let printable = dir.chars().map(|character| {
+            if character.is_control() {
+                '?'
+            } else {
+                character
+            }
+        });
         StalledDisk {
             dir: printable.take(Self::DIR_BYTES_MAX / 4).collect(),
             time,
@@ -84,7 +88,8 @@ impl DiskSpace {
     /// makes the disk run low on space.
     pub fn cache_limit(self, stored: u64) -> u64 {
         let usable_bytes = stored.saturating_add(self.free_bytes);
-        usable_bytes.saturating_sub((usable_bytes / 4).clamp(self.free_bytes_min(), RESERVE_BYTES_MAX))
+        usable_bytes
+            .saturating_sub((usable_bytes / 4).clamp(self.free_bytes_min(), RESERVE_BYTES_MAX))
     }
 
     /// Returns whether free space is below 10 % of the disk or 1 GiB, whichever is less.
@@ -102,16 +107,17 @@ impl DiskSpace {
     /// Space is kept for the output because inputs are freed only once a result is stored. A disk
     /// full of inputs would deadlock.
     pub fn has_room_for_input(self, bytes: u64) -> bool {
-        bytes.saturating_add(bytes.min(self.total_bytes / 4).min(SHORT_BYTES)) <= self.free_bytes
+        bytes.saturating_add(bytes.min(self.total_bytes / 4).min(LOW_SPACE_BYTES))
+            <= self.free_bytes
     }
 
     fn free_bytes_min(self) -> u64 {
-        (self.total_bytes / 10).min(SHORT_BYTES)
+        (self.total_bytes / 10).min(LOW_SPACE_BYTES)
     }
 }
 
 /// A large disk is short of space when it has fewer free bytes than this.
-const SHORT_BYTES: u64 = 1 << 30;
+const LOW_SPACE_BYTES: u64 = 1 << 30;
 
 /// The upper limit on the free space that a cache must leave.
 const RESERVE_BYTES_MAX: u64 = 50 << 30;

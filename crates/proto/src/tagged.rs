@@ -306,22 +306,22 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Default, PartialEq)]
-    struct Today {
+    struct CurrentVersion {
         number: u32,
     }
-    tagged_fields!(Today {
+    tagged_fields!(CurrentVersion {
         fixed: [number],
         required: [],
         ignorable: [],
     });
 
     #[derive(Debug, Default, PartialEq)]
-    struct Later {
+    struct FutureVersion {
         number: u32,
         nodes: Option<u32>,
         comment: String,
     }
-    tagged_fields!(Later {
+    tagged_fields!(FutureVersion {
         fixed: [number],
         required: [nodes],
         ignorable: [comment],
@@ -335,29 +335,35 @@ mod tests {
 
     #[test]
     fn a_reader_skips_an_ignorable_field_and_names_a_required_one() {
-        let mut extended = Later {
+        let mut extended = FutureVersion {
             number: 7,
             nodes: None,
             comment: "new".to_owned(),
         };
-        assert_eq!(read(&bytes_of(&[&extended])), Ok([Today { number: 7 }]));
+        assert_eq!(
+            read(&bytes_of(&[&extended])),
+            Ok([CurrentVersion { number: 7 }])
+        );
         extended.nodes = Some(2);
         let bytes = bytes_of(&extended);
         assert_eq!(
-            read::<Today>(&bytes),
+            read::<CurrentVersion>(&bytes),
             Err(DecodeError::UnknownField("nodes".to_owned()))
         );
-        assert_eq!(read::<Today>(&bytes[..3]), Err(DecodeError::Malformed));
+        assert_eq!(
+            read::<CurrentVersion>(&bytes[..3]),
+            Err(DecodeError::Malformed)
+        );
         assert_eq!(read(&bytes), Ok(extended));
     }
 
     #[test]
     fn a_field_that_the_writer_lacks_has_its_default() {
-        let extended = Later {
+        let extended = FutureVersion {
             number: 7,
-            ..Later::default()
+            ..FutureVersion::default()
         };
         assert_eq!(bytes_of(&extended), [7, 0]);
-        assert_eq!(read(&bytes_of(&Today { number: 7 })), Ok(extended));
+        assert_eq!(read(&bytes_of(&CurrentVersion { number: 7 })), Ok(extended));
     }
 }

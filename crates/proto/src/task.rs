@@ -254,7 +254,7 @@ pub const SLOT_MARK: char = '\u{ee00}';
 pub const GRACE_DEFAULT: Span = Span::secs(10);
 
 /// Task listings omit this argument of a function call and everything after it.
-const UNLISTED: &str = "--data";
+const FIRST_HIDDEN_ARG: &str = "--data";
 
 impl Command {
     /// Returns the command line that listings show for a task whose body has the arguments `task_argv`.
@@ -265,7 +265,7 @@ impl Command {
         if !matches!(self, Command::Call(_)) {
             return task_argv.shortened();
         }
-        let args = Vec::from_iter(task_argv.iter().take_while(|arg| *arg != UNLISTED));
+        let args = Vec::from_iter(task_argv.iter().take_while(|arg| *arg != FIRST_HIDDEN_ARG));
         Argv::new(&args).unwrap_or_default().shortened()
     }
 
@@ -324,7 +324,9 @@ impl Argv {
             return self.clone();
         }
         let mut ends = (0..=WORD_BYTES_MAX - 4).rev();
-        let end = ends.find(|offset| self.0.is_char_boundary(*offset)).unwrap_or(0);
+        let end = ends
+            .find(|offset| self.0.is_char_boundary(*offset))
+            .unwrap_or(0);
         Self(format!("{}\0...", &self.0[..end]).into())
     }
 
@@ -667,7 +669,8 @@ impl TaskBody {
     /// Returns the run time that the task's checkpoint holds.
     #[inline]
     pub fn saved_time(&self) -> Span {
-        self.checkpoint().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
+        self.checkpoint()
+            .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
     }
 
     /// Returns a cheap upper bound on the encoded size in bytes, which is used to split batches.

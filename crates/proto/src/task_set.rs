@@ -168,7 +168,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn ranges_behave_as_their_single_tasks() {
+    fn range_queries_match_a_plain_set() {
         let mut rng = Rng::new(1);
         let mut random_range = |length| {
             let first = rng.between(2, 100);

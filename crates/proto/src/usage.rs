@@ -123,7 +123,9 @@ impl UsageTable {
     /// new and fit within `USAGE_ROWS_MAX`.
     pub fn accepts(&self, row: &UsageRow) -> bool {
         self.get(&row.account, row.hour)
-            .map_or(self.row_count < USAGE_ROWS_MAX, |recorded| recorded < row.usage)
+            .map_or(self.row_count < USAGE_ROWS_MAX, |recorded| {
+                recorded < row.usage
+            })
     }
 
     /// Returns each account's usage from `hour` onwards.

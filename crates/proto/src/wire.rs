@@ -167,7 +167,9 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::Speculate
         | FrameKind::Revise
         | FrameKind::Recall => is_parent,
-        FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => is_child,
+        FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => {
+            is_child
+        }
         FrameKind::RaiseEpoch | FrameKind::Activity => is_child,
         FrameKind::DescribeQueue
         | FrameKind::QueryStates

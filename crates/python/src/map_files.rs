@@ -46,7 +46,9 @@ impl MapFiles {
     #[new]
     fn new(pattern: Py<Pattern>, outputs: Vec<PathBuf>, in_place: bool) -> PyResult<MapFiles> {
         let mut declared = DeclaredOutputs::default();
-        outputs.iter().for_each(|name| declared.add(&text_of(name)));
+        outputs
+            .iter()
+            .for_each(|name| declared.add(&encode_path(name)));
         let entries = if in_place {
             LocalEntries::none()
         } else {
@@ -56,7 +58,7 @@ impl MapFiles {
             pattern,
             files: CommandFiles::new(entries, Syntax::Python),
             outputs: declared,
-            directory: Some(text_of(&std::env::current_dir()?)).filter(|_| !in_place),
+            directory: Some(encode_path(&std::env::current_dir()?)).filter(|_| !in_place),
             shared: Vec::new(),
             sent: Vec::new(),
             sample: Vec::new(),
@@ -79,7 +81,7 @@ impl MapFiles {
         let mut paths = Vec::from_iter(
             inputs
                 .iter()
-                .flat_map(|input| self.files.expand(&text_of(&input.0))),
+                .flat_map(|input| self.files.expand(&encode_path(&input.0))),
         );
         let names: SentFiles = inputs.iter().map(|(_, name)| name).collect();
         let mut sent = names.clone();
@@ -93,7 +95,8 @@ impl MapFiles {
         }
         let task_files = self.files.own(command, &row, &sandbox_row, &declared);
         sent.extend(
-            task_files.iter()
+            task_files
+                .iter()
                 .flat_map(|file| [file.path.as_str(), file.name.as_str()]),
         );
         self.sent.push(sent);
@@ -119,7 +122,7 @@ impl MapFiles {
         let arguments = relative_words(self.pattern.get().command.shared_words());
         let explicit = shared_inputs
             .iter()
-            .flat_map(|input| self.files.expand(&text_of(input)));
+            .flat_map(|input| self.files.expand(&encode_path(input)));
         let shared = Vec::from_iter(arguments.chain(explicit));
         let is_declared = |path: &str| {
             self.directory.is_none()
@@ -143,10 +146,10 @@ impl MapFiles {
         self.directory.as_ref()?;
         let mut sent = self.shared_files();
         sent.extend(self.sent.iter().flat_map(SentFiles::paths));
-        sent.extend(results.iter().map(|path| text_of(path)));
+        sent.extend(results.iter().map(|path| encode_path(path)));
         let detected = self.shared.iter().map(|file| file.path.clone());
         let shared = detected
-            .chain(shared_inputs.iter().map(|path| text_of(path)))
+            .chain(shared_inputs.iter().map(|path| encode_path(path)))
             .collect();
         SandboxNotice {
             syntax: Syntax::Python,
@@ -213,13 +216,14 @@ impl TaskFacts for MapTask<'_> {
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {
         let (shared, task_files) = (self.files.shared_files(), self.files.sent.get(self.at));
-        let is_sent =
-            |path: &str| shared.overlaps(path) || task_files.is_some_and(|sent| sent.overlaps(path));
+        let is_sent = |path: &str| {
+            shared.overlaps(path) || task_files.is_some_and(|sent| sent.overlaps(path))
+        };
         paths.retain(|path| !is_sent(path) && !self.files.outputs.has_name(path));
     }
 }
 
-fn text_of(path: &std::path::Path) -> String {
+fn encode_path(path: &std::path::Path) -> String {
     os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
 }
 

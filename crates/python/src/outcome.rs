@@ -222,13 +222,13 @@ impl Outcome {
     /// All that was written to standard output.
     #[getter]
     fn stdout<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
-        read(py, &self.0.downloaded.stdout)
+        read_stream(py, &self.0.downloaded.stdout)
     }
 
     /// All that was written to standard error.
     #[getter]
     fn stderr<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
-        read(py, &self.0.downloaded.stderr)
+        read_stream(py, &self.0.downloaded.stderr)
     }
 
     fn __repr__(&self) -> String {
@@ -258,7 +258,7 @@ pub fn find_matches(
     Ok(py.detach(|| output.find_matches(&directory))?)
 }
 
-fn read<'py>(py: Python<'py>, contents: &StreamContents) -> PyResult<Bound<'py, PyBytes>> {
+fn read_stream<'py>(py: Python<'py>, contents: &StreamContents) -> PyResult<Bound<'py, PyBytes>> {
     match contents {
         StreamContents::Memory(bytes) => Ok(PyBytes::new(py, bytes)),
         StreamContents::File(_) | StreamContents::Spooled(_) => {

@@ -46,7 +46,7 @@ impl Manager {
 
     fn submit(&self, py: Python<'_>, fields: &Bound<'_, PyAny>) -> PyResult<(u64, Amounts)> {
         let spec = parse_spec(fields)?;
-        self.call(py, |manager| manager.submit(spec))
+        self.try_with_manager(py, |manager| manager.submit(spec))
     }
 
     /// Appends the report of a task to `reports`, where no signal can lose it. Returns whether there was a task to wait for.
@@ -83,7 +83,7 @@ impl Manager {
         } else {
             StatsScope::Master
         };
-        let stats = self.call(py, |manager| {
+        let stats = self.try_with_manager(py, |manager| {
             manager.stats(category.map_or(default_scope, StatsScope::Category))
         })?;
         Ok(stats.to_json().to_string())
@@ -102,73 +102,73 @@ impl Manager {
             "max" => rules::Bound::Max,
             _ => return Err(value_error("the bound must be min, first or max")),
         };
-        self.with(py, |manager| {
+        self.with_manager(py, |manager| {
             manager.settings.set_bound(category, bound, &amounts)
         })
     }
 
     fn hungry(&self, py: Python<'_>) -> PyResult<u64> {
-        self.call(py, |manager| manager.hungry())
+        self.try_with_manager(py, |manager| manager.hungry())
     }
 
     fn task_state(&self, py: Python<'_>, id: u64) -> PyResult<i32> {
-        self.call(py, |manager| manager.task_state(id))
+        self.try_with_manager(py, |manager| manager.task_state(id))
     }
 
     fn status(&self, py: Python<'_>, request: &str) -> PyResult<String> {
-        self.call(py, |manager| Ok(manager.status(request)?.to_string()))
+        self.try_with_manager(py, |manager| Ok(manager.status(request)?.to_string()))
     }
 
     fn workers_by_cores(&self, py: Python<'_>) -> PyResult<BTreeMap<u64, u64>> {
-        self.call(py, |manager| manager.workers_by_cores())
+        self.try_with_manager(py, |manager| manager.workers_by_cores())
     }
 
     fn workers_named(&self, py: Python<'_>, name: &str) -> PyResult<usize> {
-        self.call(py, |manager| manager.workers_named(name))
+        self.try_with_manager(py, |manager| manager.workers_named(name))
     }
 
     fn set_name(&self, py: Python<'_>, name: String) -> PyResult<()> {
-        self.call(py, |manager| manager.restart(ListenerChange::Name(name)))
+        self.try_with_manager(py, |manager| manager.restart(ListenerChange::Name(name)))
     }
 
     fn set_password(&self, py: Python<'_>, password: Vec<u8>) -> PyResult<()> {
-        self.call(py, |manager| {
+        self.try_with_manager(py, |manager| {
             manager.restart(ListenerChange::Password(password))
         })
     }
 
     fn set_catalog(&self, py: Python<'_>, addresses: String) -> PyResult<()> {
-        self.call(py, |manager| {
+        self.try_with_manager(py, |manager| {
             manager.restart(ListenerChange::Catalog(addresses))
         })
     }
 
     fn block(&self, py: Python<'_>, host: String, seconds: f64) -> PyResult<()> {
-        self.call(py, |manager| manager.listener.block(host, seconds))
+        self.try_with_manager(py, |manager| manager.listener.block(host, seconds))
     }
 
     fn unblock(&self, py: Python<'_>, host: Option<&str>) -> PyResult<()> {
-        self.call(py, |manager| manager.listener.unblock(host))
+        self.try_with_manager(py, |manager| manager.listener.unblock(host))
     }
 
     fn open_stats_log(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        self.call(py, |manager| Ok(manager.logs.open_stats(&path)?))
+        self.try_with_manager(py, |manager| Ok(manager.logs.open_stats(&path)?))
     }
 
     fn open_transactions_log(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        self.call(py, |manager| Ok(manager.logs.open_transactions(&path)?))
+        self.try_with_manager(py, |manager| Ok(manager.logs.open_transactions(&path)?))
     }
 
     fn set_algorithm(&self, py: Python<'_>, algorithm: i32) -> PyResult<()> {
-        self.call(py, |manager| manager.settings.set_algorithm(algorithm))
+        self.try_with_manager(py, |manager| manager.settings.set_algorithm(algorithm))
     }
 
     fn set_task_order(&self, py: Python<'_>, order: i32) -> PyResult<()> {
-        self.call(py, |manager| manager.settings.set_task_order(order))
+        self.try_with_manager(py, |manager| manager.settings.set_task_order(order))
     }
 
     fn set_mode(&self, py: Python<'_>, category: String, mode: i32) -> PyResult<()> {
-        self.call(py, |manager| manager.settings.set_mode(category, mode))
+        self.try_with_manager(py, |manager| manager.settings.set_mode(category, mode))
     }
 
     fn set_fast_abort(
@@ -177,52 +177,52 @@ impl Manager {
         category: Option<String>,
         multiplier: f64,
     ) -> PyResult<()> {
-        self.with(py, |manager| {
+        self.with_manager(py, |manager| {
             manager.settings.set_fast_abort(category, multiplier)
         })
     }
 
     fn set_max_concurrent(&self, py: Python<'_>, category: &str, most: i64) -> PyResult<()> {
-        self.with(py, |manager| manager.set_max_concurrent(category, most))
+        self.with_manager(py, |manager| manager.set_max_concurrent(category, most))
     }
 
     fn tune(&self, py: Python<'_>, name: &str, value: f64) -> PyResult<bool> {
-        self.with(py, |manager| manager.settings.tune(name, value))
+        self.with_manager(py, |manager| manager.settings.tune(name, value))
     }
 
     fn raise_next_id(&self, py: Python<'_>, least: i64) -> PyResult<u64> {
-        self.with(py, |manager| manager.raise_next_id(least))
+        self.with_manager(py, |manager| manager.raise_next_id(least))
     }
 
     fn cancel(&self, py: Python<'_>, id: u64) -> PyResult<bool> {
-        self.with(py, |manager| manager.cancel(id))
+        self.with_manager(py, |manager| manager.cancel(id))
     }
 
     fn name(&self, py: Python<'_>) -> PyResult<Option<String>> {
-        self.with(py, |manager| manager.listener.name.clone())
+        self.with_manager(py, |manager| manager.listener.name.clone())
     }
 
     fn project(&self, py: Python<'_>) -> PyResult<String> {
-        self.with(py, |manager| manager.listener.settings.project.clone())
+        self.with_manager(py, |manager| manager.listener.settings.project.clone())
     }
 
     fn keys(&self, py: Python<'_>) -> PyResult<Option<PathBuf>> {
-        self.with(py, |manager| manager.listener.settings.keys.clone())
+        self.with_manager(py, |manager| manager.listener.settings.keys.clone())
     }
 
     fn core(&self, py: Python<'_>) -> PyResult<Core> {
-        self.with(py, |manager| Core(Arc::clone(&manager.listener.queue)))
+        self.with_manager(py, |manager| Core(Arc::clone(&manager.listener.queue)))
     }
 
     /// Does nothing in a forked process.
     fn close(&self, py: Python<'_>) {
-        self.with(py, rules::Manager::close).ok();
+        self.with_manager(py, rules::Manager::close).ok();
     }
 }
 
 impl Manager {
     /// Calls `call` with the manager locked and the GIL released.
-    fn with<T: Send>(
+    fn with_manager<T: Send>(
         &self,
         py: Python<'_>,
         call: impl Send + FnOnce(&mut rules::Manager) -> T,
@@ -231,13 +231,13 @@ impl Manager {
             .map_err(to_python)
     }
 
-    /// Like `with`, for a call that may fail.
-    fn call<T: Send>(
+    /// Like `with_manager`, for a call that may fail.
+    fn try_with_manager<T: Send>(
         &self,
         py: Python<'_>,
         call: impl Send + FnOnce(&mut rules::Manager) -> Result<T, CallError>,
     ) -> PyResult<T> {
-        self.with(py, call)?.map_err(to_python)
+        self.with_manager(py, call)?.map_err(to_python)
     }
 }
 

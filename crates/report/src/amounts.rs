@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_short_and_right() {
+    fn formats_counts_sizes_and_durations() {
         assert_eq!(
             [count(7), count(5000), count(283_830)],
             ["7", "5000", "283 830"]

@@ -152,7 +152,7 @@ impl History {
                 self.add_submitted(new_retries.count() as u64, *retried_ms);
             }
             Event::AttemptRepeated { cause, .. } => {
-                *bounded(&mut self.repeated, cause.clone(), CAUSES_MAX) += 1;
+                *bounded_entry(&mut self.repeated, cause.clone(), CAUSES_MAX) += 1;
             }
             Event::SlotsChanged {
                 site,
@@ -227,9 +227,9 @@ impl History {
             let is_done = record.state == TaskState::Done;
             self.buckets.add_ended(ended_ms, wall_ms, is_done);
         }
-        let sites = bounded(&mut self.sites, record.site.clone(), GROUPS_MAX);
+        let sites = bounded_entry(&mut self.sites, record.site.clone(), GROUPS_MAX);
         sites.add(record, core_s);
-        let categories = bounded(&mut self.categories, record.category.clone(), GROUPS_MAX);
+        let categories = bounded_entry(&mut self.categories, record.category.clone(), GROUPS_MAX);
         categories.add(record, core_s);
         self.people.add_ended(record, core_s);
         self.failures.add_ended(record);
@@ -242,7 +242,8 @@ impl History {
                 record.host,
                 record.shown_command().join(" ")
             );
-            self.slowest.push(Reverse((wall_ms, record.task.0, description)));
+            self.slowest
+                .push(Reverse((wall_ms, record.task.0, description)));
             if self.slowest.len() > SLOWEST_MAX {
                 self.slowest.pop();
             }
@@ -254,11 +255,13 @@ impl History {
         let mut slowest: Vec<&(u64, u64, String)> =
             self.slowest.iter().map(|slow| &slow.0).collect();
         slowest.sort_by_key(|(wall_ms, task, _)| (Reverse(*wall_ms), *task));
-        let tasks = slowest.into_iter().map(|(wall_ms, task, description)| SlowTask {
-            task: *task,
-            wall_ms: *wall_ms,
-            what: description.clone(),
-        });
+        let tasks = slowest
+            .into_iter()
+            .map(|(wall_ms, task, description)| SlowTask {
+                task: *task,
+                wall_ms: *wall_ms,
+                what: description.clone(),
+            });
         tasks.collect()
     }
 
@@ -377,7 +380,11 @@ impl Work {
 }
 
 /// Returns the entry for `key`, or the shared `OTHERS` entry if the map already has `max_keys`.
-fn bounded<V: Default>(map: &mut BTreeMap<String, V>, key: String, max_keys: usize) -> &mut V {
+fn bounded_entry<V: Default>(
+    map: &mut BTreeMap<String, V>,
+    key: String,
+    max_keys: usize,
+) -> &mut V {
     let key = if map.len() < max_keys || map.contains_key(&key) {
         key
     } else {

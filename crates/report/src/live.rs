@@ -85,8 +85,8 @@ impl LiveProject {
     /// Replaces the full status.
     pub fn set_status(&mut self, status: StatusReply) {
         let overview_notes = &self.overview.status.notes;
-        let extra_notes =
-            (status.notes.iter()).filter(|note| !overview_notes.iter().any(|known| known.is_like(note)));
+        let extra_notes = (status.notes.iter())
+            .filter(|note| !overview_notes.iter().any(|known| known.is_like(note)));
         self.site_notes = extra_notes.cloned().collect();
         self.status = status;
     }
@@ -131,8 +131,11 @@ impl LiveProject {
 
     fn notes(&self) -> impl Iterator<Item = &Sentence<Note>> {
         let overview_notes = &self.overview.status.notes;
-        overview_notes.iter()
-            .chain(self.site_notes.iter().filter(|note| !overview_notes.contains(note)))
+        overview_notes.iter().chain(
+            self.site_notes
+                .iter()
+                .filter(|note| !overview_notes.contains(note)),
+        )
     }
 
     /// Returns the polling interval for the full status. Each poll causes a packet on every link of
@@ -159,7 +162,7 @@ impl LiveProject {
             let age_ms = now_ms.saturating_sub(sample.at_ms);
             let ended = finished(&phases).saturating_sub(finished(&sample.phases));
             window = Some((age_ms, ended));
-            if age_ms >= RATE_MS && ended >= RATE_TASKS {
+            if age_ms >= RATE_WINDOW_MS && ended >= RATE_TASKS {
                 break;
             }
         }
@@ -209,7 +212,10 @@ impl LiveProject {
             (submit.open > 0 && ended > 0).then(|| submit.open as f64 * age_s / ended as f64)?;
         // The submit's mean rate includes the initial wait for workers and can be too pessimistic,
         // so cap the estimate at the estimate for the whole project.
-        Some(self.expected_s().map_or(submit_s, |project_s| submit_s.min(project_s)))
+        Some(
+            self.expected_s()
+                .map_or(submit_s, |project_s| submit_s.min(project_s)),
+        )
     }
 }
 
@@ -218,7 +224,7 @@ pub fn describe_phases(phases: &PhaseCounts) -> String {
     // Omit an empty waiting phase, because "0 waiting for tasks, 35 queued" looks contradictory.
     let shown = phases.shown().filter(|entry| *entry != (Phase::Waiting, 0));
     let shown = shown.map(|(phase, tasks)| (phase.label(), tasks));
-    let forgotten = (phases.forgotten > 0).then_some((FORGOTTEN, phases.forgotten));
+    let forgotten = (phases.forgotten > 0).then_some((UNKNOWN_OUTCOME_LABEL, phases.forgotten));
     let parts = shown
         .chain(forgotten)
         .map(|(label, tasks)| format!("{} {label}", count(tasks)));
@@ -226,7 +232,7 @@ pub fn describe_phases(phases: &PhaseCounts) -> String {
 }
 
 /// The label for ended tasks whose outcome is no longer known.
-const FORGOTTEN: &str = "ended with an unknown result";
+const UNKNOWN_OUTCOME_LABEL: &str = "ended with an unknown result";
 /// Minimum polling interval. An unresponsive peer is detected by the third poll, so within two
 /// seconds.
 const INTERVAL_MIN_MS: u64 = 400;
@@ -236,5 +242,5 @@ const INTERVAL_MAX_MS: u64 = 120_000;
 /// The longest interval that one overview covers: twice the master's sampling interval.
 const SPAN_MAX_MS: u64 = 120_000;
 /// The rate is measured over at least this long and at least `RATE_TASKS` tasks.
-const RATE_MS: u64 = 60_000;
+const RATE_WINDOW_MS: u64 = 60_000;
 const RATE_TASKS: u64 = 10;

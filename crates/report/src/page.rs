@@ -25,7 +25,7 @@ pub fn page(title: &str, lead: &str, sections: impl IntoIterator<Item = Markup>)
         meta("color-scheme", "light dark"),
         meta("referrer", "no-referrer"),
         tag("title").text(title),
-        tag("style").rules(RULES),
+        tag("style").rules(STYLESHEET),
     ]);
     let header = tag("header").holding([tag("h1").text(title), tag("p").text(lead)]);
     let body = tag("body").holding([header, tag("main").holding(sections)]);
@@ -66,7 +66,7 @@ pub fn live_page(title: &str, navigation: Markup, sections: Markup) -> String {
 }
 
 /// The style sheet shared by all pages.
-pub const STYLES: &str = RULES;
+pub const STYLES: &str = STYLESHEET;
 
 /// Renders a section with a heading, which screen readers use for navigation.
 pub fn section(heading: &str, parts: impl IntoIterator<Item = Markup>) -> Markup {
@@ -129,7 +129,7 @@ impl CheckResult {
 const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'";
 
-const RULES: &str = include_str!("page.css");
+const STYLESHEET: &str = include_str!("page.css");
 
 #[cfg(test)]
 mod tests {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_are_words_and_not_only_colours() {
+    fn check_results_have_text_labels() {
         let list = checks([(CheckResult::NotOk, "energy rises")]);
         assert!(
             list.as_str().contains("<b>not ok</b>\n energy rises"),

@@ -50,7 +50,7 @@ impl Table {
                 .next();
             first_char.is_none_or(|character| character.is_ascii_digit() || character == '\u{2013}')
         };
-        if cells().any(|cell| cell.chars().count() > WORDS_MIN) {
+        if cells().any(|cell| cell.chars().count() > PROSE_CHARS_MIN) {
             ColumnKind::Words
         } else if cells().all(is_number) {
             ColumnKind::Numbers
@@ -150,7 +150,7 @@ impl ColumnKind {
 }
 
 /// A cell with more characters than this is prose, not a number with a unit.
-const WORDS_MIN: usize = 24;
+const PROSE_CHARS_MIN: usize = 24;
 
 #[cfg(test)]
 mod tests {

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_fit_what_a_terminal_shows() {
+    fn columns_are_sized_by_display_width() {
         let mut table = TextTable::new([Left, Right, Left]);
         table.row([&"site", &"cores", &"foremen"]);
         table.row([&"日本", &7, &""]);

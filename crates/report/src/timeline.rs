@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_whose_result_was_late_is_at_its_own_time() {
+    fn late_result_is_drawn_at_the_time_the_task_ran() {
         let mut timeline = Timeline::default();
         for times in [
             r#""ended_ms":3000"#,
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_at_the_same_time_are_in_rows_of_their_own() {
+    fn concurrent_runs_get_separate_rows() {
         let mut timeline = Timeline::default();
         for (task, ended_ms) in [(1, 3_000), (2, 3_500), (3, 6_000)] {
             timeline.add_line(&format!(

@@ -64,7 +64,7 @@ pub struct Alignment {
 }
 
 impl AlignmentStep {
-    fn of(code: u8) -> AlignmentStep {
+    fn from_code(code: u8) -> AlignmentStep {
         match code {
             0 => AlignmentStep::Both,
             1 => AlignmentStep::First,
@@ -75,7 +75,7 @@ impl AlignmentStep {
 }
 
 /// Traces an alignment back from the cell `end`.
-fn trace(
+fn trace_back(
     [first, second]: [&[u8]; 2],
     end: [usize; 2],
     score: i32,
@@ -129,7 +129,8 @@ fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
             width: band,
         } => {
             let range = |middle: i32, max: usize| {
-                [middle - band, middle + band].map(|position| position.clamp(0, max as i32) as usize)
+                [middle - band, middle + band]
+                    .map(|position| position.clamp(0, max as i32) as usize)
             };
             let (w, h) = (width as i32, height as i32);
             [range(w - offset, height), range(h + offset, width)]
@@ -160,7 +161,7 @@ fn best_end(
 }
 
 /// The score of cells outside the band, low enough that no good alignment passes through them.
-const OUTSIDE: i32 = -32_668;
+const OUT_OF_BAND_SCORE: i32 = -32_668;
 
 #[cfg(test)]
 mod tests;

@@ -70,7 +70,7 @@ impl Pieces {
             });
             let kmer = codes.fold(0_u64, |kmer, code| kmer << 2 | code);
             self.repeats
-                .insert(self.least(kmer, self.complement(kmer)).0);
+                .insert(self.canonical(kmer, self.complement(kmer)).0);
         }
         Ok(())
     }
@@ -86,13 +86,13 @@ impl Pieces {
 
     /// Returns a k-mer's sort key. Every other base is inverted, so that homopolymers do not sort
     /// first.
-    fn value(&self, kmer: u64) -> u64 {
+    fn sort_key(&self, kmer: u64) -> u64 {
         (kmer ^ ODD_BASES) & self.mask()
     }
 
     /// Returns the canonical k-mer, and whether it is the reverse complement.
-    fn least(&self, kmer: u64, complement: u64) -> (u64, bool) {
-        if self.value(kmer) < self.value(complement) {
+    fn canonical(&self, kmer: u64, complement: u64) -> (u64, bool) {
+        if self.sort_key(kmer) < self.sort_key(complement) {
             (kmer, false)
         } else {
             (complement, true)
@@ -122,14 +122,14 @@ impl Pieces {
             let Some(start) = (position + 1).checked_sub(length) else {
                 continue;
             };
-            let (chosen, is_reverse) = self.least(kmer, complement);
+            let (chosen, is_reverse) = self.canonical(kmer, complement);
             let minimizer = Minimizer {
                 piece: chosen,
                 read: number,
                 is_reverse,
                 start: start as u32,
             };
-            let value = self.value(chosen);
+            let value = self.sort_key(chosen);
             if window.len() == self.window {
                 window.pop_front();
             }
@@ -293,10 +293,18 @@ mod tests {
     fn reads_that_overlap_are_found_with_their_direction() {
         let reads = reads();
         let candidate_pairs = candidates(&reads, &[], &pieces());
-        let pairs: Vec<(u32, u32)> = candidate_pairs.iter().map(|pair| (pair.first, pair.second)).collect();
-        let pairs_at_distance = |distance| (0..36 - distance).map(move |first| (first, first + distance));
+        let pairs: Vec<(u32, u32)> = candidate_pairs
+            .iter()
+            .map(|pair| (pair.first, pair.second))
+            .collect();
+        let pairs_at_distance =
+            |distance| (0..36 - distance).map(move |first| (first, first + distance));
         // Overlaps of 100 and 150 bases are found, and disjoint reads are not paired.
-        assert!(pairs_at_distance(1).chain(pairs_at_distance(2)).all(|pair| pairs.contains(&pair)));
+        assert!(
+            pairs_at_distance(1)
+                .chain(pairs_at_distance(2))
+                .all(|pair| pairs.contains(&pair))
+        );
         assert!(pairs.iter().all(|(first, second)| second - first < 4));
         for pair in &candidate_pairs {
             let strands = [pair.first, pair.second].map(|read| read.is_multiple_of(3));

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
     use crate::reads::{read_fasta, write_packed};
 
-    fn aligned(format: Format, kind: Kind) -> String {
+    fn align_example(format: Format, kind: Kind) -> String {
         let mut fasta = &b">one\nCATGCATTGGCAACGT\n>two\nGGCAACGTTTAACCGG\n"[..];
         let mut list = Vec::new();
         let first = read_fasta(&mut fasta).unwrap().unwrap();
@@ -175,19 +175,19 @@ mod tests {
     }
 
     #[test]
-    fn an_overlap_is_written_for_the_assembler() {
+    fn overlap_is_written_in_celera_formats() {
         let message = "[\n{OVL\nafr:one\nbfr:two\nori:N\nolt:D\nahg:8\nbhg:8\nqua:0.000000\nmno:7\nmxo:16\npct:0\n}\n]\n";
-        assert_eq!(aligned(Format::Messages, Kind::Ends), message);
-        assert_eq!(aligned(Format::Messages, Kind::Band), message);
+        assert_eq!(align_example(Format::Messages, Kind::Ends), message);
+        assert_eq!(align_example(Format::Messages, Kind::Band), message);
         assert_eq!(
-            aligned(Format::Lines, Kind::Parts),
+            align_example(Format::Lines, Kind::Parts),
             "[\none two N 8 8 0.0 0.0\n]\n"
         );
     }
 
     #[test]
     fn alignment_format_prints_both_reads() {
-        let text = aligned(Format::Alignments, Kind::Ends);
+        let text = align_example(Format::Alignments, Kind::Ends);
         assert!(
             text.contains("CATGCATTGGCAACGT********\n********GGCAACGTTTAACCGG\n"),
             "{text}"

@@ -44,7 +44,7 @@ pub const LETTERS: [u8; 4] = *b"CATG";
 /// # Errors
 /// Fails if the input cannot be read or is not FASTA.
 pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> {
-    let Some((name, metadata)) = read_first_line(input)? else {
+    let Some((name, metadata)) = read_header(input)? else {
         return Ok(None);
     };
     let (mut bases, mut line) = (Vec::new(), Vec::new());
@@ -67,7 +67,7 @@ pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> 
                     letter.escape_ascii().to_string(),
                 )
             };
-            bases.push(code(*letter).ok_or_else(unknown)?);
+            bases.push(base_code(*letter).ok_or_else(unknown)?);
         }
     }
     Ok(Some(Read {
@@ -82,7 +82,7 @@ pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> 
 /// # Errors
 /// Fails if the input cannot be read or does not contain packed reads.
 pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> {
-    let Some((name, rest)) = read_first_line(input)? else {
+    let Some((name, rest)) = read_header(input)? else {
         return Ok(None);
     };
     let damaged = || ReadsError::Damaged(String::from_utf8_lossy(&name).into_owned());
@@ -149,10 +149,10 @@ pub fn write_packed(
 }
 
 /// A read's name, and the rest of its header line.
-type FirstLine = (Vec<u8>, Vec<u8>);
+type Header = (Vec<u8>, Vec<u8>);
 
 /// Parses the next header line, skipping blank lines and comments.
-fn read_first_line(input: &mut impl BufRead) -> Result<Option<FirstLine>, ReadsError> {
+fn read_header(input: &mut impl BufRead) -> Result<Option<Header>, ReadsError> {
     let mut line = Vec::new();
     while line.is_empty() {
         if input.read_until(b'\n', &mut line)? == 0 {
@@ -174,14 +174,14 @@ fn read_first_line(input: &mut impl BufRead) -> Result<Option<FirstLine>, ReadsE
             Ok(Some((name.to_vec(), rest.trim_ascii_start().to_vec())))
         }
         None => {
-            let start = &line[..line.len().min(START_SHOWN)];
+            let start = &line[..line.len().min(QUOTED_BYTES_MAX)];
             let start = String::from_utf8_lossy(start).into_owned();
             Err(ReadsError::Start(start.escape_debug().to_string()))
         }
     }
 }
 
-fn code(letter: u8) -> Option<u8> {
+fn base_code(letter: u8) -> Option<u8> {
     match letter.to_ascii_uppercase() {
         b'C' => Some(0),
         b'A' => Some(1),
@@ -191,7 +191,7 @@ fn code(letter: u8) -> Option<u8> {
 }
 
 /// Returns the byte offset and bit shift of the base at index `base` in the packed data.
-fn place(base: usize) -> (usize, usize) {
+fn bit_position(base: usize) -> (usize, usize) {
     let is_low = usize::from(base % 8 < 4);
     (base / 8 * 2 + is_low, 6 - base % 4 * 2)
 }
@@ -199,7 +199,7 @@ fn place(base: usize) -> (usize, usize) {
 fn pack(bases: &[u8]) -> Vec<u8> {
     let mut packed = vec![0; bases.len().div_ceil(8) * 2];
     for (index, base) in bases.iter().enumerate() {
-        let (byte, shift) = place(index);
+        let (byte, shift) = bit_position(index);
         packed[byte] |= base << shift;
     }
     packed
@@ -207,20 +207,20 @@ fn pack(bases: &[u8]) -> Vec<u8> {
 
 fn unpack(packed: &[u8], count: usize) -> Vec<u8> {
     let base = |index| {
-        let (byte, shift) = place(index);
+        let (byte, shift) = bit_position(index);
         packed[byte] >> shift & 3
     };
     (0..count).map(base).collect()
 }
 
 /// How many bytes of an invalid header are quoted in the error.
-const START_SHOWN: usize = 20;
+const QUOTED_BYTES_MAX: usize = 20;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn fasta(text: &str) -> Result<Vec<Read>, ReadsError> {
+    fn parse_fasta(text: &str) -> Result<Vec<Read>, ReadsError> {
         let mut input = text.as_bytes();
         let mut reads = Vec::new();
         while let Some(read) = read_fasta(&mut input)? {
@@ -230,22 +230,26 @@ mod tests {
     }
 
     #[test]
-    fn fasta_has_bases_on_several_lines_and_any_letters() {
-        let reads = fasta(">a one two\r\nCATG\r\nnn\n\n>b\ncc").unwrap();
+    fn fasta_parser_accepts_common_variants_and_rejects_invalid_input() {
+        let reads = parse_fasta(">a one two\r\nCATG\r\nnn\n\n>b\ncc").unwrap();
         assert_eq!(reads[0].name, b"a");
         assert_eq!(reads[0].metadata, b"one two");
         assert_eq!(reads[0].bases, [0, 1, 2, 3, 3, 3]);
         assert_eq!(reads[1].bases, [0, 0]);
-        let rna = fasta("; a comment\n> r x\n1 cau-g 60\n").unwrap().remove(0);
+        let rna = parse_fasta("; a comment\n> r x\n1 cau-g 60\n")
+            .unwrap()
+            .remove(0);
         assert_eq!((&*rna.name, &*rna.bases), (&b"r"[..], &[0, 1, 2, 3][..]));
-        assert!(matches!(fasta(">p\nMKVL"), Err(ReadsError::Letter(_, letter)) if letter == "L"));
-        assert!(matches!(fasta("@a\nACGT"), Err(ReadsError::Start(start)) if start == "@a"));
+        assert!(
+            matches!(parse_fasta(">p\nMKVL"), Err(ReadsError::Letter(_, letter)) if letter == "L")
+        );
+        assert!(matches!(parse_fasta("@a\nACGT"), Err(ReadsError::Start(start)) if start == "@a"));
     }
 
     /// The expected bytes match the original SAND.
     #[test]
     fn a_packed_read_has_words_of_eight_bases() {
-        let reads = fasta(">a x\nGCCCCCCCTCCCC").unwrap();
+        let reads = parse_fasta(">a x\nGCCCCCCCTCCCC").unwrap();
         let mut packed = Vec::new();
         write_packed(&mut packed, &reads[0], None).unwrap();
         assert_eq!(packed, b">a 13 4 x\n\x00\xc0\x00\x80\n");
@@ -257,7 +261,7 @@ mod tests {
 
     #[test]
     fn up_to_four_bases_of_the_last_word_are_lost() {
-        let reads = fasta(">a\nGGGGGGGGGGG").unwrap();
+        let reads = parse_fasta(">a\nGGGGGGGGGGG").unwrap();
         let mut packed = Vec::new();
         write_packed(&mut packed, &reads[0], None).unwrap();
         let read = read_packed(&mut &packed[..]).unwrap().unwrap();

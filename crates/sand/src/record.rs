@@ -10,7 +10,8 @@ use crate::reads::LETTERS;
 /// the end), and whether one read contains the other.
 fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
     let ([first, second], [first_end, second_end]) = (alignment.starts, alignment.ends);
-    let [first_rest, second_rest] = [0, 1].map(|read| alignment.lengths[read] - 1 - alignment.ends[read]);
+    let [first_rest, second_rest] =
+        [0, 1].map(|read| alignment.lengths[read] - 1 - alignment.ends[read]);
     let start = first + second;
     if second <= first && second_end <= first_end {
         let end = if second_rest == 0 {
@@ -40,7 +41,8 @@ pub fn write_message(
     is_reverse: bool,
 ) -> io::Result<()> {
     let (a_hang, b_hang, is_contained) = overhangs(alignment);
-    let length = (alignment.ends[0] - alignment.starts[0]).min(alignment.ends[1] - alignment.starts[1]);
+    let length =
+        (alignment.ends[0] - alignment.starts[0]).min(alignment.ends[1] - alignment.starts[1]);
     output.write_all(b"{OVL\nafr:")?;
     output.write_all(names[0])?;
     output.write_all(b"\nbfr:")?;

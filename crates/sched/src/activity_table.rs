@@ -133,7 +133,9 @@ impl ActivityTable {
             .children
             .values()
             .filter_map(|child| match &child.report {
-                Some((Activity::Worker(worker), reported_at)) => Some((&child.peer, worker, *reported_at)),
+                Some((Activity::Worker(worker), reported_at)) => {
+                    Some((&child.peer, worker, *reported_at))
+                }
                 Some((Activity::Sites(_), _)) | None => None,
             });
         let notes = reports.flat_map(move |(peer, worker, reported_at)| {
@@ -278,7 +280,10 @@ impl ActivityTable {
             let local_site = self.foreman.as_ref().map(|foreman| &foreman.site);
             SiteActivity {
                 site: site.to_owned(),
-                parent_site: local_site.filter(|local_site| *local_site != site).cloned().unwrap_or_default(),
+                parent_site: local_site
+                    .filter(|local_site| *local_site != site)
+                    .cloned()
+                    .unwrap_or_default(),
                 ..SiteActivity::default()
             }
         })
@@ -369,9 +374,13 @@ fn add_site(site: &mut SiteActivity, reported: &SiteActivity) {
     }
     site.workers = site.workers.saturating_add(reported.workers);
     site.cores_milli = site.cores_milli.saturating_add(reported.cores_milli);
-    site.used_cores_milli = site.used_cores_milli.saturating_add(reported.used_cores_milli);
+    site.used_cores_milli = site
+        .used_cores_milli
+        .saturating_add(reported.used_cores_milli);
     site.gpus_milli = site.gpus_milli.saturating_add(reported.gpus_milli);
-    site.used_gpus_milli = site.used_gpus_milli.saturating_add(reported.used_gpus_milli);
+    site.used_gpus_milli = site
+        .used_gpus_milli
+        .saturating_add(reported.used_gpus_milli);
     site.is_silent |= reported.is_silent;
     site.is_estimate |= reported.is_estimate;
     add_paused(site, &reported.paused_pools);
@@ -382,5 +391,6 @@ fn add_site(site: &mut SiteActivity, reported: &SiteActivity) {
 
 fn add_paused(site: &mut SiteActivity, pools: &[String]) {
     let remaining = PAUSED_POOLS_MAX.saturating_sub(site.paused_pools.len());
-    site.paused_pools.extend(pools.iter().take(remaining).cloned());
+    site.paused_pools
+        .extend(pools.iter().take(remaining).cloned());
 }

@@ -22,7 +22,7 @@ const FETCH_ATTEMPTS_MAX: u8 = 3;
 
 /// A fetch counts as stuck after it has found the disk full this many times. The driver retries
 /// once per second.
-const FULL_DISKS_MAX: u8 = 2;
+const DISK_FULL_ATTEMPTS_MAX: u8 = 2;
 
 /// A result whose files have not all been fetched from the child.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ struct ResultFetch<K> {
     failures: u8,
 
     /// How often the fetch has found the disk full since results were last deferred.
-    full_disks: u8,
+    disk_full_count: u8,
     /// Whether the file is wanted even if no result waits for it.
     is_requested: bool,
     /// The results that wait for the file.
@@ -111,7 +111,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 bytes,
                 urgency,
                 failures: 0,
-                full_disks: 0,
+                disk_full_count: 0,
                 is_requested: false,
                 waiting: BTreeSet::new(),
             }
@@ -142,7 +142,9 @@ impl<K: Ord + Copy> ResultFetches<K> {
             FetchResult::DiskFull if fetch.waiting.is_empty() && !fetch.is_requested => {
                 return ResultFetchEnd::Ignored;
             }
-            FetchResult::DiskFull => fetch.full_disks = fetch.full_disks.saturating_add(1),
+            FetchResult::DiskFull => {
+                fetch.disk_full_count = fetch.disk_full_count.saturating_add(1)
+            }
             FetchResult::Failed | FetchResult::Absent => {
                 return ResultFetchEnd::Failed(fetch.waiting);
             }
@@ -179,7 +181,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
             && self
                 .fetches
                 .values()
-                .all(|fetch| fetch.full_disks >= FULL_DISKS_MAX)
+                .all(|fetch| fetch.disk_full_count >= DISK_FULL_ATTEMPTS_MAX)
     }
 
     /// Defers all results except the one with the fewest missing bytes, and returns the deferred
@@ -200,7 +202,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
         let continuing = smallest.filter(|_| missing_bytes.len() > 1 || self.deferred.is_empty());
         for fetch in self.fetches.values_mut() {
             fetch.waiting.retain(|key| Some(*key) == continuing);
-            fetch.full_disks = 0;
+            fetch.disk_full_count = 0;
         }
         let newly_deferred: Vec<K> = missing_bytes
             .into_keys()

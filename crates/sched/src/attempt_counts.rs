@@ -12,7 +12,7 @@ pub struct AttemptCounts {
     losses: BTreeMap<Loss, u64>,
     /// Losses whose cause has no `Loss` variant, such as the end of a batch job, keyed by display
     /// name.
-    others: BTreeMap<&'static str, u64>,
+    other_losses: BTreeMap<&'static str, u64>,
 }
 
 impl AttemptCounts {
@@ -38,7 +38,7 @@ impl AttemptCounts {
 
     /// Counts an attempt whose task has moved to another host.
     pub fn add_move(&mut self) {
-        *self.others.entry(MOVED).or_default() += 1;
+        *self.other_losses.entry(MOVED).or_default() += 1;
     }
 
     /// Reclassifies one attempt from `loss` to the `cause` that its batch system reported.
@@ -46,14 +46,14 @@ impl AttemptCounts {
         if let Some(count @ 1..) = self.losses.get_mut(&loss) {
             *count -= 1;
             self.losses.retain(|_, count| *count > 0);
-            *self.others.entry(cause.as_str()).or_default() += 1;
+            *self.other_losses.entry(cause.as_str()).or_default() += 1;
         }
     }
 
     /// Returns the number of lost attempts for each cause name.
     pub fn losses(&self) -> Vec<(String, u64)> {
         let mut counts = Loss::count_by_name(&self.losses);
-        counts.extend((self.others.iter()).map(|(name, count)| ((*name).to_owned(), *count)));
+        counts.extend((self.other_losses.iter()).map(|(name, count)| ((*name).to_owned(), *count)));
         counts
     }
 }

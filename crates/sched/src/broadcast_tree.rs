@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_workers_ask_the_source_for_two_copies_and_each_other_for_two() {
+    fn source_and_workers_each_serve_at_most_two_copies() {
         let mut trees = BroadcastTrees::default();
         let (mut served, mut hops) = (vec![0; 1_000], vec![0; 1_000]);
         let mut from_source = 0;
@@ -181,24 +181,27 @@ mod tests {
 
     #[test]
     fn worker_churn_does_not_overload_the_source() {
-        const HERE: usize = 100;
+        const CONNECTED_COUNT: usize = 100;
         let mut trees = BroadcastTrees::default();
         let mut from_source = 0;
         for number in 0..5_000 {
             // Only the last hundred workers are connected.
             let is_connected = |other: &SitePeer| {
                 let other: usize = other.name[1..].parse().expect("a number");
-                other + HERE > number
+                other + CONNECTED_COUNT > number
             };
             let peers = trees.join(CONTENTS, &worker(number), address(number), is_connected);
             from_source += usize::from(peers.is_empty());
         }
         // Allow two copies for each complete turnover of the workers.
-        assert!(from_source <= 2 * 5_000 / HERE, "{from_source} copies");
+        assert!(
+            from_source <= 2 * 5_000 / CONNECTED_COUNT,
+            "{from_source} copies"
+        );
     }
 
     #[test]
-    fn workers_that_left_are_closed_or_on_another_network_are_skipped() {
+    fn departed_non_serving_and_unreachable_workers_are_skipped() {
         let mut trees = BroadcastTrees::default();
         let closed = SocketAddr::new(address(0).ip(), 0);
         for number in 0..14 {

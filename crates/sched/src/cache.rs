@@ -539,7 +539,10 @@ impl Cache {
         while self.stored.disk_bytes > bytes_max
             || self.idle.len() > CACHE_FILES_MAX
             || self.idle.len().min(self.stored.large_files) > CACHE_LARGE_FILES_MAX
-            || self.idle.first().is_some_and(|(last_used, _)| *last_used == OBSOLETE)
+            || self
+                .idle
+                .first()
+                .is_some_and(|(last_used, _)| *last_used == OBSOLETE)
         {
             let Some((_, digest)) = self.idle.pop_first() else {
                 break;

@@ -87,7 +87,7 @@ struct InventoryProgress {
     /// The tasks that the child has listed, reported or been given on this link.
     listed: BTreeSet<TaskKey>,
     /// Whether a first inventory has arrived. A restarted foreman may send another later.
-    has_come: bool,
+    has_arrived: bool,
 }
 
 /// A child whose grace period is over, for some of its tasks or for all.
@@ -290,7 +290,13 @@ impl ChildRegistry {
     }
 
     /// Records how long a worker has left before it exits, for example because its batch job ends.
-    pub fn set_time_left(&mut self, now: Time, link: LinkId, time_left: Span, sched: &mut Scheduler) {
+    pub fn set_time_left(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        time_left: Span,
+        sched: &mut Scheduler,
+    ) {
         if let Some(child) = self.by_link.get(&link) {
             sched.set_end(*child, now, time_left);
         }
@@ -325,7 +331,7 @@ impl ChildRegistry {
         // it new work, but treat no lease as lost until its inventory is settled.
         if !settled {
             if let Some(inventory) = self.inventories.get_mut(&child) {
-                inventory.has_come = true;
+                inventory.has_arrived = true;
             }
             return Vec::new();
         }
@@ -368,7 +374,7 @@ impl ChildRegistry {
             .filter(|(until, _)| *until <= now)
         {
             self.disconnected.remove(&(until, child));
-            if let Some(partial) = self.expire_short(now, child, sched) {
+            if let Some(partial) = self.expire_some_tasks(now, child, sched) {
                 expired.push(partial);
                 continue;
             }
@@ -389,7 +395,7 @@ impl ChildRegistry {
 
     /// Expires only the tasks whose grace period has ended. Returns `None` if that is all of them.
     /// The caller ends the expired leases.
-    fn expire_short(
+    fn expire_some_tasks(
         &mut self,
         now: Time,
         child: ChildId,
@@ -541,6 +547,6 @@ impl ChildRegistry {
     /// Whether a connected child has not sent its inventory.
     fn awaits_inventory(&self, child: ChildId) -> bool {
         let inventory = self.inventories.get(&child);
-        inventory.is_some_and(|inventory| !inventory.has_come)
+        inventory.is_some_and(|inventory| !inventory.has_arrived)
     }
 }

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_goes_to_the_request_it_was_given_for() {
+    fn replies_are_matched_to_requests_in_order() {
         let mut fan_out = FanOut::default();
         for row in [0, 1] {
             fan_out.open(Time(0), REQUESTER, vec![row], links([2, 3]));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_reply_is_not_taken_for_the_next_request() {
+    fn late_reply_is_not_attributed_to_the_next_request() {
         let mut fan_out = FanOut::default();
         fan_out.open(Time(0), REQUESTER, vec![0], links([2]));
         let late = Time(0) + FAN_OUT_TIMEOUT;
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_that_never_replies_is_not_asked_without_limit() {
+    fn unresponsive_child_is_skipped_at_the_request_limit() {
         let mut fan_out = FanOut::<i32>::default();
         for _ in 0..FAN_OUT_REQUESTS_MAX {
             fan_out.open(Time(0), REQUESTER, vec![], links([2]));

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_counts_once_and_only_from_the_child_that_was_asked() {
+    fn duplicate_replies_and_replies_from_other_children_are_ignored() {
         let mut requests = ForwardedRequests::default();
         let number = requests.add(requester(1, 7), CHILD).expect("there is room");
         assert_eq!(requests.complete(LinkId(3), number), None);
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_that_never_replies_is_not_asked_without_limit() {
+    fn open_requests_are_limited() {
         let mut requests = ForwardedRequests::default();
         for request in 0..FORWARDED_REQUESTS_MAX as u64 {
             assert!(requests.add(requester(1, request), CHILD).is_some());

@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_note_names_who_is_awaited_and_for_how_long() {
+    fn restart_note_shows_missing_children_and_remaining_time() {
         let peers = ["a", "b"].map(|site| Peer {
             role: Role::Foreman,
             site: site.to_owned(),

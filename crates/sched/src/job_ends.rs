@@ -22,7 +22,7 @@ pub struct JobEnds {
     /// The connected workers, with the time of their first offer and their memory.
     present: BTreeMap<ChildId, (Time, u64)>,
     /// Pool workers that have left for a reason that is not known yet, oldest first.
-    unexplained: VecDeque<LeftWorker>,
+    unexplained: VecDeque<DepartedWorker>,
     growable: Vec<GrowablePool>,
     explained: Vec<JobEnded>,
 }
@@ -37,7 +37,7 @@ pub enum Departure {
 }
 
 #[derive(Debug)]
-struct LeftWorker {
+struct DepartedWorker {
     name: String,
     since: Time,
     departure: Departure,
@@ -56,7 +56,10 @@ impl JobEnds {
         };
         // A departed worker that reconnects had only lost its link, so drop its departure and keep
         // its original start time.
-        let departed_index = self.unexplained.iter().position(|departed| departed.name == name);
+        let departed_index = self
+            .unexplained
+            .iter()
+            .position(|departed| departed.name == name);
         let since = departed_index.and_then(|index| self.unexplained.remove(index));
         let since = since.map_or(now, |departed| departed.since);
         self.present
@@ -92,7 +95,7 @@ impl JobEnds {
         let Some(longest) = attempts.iter().map(|(_, attempt)| attempt.run_time).max() else {
             return;
         };
-        let departed = LeftWorker {
+        let departed = DepartedWorker {
             name: name.to_owned(),
             since,
             departure,
@@ -132,7 +135,7 @@ impl JobEnds {
 
     /// Queues a `JobEnded` frame for each master. If no cause was `reported`, the worker reached
     /// its announced time limit.
-    fn explain(&mut self, departed: &LeftWorker, reported: Option<JobEndCause>) {
+    fn explain(&mut self, departed: &DepartedWorker, reported: Option<JobEndCause>) {
         let cause = reported.unwrap_or(JobEndCause::TimeLimit);
         let pool = pool_of_worker(&departed.name);
         let pool = self

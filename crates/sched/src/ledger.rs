@@ -48,10 +48,10 @@ impl Ledger {
     /// Charges an attempt. Short attempts are batched, but a long attempt is journaled immediately,
     /// so that a crash loses little usage.
     pub fn add_attempt(&mut self, now: Time, entry: &SiteTask) {
-        let due = if entry.wall >= DELAY {
+        let due = if entry.wall >= BATCH_DELAY {
             now
         } else {
-            now + DELAY
+            now + BATCH_DELAY
         };
         self.add(due, self.account_of(entry), entry.usage());
     }
@@ -80,7 +80,7 @@ impl Ledger {
         if increase == Usage::default() || is_growing && now < *due {
             return None;
         }
-        *due = now + JOBS_INTERVAL;
+        *due = now + JOB_CHARGE_INTERVAL;
         self.add(now, account, increase);
         Some(increase)
     }
@@ -125,5 +125,5 @@ impl Ledger {
 }
 
 /// How long short attempts are batched into one journal record.
-const DELAY: Span = Span::secs(1);
-const JOBS_INTERVAL: Span = Span::secs(60);
+const BATCH_DELAY: Span = Span::secs(1);
+const JOB_CHARGE_INTERVAL: Span = Span::secs(60);

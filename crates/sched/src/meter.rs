@@ -121,7 +121,7 @@ impl Meter {
         lease_cost: Option<RunCost>,
     ) -> Option<SiteTask> {
         if let AttemptEnd::Ran(ran) = end
-            && self.is_repeated(attempt, ran.measured.wall)
+            && self.check_and_record_duplicate(attempt, ran.measured.wall)
             && lease_cost.is_none()
         {
             return None;
@@ -180,7 +180,7 @@ impl Meter {
         })
     }
 
-    fn is_repeated(&mut self, attempt: AttemptId, wall: Span) -> bool {
+    fn check_and_record_duplicate(&mut self, attempt: AttemptId, wall: Span) -> bool {
         if wall < METERED_RUN_MIN {
             return false;
         }

@@ -40,9 +40,10 @@ impl PoolCapacities {
     /// run.
     pub fn notes(&self) -> Vec<PoolNote> {
         let has_no_alternative = |note: &&PoolNote| {
-            note.tasks
-                .iter()
-                .all(|tasks| self.rooms_for(tasks).all(|(_, spare_workers)| spare_workers == 0))
+            note.tasks.iter().all(|tasks| {
+                self.capacities_for(tasks)
+                    .all(|(_, spare_workers)| spare_workers == 0)
+            })
         };
         self.notes
             .values()
@@ -60,7 +61,9 @@ impl PoolCapacities {
 
     /// Returns whether the pools behind a link can start a worker.
     pub fn has_room(&self, link: LinkId) -> bool {
-        self.rooms.get(&link).is_some_and(|spare_workers| *spare_workers > 0)
+        self.rooms
+            .get(&link)
+            .is_some_and(|spare_workers| *spare_workers > 0)
     }
 
     /// Removes a lost link. Returns whether it had pools.
@@ -71,12 +74,16 @@ impl PoolCapacities {
 
     /// Returns the total number of workers that all pools can still start.
     pub fn total(&self) -> u32 {
-        let sum: u64 = self.rooms.values().map(|spare_workers| u64::from(*spare_workers)).sum();
+        let sum: u64 = self
+            .rooms
+            .values()
+            .map(|spare_workers| u64::from(*spare_workers))
+            .sum();
         u32::try_from(sum).unwrap_or(u32::MAX)
     }
 
     /// Returns the spare capacity of each link whose pools have not refused these tasks.
-    fn rooms_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = (LinkId, u32)> {
+    fn capacities_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = (LinkId, u32)> {
         self.rooms
             .iter()
             .map(|(link, spare_workers)| (*link, *spare_workers))

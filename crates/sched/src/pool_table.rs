@@ -122,7 +122,9 @@ impl PoolTable {
         let mut merged: BTreeMap<PoolKey, PoolSummary> = BTreeMap::new();
         for pool in local.chain(self.reported.values().flatten().cloned()) {
             let entry = merged.entry((pool.site.clone(), pool.name.clone()));
-            entry.and_modify(|existing| existing.merge(&pool)).or_insert(pool);
+            entry
+                .and_modify(|existing| existing.merge(&pool))
+                .or_insert(pool);
         }
         merged.into_values().take(POOLS_MAX).collect()
     }

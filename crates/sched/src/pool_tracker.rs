@@ -22,7 +22,7 @@ pub struct PoolTracker {
     /// The foremen that were last told that no task is waiting. They must be notified of new tasks,
     /// because their pools poll only rarely.
     idle: std::collections::BTreeSet<LinkId>,
-    rooms: PoolCapacities,
+    capacities: PoolCapacities,
     samples: WorkerSamples,
     /// The size that the pools behind each link may reach.
     limits: BTreeMap<LinkId, Vec<PoolLimit>>,
@@ -45,23 +45,23 @@ impl PoolTracker {
 
     /// Notes how many workers the pools behind a link can still start.
     pub fn set_room(&mut self, link: LinkId, workers: u32) {
-        self.rooms.set_room(link, workers);
+        self.capacities.set_room(link, workers);
         self.update_notes();
     }
 
     /// Returns whether the pools behind a link would start a worker for any waiting task.
     pub fn is_ready(&self, link: LinkId) -> bool {
-        self.rooms.is_ready(link)
+        self.capacities.is_ready(link)
     }
 
     /// Returns how many workers all pools can still start.
     pub fn total_room(&self) -> u32 {
-        self.rooms.total()
+        self.capacities.total()
     }
 
     /// Returns whether the pools at a link have asked for the demand.
     pub fn has_asked(&self, link: LinkId) -> bool {
-        self.rooms.contains(link)
+        self.capacities.contains(link)
     }
 
     /// Removes and returns the foremen to notify now that tasks are waiting again.
@@ -91,7 +91,7 @@ impl PoolTracker {
             .and_then(|child| children.peer_of(child));
         let is_wanted = |tasks: &&WaitingTasks| {
             tasks.count > 0
-                && self.rooms.has_room(link)
+                && self.capacities.has_room(link)
                 && foreman.is_none_or(|peer| !tasks.excluded.contains(&peer.site))
         };
         let mut tasks = Vec::from_iter(waiting.iter().filter(is_wanted).take(SHAPES_MAX).cloned());
@@ -160,7 +160,8 @@ impl PoolTracker {
             self.pending
                 .insert(link, std::mem::take(&mut frame.pending));
         }
-        self.rooms.set_notes(link, std::mem::take(&mut frame.notes));
+        self.capacities
+            .set_notes(link, std::mem::take(&mut frame.notes));
         let before = self.limits.insert(link, frame.limits.clone());
         self.has_changed |= before.unwrap_or_default() != frame.limits;
         self.update_notes();
@@ -181,7 +182,7 @@ impl PoolTracker {
         if let Some(table) = &mut self.table {
             table.disconnect(link);
         }
-        let had_pools = self.rooms.disconnect(link);
+        let had_pools = self.capacities.disconnect(link);
         if had_pools || !self.notes.is_empty() {
             self.update_notes();
         }
@@ -200,7 +201,7 @@ impl PoolTracker {
 
     /// Whether the pools behind a link have said that they cannot run these tasks.
     pub fn refuses(&self, link: LinkId, tasks: &WaitingTasks) -> bool {
-        self.rooms.refuses(link, tasks)
+        self.capacities.refuses(link, tasks)
     }
 
     /// Returns the pools' reasons for not starting workers.
@@ -223,7 +224,7 @@ impl PoolTracker {
     }
 
     fn update_notes(&mut self) {
-        let notes = self.rooms.notes();
+        let notes = self.capacities.notes();
         self.has_changed |= notes != self.notes;
         self.notes = notes;
     }

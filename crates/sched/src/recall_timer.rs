@@ -24,12 +24,12 @@ pub struct RecallTimer {
     next_repeat: Time,
     wait: Span,
     /// The tasks from the latest recall that have not been returned yet.
-    asked: BTreeSet<Placement>,
+    last_recall: BTreeSet<Placement>,
     /// The tasks from the recall before that, whose replies may still be in flight.
-    asked_before: BTreeSet<Placement>,
+    previous_recall: BTreeSet<Placement>,
     /// Tasks that were recalled because a larger task needs their worker, their inputs are slow to
     /// arrive, or a parent wants them.
-    wanted: BTreeSet<Placement>,
+    other_recalls: BTreeSet<Placement>,
 }
 
 impl RecallTimer {
@@ -60,19 +60,21 @@ impl RecallTimer {
 
     /// Records tasks that were recalled outside the periodic search.
     pub fn note_wanted(&mut self, to_recall: &[Placement]) {
-        if self.wanted.len() > 16 * RECALLED_MAX {
+        if self.other_recalls.len() > 16 * RECALLED_MAX {
             // Clear the set to bound its size. Most entries are stale, because their tasks ran
             // instead of being returned.
-            self.wanted.clear();
+            self.other_recalls.clear();
         }
-        self.wanted.extend(to_recall);
+        self.other_recalls.extend(to_recall);
     }
 
     fn search(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
         let min_interval = Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT));
         self.next_search = now + min_interval;
         let to_recall = sched.find_recall_candidates(RECALLED_MAX);
-        let is_repeat = to_recall.iter().all(|placement| self.asked.contains(placement));
+        let is_repeat = to_recall
+            .iter()
+            .all(|placement| self.last_recall.contains(placement));
         if is_repeat && now < self.next_repeat {
             self.due = Some(self.next_repeat.max(self.next_search));
             return Vec::new();
@@ -80,10 +82,15 @@ impl RecallTimer {
         // Keep repeating the recall with back-off, because a child may only be able to return a
         // task later, once its inputs arrive or a worker gives it back.
         let doubled = (self.wait + self.wait).min(WAIT_MAX);
-        self.wait = if is_repeat { doubled.max(min_interval) } else { min_interval };
+        self.wait = if is_repeat {
+            doubled.max(min_interval)
+        } else {
+            min_interval
+        };
         self.next_repeat = now + self.wait;
         self.due = Some(self.next_repeat);
-        self.asked_before = std::mem::replace(&mut self.asked, to_recall.iter().copied().collect());
+        self.previous_recall =
+            std::mem::replace(&mut self.last_recall, to_recall.iter().copied().collect());
         to_recall
     }
 
@@ -98,9 +105,13 @@ impl RecallTimer {
         // A child that is shutting down also returns tasks that had started. It withdraws its offer
         // first, so the `is_open` check below excludes that case.
         let returned = Placement { key, child };
-        let was_recalled = [&mut self.asked, &mut self.asked_before, &mut self.wanted]
-            .map(|recalled| recalled.remove(&returned))
-            .contains(&true);
+        let was_recalled = [
+            &mut self.last_recall,
+            &mut self.previous_recall,
+            &mut self.other_recalls,
+        ]
+        .map(|recalled| recalled.remove(&returned))
+        .contains(&true);
         // A task with a speculative copy continues as that copy, instead of returning to its queue.
         was_recalled
             && sched.speculative_child_of(key).is_none()

@@ -14,7 +14,10 @@ pub struct RunClock {
 impl RunClock {
     /// Starts the clock of a running attempt that has already accumulated the run time `initial_run_time`.
     pub fn start(now: Time, initial_run_time: Span) -> RunClock {
-        RunClock { before: initial_run_time, since: now }
+        RunClock {
+            before: initial_run_time,
+            since: now,
+        }
     }
 
     /// Returns the run time, but at least one microsecond, because zero means "not started".

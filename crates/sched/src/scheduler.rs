@@ -111,7 +111,7 @@ use self::scarcity::WorkerCensus;
 use self::service_order::{Rank, ServiceOrder};
 use self::slow_sites::SlowSites;
 use self::stragglers::Aborts;
-use self::task_table::{NO_TASK, SchedulingState, TaskTable, usual_position};
+use self::task_table::{NO_TASK, SchedulingState, TaskTable, default_position};
 
 /// The queues, children and leases of one master or foreman.
 #[derive(Debug)]
@@ -146,7 +146,7 @@ pub struct Scheduler {
     limits: Limits,
     project: ProjectResources,
     /// The tasks with a speculative run.
-    run_twice: BTreeSet<TaskKey>,
+    speculated_tasks: BTreeSet<TaskKey>,
     /// Classes with running attempts that may become stragglers.
     watched_classes: BTreeSet<u32>,
     /// The most recent time that the caller passed in.
@@ -162,7 +162,7 @@ pub struct Scheduler {
     /// The number of children that are foremen.
     foremen: u32,
     rng: Rng,
-    own_policy: Option<std::sync::Arc<dyn PlacementPolicy>>,
+    custom_policy: Option<std::sync::Arc<dyn PlacementPolicy>>,
     /// A scratch buffer for the children that could take the current task, kept to avoid
     /// allocations.
     candidates: Vec<ChildRef>,
@@ -206,7 +206,7 @@ impl Scheduler {
             too_small: BTreeMap::new(),
             limits: Limits::default(),
             project: ProjectResources::default(),
-            run_twice: BTreeSet::new(),
+            speculated_tasks: BTreeSet::new(),
             watched_classes: BTreeSet::new(),
             now: Time(0),
             quarantined: BTreeSet::new(),
@@ -215,7 +215,7 @@ impl Scheduler {
             backlogged: BTreeSet::new(),
             foremen: 0,
             rng: Rng::new(seed),
-            own_policy: None,
+            custom_policy: None,
             candidates: Vec::new(),
         }
     }
@@ -266,7 +266,7 @@ impl Scheduler {
         let avoid = avoid
             .and_then(|child| self.children.find(child))
             .map(|number| self.children.get(number).offering_since);
-        let position = usual_position(key);
+        let position = default_position(key);
         let task = self
             .tasks
             .insert(key, class.0, SchedulingState::Ready { position, avoid });
@@ -443,7 +443,7 @@ impl Scheduler {
     pub fn counts(&self) -> Counts {
         Counts {
             // A speculative run has its own lease, but is not an additional task.
-            leased: self.counts.leased - self.run_twice.len() as u64,
+            leased: self.counts.leased - self.speculated_tasks.len() as u64,
             ..self.counts
         }
     }
@@ -549,7 +549,7 @@ impl Scheduler {
     }
 
     /// Returns the recent mean run time of a class's category.
-    fn usual_run_time(&self, class: u32) -> Option<Span> {
+    fn typical_run_time(&self, class: u32) -> Option<Span> {
         self.categories
             .get(self.classes.get(class).category)
             .run_times
@@ -560,7 +560,7 @@ impl Scheduler {
     /// otherwise twice the recent mean.
     fn run_time_bound(&self, class: u32) -> Option<Span> {
         let limit = self.classes.get(class).spec.policy.wall_max;
-        limit.or_else(|| self.usual_run_time(class).map(|mean| mean + mean))
+        limit.or_else(|| self.typical_run_time(class).map(|mean| mean + mean))
     }
 
     /// Inserts a ready task into its class's queue. The task must not be in any list.

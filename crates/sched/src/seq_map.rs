@@ -180,8 +180,8 @@ impl<K: Numbered, V> SeqMap<K, V> {
 
     fn pages_in(&self, pages: Range<usize>) -> impl DoubleEndedIterator<Item = (K, &V)> {
         let base = self.base;
-        let allocated_pages =
-            pages.filter_map(move |index| Some((base + index as u64, self.pages.get(index)?.as_ref()?)));
+        let allocated_pages = pages
+            .filter_map(move |index| Some((base + index as u64, self.pages.get(index)?.as_ref()?)));
         allocated_pages.flat_map(|(number, page)| {
             let slots = page.slots.iter().enumerate();
             slots.filter_map(move |(index, value)| {
@@ -307,7 +307,7 @@ mod tests {
     use super::*;
     use muster_proto::rng::Rng;
 
-    fn same(map: &SeqMap<TaskId, u64>, model: &BTreeMap<TaskId, u64>) {
+    fn assert_matches_model(map: &SeqMap<TaskId, u64>, model: &BTreeMap<TaskId, u64>) {
         assert_eq!(map.len(), model.len());
         assert!(
             map.iter()
@@ -335,7 +335,7 @@ mod tests {
                 }
             }
             if step % 997 == 0 {
-                same(&map, &model);
+                assert_matches_model(&map, &model);
                 let (first, last) = (TaskId(step / 4), TaskId(step / 4 + 200));
                 let in_range = map.range(first..=last);
                 assert!(in_range.eq(model.range(first..=last).map(|(key, value)| (*key, value))));
@@ -343,7 +343,7 @@ mod tests {
                 assert_eq!(map.count(first..), model.range(first..).count());
             }
         }
-        same(&map, &model);
+        assert_matches_model(&map, &model);
         map.values_mut().for_each(|value| *value += 1);
         assert_eq!(
             map.values().sum::<u64>(),

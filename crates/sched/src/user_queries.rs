@@ -164,7 +164,10 @@ impl UserQueries {
             let notes = problems.into_iter().chain(others).take(NOTES_PER_SITE_MAX);
             let notes = notes.map(|note| StatusRow::Note(note.relayed_from(peer)));
             let nested_sites = reply.sites.into_iter().map(StatusRow::Site);
-            let rows = [StatusRow::Site(foreman_site)].into_iter().chain(notes).chain(nested_sites);
+            let rows = [StatusRow::Site(foreman_site)]
+                .into_iter()
+                .chain(notes)
+                .chain(nested_sites);
             let rows = rows.chain(reply.certificates_left.map(StatusRow::CertificatesLeft));
             self.status.add_reply(link, rows);
         }
@@ -239,22 +242,27 @@ impl UserQueries {
             answers.push((link, UserAnswer::Status(summary)));
         }
         for replies in self.files.take_finished(now) {
-            let missing = notes_of_missing(&replies, children).into_iter();
+            let missing = missing_reply_notes(&replies, children).into_iter();
             let missing = missing.map(|kind| Explanation::Note(Note { origin: None, kind }).into());
             let reply = ExplainReply::cut(replies.rows, missing.collect());
             answers.push((replies.requester, UserAnswer::Complete(reply.into())));
         }
         for replies in self.workers.take_finished(now) {
-            let leases = replies.rows.iter().flat_map(|(_, workers)| &workers.foremen);
+            let leases = replies
+                .rows
+                .iter()
+                .flat_map(|(_, workers)| &workers.foremen);
             let unreachable = leases.filter(|(link, _)| replies.missing.contains(link));
             let unreachable = unreachable.flat_map(|(_, tasks)| tasks);
             let missing = WorkerPage {
-                notes: notes_of_missing(&replies, children)
+                notes: missing_reply_notes(&replies, children)
                     .into_iter()
-                    .chain(notes_of_lost(children))
+                    .chain(disconnected_foreman_notes(children))
                     .map(Sentence::from)
                     .collect(),
-                tasks_at_sites: unreachable.map(|task| (*task, Phase::Unreachable)).collect(),
+                tasks_at_sites: unreachable
+                    .map(|task| (*task, Phase::Unreachable))
+                    .collect(),
                 ..WorkerPage::default()
             };
             let ask = replies.rows.first().map_or(0, |(ask, _)| *ask);
@@ -298,7 +306,7 @@ const NESTED_SITE_WAIT: Span = Span(250_000);
 const NESTED_SITES_MAX: u64 = 4;
 
 fn summarize_sites(replies: Replies<StatusRow>, children: &ChildRegistry) -> SiteReplies {
-    let missing = notes_of_missing(&replies, children);
+    let missing = missing_reply_notes(&replies, children);
     let mut summary = SiteReplies::default();
     for row in replies.rows {
         match row {
@@ -331,7 +339,7 @@ fn output_reply(
 }
 
 /// Returns notes about disconnected foremen, whose tasks may still be running.
-fn notes_of_lost(children: &ChildRegistry) -> impl Iterator<Item = NoteKind> {
+fn disconnected_foreman_notes(children: &ChildRegistry) -> impl Iterator<Item = NoteKind> {
     let lost = children
         .disconnected()
         .filter_map(|(child, _)| children.peer_of(child));
@@ -344,7 +352,7 @@ fn notes_of_lost(children: &ChildRegistry) -> impl Iterator<Item = NoteKind> {
 }
 
 /// Returns notes about the foremen that have not replied.
-fn notes_of_missing<T>(replies: &Replies<T>, children: &ChildRegistry) -> Vec<NoteKind> {
+fn missing_reply_notes<T>(replies: &Replies<T>, children: &ChildRegistry) -> Vec<NoteKind> {
     let count = replies.missing.len() + replies.skipped;
     let mut notes: Vec<NoteKind> = (replies.missing.iter())
         .filter_map(|link| children.peer_of(children.child_at(*link)?))

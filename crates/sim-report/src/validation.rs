@@ -122,10 +122,16 @@ impl ValidationResult {
         let caption = format!("{}: {}", self.workload, self.description);
         let mut table = Table::new(caption, ["", "real", "simulated", "simulated / real"]);
         let (real, simulated) = (&self.real, &self.simulated);
-        let mut row = |name: &str, format_value: &dyn Fn(f64) -> String, real: f64, simulated: f64| {
-            let ratio = amounts::ratio(simulated, real);
-            table.push([name.to_owned(), format_value(real), format_value(simulated), ratio]);
-        };
+        let mut row =
+            |name: &str, format_value: &dyn Fn(f64) -> String, real: f64, simulated: f64| {
+                let ratio = amounts::ratio(simulated, real);
+                table.push([
+                    name.to_owned(),
+                    format_value(real),
+                    format_value(simulated),
+                    ratio,
+                ]);
+            };
         let time = |seconds: f64| format!("{seconds:.2} s");
         row("makespan", &time, real.makespan_s, simulated.makespan_s);
         for ((category, real), simulated) in
@@ -135,7 +141,12 @@ impl ValidationResult {
         }
         let count = |count: f64| format!("{count:.0}");
         for (name, count_of) in COUNTS {
-            row(name, &count, count_of(real) as f64, count_of(simulated) as f64);
+            row(
+                name,
+                &count,
+                count_of(real) as f64,
+                count_of(simulated) as f64,
+            );
         }
         for (real, simulated) in real.links.iter().zip(&simulated.links) {
             let (down, up) = (
@@ -155,7 +166,8 @@ impl ValidationResult {
     }
 
     fn check(&self) -> String {
-        let (error_percent, tolerance_percent) = ((self.ratio() - 1.0) * 100.0, self.error_max() * 100.0);
+        let (error_percent, tolerance_percent) =
+            ((self.ratio() - 1.0) * 100.0, self.error_max() * 100.0);
         let check = if self.is_near() { "within" } else { "beyond" };
         format!(
             "  the simulated makespan is off by {error_percent:+.1} %, {check} {tolerance_percent:.0} %; simulating took {:.2} s\n",
@@ -204,14 +216,14 @@ mod tests {
     }
 
     #[test]
-    fn ten_percent_either_way_is_near() {
+    fn tolerance_is_ten_percent_in_both_directions() {
         for (simulated_s, is_near) in [(9.01, true), (10.99, true), (8.9, false), (11.1, false)] {
             assert_eq!(result(simulated_s).is_near(), is_near, "{simulated_s}");
         }
     }
 
     #[test]
-    fn a_result_reads_like_this() {
+    fn result_text_matches_snapshot() {
         let expected = "\
 churn: ten tasks
                         real  simulated  simulated / real

@@ -21,7 +21,8 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let mut report = ChaosReport::default();
     for seed in first..end {
         let seed_report = run_seeds(seed..seed + 1, &profile);
-        seed_report.failures
+        seed_report
+            .failures
             .iter()
             .for_each(|failure| println!("{failure}"));
         report.merge(seed_report);

@@ -126,7 +126,7 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
     if profile.topology == Topology::Sites {
         checkers.fault_free_since = Time(0);
     } else if generated.fault_plan.cache_disk_bytes.is_none() {
-        checkers.fault_free_since = Time(0) + generated.fault_plan.duration + CALMING_TIME;
+        checkers.fault_free_since = Time(0) + generated.fault_plan.duration + FAULT_AFTERMATH;
     }
     let chaos_observer = ChaosObserver {
         event_hash: EventHash::new(),
@@ -456,7 +456,7 @@ fn add_violation(
 pub const RECOVERY_MAX: Span = Span::secs(600);
 
 /// How long after the last fault all grace periods, quarantines and drain windows have expired.
-const CALMING_TIME: Span = Span::secs(300);
+const FAULT_AFTERMATH: Span = Span::secs(300);
 /// How often to check whether the world has finished. The odd value avoids coinciding with users'
 /// requests, which come at whole seconds.
 const FINISH_POLL_INTERVAL: Span = Span::millis(4_321);

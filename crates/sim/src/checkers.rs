@@ -138,7 +138,7 @@ impl ActorsByRole {
     }
 
     /// Returns the workers that are eligible for a task and have its program installed.
-    fn able_workers(&self, queue: MasterId, task: &SentTask) -> impl Iterator<Item = ActorId> {
+    fn eligible_workers(&self, queue: MasterId, task: &SentTask) -> impl Iterator<Item = ActorId> {
         let master = self.masters.iter().find(|(_, id)| *id == queue);
         let template = &task.template;
         let is_excluded = |actor: &ActorId| {
@@ -167,7 +167,7 @@ impl ActorsByRole {
     }
 
     /// Returns the greatest number of foremen between a master and a worker.
-    fn levels_of_foremen(&self) -> u64 {
+    fn max_foreman_depth(&self) -> u64 {
         let paths = (self.foremen.iter()).flat_map(|foreman| {
             (self.masters.iter()).filter_map(|(master, _)| self.path_to(*foreman, *master))
         });
@@ -456,10 +456,10 @@ pub struct Findings<'a> {
 }
 
 impl Findings<'_> {
-    /// Adds a violation unless `FOUND_MAX` is reached. Later violations tend to follow from the
+    /// Adds a violation unless `VIOLATIONS_MAX` is reached. Later violations tend to follow from the
     /// first.
     pub fn add(&mut self, checker: &'static str, description: String, tasks: Vec<TaskKey>) {
-        if self.violations.len() < FOUND_MAX {
+        if self.violations.len() < VIOLATIONS_MAX {
             self.violations.push(Violation {
                 checker,
                 at: self.now,
@@ -471,4 +471,4 @@ impl Findings<'_> {
 }
 
 /// The maximum number of violations kept per world.
-const FOUND_MAX: usize = 8;
+const VIOLATIONS_MAX: usize = 8;

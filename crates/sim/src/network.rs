@@ -279,14 +279,15 @@ impl Network {
             .get(actor.0)
             .into_iter()
             .flat_map(SmallMap::keys);
-        open_ids.filter_map(|id| {
-            let ends = &self.connections.get(id.0 as usize)?.as_ref()?.endpoints;
-            let side = [ConnectionSide::Dialer, ConnectionSide::Listener]
-                .into_iter()
-                .find(|side| ends[*side as usize].actor == actor)?;
-            Some((id, side))
-        })
-        .collect()
+        open_ids
+            .filter_map(|id| {
+                let ends = &self.connections.get(id.0 as usize)?.as_ref()?.endpoints;
+                let side = [ConnectionSide::Dialer, ConnectionSide::Listener]
+                    .into_iter()
+                    .find(|side| ends[*side as usize].actor == actor)?;
+                Some((id, side))
+            })
+            .collect()
     }
 
     /// Returns the connections between two actors that at least one of them has open.
@@ -319,7 +320,8 @@ impl Network {
         let mut delay = latency_us + rng.below(latency_us * self.jitter_percent / 100 + 1);
         let mut retransmit_us = 3 * latency_us + 1_000;
         let loss_ppm = route.loss_ppm + 1_000 * self.loss_permille;
-        while loss_ppm > 0 && rng.below(1_000_000) < loss_ppm && retransmit_us < IDLE_TIMEOUT.0 / 4 {
+        while loss_ppm > 0 && rng.below(1_000_000) < loss_ppm && retransmit_us < IDLE_TIMEOUT.0 / 4
+        {
             delay += retransmit_us;
             retransmit_us *= 2;
         }

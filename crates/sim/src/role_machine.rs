@@ -456,7 +456,8 @@ fn pass_input<M, L, E, C>(
     let mut outputs = Vec::new();
     state_machine.handle(now, input, &mut outputs);
     out.extend(
-        outputs.into_iter()
+        outputs
+            .into_iter()
             .filter_map(|output| convert_output(output, &effect_of)),
     );
 }

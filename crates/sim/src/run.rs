@@ -88,7 +88,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
         let no_workers_left = pools.have_ended() && end.is_none() && at > last_event;
         // Running tasks count as activity however long they take, unless they hang.
         let active_until = world.latest_run_end().max(last_event);
-        let is_stalled = at > world.observer.latest_outcome().max(active_until) + QUIET_MAX;
+        let is_stalled = at > world.observer.latest_outcome().max(active_until) + STALL_TIMEOUT;
         if all_tasks_ended || no_workers_left || is_stalled {
             break;
         }
@@ -114,7 +114,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
 }
 
 /// The simulation gives up after this long without a running task or a submit.
-const QUIET_MAX: Span = Span::secs(60 * 24 * 3_600);
+const STALL_TIMEOUT: Span = Span::secs(60 * 24 * 3_600);
 
 fn span_in_hours(span: Span) -> f64 {
     (span.as_secs_f64() / 36.0).round() / 100.0

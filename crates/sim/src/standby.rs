@@ -119,7 +119,8 @@ mod tests {
     fn m15_nothing_acknowledged_is_lost_and_one_master_acknowledges() {
         let all_counts: Vec<StandbyCounts> = (0..300)
             .map(|seed| {
-                run_seed(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"))
+                run_seed(seed, None)
+                    .unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"))
             })
             .collect();
         let worlds_with = |count: fn(&StandbyCounts) -> u64| {

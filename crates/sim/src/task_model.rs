@@ -129,7 +129,7 @@ impl TaskModel {
             TaskModel::Random(random_tasks) => random_tasks.draw_run_time(run.attempt),
             TaskModel::Recorded(recorded) => recorded.run_result(run.attempt).measured.wall,
             TaskModel::Listed(random_tasks, jobs) => {
-                let job = listed(jobs, &run.argv).filter(|job| !job.is_untimed);
+                let job = listed_job(jobs, &run.argv).filter(|job| !job.is_untimed);
                 job.map_or_else(
                     || random_tasks.draw_run_time(run.attempt),
                     |job| job.run_time,
@@ -168,7 +168,7 @@ impl TaskModel {
             }
             TaskModel::Listed(random_tasks, jobs) => random_tasks.listed_result(
                 attempt,
-                listed(jobs, &run.argv).unwrap_or(&ListedTask::default()),
+                listed_job(jobs, &run.argv).unwrap_or(&ListedTask::default()),
             ),
             TaskModel::Recorded(recorded) => recorded.run_result(attempt).clone(),
         };
@@ -197,7 +197,7 @@ fn saved_work_us(run: &SimulatedRun) -> u64 {
 }
 
 /// Returns the job that a command line names.
-fn listed<'a>(list: &'a JobList, argv: &Argv) -> Option<&'a ListedTask> {
+fn listed_job<'a>(list: &'a JobList, argv: &Argv) -> Option<&'a ListedTask> {
     list.jobs.get(TaskModel::job_from_argv(argv)?)
 }
 
@@ -219,7 +219,7 @@ impl RandomTasks {
 
     fn run_result(&self, attempt: AttemptId, output_bytes: u64) -> RunResult {
         let random = self.attempt_seed(attempt);
-        let result = if unit(random) < self.failure_probability {
+        let result = if to_unit_interval(random) < self.failure_probability {
             Err(Failure::Exit(1))
         } else {
             Ok(())
@@ -304,7 +304,7 @@ impl RandomTasks {
             0
         };
         let random = mix(self.attempt_seed(run.attempt) ^ start);
-        self.hang_probability > 0.0 && unit(random) < self.hang_probability
+        self.hang_probability > 0.0 && to_unit_interval(random) < self.hang_probability
     }
 
     /// Returns the random seed of one attempt.
@@ -317,6 +317,6 @@ impl RandomTasks {
 }
 
 /// Maps a random integer to a number in `0.0..1.0`.
-fn unit(random: u64) -> f64 {
+fn to_unit_interval(random: u64) -> f64 {
     (random >> 11) as f64 / (1_u64 << 53) as f64
 }

@@ -145,14 +145,14 @@ pub struct User {
     deferred: Option<Vec<TaskId>>,
     /// Whether the user asks on each reconnect which tasks the master still has. Set after a
     /// restore.
-    checks_numbers: bool,
+    checks_for_lost_tasks: bool,
     /// The tasks that the master lost when it was restored from a backup.
     lost: BTreeSet<TaskId>,
     /// When to resend the `unanswered` request after it was rejected.
     resubmit_at: Option<Time>,
     ranges: Vec<(TaskId, TaskId)>,
     delivered: TaskSet,
-    arriving: BTreeMap<TaskId, BTreeMap<Digest, u64>>,
+    pending_downloads: BTreeMap<TaskId, BTreeMap<Digest, u64>>,
     /// Outputs being fetched from a site. These may legitimately be absent, because a site can lose
     /// them.
     site_outputs: BTreeSet<Digest>,
@@ -183,7 +183,7 @@ impl User {
             failed: BTreeSet::new(),
             retries: BTreeSet::new(),
             watches_all: false,
-            checks_numbers: false,
+            checks_for_lost_tasks: false,
             lost: BTreeSet::new(),
             fetches_site_outputs: script.fetches_site_outputs,
             has_retries: script
@@ -193,7 +193,7 @@ impl User {
             resubmit_at: None,
             ranges: Vec::new(),
             delivered: TaskSet::default(),
-            arriving: BTreeMap::new(),
+            pending_downloads: BTreeMap::new(),
             site_outputs: BTreeSet::new(),
             output_requests_sent: 0,
             output_requests: BTreeMap::new(),
@@ -326,7 +326,7 @@ impl User {
     fn handle_outcomes(&mut self, outcomes: Vec<Outcome>, out: &mut UserOutputs) {
         let mut tasks = Vec::new();
         for outcome in outcomes {
-            self.note_outcome(&outcome);
+            self.track_outcome(&outcome);
             let files: BTreeMap<Digest, u64> = match &outcome.kind {
                 OutcomeKind::Ran { ran, .. } => {
                     let at_sites = ran
@@ -348,12 +348,12 @@ impl User {
                 self.delivered.insert(outcome.task);
                 tasks.push(outcome.task);
             } else if let Some(link) = self.link
-                && !self.arriving.contains_key(&outcome.task)
+                && !self.pending_downloads.contains_key(&outcome.task)
             {
                 for (&digest, &bytes) in &files {
                     // Skip a file that is already being fetched, because several tasks may have
                     // written the same contents.
-                    let mut arriving = self.arriving.values();
+                    let mut arriving = self.pending_downloads.values();
                     if arriving.any(|files| files.contains_key(&digest)) {
                         continue;
                     }
@@ -364,7 +364,7 @@ impl User {
                         urgency: Urgency::default(),
                     });
                 }
-                self.arriving.insert(outcome.task, files);
+                self.pending_downloads.insert(outcome.task, files);
             }
         }
         if !tasks.is_empty() {
@@ -380,7 +380,7 @@ impl User {
         out: &mut UserOutputs,
     ) {
         let bytes = self
-            .arriving
+            .pending_downloads
             .values()
             .find_map(|files| files.get(&digest).copied());
         let Some(bytes) = bytes.filter(|_| self.link == Some(link)) else {
@@ -398,12 +398,15 @@ impl User {
             FetchResult::Absent if !self.site_outputs.contains(&digest) => {}
             FetchResult::Stored | FetchResult::Absent => {
                 self.site_outputs.remove(&digest);
-                self.arriving.values_mut().for_each(|files| {
+                self.pending_downloads.values_mut().for_each(|files| {
                     files.remove(&digest);
                 });
-                let complete = self.arriving.iter().filter(|(_, files)| files.is_empty());
+                let complete = self
+                    .pending_downloads
+                    .iter()
+                    .filter(|(_, files)| files.is_empty());
                 let tasks: Vec<TaskId> = complete.map(|(task, _)| *task).collect();
-                self.arriving.retain(|_, files| !files.is_empty());
+                self.pending_downloads.retain(|_, files| !files.is_empty());
                 for task in &tasks {
                     self.delivered.insert(*task);
                 }
@@ -423,15 +426,15 @@ impl Machine for User {
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
         match input {
             Input::Tick => self.tick(now, out),
-            Input::LinkUp { link, .. } if self.checks_numbers => {
+            Input::LinkUp { link, .. } if self.checks_for_lost_tasks => {
                 out.push(muster_sched::send_now(link, DescribeQueue {}))
             }
             Input::LinkUp { link, .. } => self.connect(link, out),
-            Input::Local(LocalInput::MasterRestored) => self.checks_numbers = true,
+            Input::Local(LocalInput::MasterRestored) => self.checks_for_lost_tasks = true,
             Input::LinkDown { link } => {
                 if self.link == Some(link) {
                     self.link = None;
-                    self.arriving.clear();
+                    self.pending_downloads.clear();
                     self.output_requests.clear();
                 }
             }
@@ -483,7 +486,7 @@ impl Machine for User {
 
     fn check(&self) {
         let duplicate = self
-            .arriving
+            .pending_downloads
             .keys()
             .find(|task| self.delivered.contains(**task));
         assert_eq!(duplicate, None, "what a user has does not arrive again");

@@ -437,7 +437,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             && self.actors[actor.0].is_paused
         {
             self.actors[actor.0].details.backlog.push(event);
-        } else if let Some(event) = self.pass_disk(event) {
+        } else if let Some(event) = self.defer_if_disk_stalled(event) {
             self.apply_event(event);
         }
     }
@@ -578,7 +578,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 .map(|deadline| deadline.why);
             self.report_violation(
                 "spin",
-                format!("the world stands still; actor {} wants {deadline_reason:?}", actor.0),
+                format!(
+                    "the world stands still; actor {} wants {deadline_reason:?}",
+                    actor.0
+                ),
             );
         }
         self.perform(actor, &mut out);

@@ -77,8 +77,8 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
         is_running: true,
     };
     files.write_run(&run)?;
-    let script = start(&allocation, restarts)?;
-    match watch(script, &allocation.job, &files).await? {
+    let script = start_script(&allocation, restarts)?;
+    match supervise_script(script, &allocation.job, &files).await? {
         Some(status) => status
             .signal()
             .map_or(
@@ -96,7 +96,7 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
     }
 }
 
-fn start(allocation: &Allocation, restarts: u32) -> Result<Child> {
+fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
     let files = allocation.files();
     let launch = files
         .launch()
@@ -110,7 +110,8 @@ fn start(allocation: &Allocation, restarts: u32) -> Result<Child> {
         .environment
         .into_iter()
         .chain(allocation.variables()?);
-    let worker_variables = env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_passed_on));
+    let worker_variables =
+        env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited));
     let mut command = Command::new(files.script());
     command
         .args(launch.arguments.iter().map(os_string))
@@ -135,7 +136,7 @@ fn start(allocation: &Allocation, restarts: u32) -> Result<Child> {
 
 /// Returns whether the script inherits this variable from the worker. Only variables that describe
 /// the attempt or its devices are inherited.
-fn is_passed_on(name: &str) -> bool {
+fn is_inherited(name: &str) -> bool {
     matches!(
         name,
         "MUSTER_TASK_ID" | "MUSTER_ATTEMPT" | "MUSTER_MASTER" | "MUSTER_SITE"
@@ -144,7 +145,7 @@ fn is_passed_on(name: &str) -> bool {
 
 /// Waits for the script and forwards requested signals. Returns its exit status, or `None` if the
 /// job is requeued.
-async fn watch(
+async fn supervise_script(
     mut script: Child,
     job: &SbatchJob,
     files: &SpooledJob,
@@ -203,7 +204,8 @@ fn send_signal(request: ControlRequest, script: u32, files: &SpooledJob) {
         ControlRequest::SignalAll(signal) => signal_group(script, signal),
         ControlRequest::SignalSteps(signal, selected_step) => {
             let steps = files.steps().filter(|(number, step)| {
-                step.end.is_none() && selected_step.is_none_or(|selected_step| selected_step == *number)
+                step.end.is_none()
+                    && selected_step.is_none_or(|selected_step| selected_step == *number)
             });
             steps
                 .flat_map(|(_, step)| step.groups)

@@ -16,7 +16,7 @@ use crate::selection::{JobIds, JobSelection};
 /// to the array element with a given index.
 #[derive(Debug, Default)]
 pub struct Dependencies {
-    of_all: Vec<Dependency>,
+    common: Vec<Dependency>,
     by_index: BTreeMap<u32, Vec<Dependency>>,
 }
 
@@ -32,9 +32,12 @@ impl Dependencies {
             if part == "singleton" {
                 let mut namesakes = list_open(client).await?;
                 namesakes.retain(|predecessor| {
-                    predecessor.is_open() && (&predecessor.job().name, predecessor.job().uid) == (&job.name, job.uid)
+                    predecessor.is_open()
+                        && (&predecessor.job().name, predecessor.job().uid) == (&job.name, job.uid)
                 });
-                dependencies.of_all.extend(on(&namesakes, &DependencyKind::Ended));
+                dependencies
+                    .common
+                    .extend(dependencies_on(&namesakes, &DependencyKind::Ended));
                 continue;
             }
             // A bare job ID inherits the previous dependency type.
@@ -49,18 +52,23 @@ impl Dependencies {
                      afterany, aftercorr and singleton"
                 ),
             };
-            let (per_element, shared): (Vec<_>, Vec<_>) = named(client, ids)
+            let (per_element, shared): (Vec<_>, Vec<_>) = find_jobs(client, ids)
                 .await?
                 .into_iter()
-                .partition(|predecessor| type_name == "aftercorr" && predecessor.allocation.element.is_some());
-            dependencies.of_all.extend(on(&shared, &kind));
+                .partition(|predecessor| {
+                    type_name == "aftercorr" && predecessor.allocation.element.is_some()
+                });
+            dependencies.common.extend(dependencies_on(&shared, &kind));
             for predecessor in per_element {
-                let index = predecessor.allocation.element.map_or(0, |element| element.index);
+                let index = predecessor
+                    .allocation
+                    .element
+                    .map_or(0, |element| element.index);
                 dependencies
                     .by_index
                     .entry(index)
                     .or_default()
-                    .extend(on(&[predecessor], &kind));
+                    .extend(dependencies_on(&[predecessor], &kind));
             }
         }
         Ok(dependencies)
@@ -69,10 +77,11 @@ impl Dependencies {
     /// Returns the dependencies of one job or array element.
     pub fn of_element(&self, element: Option<Element>) -> Result<ThinVec<Dependency>> {
         let indexes = element.map_or(0..=u32::MAX, |element| element.index..=element.index);
-        let all = self
-            .of_all
-            .iter()
-            .chain(self.by_index.range(indexes).flat_map(|(_, per_element)| per_element));
+        let all = self.common.iter().chain(
+            self.by_index
+                .range(indexes)
+                .flat_map(|(_, per_element)| per_element),
+        );
         let all: ThinVec<Dependency> = all.cloned().collect();
         ensure!(
             all.len() <= FILES_PER_TASK_MAX,
@@ -82,7 +91,7 @@ impl Dependencies {
     }
 }
 
-async fn named(client: &Client, ids: &str) -> Result<Vec<JobWithState>> {
+async fn find_jobs(client: &Client, ids: &str) -> Result<Vec<JobWithState>> {
     let selection = JobSelection {
         ids: JobIds::parse(&[ids.replace(':', ",")])?,
         ..JobSelection::default()
@@ -102,7 +111,7 @@ async fn named(client: &Client, ids: &str) -> Result<Vec<JobWithState>> {
     }
 }
 
-fn on(jobs: &[JobWithState], kind: &DependencyKind) -> Vec<Dependency> {
+fn dependencies_on(jobs: &[JobWithState], kind: &DependencyKind) -> Vec<Dependency> {
     let tasks: BTreeSet<TaskId> = jobs.iter().map(|job| job.record.task).collect();
     to_ranges(tasks)
         .into_iter()

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_read_as_they_are_printed() {
+    fn parsed_dates_format_back() {
         for (text, printed) in [
             ("2026-07-01", "2026-07-01T00:00:00"),
             ("2026-01-31T23:59", "2026-01-31T23:59:00"),

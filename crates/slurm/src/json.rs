@@ -47,7 +47,7 @@ pub fn of_queue(entry: &JobWithState) -> Value {
         "end_time": entry.end_s().unwrap_or(0),
         "restart_cnt": entry.run().map_or(0, |run| run.restarts),
     });
-    with_common(fields, entry)
+    add_common_fields(fields, entry)
 }
 
 /// Formats a job for `sacct --json`.
@@ -80,10 +80,10 @@ pub fn of_accounting(entry: &JobWithState) -> Value {
             "limit": job.limit_minutes,
         },
     });
-    with_common(fields, entry)
+    add_common_fields(fields, entry)
 }
 
-fn with_common(mut fields: Value, entry: &JobWithState) -> Value {
+fn add_common_fields(mut fields: Value, entry: &JobWithState) -> Value {
     fields["job_id"] = json!(entry.allocation.number);
     fields["name"] = json!(entry.job().name);
     fields["cluster"] = json!(CLUSTER);

@@ -51,11 +51,16 @@ const INTERNAL: &str = "__slurm";
 /// Runs the Slurm command that this process's arguments name, and returns its exit status. Returns
 /// `None` if they do not name a Slurm command.
 pub fn run(mut arguments: Vec<OsString>) -> Option<u8> {
-    let is_internal = arguments.get(1).is_some_and(|argument| argument == INTERNAL);
+    let is_internal = arguments
+        .get(1)
+        .is_some_and(|argument| argument == INTERNAL);
     if is_internal {
         arguments.drain(..2);
     }
-    let name = Path::new(arguments.first()?).file_name()?.to_str()?.to_owned();
+    let name = Path::new(arguments.first()?)
+        .file_name()?
+        .to_str()?
+        .to_owned();
     if !is_internal && !NAMES.contains(&name.as_str()) {
         return None;
     }

@@ -42,7 +42,9 @@ impl State {
 
 /// Returns all jobs from number `first` onwards, in order.
 pub async fn list_from(client: &Client, first: u64) -> Result<Vec<JobWithState>> {
-    Ok(jobs_of(records(client, first, u64::MAX).await?))
+    Ok(jobs_from_records(
+        fetch_records(client, first, u64::MAX).await?,
+    ))
 }
 
 /// Returns all unfinished jobs, and possibly some finished ones. It scans backwards from the newest
@@ -56,17 +58,17 @@ pub async fn list_open(client: &Client) -> Result<Vec<JobWithState>> {
     let mut next_to_read = numbering.last_task();
     while let Some(TaskId(last)) = next_to_read.filter(|_| unseen_open > 0) {
         let before = last.saturating_sub(PAGE_TASKS);
-        let page = records(client, before + 1, last).await?;
+        let page = fetch_records(client, before + 1, last).await?;
         unseen_open =
             unseen_open.saturating_sub(page.iter().filter(|record| is_open(record)).count() as u64);
         pages.push(page);
         next_to_read = numbering.last_up_to(TaskId(before));
     }
-    Ok(jobs_of(pages.into_iter().rev().flatten()))
+    Ok(jobs_from_records(pages.into_iter().rev().flatten()))
 }
 
 /// Returns the task records in a range, except finished tasks that are not Slurm jobs.
-async fn records(client: &Client, mut first: u64, last: u64) -> Result<Vec<TaskRecord>> {
+async fn fetch_records(client: &Client, mut first: u64, last: u64) -> Result<Vec<TaskRecord>> {
     let mut relevant = Vec::new();
     while first <= last {
         let page = client.list_tasks(TaskId(first), TaskId(last)).await?;
@@ -82,7 +84,7 @@ async fn records(client: &Client, mut first: u64, last: u64) -> Result<Vec<TaskR
     Ok(relevant)
 }
 
-fn jobs_of(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWithState> {
+fn jobs_from_records(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWithState> {
     let (mut jobs, oldest_s) = (BTreeMap::new(), now_s().saturating_sub(KNOWN_S));
     // Cache the last parsed description, because the elements of an array are consecutive and share
     // it.

@@ -189,7 +189,8 @@ impl JobOptions {
         let inherited = env::vars_os().map(|(name, value)| (text_of(name), text_of(value)));
         let explicit = items.iter().filter_map(|item| item.split_once('='));
         let explicit = explicit.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        inherited.filter(|(name, _)| is_selected(name))
+        inherited
+            .filter(|(name, _)| is_selected(name))
             .chain(explicit)
             .collect()
     }

@@ -70,7 +70,7 @@ pub struct Args {
 /// An output row, which describes a job or one of its steps.
 #[derive(Clone)]
 struct Row {
-    listed: Rc<JobWithState>,
+    entry: Rc<JobWithState>,
     step: Option<String>,
     name: String,
     state: State,
@@ -85,7 +85,7 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
         .extend(args.brief.then(|| "JobID,State,ExitCode".to_owned()));
     let layout = TableFormat::of_list(
         &if args.format.is_empty() {
-            USUAL.to_owned()
+            DEFAULT_FORMAT.to_owned()
         } else {
             args.format.join(",")
         },
@@ -114,7 +114,7 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
         return print(&json::document(jobs.iter().map(json::of_accounting)));
     }
     let mut rows = Vec::new();
-    for job in jobs.into_iter().map(Row::of_job) {
+    for job in jobs.into_iter().map(Row::from_job) {
         let steps = if args.allocations {
             Vec::new()
         } else {
@@ -124,7 +124,7 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
             selection.ids.is_empty()
                 || selection
                     .ids
-                    .naming(&row.listed.allocation)
+                    .naming(&row.entry.allocation)
                     .any(|id| id.step.is_none() || id.step == row.step)
         };
         rows.extend([job].into_iter().chain(steps).filter(is_selected));
@@ -133,7 +133,7 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
 }
 
 impl Row {
-    fn of_job(entry: JobWithState) -> Row {
+    fn from_job(entry: JobWithState) -> Row {
         Row {
             step: None,
             name: entry.job().name.clone(),
@@ -142,7 +142,7 @@ impl Row {
             cores: entry.job().cores(),
             start_s: entry.start_s(),
             end_s: entry.end_s(),
-            listed: entry.into(),
+            entry: entry.into(),
         }
     }
 
@@ -152,25 +152,25 @@ impl Row {
             return Vec::new();
         }
         let mut script = Row {
-            step: Some(SCRIPT.to_owned()),
-            name: SCRIPT.to_owned(),
+            step: Some(BATCH_STEP.to_owned()),
+            name: BATCH_STEP.to_owned(),
             ..self.clone()
         };
         if matches!(self.state, State::CANCELLED | State::TIMEOUT) {
             (script.state, script.exit) = (State::CANCELLED, (0, libc::SIGTERM));
         }
-        let files = self.listed.allocation.files();
+        let files = self.entry.allocation.files();
         let steps = files.steps().map(|(number, step)| {
             let status = step.end.map(|(_, status)| ExitStatus::from_raw(status));
             let (state, exit) = match status.map(|status| (status.code(), status.signal())) {
-                None if self.listed.is_open() => (State::RUNNING, (0, 0)),
+                None if self.entry.is_open() => (State::RUNNING, (0, 0)),
                 None => (State::CANCELLED, (0, libc::SIGKILL)),
                 Some((Some(0), _)) => (State::COMPLETED, (0, 0)),
                 Some((Some(code), _)) => (State::FAILED, (code, 0)),
                 Some((None, signal)) => (State::CANCELLED, (0, signal.unwrap_or(0))),
             };
             Row {
-                listed: Rc::clone(&self.listed),
+                entry: Rc::clone(&self.entry),
                 step: Some(number.to_string()),
                 name: step.name,
                 state,
@@ -188,7 +188,7 @@ impl Row {
     }
 
     /// Returns `value` for a job row, and an empty string for a step row.
-    fn for_job(&self, value: impl ToString) -> String {
+    fn if_job_row(&self, value: impl ToString) -> String {
         if self.step.is_none() {
             value.to_string()
         } else {
@@ -197,7 +197,7 @@ impl Row {
     }
 
     fn label(&self, name: &str) -> String {
-        self.for_job(self.listed.job().label(name))
+        self.if_job_row(self.entry.job().label(name))
     }
 
     fn elapsed_s(&self) -> u64 {
@@ -208,17 +208,17 @@ impl Row {
 
     /// Returns the peak memory of the whole job, which is shown in the row of its `batch` step.
     fn memory_used(&self) -> String {
-        if self.step.as_deref() == Some(SCRIPT) && self.end_s.is_some() {
-            format!("{}K", self.listed.record.memory_bytes >> 10)
+        if self.step.as_deref() == Some(BATCH_STEP) && self.end_s.is_some() {
+            format!("{}K", self.entry.record.memory_bytes >> 10)
         } else {
             String::new()
         }
     }
 
     fn cpu_time(&self) -> String {
-        let is_measured = self.step.as_deref().is_none_or(|step| step == SCRIPT);
+        let is_measured = self.step.as_deref().is_none_or(|step| step == BATCH_STEP);
         match if is_measured {
-            self.listed.record.cpu.0 / 1_000
+            self.entry.record.cpu.0 / 1_000
         } else {
             0
         } {
@@ -234,20 +234,20 @@ impl Row {
 }
 
 /// The name of the step that represents the batch script.
-const SCRIPT: &str = "batch";
-const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
+const BATCH_STEP: &str = "batch";
+const DEFAULT_FORMAT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 
 #[rustfmt::skip]
 const FIELDS: &[Field<Row>] = &[
-    named("JobID", -12, |row| row.with_step(row.listed.allocation.id())),
-    named("JobIDRaw", -12, |row| row.with_step(row.listed.allocation.number.to_string())),
+    named("JobID", -12, |row| row.with_step(row.entry.allocation.id())),
+    named("JobIDRaw", -12, |row| row.with_step(row.entry.allocation.number.to_string())),
     named("JobName", 10, |row| row.name.clone()),
-    named("User", 9, |row| row.for_job(&row.listed.job().user)),
-    named("UID", 6, |row| row.for_job(row.listed.job().uid)),
+    named("User", 9, |row| row.if_job_row(&row.entry.job().user)),
+    named("UID", 6, |row| row.if_job_row(row.entry.job().uid)),
     named("State", 10, |row| row.state.0.to_owned()),
     named("ExitCode", 8, |row| format!("{}:{}", row.exit.0, row.exit.1)),
-    named("Reason", 22, |row| row.listed.reason().to_owned()),
-    named("Submit", 19, |row| date(row.listed.submit_s(), "Unknown")),
+    named("Reason", 22, |row| row.entry.reason().to_owned()),
+    named("Submit", 19, |row| date(row.entry.submit_s(), "Unknown")),
     named("Start", 19, |row| date(row.start_s, "Unknown")),
     named("End", 19, |row| date(row.end_s, "Unknown")),
     named("Elapsed", 10, |row| long_time(row.elapsed_s())),
@@ -255,22 +255,22 @@ const FIELDS: &[Field<Row>] = &[
     named("CPUTime", 10, |row| long_time(row.elapsed_s().saturating_mul(row.cores.into()))),
     named("CPUTimeRAW", 10, |row| row.elapsed_s().saturating_mul(row.cores.into()).to_string()),
     named("TotalCPU", 10, Row::cpu_time),
-    named("Timelimit", 10, |row| row.for_job(time_limit(row.listed.job(), long_time))),
-    named("TimelimitRaw", 10, |row| row.for_job(time_limit(row.listed.job(), |seconds| (seconds / 60).to_string()))),
+    named("Timelimit", 10, |row| row.if_job_row(time_limit(row.entry.job(), long_time))),
+    named("TimelimitRaw", 10, |row| row.if_job_row(time_limit(row.entry.job(), |seconds| (seconds / 60).to_string()))),
     named("MaxRSS", 10, Row::memory_used),
-    named("ReqMem", 10, |row| row.for_job(memory(row.listed.job()))),
+    named("ReqMem", 10, |row| row.if_job_row(memory(row.entry.job()))),
     named("AllocCPUS", 10, |row| row.cores.to_string()),
     named("NCPUS", 10, |row| row.cores.to_string()),
     named("ReqCPUS", 8, |row| row.cores.to_string()),
-    named("NTasks", 8, |row| row.listed.job().tasks.unwrap_or(1).to_string()),
-    named("AllocTRES", 10, |row| resources(row.listed.job())),
-    named("ReqTRES", 10, |row| row.for_job(resources(row.listed.job()))),
+    named("NTasks", 8, |row| row.entry.job().tasks.unwrap_or(1).to_string()),
+    named("AllocTRES", 10, |row| resources(row.entry.job())),
+    named("ReqTRES", 10, |row| row.if_job_row(resources(row.entry.job()))),
     named("NNodes", 8, |_| "1".to_owned()),
     named("AllocNodes", 10, |_| "1".to_owned()),
-    named("NodeList", 15, |row| row.listed.host().unwrap_or("None assigned").to_owned()),
-    named("WorkDir", 20, |row| row.for_job(&row.listed.job().directory)),
-    named("Cluster", 10, |row| row.listed.job().labels.get("clusters").map_or(CLUSTER, String::as_str).to_owned()),
-    named("Account", 10, |row| row.listed.job().label("account").to_owned()),
+    named("NodeList", 15, |row| row.entry.host().unwrap_or("None assigned").to_owned()),
+    named("WorkDir", 20, |row| row.if_job_row(&row.entry.job().directory)),
+    named("Cluster", 10, |row| row.entry.job().labels.get("clusters").map_or(CLUSTER, String::as_str).to_owned()),
+    named("Account", 10, |row| row.entry.job().label("account").to_owned()),
     named("Partition", 10, |row| row.label("partition")),
     named("QOS", 10, |row| row.label("qos")),
     named("Constraints", 19, |row| row.label("constraint")),

@@ -82,7 +82,7 @@ pub async fn sbatch(argv: &[String]) -> Result<u8> {
         &[
             &argv[..1],
             &directives,
-            &options_of_environment(),
+            &options_from_environment(),
             &argv[1..],
         ]
         .concat(),
@@ -122,7 +122,7 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
     let (_marker, place) = DirectoryMarker::create(MarkerLifetime::Queue)
         .context("no private directory can be made beside the working directory")?;
     let base = Path::new(&os_string(&place.marker)).join(format!("jobs-{}", project::name()?));
-    remove_forgotten(client, &base).await?;
+    remove_expired_spools(client, &base).await?;
     let launch = Launch {
         arguments: args.script.iter().skip(1).cloned().collect(),
         environment,
@@ -208,7 +208,7 @@ async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
 }
 
 /// Removes the spool directories of jobs that are too old to be listed.
-async fn remove_forgotten(client: &Client, base: &Path) -> Result<()> {
+async fn remove_expired_spools(client: &Client, base: &Path) -> Result<()> {
     let old = spool::find_unchanged(base, now_s().saturating_sub(KNOWN_S));
     if !old.is_empty() {
         let jobs = list_from(client, 1).await?;
@@ -272,7 +272,8 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
     // editors produce are converted to plain text.
     let first_break = script.iter().position(|byte| b"\r\n".contains(byte));
     if !script.starts_with(b"#!")
-        || first_break.is_some_and(|index| script[index] == b'\r' && script.get(index + 1) != Some(&b'\n'))
+        || first_break
+            .is_some_and(|index| script[index] == b'\r' && script.get(index + 1) != Some(&b'\n'))
     {
         script = os_text::decode(&(plain_text(&script) + "\n")).into_owned();
     }
@@ -350,7 +351,7 @@ fn without_comment(line: &str) -> &str {
 }
 
 /// Returns the options that are set through variables such as `SBATCH_ACCOUNT`.
-fn options_of_environment() -> Vec<String> {
+fn options_from_environment() -> Vec<String> {
     let same_name = [
         "account",
         "partition",
@@ -368,12 +369,15 @@ fn options_of_environment() -> Vec<String> {
         ("TIMELIMIT".to_owned(), "time"),
         ("MEM_PER_NODE".to_owned(), "mem"),
     ];
-    let options = same_name.into_iter().chain(renamed).filter_map(|(name, option)| {
-        let value = env::var(format!("SBATCH_{name}"))
-            .ok()
-            .filter(|value| !value.is_empty())?;
-        Some(format!("--{option}={value}"))
-    });
+    let options = same_name
+        .into_iter()
+        .chain(renamed)
+        .filter_map(|(name, option)| {
+            let value = env::var(format!("SBATCH_{name}"))
+                .ok()
+                .filter(|value| !value.is_empty())?;
+            Some(format!("--{option}={value}"))
+        });
     options.collect()
 }
 

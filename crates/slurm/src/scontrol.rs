@@ -56,7 +56,7 @@ pub async fn scontrol(args: Args) -> Result<u8> {
     };
     print(&match arguments[..] {
         ["show", "job" | "jobs" | "jobid" | "JobId", ref ids @ ..] => {
-            match with_client(async |client| find(client, ids).await).await? {
+            match with_client(async |client| find_jobs(client, ids).await).await? {
                 jobs if args.json => json::document(jobs.iter().map(json::of_queue)),
                 jobs if jobs.is_empty() => "No jobs in the system\n".to_owned(),
                 jobs => jobs.iter().map(describe_job).map(format_block).collect(),
@@ -88,7 +88,7 @@ pub async fn scontrol(args: Args) -> Result<u8> {
 }
 
 /// Returns the jobs with these IDs, or all recent jobs if `ids` is empty.
-async fn find(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
+async fn find_jobs(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
     let mut jobs = JobSelection {
         ids: JobIds::parse(ids)?,
         ..JobSelection::default()
@@ -105,7 +105,7 @@ async fn find(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
 
 /// Restarts running jobs, and resubmits finished jobs under their original numbers.
 async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
-    let mut jobs = find(client, ids).await?;
+    let mut jobs = find_jobs(client, ids).await?;
     // An array's first job has the same number as the array. If that job requeues itself, leave the
     // other elements alone.
     if env::var("SLURM_JOB_ID").is_ok_and(|current_job| ids == [current_job.as_str()]) {
@@ -198,7 +198,7 @@ fn describe_job(entry: &JobWithState) -> Vec<String> {
         format!("StdIn={}", input.display()),
         format!("StdOut={}", output.display()),
     ];
-    let labels = OTHER_LABELS
+    let labels = OPTIONAL_LABELS
         .iter()
         .filter_map(|(name, label)| Some(format!("{name}={}", job.labels.get(*label)?)));
     lines.extend(labels);
@@ -236,7 +236,7 @@ async fn describe_partition(name: &str) -> Result<Vec<String>> {
 }
 
 /// Options that are shown only if they were given.
-const OTHER_LABELS: [(&str, &str); 7] = [
+const OPTIONAL_LABELS: [(&str, &str); 7] = [
     ("Comment", "comment"),
     ("Reservation", "reservation"),
     ("WCKey", "wckey"),

@@ -101,7 +101,12 @@ impl JobIds {
             .0
             .get(&job.number)
             .filter(|_| job.number != job.array_number());
-        by_array.chain(by_job_number.into_iter().flatten().filter(|id| id.indexes.is_none()))
+        by_array.chain(
+            by_job_number
+                .into_iter()
+                .flatten()
+                .filter(|id| id.indexes.is_none()),
+        )
     }
 }
 

@@ -63,7 +63,7 @@ pub enum ControlRequest {
 #[derive(Debug)]
 pub struct SpooledJob {
     spool: PathBuf,
-    own: PathBuf,
+    job_dir: PathBuf,
 }
 
 /// Saves a script in a new directory under `base`. The directory is deleted on drop unless the
@@ -106,14 +106,14 @@ impl SpooledJob {
     pub fn new(spool: &str, number: u64) -> SpooledJob {
         let spool = PathBuf::from(os_string(spool));
         SpooledJob {
-            own: spool.join(number.to_string()),
+            job_dir: spool.join(number.to_string()),
             spool,
         }
     }
 
     /// Returns the directory that holds the files of the job's current attempt.
     pub fn directory(&self) -> &Path {
-        &self.own
+        &self.job_dir
     }
 
     pub fn script(&self) -> PathBuf {
@@ -121,29 +121,29 @@ impl SpooledJob {
     }
 
     pub fn launch(&self) -> io::Result<Launch> {
-        read(&self.spool.join(LAUNCH))
+        read_json(&self.spool.join(LAUNCH))
     }
 
     pub fn run(&self) -> Option<Run> {
-        read(&self.own.join(RUN)).ok()
+        read_json(&self.job_dir.join(RUN)).ok()
     }
 
     /// Removes the steps and requests of the previous attempt.
     pub fn clear(&self) -> io::Result<()> {
-        fs::create_dir_all(&self.own)?;
-        fs::read_dir(&self.own)?.try_for_each(|entry| fs::remove_file(entry?.path()))?;
+        fs::create_dir_all(&self.job_dir)?;
+        fs::read_dir(&self.job_dir)?.try_for_each(|entry| fs::remove_file(entry?.path()))?;
         // Create the file now, because NFS clients cache failed lookups.
-        fs::write(self.own.join(REQUESTS), "")
+        fs::write(self.job_dir.join(REQUESTS), "")
     }
 
     pub fn write_run(&self, run: &Run) -> io::Result<()> {
-        replace(&self.own.join(RUN), run)
+        write_json_atomically(&self.job_dir.join(RUN), run)
     }
 
     /// Returns the steps with their numbers.
     pub fn steps(&self) -> impl Iterator<Item = (u32, JobStep)> {
         let numbers = (0..).take_while(|number| self.step_path(*number).exists());
-        numbers.filter_map(|number| Some((number, read(&self.step_path(number)).ok()?)))
+        numbers.filter_map(|number| Some((number, read_json(&self.step_path(number)).ok()?)))
     }
 
     /// Allocates the next step number, by appending one byte to a counter file.
@@ -151,7 +151,7 @@ impl SpooledJob {
         let mut counter = File::options()
             .create(true)
             .append(true)
-            .open(self.own.join("steps"))?;
+            .open(self.job_dir.join("steps"))?;
         counter.write_all(b".")?;
         let number = io::Seek::stream_position(&mut counter)? as u32 - 1;
         File::create(self.step_path(number))?;
@@ -159,20 +159,20 @@ impl SpooledJob {
     }
 
     pub fn write_step(&self, number: u32, step: &JobStep) -> io::Result<()> {
-        replace(&self.step_path(number), step)
+        write_json_atomically(&self.step_path(number), step)
     }
 
     pub fn add_request(&self, request: ControlRequest) -> io::Result<()> {
         let line = serde_json::to_string(&request)? + "\n";
         File::options()
             .append(true)
-            .open(self.own.join(REQUESTS))?
+            .open(self.job_dir.join(REQUESTS))?
             .write_all(line.as_bytes())
     }
 
     /// Returns all requests for the current attempt, oldest first.
     pub fn requests(&self) -> Vec<ControlRequest> {
-        let lines = fs::read_to_string(self.own.join(REQUESTS)).unwrap_or_default();
+        let lines = fs::read_to_string(self.job_dir.join(REQUESTS)).unwrap_or_default();
         lines
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok())
@@ -180,15 +180,15 @@ impl SpooledJob {
     }
 
     fn step_path(&self, number: u32) -> PathBuf {
-        self.own.join(format!("step-{number}"))
+        self.job_dir.join(format!("step-{number}"))
     }
 }
 
-fn read<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
+fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
     Ok(serde_json::from_slice(&fs::read(path)?)?)
 }
 
-fn replace(path: &Path, value: &impl Serialize) -> io::Result<()> {
+fn write_json_atomically(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let temp_path = path.with_extension("new");
     fs::write(&temp_path, serde_json::to_vec(value)?)?;
     fs::rename(temp_path, path)

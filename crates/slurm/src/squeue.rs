@@ -68,7 +68,7 @@ pub struct Args {
 
 /// An output row: one job, or all pending elements of an array.
 struct Row {
-    listed: JobWithState,
+    entry: JobWithState,
     /// The array indexes of the pending jobs that this row combines.
     indexes: Vec<u32>,
 }
@@ -80,9 +80,9 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
             args.format.as_deref().unwrap_or(if args.only_job_state {
                 "%.18i %.2t"
             } else if args.long {
-                LONG
+                LONG_FORMAT
             } else {
-                USUAL
+                DEFAULT_FORMAT
             }),
             FIELDS,
         )?,
@@ -116,13 +116,12 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
         match rows.last_mut() {
             Some(last)
                 if index.is_some()
-                    && last.listed.allocation.array_number()
-                        == entry.allocation.array_number() =>
+                    && last.entry.allocation.array_number() == entry.allocation.array_number() =>
             {
                 last.indexes.extend(index)
             }
             _ => rows.push(Row {
-                listed: entry,
+                entry,
                 indexes: index.into_iter().collect(),
             }),
         }
@@ -139,11 +138,11 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
 impl Row {
     fn id(&self) -> String {
         if self.indexes.is_empty() {
-            self.listed.allocation.id()
+            self.entry.allocation.id()
         } else {
             format!(
                 "{}_[{}]",
-                self.listed.allocation.array_number(),
+                self.entry.allocation.array_number(),
                 self.index_list()
             )
         }
@@ -152,7 +151,7 @@ impl Row {
     fn index_list(&self) -> String {
         if self.indexes.is_empty() {
             return self
-                .listed
+                .entry
                 .allocation
                 .element
                 .map_or("N/A".to_owned(), |element| element.index.to_string());
@@ -166,48 +165,48 @@ impl Row {
                 format!("{first}-{last}")
             }
         });
-        let limit = self.listed.job().running_max.map(|max| format!("%{max}"));
+        let limit = self.entry.job().running_max.map(|max| format!("%{max}"));
         ranges.collect::<Vec<_>>().join(",") + &limit.unwrap_or_default()
     }
 
     fn label(&self, name: &str) -> String {
-        or_null(self.listed.job().label(name))
+        or_null(self.entry.job().label(name))
     }
 }
 
-const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
-const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
+const DEFAULT_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
+const LONG_FORMAT: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 
 #[rustfmt::skip]
 const FIELDS: &[Field<Row>] = &[
     lettered('i', "JobArrayID", "JOBID", Row::id),
-    lettered('A', "JobID", "JOBID", |row| row.listed.allocation.number.to_string()),
-    lettered('F', "ArrayJobID", "ARRAY_JOB_ID", |row| row.listed.allocation.array_number().to_string()),
+    lettered('A', "JobID", "JOBID", |row| row.entry.allocation.number.to_string()),
+    lettered('F', "ArrayJobID", "ARRAY_JOB_ID", |row| row.entry.allocation.array_number().to_string()),
     lettered('K', "ArrayTaskID", "ARRAY_TASK_ID", Row::index_list),
-    lettered('j', "Name", "NAME", |row| row.listed.job().name.clone()),
-    lettered('u', "UserName", "USER", |row| row.listed.job().user.clone()),
-    lettered('U', "UserID", "UID", |row| row.listed.job().uid.to_string()),
-    lettered('T', "State", "STATE", |row| row.listed.state().0.to_owned()),
-    lettered('t', "StateCompact", "ST", |row| row.listed.state().1.to_owned()),
-    lettered('r', "Reason", "REASON", |row| row.listed.reason().to_owned()),
-    lettered('R', "ReasonList", "NODELIST(REASON)", |row| row.listed.host().map_or(format!("({})", row.listed.reason()), str::to_owned)),
-    lettered('N', "NodeList", "NODELIST", |row| row.listed.host().unwrap_or("").to_owned()),
-    lettered('B', "BatchHost", "EXEC_HOST", |row| row.listed.host().unwrap_or("n/a").to_owned()),
-    lettered('M', "TimeUsed", "TIME", |row| short_time(row.listed.elapsed_s())),
-    lettered('l', "TimeLimit", "TIME_LIMIT", |row| time_limit(row.listed.job(), short_time)),
-    lettered('L', "TimeLeft", "TIME_LEFT", |row| time_limit(row.listed.job(), |all| short_time(all.saturating_sub(row.listed.elapsed_s())))),
-    lettered('V', "SubmitTime", "SUBMIT_TIME", |row| date(row.listed.submit_s(), "N/A")),
-    lettered('S', "StartTime", "START_TIME", |row| date(row.listed.start_s(), "N/A")),
-    lettered('e', "EndTime", "END_TIME", |row| date(row.listed.end_s(), "N/A")),
+    lettered('j', "Name", "NAME", |row| row.entry.job().name.clone()),
+    lettered('u', "UserName", "USER", |row| row.entry.job().user.clone()),
+    lettered('U', "UserID", "UID", |row| row.entry.job().uid.to_string()),
+    lettered('T', "State", "STATE", |row| row.entry.state().0.to_owned()),
+    lettered('t', "StateCompact", "ST", |row| row.entry.state().1.to_owned()),
+    lettered('r', "Reason", "REASON", |row| row.entry.reason().to_owned()),
+    lettered('R', "ReasonList", "NODELIST(REASON)", |row| row.entry.host().map_or(format!("({})", row.entry.reason()), str::to_owned)),
+    lettered('N', "NodeList", "NODELIST", |row| row.entry.host().unwrap_or("").to_owned()),
+    lettered('B', "BatchHost", "EXEC_HOST", |row| row.entry.host().unwrap_or("n/a").to_owned()),
+    lettered('M', "TimeUsed", "TIME", |row| short_time(row.entry.elapsed_s())),
+    lettered('l', "TimeLimit", "TIME_LIMIT", |row| time_limit(row.entry.job(), short_time)),
+    lettered('L', "TimeLeft", "TIME_LEFT", |row| time_limit(row.entry.job(), |all| short_time(all.saturating_sub(row.entry.elapsed_s())))),
+    lettered('V', "SubmitTime", "SUBMIT_TIME", |row| date(row.entry.submit_s(), "N/A")),
+    lettered('S', "StartTime", "START_TIME", |row| date(row.entry.start_s(), "N/A")),
+    lettered('e', "EndTime", "END_TIME", |row| date(row.entry.end_s(), "N/A")),
     lettered('D', "NumNodes", "NODES", |_| "1".to_owned()),
-    lettered('C', "NumCPUs", "CPUS", |row| row.listed.job().cores().to_string()),
-    lettered('c', "MinCPUs", "MIN_CPUS", |row| row.listed.job().cpus_per_task.unwrap_or(1).to_string()),
-    lettered('m', "MinMemory", "MIN_MEMORY", |row| memory(row.listed.job())),
-    lettered('b', "tres-per-node", "TRES_PER_NODE", |row| match row.listed.job().gpus { 0 => "N/A".to_owned(), gpus => format!("gres:gpu:{gpus}") }),
-    lettered('y', "Nice", "NICE", |row| row.listed.job().nice.to_string()),
-    lettered('E', "Dependency", "DEPENDENCY", |row| or_null(row.listed.job().dependency.as_deref().unwrap_or(""))),
-    lettered('Z', "WorkDir", "WORK_DIR", |row| row.listed.job().directory.clone()),
-    lettered('o', "Command", "COMMAND", |row| or_null(&row.listed.job().command)),
+    lettered('C', "NumCPUs", "CPUS", |row| row.entry.job().cores().to_string()),
+    lettered('c', "MinCPUs", "MIN_CPUS", |row| row.entry.job().cpus_per_task.unwrap_or(1).to_string()),
+    lettered('m', "MinMemory", "MIN_MEMORY", |row| memory(row.entry.job())),
+    lettered('b', "tres-per-node", "TRES_PER_NODE", |row| match row.entry.job().gpus { 0 => "N/A".to_owned(), gpus => format!("gres:gpu:{gpus}") }),
+    lettered('y', "Nice", "NICE", |row| row.entry.job().nice.to_string()),
+    lettered('E', "Dependency", "DEPENDENCY", |row| or_null(row.entry.job().dependency.as_deref().unwrap_or(""))),
+    lettered('Z', "WorkDir", "WORK_DIR", |row| row.entry.job().directory.clone()),
+    lettered('o', "Command", "COMMAND", |row| or_null(&row.entry.job().command)),
     lettered('P', "Partition", "PARTITION", |row| row.label("partition")),
     lettered('a', "Account", "ACCOUNT", |row| row.label("account")),
     lettered('q', "QOS", "QOS", |row| row.label("qos")),
@@ -215,5 +214,5 @@ const FIELDS: &[Field<Row>] = &[
     lettered('k', "Comment", "COMMENT", |row| row.label("comment")),
     lettered('v', "Reservation", "RESERVATION", |row| row.label("reservation")),
     lettered('w', "WCKey", "WCKEY", |row| row.label("wckey")),
-    named("EXIT_CODE", 0, |row| (row.listed.exit().0 << 8 | row.listed.exit().1).to_string()),
+    named("EXIT_CODE", 0, |row| (row.entry.exit().0 << 8 | row.entry.exit().1).to_string()),
 ];

@@ -68,12 +68,12 @@ pub async fn srun(argv: &[String]) -> Result<u8> {
     let mut step = args.options.job(&args.command[0])?;
     let mut allocation: Allocation = match env::var(allocation::VARIABLE) {
         Ok(allocation) => serde_json::from_str(&allocation)?,
-        Err(_) if fits_own_task(&step) => Allocation {
+        Err(_) if fits_enclosing_task(&step) => Allocation {
             number: 0,
             element: None,
             job: step.clone().into(),
         },
-        Err(_) => return run_at_worker(step, argv),
+        Err(_) => return run_on_worker(step, argv),
     };
     let job = &allocation.job;
     (step.tasks, step.appends) = (
@@ -101,7 +101,7 @@ pub async fn srun(argv: &[String]) -> Result<u8> {
 
 /// Returns whether this process runs inside a Muster task that has enough cores and GPUs for
 /// `step`.
-fn fits_own_task(step: &SbatchJob) -> bool {
+fn fits_enclosing_task(step: &SbatchJob) -> bool {
     let has_at_least = |name, needed: u32| {
         env::var(name).is_ok_and(|text| text.parse().is_ok_and(|amount: u32| amount >= needed))
     };
@@ -178,7 +178,9 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
             ExitStatus::from_raw(error.raw_os_error().unwrap_or(1) << 8)
         }
     };
-    label_threads.into_iter().for_each(|thread| drop(thread.join()));
+    label_threads
+        .into_iter()
+        .for_each(|thread| drop(thread.join()));
     write(&JobStep {
         end: Some((now_s(), status.into_raw())),
         ..record
@@ -187,7 +189,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
 }
 
 /// Replaces this process with `muster exec`, which reruns this `srun` in a slot of the job's size.
-fn run_at_worker(job: SbatchJob, argv: &[String]) -> Result<u8> {
+fn run_on_worker(job: SbatchJob, argv: &[String]) -> Result<u8> {
     let program = env::current_exe()?;
     let mut command = Command::new(&program);
     command

@@ -29,8 +29,8 @@ pub async fn take_cores(dir: &Path, cores: u32, needed: u32) -> io::Result<Vec<F
                 return Ok(locks);
             }
         }
-        sleep(INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-const INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);

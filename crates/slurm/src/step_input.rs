@@ -7,10 +7,10 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 
 /// Copies standard input to all tasks on detached threads. A task that stops reading blocks the
-/// others once [`PARTS_MAX`] chunks are queued for it.
+/// others once [`QUEUED_CHUNKS_MAX`] chunks are queued for it.
 pub fn copy_to_all(tasks: impl Iterator<Item = ChildStdin>) {
     let start_writer = |mut task: ChildStdin| {
-        let (sender, chunks) = sync_channel::<Arc<[u8]>>(PARTS_MAX);
+        let (sender, chunks) = sync_channel::<Arc<[u8]>>(QUEUED_CHUNKS_MAX);
         thread::spawn(move || chunks.iter().try_for_each(|chunk| task.write_all(&chunk)));
         sender
     };
@@ -26,4 +26,4 @@ pub fn copy_to_all(tasks: impl Iterator<Item = ChildStdin>) {
     });
 }
 
-const PARTS_MAX: usize = 1_024;
+const QUEUED_CHUNKS_MAX: usize = 1_024;

@@ -108,7 +108,7 @@ impl<'a, R> TableFormat<'a, R> {
             let (name, rest) = item.split_once(':').unwrap_or((item, "20"));
             let (width, suffix) = split_width(rest);
             Ok(Column {
-                field: find(name, fields)?,
+                field: find_field(name, fields)?,
                 width,
                 suffix: suffix.to_owned(),
             })
@@ -126,7 +126,7 @@ impl<'a, R> TableFormat<'a, R> {
             .filter(|item| !item.is_empty())
             .map(|item| {
                 let (name, width) = item.split_once('%').unwrap_or((item, ""));
-                let field = find(name, fields)?;
+                let field = find_field(name, fields)?;
                 Ok(Column {
                     field,
                     width: width.parse().unwrap_or(field.width),
@@ -175,10 +175,10 @@ impl<'a, R> TableFormat<'a, R> {
                 .collect();
         }
         if !style.noheader {
-            text = self.heading() + &self.line(|column| "-".repeat(column.letters()));
+            text = self.heading() + &self.line(|column| "-".repeat(column.char_width()));
         }
         for row in rows {
-            text += &self.line(|column| match (column.value(row), column.letters()) {
+            text += &self.line(|column| match (column.value(row), column.char_width()) {
                 (value, max_width @ 1..) if value.chars().count() > max_width => {
                     value.chars().take(max_width - 1).chain(['+']).collect()
                 }
@@ -191,7 +191,7 @@ impl<'a, R> TableFormat<'a, R> {
     fn line(&self, cell: impl Fn(&Column<'_, R>) -> String) -> String {
         let mut line = self.prefix.clone();
         for column in &self.columns {
-            let (text, letters) = (cell(column), column.letters());
+            let (text, letters) = (cell(column), column.char_width());
             line += &match column.width {
                 0 => text,
                 ..0 => format!("{text:<letters$.letters$}"),
@@ -204,7 +204,7 @@ impl<'a, R> TableFormat<'a, R> {
 }
 
 impl<R> Column<'_, R> {
-    fn letters(&self) -> usize {
+    fn char_width(&self) -> usize {
         self.width.unsigned_abs().into()
     }
 
@@ -227,7 +227,7 @@ pub fn print(text: &str) -> Result<u8> {
 }
 
 /// Finds a field by its name, or else by a prefix of its name.
-fn find<'a, R>(name: &str, fields: &'a [Field<R>]) -> Result<&'a Field<R>> {
+fn find_field<'a, R>(name: &str, fields: &'a [Field<R>]) -> Result<&'a Field<R>> {
     let lowercase_name = name.to_lowercase();
     let exact = fields
         .iter()

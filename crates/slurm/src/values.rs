@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_sizes_have_the_units_of_slurm() {
+    fn time_limits_parse_to_minutes() {
         let times = [
             "5",
             "0:61",
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_expanded_within_their_limits() {
+    fn array_specs_are_expanded_and_validated() {
         assert_eq!(
             parse_array("9,1-5:2%2").unwrap(),
             ArraySpec {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn signals_have_the_numbers_of_this_system() {
+    fn signal_numbers_match_libc() {
         assert_eq!(
             ["usr2", "SIGXCPU", "15"].map(|text| parse_signal(text).unwrap()),
             [libc::SIGUSR2, libc::SIGXCPU, libc::SIGTERM]

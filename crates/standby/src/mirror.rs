@@ -17,9 +17,9 @@ pub(crate) struct Mirror {
     /// Whether the catalog's last answer listed this mirror as in sync.
     pub was_named: bool,
     stage: Stage,
-    heard_at: Time,
+    last_report_at: Time,
     /// When the standby last stored something or was fully caught up.
-    progress_at: Time,
+    last_progress_at: Time,
     items: u64,
 }
 
@@ -48,8 +48,8 @@ impl Mirror {
             is_broken: false,
             was_named: false,
             stage: Stage::Snapshot,
-            heard_at: now,
-            progress_at: now,
+            last_report_at: now,
+            last_progress_at: now,
             items: 0,
         }
     }
@@ -70,11 +70,11 @@ impl Mirror {
 
     /// Returns when the standby will be considered failed, unless it reports first.
     pub fn fails_at(&self) -> Time {
-        let silent_at = self.heard_at + STANDBY_TIMEOUT;
+        let silent_at = self.last_report_at + STANDBY_TIMEOUT;
         if self.link.is_none() || self.is_broken {
             Time(0)
         } else if self.limit().is_some() {
-            silent_at.min(self.progress_at + STALL_TIMEOUT)
+            silent_at.min(self.last_progress_at + STALL_TIMEOUT)
         } else {
             silent_at
         }
@@ -89,17 +89,17 @@ impl Mirror {
     }
 
     pub fn resume(&mut self, now: Time, link: LinkId) {
-        (self.link, self.heard_at, self.items) = (Some(link), now, 0);
+        (self.link, self.last_report_at, self.items) = (Some(link), now, 0);
     }
 
     /// Handles a progress report from the standby. `last` is the primary's last record.
     pub fn add_progress(&mut self, now: Time, progress: Progress, last: Lsn) {
-        self.heard_at = now;
+        self.last_report_at = now;
         self.confirmed = self
             .confirmed
             .max(progress.durable.map(|lsn| lsn.min(last)));
         if progress.items != self.items || self.confirmed == Some(last) {
-            (self.items, self.progress_at) = (progress.items, now);
+            (self.items, self.last_progress_at) = (progress.items, now);
         }
         let Some(confirmed) = self.confirmed else {
             return;
@@ -120,7 +120,7 @@ impl Mirror {
             }
             Stage::Snapshot | Stage::CatchingUp { .. } => Stage::Synchronous { from: last },
         };
-        self.progress_at = now;
+        self.last_progress_at = now;
     }
 }
 

@@ -102,7 +102,7 @@ pub struct Primary {
     last: Lsn,
     mirror: Option<Mirror>,
     /// The result of the last catalog call, or `None` if the call failed.
-    found: Option<Found>,
+    found: Option<RecordSummary>,
     /// Whether the catalog has ever named this process as the primary.
     is_recorded: bool,
     /// The expected version of the last swap that tried to name a mirror. `Some` for as long as the
@@ -119,7 +119,7 @@ pub struct Primary {
 
 /// A summary of the catalog's record.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct RecordSummary {
     version: u64,
     is_own: bool,
     standby: Option<MirrorId>,
@@ -187,10 +187,10 @@ impl Primary {
             || self.is_leaving && self.named_at.is_some()
     }
 
-    fn take_answer(&mut self, answer: CatalogAnswer, out: &mut Vec<PrimaryOutput>) {
+    fn handle_catalog_answer(&mut self, answer: CatalogAnswer, out: &mut Vec<PrimaryOutput>) {
         self.found = match answer {
             CatalogAnswer::Failed => None,
-            CatalogAnswer::Found(None) => Some(Found {
+            CatalogAnswer::Found(None) => Some(RecordSummary {
                 version: 0,
                 is_own: false,
                 standby: None,
@@ -201,7 +201,7 @@ impl Primary {
                 self.is_replaced = true;
                 return out.push(PrimaryOutput::Replaced(record));
             }
-            CatalogAnswer::Found(Some(Recorded { version, record })) => Some(Found {
+            CatalogAnswer::Found(Some(Recorded { version, record })) => Some(RecordSummary {
                 version,
                 is_own: record.process == self.config.own.process,
                 standby: record.standby,
@@ -341,7 +341,7 @@ impl Machine for Primary {
                 self.allows_take_over = is_allowed;
                 return;
             }
-            PrimaryInput::Catalog(answer) => self.take_answer(answer, out),
+            PrimaryInput::Catalog(answer) => self.handle_catalog_answer(answer, out),
             PrimaryInput::Connected { link, position } => self.connect(link, position, out),
             PrimaryInput::Progress(link, progress) => {
                 if let Some(mirror) = self.mirror.as_mut().filter(uses_link(link)) {

@@ -56,9 +56,9 @@ pub struct Standby {
     process: u64,
     copy: Option<LocalCopy>,
     /// When the standby starts trying to take over, unless it hears from the primary first.
-    silent_at: Time,
+    primary_deadline: Time,
     /// When the primary's request to take over expires.
-    asked_until: Time,
+    take_over_request_until: Time,
     next_call: NextCall,
 }
 
@@ -69,15 +69,20 @@ impl Standby {
             project,
             process,
             copy,
-            silent_at: now + PRIMARY_TIMEOUT,
-            asked_until: Time(0),
+            primary_deadline: now + PRIMARY_TIMEOUT,
+            take_over_request_until: Time(0),
             next_call: NextCall::At(now),
         }
     }
 
-    fn take_answer(&mut self, now: Time, answer: CatalogAnswer, out: &mut Vec<StandbyOutput>) {
-        let is_urgent = now < self.asked_until || now >= self.silent_at;
-        let next_regular_read = self.silent_at.min(now + READ_INTERVAL);
+    fn handle_catalog_answer(
+        &mut self,
+        now: Time,
+        answer: CatalogAnswer,
+        out: &mut Vec<StandbyOutput>,
+    ) {
+        let is_urgent = now < self.take_over_request_until || now >= self.primary_deadline;
+        let next_regular_read = self.primary_deadline.min(now + READ_INTERVAL);
         self.next_call = NextCall::At(if is_urgent {
             now + RETRY_INTERVAL
         } else {
@@ -120,16 +125,18 @@ impl Machine for Standby {
     fn handle(&mut self, now: Time, input: StandbyInput, out: &mut Vec<StandbyOutput>) {
         match input {
             StandbyInput::Tick => {}
-            StandbyInput::Catalog(answer) => self.take_answer(now, answer, out),
-            StandbyInput::Heard => self.silent_at = self.silent_at.max(now + PRIMARY_TIMEOUT),
-            StandbyInput::WokeUp => self.silent_at = now + RECONNECT_TIMEOUT,
+            StandbyInput::Catalog(answer) => self.handle_catalog_answer(now, answer, out),
+            StandbyInput::Heard => {
+                self.primary_deadline = self.primary_deadline.max(now + PRIMARY_TIMEOUT)
+            }
+            StandbyInput::WokeUp => self.primary_deadline = now + RECONNECT_TIMEOUT,
             StandbyInput::AskedToTakeOver => {
-                self.asked_until = now + ASKED_TIMEOUT;
+                self.take_over_request_until = now + TAKE_OVER_REQUEST_TIMEOUT;
                 self.next_call.hurry(now);
             }
             StandbyInput::Installed(copy) => {
                 // Restart the timeout, because any earlier silence concerned a different mirror.
-                (self.copy, self.silent_at) = (Some(copy), now + PRIMARY_TIMEOUT);
+                (self.copy, self.primary_deadline) = (Some(copy), now + PRIMARY_TIMEOUT);
             }
         }
         if self.copy.is_some() && self.next_call.is_due(now) {
@@ -159,6 +166,6 @@ const READ_INTERVAL: Span = Span::secs(2);
 /// The interval between catalog calls while a standby tries to take over.
 const RETRY_INTERVAL: Span = Span::millis(500);
 /// How long a request to take over stays valid. The primary waits longer than this.
-const ASKED_TIMEOUT: Span = Span::secs(3);
+const TAKE_OVER_REQUEST_TIMEOUT: Span = Span::secs(3);
 /// How long a standby has to reconnect to the primary after its own process was suspended.
 const RECONNECT_TIMEOUT: Span = Span::secs(15);

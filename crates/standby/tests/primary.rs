@@ -18,7 +18,7 @@ fn only_a_take_over_replaces_a_record_with_a_standby() {
         copy: CopyId(copy),
         process: 2,
         standby: standby.map(MirrorId),
-        ..own()
+        ..own_record()
     };
     for (found, may_start, may_take_over) in [
         (found(4, 2, None), true, true),
@@ -29,7 +29,7 @@ fn only_a_take_over_replaces_a_record_with_a_standby() {
     ] {
         let allowed = [false, true].map(|takes_over| {
             PrimaryConfig {
-                own: own(),
+                own: own_record(),
                 takes_over,
             }
             .may_replace(&found)
@@ -41,7 +41,7 @@ fn only_a_take_over_replaces_a_record_with_a_standby() {
 
 #[test]
 fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
-    let (mut script, _) = Script::naming_a_standby();
+    let (mut script, _) = Script::with_pending_swap();
     script.step(PrimaryInput::Catalog(CatalogAnswer::Failed));
     script.step(PrimaryInput::Disconnected(LINK));
     script.now = script.now + Span::secs(1);
@@ -53,7 +53,7 @@ fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
         outputs,
         [PrimaryOutput::Catalog(CatalogCall::Swap {
             expect: 1,
-            record: own()
+            record: own_record()
         })]
     );
     assert_eq!(script.primary.limit(), Lsn(10));
@@ -66,7 +66,7 @@ fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
 
 #[test]
 fn a_standby_resumes_unless_its_disk_was_rolled_back_or_the_backlog_dropped() {
-    let (mut script, mirror) = Script::naming_a_standby();
+    let (mut script, mirror) = Script::with_pending_swap();
     let connect = |script: &mut Script, durable| {
         let position = Some(MirrorPosition {
             mirror,
@@ -92,14 +92,14 @@ fn a_standby_resumes_unless_its_disk_was_rolled_back_or_the_backlog_dropped() {
 }
 
 #[test]
-fn a_standby_that_answers_and_stores_nothing_is_given_up() {
-    let (mut script, mirror) = Script::naming_a_standby();
+fn responsive_standby_without_progress_times_out() {
+    let (mut script, mirror) = Script::with_pending_swap();
     script.answer(2, Some(mirror));
     script.step(PrimaryInput::Appended(Lsn(11)));
 
     let states = [5, 9, 11].map(|seconds| {
         script.now = Time(0) + Span::secs(seconds);
-        script.step(PrimaryInput::Progress(LINK, AT_10));
+        script.step(PrimaryInput::Progress(LINK, PROGRESS_AT_LSN_10));
         script.primary.standby_state().unwrap()
     });
 
@@ -115,7 +115,7 @@ fn a_standby_that_answers_and_stores_nothing_is_given_up() {
 
 #[test]
 fn a_primary_that_shuts_down_leaves_its_standby_in_the_record() {
-    let (mut script, mirror) = Script::naming_a_standby();
+    let (mut script, mirror) = Script::with_pending_swap();
     script.answer(2, Some(mirror));
 
     script.step(PrimaryInput::Leaving);
@@ -125,12 +125,12 @@ fn a_primary_that_shuts_down_leaves_its_standby_in_the_record() {
 }
 
 const LINK: LinkId = LinkId(1);
-const AT_10: Progress = Progress {
+const PROGRESS_AT_LSN_10: Progress = Progress {
     durable: Some(Lsn(10)),
     items: 1,
 };
 
-fn own() -> PrimaryRecord {
+fn own_record() -> PrimaryRecord {
     PrimaryRecord {
         project: "p".to_owned(),
         epoch: Epoch(5),
@@ -148,11 +148,11 @@ struct Script {
 impl Script {
     /// Returns a primary with ten journal records, whose swap to name its standby is in flight and
     /// expects version 1.
-    fn naming_a_standby() -> (Script, MirrorId) {
+    fn with_pending_swap() -> (Script, MirrorId) {
         let primary = Primary::new(
             Time(0),
             PrimaryConfig {
-                own: own(),
+                own: own_record(),
                 takes_over: false,
             },
         );
@@ -171,10 +171,10 @@ impl Script {
         };
         let record = PrimaryRecord {
             standby: Some(mirror),
-            ..own()
+            ..own_record()
         };
         assert_eq!(
-            script.step(PrimaryInput::Progress(LINK, AT_10)),
+            script.step(PrimaryInput::Progress(LINK, PROGRESS_AT_LSN_10)),
             [PrimaryOutput::Catalog(CatalogCall::Swap {
                 expect: 1,
                 record
@@ -184,7 +184,10 @@ impl Script {
     }
 
     fn answer(&mut self, version: u64, standby: Option<MirrorId>) -> Vec<PrimaryOutput> {
-        let record = PrimaryRecord { standby, ..own() };
+        let record = PrimaryRecord {
+            standby,
+            ..own_record()
+        };
         self.step(PrimaryInput::Catalog(CatalogAnswer::Found(Some(
             Recorded { version, record },
         ))))

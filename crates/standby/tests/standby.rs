@@ -9,7 +9,7 @@ use muster_standby::{
 };
 
 #[test]
-fn a_standby_that_returns_takes_over_only_after_a_new_silence() {
+fn installing_a_snapshot_restarts_the_take_over_timeout() {
     let mut standby = Standby::new(Time(0), "p".to_owned(), 2, None);
     let (installed_at, mirror) = (Time(0) + Span::secs(60), Some(MirrorId(9)));
     let copy = LocalCopy {
@@ -49,7 +49,7 @@ fn a_standby_that_returns_takes_over_only_after_a_new_silence() {
 }
 
 #[test]
-fn a_standbys_own_sleep_does_not_count_as_silence_of_the_primary() {
+fn suspended_standby_waits_to_reconnect_before_taking_over() {
     let mirror = Some(MirrorId(9));
     let copy = LocalCopy {
         id: CopyId(2),

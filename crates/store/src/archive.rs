@@ -27,7 +27,7 @@ impl<W: Write> ArchiveWriter<W> {
         bytes: u64,
         contents: impl Read,
     ) -> io::Result<()> {
-        let mut header = self.begin(EntryType::Regular, attributes)?;
+        let mut header = self.begin_entry(EntryType::Regular, attributes)?;
         header.set_size(bytes);
         let mut contents = contents.take(bytes);
         self.0.append_data(&mut header, path(name), &mut contents)?;
@@ -42,7 +42,7 @@ impl<W: Write> ArchiveWriter<W> {
     /// # Errors
     /// Fails if the archive cannot be written.
     pub fn add_directory(&mut self, name: &[u8], attributes: FileAttributes) -> io::Result<()> {
-        let mut header = self.begin(EntryType::Directory, attributes)?;
+        let mut header = self.begin_entry(EntryType::Directory, attributes)?;
         self.0.append_data(&mut header, path(name), io::empty())
     }
 
@@ -56,7 +56,7 @@ impl<W: Write> ArchiveWriter<W> {
         target: &[u8],
         attributes: FileAttributes,
     ) -> io::Result<()> {
-        let mut header = self.begin(EntryType::Symlink, attributes)?;
+        let mut header = self.begin_entry(EntryType::Symlink, attributes)?;
         self.0.append_link(&mut header, path(name), path(target))
     }
 
@@ -70,10 +70,10 @@ impl<W: Write> ArchiveWriter<W> {
 
     /// Returns a new entry's header. First writes a PAX extension if the modification time does not
     /// fit into the header.
-    fn begin(&mut self, kind: EntryType, attributes: FileAttributes) -> io::Result<Header> {
+    fn begin_entry(&mut self, kind: EntryType, attributes: FileAttributes) -> io::Result<Header> {
         let (seconds, nanoseconds) = (
-            attributes.modified_ns.div_euclid(NANOSECONDS),
-            attributes.modified_ns.rem_euclid(NANOSECONDS),
+            attributes.modified_ns.div_euclid(NANOSECONDS_PER_SECOND),
+            attributes.modified_ns.rem_euclid(NANOSECONDS_PER_SECOND),
         );
         if nanoseconds != 0 || seconds < 0 {
             // PAX writes a time before 1970 as a sign and an absolute value.
@@ -81,8 +81,8 @@ impl<W: Write> ArchiveWriter<W> {
                 0.. => format!("{seconds}.{nanoseconds:09}"),
                 negative_ns => format!(
                     "-{}.{:09}",
-                    negative_ns.unsigned_abs() / NANOSECONDS.unsigned_abs(),
-                    negative_ns.unsigned_abs() % NANOSECONDS.unsigned_abs()
+                    negative_ns.unsigned_abs() / NANOSECONDS_PER_SECOND.unsigned_abs(),
+                    negative_ns.unsigned_abs() % NANOSECONDS_PER_SECOND.unsigned_abs()
                 ),
             };
             self.0.append_pax_extensions([("mtime", time.as_bytes())])?;
@@ -117,4 +117,4 @@ fn path(name: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(name))
 }
 
-const NANOSECONDS: i64 = 1_000_000_000;
+const NANOSECONDS_PER_SECOND: i64 = 1_000_000_000;

@@ -177,7 +177,7 @@ impl ContentStore {
             .symlink_metadata()
             .ok()
             .filter(fs::Metadata::is_file)
-            .inspect(|_| self.note_separate(digest))
+            .inspect(|_| self.record_separate_file(digest))
             .map(|metadata| metadata.len())
     }
 
@@ -295,7 +295,7 @@ impl ContentStore {
             // closed the file.
             source.file.sync_data()?;
         }
-        if let Some(digest) = self.hold_output(&source)? {
+        if let Some(digest) = self.keep_output_in_memory(&source)? {
             fs::remove_file(path)?;
             return Ok((digest, source.stamp.size));
         }

@@ -25,7 +25,9 @@ pub fn copy_input(source: &Path, input: &DirectInput, target: &Path) -> io::Resu
         .open(source)?;
     let check_unchanged = || {
         let metadata = source.metadata()?;
-        if metadata.is_file() && (metadata.len(), changed_ns(&metadata)) == (input.bytes, input.changed_ns) {
+        if metadata.is_file()
+            && (metadata.len(), changed_ns(&metadata)) == (input.bytes, input.changed_ns)
+        {
             Ok(())
         } else {
             Err(io::Error::from(io::ErrorKind::InvalidData))

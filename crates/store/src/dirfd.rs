@@ -20,7 +20,7 @@ impl DirFd {
     /// # Errors
     /// Returns `NotADirectory` if `path` is a symbolic link or not a directory.
     pub fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self(openat(CWD, path, DIRECTORY, Mode::empty())?))
+        Ok(Self(openat(CWD, path, DIRECTORY_FLAGS, Mode::empty())?))
     }
 
     /// Opens the subdirectory `name`, which must not be a symbolic link.
@@ -28,7 +28,7 @@ impl DirFd {
     /// # Errors
     /// Returns `NotFound` if the entry is missing, and `NotADirectory` if it is not a directory.
     pub fn open_dir(&self, name: &OsStr) -> io::Result<Self> {
-        Ok(Self(openat(self, name, DIRECTORY, Mode::empty())?))
+        Ok(Self(openat(self, name, DIRECTORY_FLAGS, Mode::empty())?))
     }
 
     /// Opens the subdirectory `name`, and creates it if it is missing.
@@ -58,7 +58,7 @@ impl DirFd {
     /// An entry that is not a regular file, or that has other hard links, is replaced by a new file.
     pub fn open_private(&self, name: &str) -> io::Result<File> {
         match statat(self, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(stat) if is_private(&stat) => {}
+            Ok(stat) if is_unshared_file(&stat) => {}
             Ok(_) => drop(self.remove(name)?),
             Err(Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
@@ -70,7 +70,7 @@ impl DirFd {
             | OFlags::NOCTTY
             | OFlags::CLOEXEC;
         let file = openat(self, name, flags, Mode::RUSR | Mode::WUSR)?;
-        if is_private(&fstat(&file)?) {
+        if is_unshared_file(&fstat(&file)?) {
             Ok(file.into())
         } else {
             // Another process has replaced the file since the check.
@@ -86,7 +86,7 @@ impl AsFd for DirFd {
 }
 
 /// Flags that open a directory without following a symbolic link.
-const DIRECTORY: OFlags = OFlags::PATH
+const DIRECTORY_FLAGS: OFlags = OFlags::PATH
     .union(OFlags::DIRECTORY)
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
@@ -99,6 +99,6 @@ pub(crate) enum Removed {
 }
 
 /// Returns whether `stat` describes a regular file without other hard links.
-fn is_private(stat: &rustix::fs::Stat) -> bool {
+fn is_unshared_file(stat: &rustix::fs::Stat) -> bool {
     FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile && stat.st_nlink <= 1
 }

@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::{FallocateFlags, fallocate};
 
 /// Whether syncs are disabled; see `disable_syncs`.
-static IS_TEMPORARY: AtomicBool = AtomicBool::new(false);
+static SYNCS_DISABLED: AtomicBool = AtomicBool::new(false);
 
 /// Disables all syncing in this process. Use this in a temporary daemon whose files are only needed
 /// by the command that started it. The files survive a process crash, but not a machine crash.
 pub fn disable_syncs() {
-    IS_TEMPORARY.store(true, Ordering::Relaxed);
+    SYNCS_DISABLED.store(true, Ordering::Relaxed);
 }
 
 /// Creates an empty file that only its owner can access. Replaces an existing file or symbolic
@@ -54,7 +54,7 @@ pub(crate) fn set_len(file: &File, bytes: u64) -> io::Result<()> {
 /// Syncs a file's data and the metadata needed to read it (`fdatasync`).
 pub(crate) fn sync_data(file: &File) -> io::Result<()> {
     inject_fault()?;
-    if IS_TEMPORARY.load(Ordering::Relaxed) {
+    if SYNCS_DISABLED.load(Ordering::Relaxed) {
         Ok(())
     } else {
         file.sync_data()
@@ -64,7 +64,7 @@ pub(crate) fn sync_data(file: &File) -> io::Result<()> {
 /// Makes contents, size and attributes durable.
 pub(crate) fn sync_all(file: &File) -> io::Result<()> {
     inject_fault()?;
-    if IS_TEMPORARY.load(Ordering::Relaxed) {
+    if SYNCS_DISABLED.load(Ordering::Relaxed) {
         Ok(())
     } else {
         file.sync_all()
@@ -73,7 +73,7 @@ pub(crate) fn sync_all(file: &File) -> io::Result<()> {
 
 /// Starts writing a file's data to disk without waiting. The next sync reports any error.
 pub(crate) fn start_writeback(file: &File) {
-    if !IS_TEMPORARY.load(Ordering::Relaxed) {
+    if !SYNCS_DISABLED.load(Ordering::Relaxed) {
         // SAFETY: the call takes no pointer, and `file` keeps the descriptor open.
         unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
     }
@@ -82,7 +82,7 @@ pub(crate) fn start_writeback(file: &File) {
 /// Syncs a directory's entries.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     inject_fault()?;
-    if IS_TEMPORARY.load(Ordering::Relaxed) {
+    if SYNCS_DISABLED.load(Ordering::Relaxed) {
         Ok(())
     } else {
         File::open(dir)?.sync_all()
@@ -119,7 +119,7 @@ pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
 
 /// Preallocates zeroed space from offset `offset`, which makes small commits a third faster. If this
 /// fails, the file grows as it is written.
-pub(crate) fn reserve(file: &File, offset: u64, bytes: u64) {
+pub(crate) fn preallocate(file: &File, offset: u64, bytes: u64) {
     let _ = fallocate(file, FallocateFlags::empty(), offset, bytes);
 }
 

@@ -27,7 +27,7 @@ use crate::content::hash_file;
 pub struct DiskHashCache {
     /// The cache file; `None` for a cache in memory only.
     path: Option<PathBuf>,
-    known: HashMap<Fingerprint, Digest>,
+    entries: HashMap<Fingerprint, Digest>,
 }
 
 /// The attributes that identify an unchanged file: device, inode, length, mtime and ctime. Times
@@ -45,7 +45,7 @@ impl DiskHashCache {
         }
         DiskHashCache {
             path: Some(path),
-            known: records.filter_map(decode).collect(),
+            entries: records.filter_map(decode).collect(),
         }
     }
 
@@ -58,7 +58,7 @@ impl DiskHashCache {
     pub fn hash(&mut self, path: &Path) -> io::Result<(Digest, u64)> {
         let fingerprint_before = read_fingerprint(path)?;
         if let Some(fingerprint) = fingerprint_before
-            && let Some(digest) = self.known.get(&fingerprint)
+            && let Some(digest) = self.entries.get(&fingerprint)
         {
             return Ok((*digest, fingerprint[2]));
         }
@@ -66,7 +66,7 @@ impl DiskHashCache {
         if let Some(fingerprint) = fingerprint_before
             && read_fingerprint(path)? == fingerprint_before
         {
-            self.known.insert(fingerprint, digest_and_length.0);
+            self.entries.insert(fingerprint, digest_and_length.0);
             // If this fails, the next command reads the file once more.
             let _ = self.append(&fingerprint, digest_and_length.0);
         }
@@ -113,9 +113,9 @@ fn read_fingerprint(path: &Path) -> io::Result<Option<Fingerprint>> {
     let mut options = OpenOptions::new();
     let flags = OFlags::NONBLOCK.bits() as i32;
     let file = options.read(true).custom_flags(flags).open(path)?;
-    let is_in_memory = IN_MEMORY.contains(&rustix::fs::fstatfs(&file)?.f_type);
+    let is_in_memory = IN_MEMORY_FILE_SYSTEMS.contains(&rustix::fs::fstatfs(&file)?.f_type);
     let fingerprint = fingerprint(&file.metadata()?);
-    Ok(fingerprint.filter(|[.., changed]| !is_in_memory && is_settled(*changed)))
+    Ok(fingerprint.filter(|[.., changed]| !is_in_memory && is_old_enough(*changed)))
 }
 
 fn fingerprint(metadata: &Metadata) -> Option<Fingerprint> {
@@ -132,19 +132,19 @@ fn fingerprint(metadata: &Metadata) -> Option<Fingerprint> {
     ])
 }
 
-fn is_settled(changed_ns: u64) -> bool {
+fn is_old_enough(changed_ns: u64) -> bool {
     let age = (SystemTime::UNIX_EPOCH + Duration::from_nanos(changed_ns)).elapsed();
-    age.is_ok_and(|age| age >= SETTLED)
+    age.is_ok_and(|age| age >= FILE_AGE_MIN)
 }
 
 fn encode(fingerprint: &Fingerprint, digest: Digest) -> [u8; RECORD_BYTES] {
     let mut record = [0; RECORD_BYTES];
-    let (fields, checksum) = record.split_at_mut(RECORD_BYTES - CHECK_BYTES);
+    let (fields, checksum) = record.split_at_mut(RECORD_BYTES - CHECKSUM_BYTES);
     for (field, number) in fields.chunks_exact_mut(8).zip(fingerprint) {
         field.copy_from_slice(&number.to_le_bytes());
     }
     fields[8 * fingerprint.len()..].copy_from_slice(&digest.0);
-    checksum.copy_from_slice(&blake3::hash(fields).as_bytes()[..CHECK_BYTES]);
+    checksum.copy_from_slice(&blake3::hash(fields).as_bytes()[..CHECKSUM_BYTES]);
     record
 }
 
@@ -154,24 +154,24 @@ fn decode(record: &[u8]) -> Option<(Fingerprint, Digest)> {
     for (number, bytes) in fingerprint.iter_mut().zip(record.chunks_exact(8)) {
         *number = u64::from_le_bytes(bytes.try_into().ok()?);
     }
-    let digest = record.get(8 * fingerprint.len()..RECORD_BYTES - CHECK_BYTES)?;
+    let digest = record.get(8 * fingerprint.len()..RECORD_BYTES - CHECKSUM_BYTES)?;
     let digest = Digest(digest.try_into().ok()?);
     (encode(&fingerprint, digest) == record).then_some((fingerprint, digest))
 }
 
 const FLAGS: OFlags = OFlags::NOFOLLOW.union(OFlags::NONBLOCK);
 /// The size of a record: a fingerprint, a digest, and a truncated hash of both as a checksum.
-const RECORD_BYTES: usize = 8 * 5 + 32 + CHECK_BYTES;
-const CHECK_BYTES: usize = 8;
+const RECORD_BYTES: usize = 8 * 5 + 32 + CHECKSUM_BYTES;
+const CHECKSUM_BYTES: usize = 8;
 /// The maximum number of records. Loading this many takes a few milliseconds.
 const RECORDS_MAX: usize = 16_384;
 /// The minimum size of a cached file. A smaller file is hashed in about a millisecond.
 const CACHED_FILE_BYTES_MIN: u64 = 4 << 20;
 /// How long a file must be unchanged before it is cached: several times the kernel's writeback
 /// delay.
-const SETTLED: Duration = Duration::from_secs(120);
+const FILE_AGE_MIN: Duration = Duration::from_secs(120);
 /// The `statfs` magic numbers of tmpfs and ramfs.
-const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
+const IN_MEMORY_FILE_SYSTEMS: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
 #[cfg(test)]
 mod tests {
@@ -202,19 +202,28 @@ mod tests {
         // Add a record by hand, as if the file had been hashed long after its last change.
         let current_fingerprint = || fingerprint(&fs::metadata(&path).unwrap()).unwrap();
         let cache = DiskHashCache::open(cache_path.clone());
-        cache.append(&current_fingerprint(), Digest([9; 32])).unwrap();
-        let entries = DiskHashCache::open(cache_path.clone()).known;
+        cache
+            .append(&current_fingerprint(), Digest([9; 32]))
+            .unwrap();
+        let entries = DiskHashCache::open(cache_path.clone()).entries;
         assert_eq!(entries.get(&current_fingerprint()), Some(&Digest([9; 32])));
         let modified = fs::metadata(&path).unwrap().modified().unwrap();
         let file = File::options().write(true).open(&path).unwrap();
         file.write_all_at(b"!", 0).unwrap();
         file.set_modified(modified).unwrap();
-        assert_eq!(entries.get(&current_fingerprint()), None, "its time was put back");
-        assert_ne!(DiskHashCache::open(cache_path).hash(&path).unwrap().0, digest);
+        assert_eq!(
+            entries.get(&current_fingerprint()),
+            None,
+            "its time was put back"
+        );
+        assert_ne!(
+            DiskHashCache::open(cache_path).hash(&path).unwrap().0,
+            digest
+        );
     }
 
     #[test]
-    fn a_torn_cache_or_one_of_another_user_is_ignored() {
+    fn torn_cache_is_reset_and_untrusted_cache_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let cache_path = dir.path().join("digests");
         let cache = DiskHashCache::open(cache_path.clone());
@@ -222,14 +231,14 @@ mod tests {
         let mut bytes = fs::read(&cache_path).unwrap();
         bytes.push(0);
         fs::write(&cache_path, &bytes).unwrap();
-        assert_eq!(DiskHashCache::open(cache_path.clone()).known.len(), 1);
+        assert_eq!(DiskHashCache::open(cache_path.clone()).entries.len(), 1);
         assert!(!cache_path.exists(), "the next record would be out of step");
         cache.append(&[1; 5], Digest([1; 32])).unwrap();
         let world_writable = std::os::unix::fs::PermissionsExt::from_mode(0o666);
         fs::set_permissions(&cache_path, world_writable).unwrap();
-        assert!(DiskHashCache::open(cache_path.clone()).known.is_empty());
+        assert!(DiskHashCache::open(cache_path.clone()).entries.is_empty());
         fs::remove_file(&cache_path).unwrap();
         std::os::unix::fs::symlink("/dev/zero", &cache_path).unwrap();
-        assert!(DiskHashCache::open(cache_path).known.is_empty());
+        assert!(DiskHashCache::open(cache_path).entries.is_empty());
     }
 }

@@ -49,7 +49,7 @@ impl FileSystem {
             kind: known.map_or(fallback_kind, |(_, kind)| *kind),
             may_hide_quota: true,
         };
-        if !file_system.is_remote() && !WITH_OWN_QUOTAS.contains(&magic) {
+        if !file_system.is_remote() && !WITH_HIDDEN_QUOTAS.contains(&magic) {
             let device = rustix::fs::fstat(&file)?.st_dev;
             let device = format!(
                 "{}:{}",
@@ -76,7 +76,7 @@ impl FileSystem {
             rustix::fs::fstatvfs(&dir).is_ok_and(|disk| {
                 // A file system without an inode limit reports zero inodes.
                 disk.f_bavail.saturating_mul(disk.f_frsize) >= PLENTY_BYTES
-                    && (disk.f_files == 0 || disk.f_favail >= PLENTY_FILES)
+                    && (disk.f_files == 0 || disk.f_favail >= PLENTY_INODES)
             })
         };
         if !self.may_hide_quota && has_plenty() {
@@ -180,11 +180,11 @@ const LOCAL_DISKS: [u32; 8] = [
 ];
 
 /// ZFS and Btrfs, whose quotas do not appear in the mount options.
-const WITH_OWN_QUOTAS: [u32; 2] = [0x2fc1_2fc1, 0x9123_683e];
+const WITH_HIDDEN_QUOTAS: [u32; 2] = [0x2fc1_2fc1, 0x9123_683e];
 
 /// With this many free bytes and inodes, no probe write is needed.
 const PLENTY_BYTES: u64 = 16 << 20;
-const PLENTY_FILES: u64 = 64;
+const PLENTY_INODES: u64 = 64;
 
 /// The length of a probe write. After a program has filled a disk, less than this remains free.
 const PROBE_BYTES: usize = 64 << 10;
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_is_read_from_the_options_of_the_device() {
+    fn quota_is_detected_from_mount_options() {
         let mounts = "1 0 8:1 / /quota rw - xfs /dev/a rw,noquota\n2 1 8:2 / /b rw - ext4 /dev/b rw,usrquota\n";
         assert!(!has_quota_option(mounts, "8:1"));
         assert!(has_quota_option(mounts, "8:2"));

@@ -44,13 +44,14 @@ pub fn in_parallel<T: Sync, R: Send>(
 pub fn extend_budget() {
     static EXTENDED: Once = Once::new();
     EXTENDED.call_once(|| {
-        FREE.fetch_add(8, Relaxed);
+        AVAILABLE_THREADS.fetch_add(8, Relaxed);
     });
 }
 
 impl Permit {
     fn take() -> Option<Permit> {
-        FREE.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(1))
+        AVAILABLE_THREADS
+            .fetch_update(Relaxed, Relaxed, |free| free.checked_sub(1))
             .ok()
             .map(|_| Permit)
     }
@@ -58,10 +59,10 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        FREE.fetch_add(1, Relaxed);
+        AVAILABLE_THREADS.fetch_add(1, Relaxed);
     }
 }
 
 /// The remaining thread budget. It is small because login nodes often allow a user 100 threads,
 /// which five Muster processes have to share.
-static FREE: AtomicUsize = AtomicUsize::new(4);
+static AVAILABLE_THREADS: AtomicUsize = AtomicUsize::new(4);

@@ -420,8 +420,10 @@ mod tests {
         let host = Host::new();
         let shared = host.dir.path().join("shared");
         let master_store = ContentStore::open(&host.dir.path().join("home")).unwrap();
-        let _registration = HostShare::register(&shared, &master_store, "home", StoreOwner::Master).unwrap();
-        let inode_of = |store: &ContentStore, digest| fs::metadata(store.path(digest)).unwrap().ino();
+        let _registration =
+            HostShare::register(&shared, &master_store, "home", StoreOwner::Master).unwrap();
+        let inode_of =
+            |store: &ContentStore, digest| fs::metadata(store.path(digest)).unwrap().ino();
         let small = host.put(0, b"contents");
         let large = host.put(0, &[7; 100_000]);
         let imported_digest = master_store.import(&host.stores[0].path(small)).unwrap().0;
@@ -432,14 +434,25 @@ mod tests {
             assert!(is_copied);
             inode_of(&host.stores[1], digest)
         };
-        assert_ne!(copy_from_store("home", small, 8), inode_of(&master_store, small));
-        assert_eq!(copy_from_store("a", small, 8), inode_of(&host.stores[0], small));
-        assert_eq!(copy_from_store("a", small, 8), inode_of(&host.stores[0], small), "again");
+        assert_ne!(
+            copy_from_store("home", small, 8),
+            inode_of(&master_store, small)
+        );
+        assert_eq!(
+            copy_from_store("a", small, 8),
+            inode_of(&host.stores[0], small)
+        );
+        assert_eq!(
+            copy_from_store("a", small, 8),
+            inode_of(&host.stores[0], small),
+            "again"
+        );
         let is_root = muster_testkit::require_root("root copies large files");
         let is_linked = copy_from_store("a", large, 100_000) == inode_of(&host.stores[0], large);
         assert_eq!(is_linked, !is_root, "root's tasks could write to it");
         let foreman = ContentStore::open(&host.dir.path().join("foreman")).unwrap();
-        let foreman_share = HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
+        let foreman_share =
+            HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
         for (digest, bytes, expect_link) in [(small, 8, true), (large, 100_000, false)] {
             assert!(foreman_share.copy_from("a", &foreman, HashTree { digest, bytes }));
             let is_linked = inode_of(&foreman, digest) == inode_of(&host.stores[0], digest);
@@ -481,7 +494,8 @@ mod tests {
         let host = Host::new();
         let foreman = ContentStore::open(&host.dir.path().join("foreman")).unwrap();
         let shared = host.dir.path().join("shared");
-        let _registration = HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
+        let _registration =
+            HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
         let digest = Digest(*blake3::hash(b"contents").as_bytes());
         let ShareResult::Claimed(claim) = host.copy_or_claim(0, digest) else {
             panic!("no other store has it");
@@ -499,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_ends_without_contents_passes_to_another_process() {
+    fn abandoned_claim_can_be_taken_by_another_process() {
         let host = Host::new();
         let digest = Digest([7; 32]);
         drop(host.copy_or_claim(0, digest));

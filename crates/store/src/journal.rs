@@ -76,7 +76,7 @@ pub struct Journal {
     /// The total size of the frames in the current generation.
     bytes: u64,
     /// The records appended during a running compaction, which the compaction does not read.
-    appended: Option<Vec<Vec<u8>>>,
+    appended_during_compaction: Option<Vec<Vec<u8>>>,
 }
 
 impl Journal {
@@ -119,10 +119,10 @@ impl Journal {
             header: replay.segment.header,
             writer: Some(writer),
             batch: Vec::new(),
-            next: replay.wanted,
+            next: replay.next_lsn,
             durable: last,
             bytes,
-            appended: None,
+            appended_during_compaction: None,
         };
         Ok((
             journal,
@@ -140,7 +140,7 @@ impl Journal {
     /// If the payload is longer than [`RECORD_BYTES_MAX`].
     pub fn append(&mut self, payload: &[u8]) -> Lsn {
         let lsn = self.next;
-        if let Some(appended) = &mut self.appended {
+        if let Some(appended) = &mut self.appended_during_compaction {
             appended.push(payload.to_vec());
         }
         encode_frame(
@@ -172,7 +172,7 @@ impl Journal {
         let mut writer = match self
             .writer
             .take()
-            .filter(|writer| writer.has_room(0, bytes))
+            .filter(|writer| writer.has_capacity(0, bytes))
         {
             Some(writer) => writer,
             None => self.start_segment()?,

@@ -61,7 +61,8 @@ impl LockWatch {
             .and_then(|mut file| read_text(&mut file));
         match current_text {
             Some(text) if text != *our_text => Err(LockError::Held {
-                by: RecordedHolder::parse(&text).map(|recorded| recorded.seen_from(&HostId::of_this())),
+                by: RecordedHolder::parse(&text)
+                    .map(|recorded| recorded.into_holder(&HostId::current())),
             }),
             Some(_) | None => Ok(()),
         }
@@ -122,7 +123,7 @@ impl DirLock {
     /// Returns [`LockError::Held`] if the directory is locked, in which case the caller may retry
     /// later. A symbolic link in place of the lock file is not followed.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
-        let this_host = &HostId::of_this();
+        let this_host = &HostId::current();
         let mut options = OpenOptions::new();
         options
             .read(true)
@@ -144,7 +145,7 @@ impl DirLock {
             Ok(()) => true,
             Err(Errno::WOULDBLOCK) => {
                 let recorded = RecordedHolder::read(&mut file);
-                let by = recorded.map(|recorded| recorded.seen_from(this_host));
+                let by = recorded.map(|recorded| recorded.into_holder(this_host));
                 return Err(LockError::Held { by });
             }
             Err(errno) if cannot_lock(errno) => false,
@@ -153,7 +154,7 @@ impl DirLock {
         if let Some(recorded) = RecordedHolder::read(&mut file)
             && recorded.may_be_alive(this_host, is_locked, &file)
         {
-            let by = Some(recorded.seen_from(this_host));
+            let by = Some(recorded.into_holder(this_host));
             return Err(LockError::Held { by });
         }
         // Record this process as the holder, unless the file has other hard links and so may be
@@ -214,7 +215,7 @@ struct HostId {
 }
 
 impl HostId {
-    fn of_this() -> HostId {
+    fn current() -> HostId {
         let name = rustix::system::uname();
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
         HostId {
@@ -270,7 +271,7 @@ impl RecordedHolder {
         }
     }
 
-    fn seen_from(self, this_host: &HostId) -> LockHolder {
+    fn into_holder(self, this_host: &HostId) -> LockHolder {
         let host = self.host.map(|host| host.name);
         LockHolder {
             pid: self.pid,
@@ -300,7 +301,7 @@ fn is_recent(file: &File) -> bool {
 /// The thread that refreshes a lock file's timestamp.
 #[derive(Debug)]
 struct Renewal {
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -322,7 +323,7 @@ impl Renewal {
         };
         let thread = thread.spawn(renew).ok()?;
         Some(Renewal {
-            is_over: should_stop,
+            should_stop,
             thread: Some(thread),
         })
     }
@@ -330,7 +331,7 @@ impl Renewal {
 
 impl Drop for Renewal {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             thread.thread().unpark();
             let _ = thread.join();
@@ -364,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_opener_is_told_who_holds_the_directory() {
+    fn lock_error_names_the_holder() {
         let dir = tempfile::tempdir().unwrap();
         let first_lock = DirLock::acquire(dir.path()).unwrap();
         let error = DirLock::acquire(dir.path()).unwrap_err();
@@ -377,7 +378,7 @@ mod tests {
     }
 
     /// Writes a lock file as a killed process would leave it, last renewed `age` ago.
-    fn plant(dir: &Path, text: &str, age: Duration) {
+    fn write_leftover_lock(dir: &Path, text: &str, age: Duration) {
         let path = dir.join(LOCK_FILE);
         std::fs::write(&path, text).unwrap();
         let renewed = File::open(&path)
@@ -392,13 +393,13 @@ mod tests {
     }
 
     #[test]
-    fn another_host_keeps_the_directory_until_its_lock_is_old() {
+    fn lock_from_another_host_is_respected_until_stale() {
         let dir = tempfile::tempdir().unwrap();
         let lock = || DirLock::acquire(dir.path());
-        plant(dir.path(), "7\nlogin1\nsome-boot\n", Duration::from_secs(5));
+        write_leftover_lock(dir.path(), "7\nlogin1\nsome-boot\n", Duration::from_secs(5));
         let error = lock().unwrap_err().to_string();
         assert!(error.contains("process 7 on login1"), "{error}");
-        plant(dir.path(), "7\nlogin1\nsome-boot\n", STALE_AFTER);
+        write_leftover_lock(dir.path(), "7\nlogin1\nsome-boot\n", STALE_AFTER);
         drop(lock().unwrap());
         let lock_text = std::fs::read_to_string(dir.path().join(LOCK_FILE)).unwrap();
         assert_eq!(lock_text, "", "the next host need not wait");
@@ -407,11 +408,11 @@ mod tests {
     #[test]
     fn leftover_lock_file_of_this_host_or_an_earlier_release_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let this_host = HostId::of_this();
+        let this_host = HostId::current();
         let restarted = format!("1\n{}\nan-earlier-boot\n", this_host.name);
         let killed = format!("1\n{}\n{}\n", this_host.name, this_host.boot);
         for text in ["1\n", "", "no number", &restarted, &killed] {
-            plant(dir.path(), text, Duration::ZERO);
+            write_leftover_lock(dir.path(), text, Duration::ZERO);
             DirLock::acquire(dir.path()).unwrap();
         }
     }
@@ -419,10 +420,10 @@ mod tests {
     #[test]
     fn without_locks_a_live_process_of_this_host_is_recognised() {
         let dir = tempfile::tempdir().unwrap();
-        let this_host = HostId::of_this();
+        let this_host = HostId::current();
         // Record PID 1, which is always alive.
         let text = format!("1\n{}\n{}\n", this_host.name, this_host.boot);
-        plant(dir.path(), &text, Duration::ZERO);
+        write_leftover_lock(dir.path(), &text, Duration::ZERO);
         let mut file = File::open(dir.path().join(LOCK_FILE)).unwrap();
         let recorded = RecordedHolder::read(&mut file).unwrap();
         assert!(recorded.may_be_alive(&this_host, false, &file));

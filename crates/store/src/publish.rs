@@ -118,7 +118,8 @@ pub fn create_dirs(path: &Path, durability: Durability) -> io::Result<()> {
     };
     let new_dirs: Vec<&Path> = path.ancestors().take_while(is_new).collect();
     fs::create_dir_all(path)?;
-    new_dirs.iter()
+    new_dirs
+        .iter()
         .try_for_each(|dir| sync(&File::open(dir.join(".."))?))
 }
 
@@ -211,7 +212,7 @@ mod tests {
     use crate::disk::fault::{self, Plan};
 
     #[test]
-    fn x10_a_failure_of_any_step_is_reported_and_leaves_a_whole_file() {
+    fn x10_failed_write_leaves_complete_old_or_new_file() {
         for (step, expected) in [(0, "old"), (1, "old"), (2, "new")] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("result");

@@ -100,7 +100,10 @@ mod tests {
             let (mut file, mut read_back) = (writer.finish().unwrap(), Vec::new());
             file.rewind().unwrap();
             file.read_to_end(&mut read_back).unwrap();
-            assert!(read_back == [&contents[..], &zeros].concat(), "steps of {step}");
+            assert!(
+                read_back == [&contents[..], &zeros].concat(),
+                "steps of {step}"
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{require_root, skip};
 /// A small file system, which is mounted until it is dropped.
 #[derive(Debug)]
 pub struct SmallDisk {
-    at: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl SmallDisk {
@@ -29,7 +29,7 @@ impl SmallDisk {
             .arg(&mount_point)
             .status();
         if mounted.is_ok_and(|status| status.success()) {
-            return Some(SmallDisk { at: mount_point });
+            return Some(SmallDisk { mount_point });
         }
         skip("mounting a disk", "mounts are refused");
         None
@@ -40,7 +40,7 @@ impl SmallDisk {
     /// # Panics
     /// Panics if the filler file cannot be created.
     pub fn fill(&self) {
-        let mut file = File::create(self.at.join("filler")).expect("a file");
+        let mut file = File::create(self.mount_point.join("filler")).expect("a file");
         let chunk = vec![1; 64 << 10];
         while file.write_all(&chunk).is_ok() {}
         while file.write_all(&[1]).is_ok() {}
@@ -51,13 +51,16 @@ impl SmallDisk {
     /// # Panics
     /// Panics if the disk was not filled.
     pub fn free(&self) {
-        fs::remove_file(self.at.join("filler")).expect("it was filled");
+        fs::remove_file(self.mount_point.join("filler")).expect("it was filled");
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Unmount lazily, so that processes can keep their open files until they exit.
-        let _unmounted = Command::new("umount").arg("-l").arg(&self.at).status();
+        let _unmounted = Command::new("umount")
+            .arg("-l")
+            .arg(&self.mount_point)
+            .status();
     }
 }

@@ -41,7 +41,8 @@ pub fn assert_golden_bytes(directory: &str, name: &str, bytes: &[u8]) {
 /// Panics if the file is missing or contains anything but hexadecimal digits.
 pub fn read_hex(path: &Path) -> Vec<u8> {
     let text = fs::read_to_string(path).expect("a golden file");
-    let byte = |offset| u8::from_str_radix(&text[offset..offset + 2], 16).expect("hexadecimal digits");
+    let byte =
+        |offset| u8::from_str_radix(&text[offset..offset + 2], 16).expect("hexadecimal digits");
     (0..text.trim_end().len()).step_by(2).map(byte).collect()
 }
 
@@ -69,7 +70,8 @@ where
         if name.ends_with(&format!(".{}", bytes[1])) {
             assert_golden_bytes(directory, name, &bytes);
         } else {
-            let old_bytes = read_hex(&Path::new(directory).join(format!("tests/golden/{name}.hex")));
+            let old_bytes =
+                read_hex(&Path::new(directory).join(format!("tests/golden/{name}.hex")));
             assert_eq!(R::decode(&old_bytes).as_ref(), Ok(&record), "{name}");
             assert_golden_bytes(directory, &format!("{name}-as-{}", bytes[1]), &bytes);
         }

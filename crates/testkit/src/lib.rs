@@ -31,12 +31,12 @@ pub use crate::skips::{require_program, require_root, require_unprivileged, skip
 #[derive(Debug)]
 pub struct ProtectedTree {
     root: PathBuf,
-    before: BTreeMap<PathBuf, Leaf>,
+    before: BTreeMap<PathBuf, EntryState>,
 }
 
 /// The state of one file or directory.
 #[derive(Debug, PartialEq, Eq)]
-struct Leaf {
+struct EntryState {
     /// The file type and the permission bits.
     mode: u32,
     owner: (u32, u32),
@@ -119,8 +119,8 @@ impl ProtectedTree {
             root: root.to_owned(),
             before: BTreeMap::new(),
         };
-        protected.age();
-        protected.before = protected.look();
+        protected.backdate();
+        protected.before = protected.snapshot();
         protected
     }
 
@@ -134,7 +134,7 @@ impl ProtectedTree {
     /// # Panics
     /// Panics if the tree has changed. The message names the change and the `case`.
     pub fn assert_untouched(&self, case: &str) {
-        let current = self.look();
+        let current = self.snapshot();
         for (path, leaf) in &self.before {
             assert_eq!(
                 current.get(path),
@@ -151,7 +151,7 @@ impl ProtectedTree {
     }
 
     /// Backdates all files, so that an age-based clean-up would remove them and any write shows.
-    fn age(&self) {
+    fn backdate(&self) {
         let old = Timespec {
             tv_sec: 1_000_000_000,
             tv_nsec: 123_456_789,
@@ -170,7 +170,8 @@ impl ProtectedTree {
         let mut names = vec![self.root.clone()];
         let mut next_index = 0;
         while next_index < names.len() {
-            let is_dir = fs::symlink_metadata(&names[next_index]).is_ok_and(|metadata| metadata.is_dir());
+            let is_dir =
+                fs::symlink_metadata(&names[next_index]).is_ok_and(|metadata| metadata.is_dir());
             if is_dir {
                 let entries = fs::read_dir(&names[next_index]).expect("a directory");
                 let paths = entries.map(|entry| entry.expect("an entry").path());
@@ -181,13 +182,13 @@ impl ProtectedTree {
         names
     }
 
-    fn look(&self) -> BTreeMap<PathBuf, Leaf> {
+    fn snapshot(&self) -> BTreeMap<PathBuf, EntryState> {
         let names = self.names().into_iter();
         names.map(|path| (path.clone(), leaf(&path))).collect()
     }
 }
 
-fn leaf(path: &Path) -> Leaf {
+fn leaf(path: &Path) -> EntryState {
     let metadata = fs::symlink_metadata(path).expect("its metadata");
     let contents = if metadata.is_file() {
         fs::read(path).expect("its contents")
@@ -199,7 +200,7 @@ fn leaf(path: &Path) -> Leaf {
     };
     let mut attribute = [0; 64];
     let length = rustix::fs::lgetxattr(path, ATTRIBUTE, &mut attribute);
-    Leaf {
+    EntryState {
         mode: metadata.mode(),
         owner: (metadata.uid(), metadata.gid()),
         inode: metadata.ino(),
@@ -216,7 +217,7 @@ fn leaf(path: &Path) -> Leaf {
 const ATTRIBUTE: &str = "user.muster.test";
 
 /// The document that lists every hostile case.
-const PAGE: &str = include_str!("../hostile-cases.md");
+const HOSTILE_CASES: &str = include_str!("../hostile-cases.md");
 
 /// Checks that `hostile-cases.md` lists exactly the cases `names` for `area`, in the same order.
 ///
@@ -238,7 +239,7 @@ pub fn assert_listed<'a>(area: &str, names: impl IntoIterator<Item = &'a str>) {
 
 /// Returns the number and the name of each case in `hostile-cases.md`.
 fn rows() -> impl Iterator<Item = (usize, &'static str)> {
-    PAGE.lines().filter_map(|line| {
+    HOSTILE_CASES.lines().filter_map(|line| {
         let (number, rest) = line.strip_prefix("| ")?.split_once(" | `")?;
         Some((number.parse().ok()?, rest.split_once('`')?.0))
     })
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_is_found() {
+    fn protected_tree_detects_every_change() {
         type Touch = fn(&Path);
         let mutations: [(&str, Touch); 8] = [
             ("a write of the same length", |root| {

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_another_program_is_not_reserved() {
+    fn port_in_use_is_not_reserved() {
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
 

@@ -18,11 +18,11 @@ use crate::stream::{self, ReadStatus, TransferError};
 
 /// A stream that a transfer reads.
 pub trait Source: Send {
-    /// Appends up to `most` received bytes to `contents`. The call has no timeout and is cancel
+    /// Appends up to `bytes_max` received bytes to `contents`. The call has no timeout and is cancel
     /// safe.
     fn read_arrived(
         &mut self,
-        most: u64,
+        bytes_max: u64,
         contents: &mut Vec<u8>,
     ) -> impl Future<Output = Result<ReadStatus, TransferError>> + Send;
 }
@@ -159,7 +159,7 @@ impl Source for RecvStream {
             Ok(0) => Ok(ReadStatus::Finished),
             Ok(_) => Ok(ReadStatus::Data),
             Err(error) => Err(match error.downcast() {
-                Ok(ReadError::Reset(code)) => TransferError::of_code(code),
+                Ok(ReadError::Reset(code)) => TransferError::from_code(code),
                 Ok(_) | Err(_) => TransferError::ConnectionLost,
             }),
         }
@@ -190,7 +190,7 @@ impl Sink for SendStream {
     async fn write_some(&mut self, bytes: &mut Bytes) -> Result<(), TransferError> {
         match self.write_chunks(std::slice::from_mut(bytes)).await {
             Ok(_) => Ok(()),
-            Err(WriteError::Stopped(code)) => Err(TransferError::of_code(code)),
+            Err(WriteError::Stopped(code)) => Err(TransferError::from_code(code)),
             Err(_) => Err(TransferError::ConnectionLost),
         }
     }
@@ -213,7 +213,7 @@ impl Sink for Direction<SendStream> {
             return Ok(());
         }
         Err(match timeout(REASON_TIMEOUT, self.quic.stopped()).await {
-            Ok(Ok(Some(code))) => TransferError::of_code(code),
+            Ok(Ok(Some(code))) => TransferError::from_code(code),
             Ok(_) | Err(_) => TransferError::ConnectionLost,
         })
     }

@@ -22,7 +22,7 @@ impl Curl {
     /// # Errors
     /// Fails if `curl` is not installed, or cannot be started.
     pub fn for_user(url: &str) -> io::Result<(Curl, ChildStdout)> {
-        Curl::start(&["--config", "-"], &config(url, ""))
+        Curl::start(&["--config", "-"], &build_config(url, ""))
     }
 
     /// Downloads a URL supplied by another user, starting at byte `from`. The file may be at most
@@ -37,7 +37,7 @@ impl Curl {
         );
         // `--disable` makes `curl` ignore `~/.curlrc`, but only as the first argument.
         let arguments = ["--disable", "--config", "-"];
-        Curl::start(&arguments, &config(url.as_str(), &options))
+        Curl::start(&arguments, &build_config(url.as_str(), &options))
     }
 
     fn start(arguments: &[&str], config: &str) -> io::Result<(Curl, ChildStdout)> {
@@ -98,7 +98,7 @@ pub fn is_transient(error: &io::Error) -> bool {
             .any(|status| message.contains(&format!("returned error: {status}")))
 }
 
-fn config(url: &str, options: &str) -> String {
+fn build_config(url: &str, options: &str) -> String {
     let mut quoted = String::new();
     for character in url.chars() {
         match character {
@@ -123,14 +123,14 @@ mod tests {
     #[test]
     fn a_url_cannot_contain_curl_options() {
         let malicious_url = "http://a/\"\noutput = \"/etc/passwd\\";
-        let config = config(malicious_url, "max-filesize = 5");
+        let config = build_config(malicious_url, "max-filesize = 5");
         let (options, url) = config.split_once("\nurl = ").expect("a URL");
         assert!(options.ends_with("\nmax-filesize = 5"));
         assert_eq!(url, "\"http://a/\\\"\\noutput = \\\"/etc/passwd\\\\\"\n");
     }
 
     #[test]
-    fn a_url_is_downloaded_or_the_error_returned() {
+    fn downloads_url_and_reports_curl_errors() {
         if !muster_testkit::require_program("", "curl") {
             return;
         }

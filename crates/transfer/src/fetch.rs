@@ -41,7 +41,9 @@ pub async fn fetch(
     let results = fetch_all(connections, store, peer, &batch.wanted, report).await;
     batch.window_bytes = connections.window_bytes(peer);
     let mut is_unreported = results.iter().map(Option::is_some);
-    batch.wanted.retain(|_| is_unreported.next().unwrap_or(true));
+    batch
+        .wanted
+        .retain(|_| is_unreported.next().unwrap_or(true));
     results.into_iter().flatten().collect()
 }
 
@@ -56,7 +58,7 @@ pub trait LocalSource: std::fmt::Debug + Send + Sync {
     fn import(self: Arc<Self>, file: FileRef) -> BoxFuture<'static, bool>;
 }
 
-async fn import_own(store: &StoreHandle, file: FileRef) -> bool {
+async fn import_from_local_source(store: &StoreHandle, file: FileRef) -> bool {
     match store.own_source() {
         Some(source) => Arc::clone(source).import(file).await,
         None => false,
@@ -81,7 +83,7 @@ async fn fetch_all(
     };
     let mut missing = Vec::new();
     for (index, is_local) in is_local.into_iter().enumerate() {
-        if is_local || import_own(store, wanted[index]).await {
+        if is_local || import_from_local_source(store, wanted[index]).await {
             results[index] = Some(FetchResult::Stored);
         } else {
             missing.push(index);
@@ -98,7 +100,7 @@ async fn fetch_all(
         let mut fetch = SmallFileFetch {
             store,
             wanted,
-            ends: &mut results,
+            results: &mut results,
             report,
             pack_bytes_max: if link.is_distant() {
                 DISTANT_PACK_BYTES
@@ -164,7 +166,7 @@ pub enum ReceiveError {
 struct SmallFileFetch<'a> {
     store: &'a StoreHandle,
     wanted: &'a [FileRef],
-    ends: &'a mut [Option<FetchResult>],
+    results: &'a mut [Option<FetchResult>],
     report: ReportStored<'a>,
     /// How many bytes to accumulate before storing and reporting them.
     pack_bytes_max: u64,
@@ -193,7 +195,7 @@ impl SmallFileFetch<'_> {
             let bytes = if link.is_distant() {
                 0
             } else {
-                self.bytes_of(&missing).min(PACK_BYTES)
+                self.total_bytes(&missing).min(PACK_BYTES)
             };
             let permit = self
                 .store
@@ -210,12 +212,12 @@ impl SmallFileFetch<'_> {
             if result != Err(TransferError::BUSY.into()) {
                 return result;
             }
-            missing.retain(|index| self.ends[*index] == Some(FetchResult::Failed));
+            missing.retain(|index| self.results[*index] == Some(FetchResult::Failed));
             sleep(BUSY_PAUSE).await;
         }
     }
 
-    fn bytes_of(&self, indices: &[usize]) -> u64 {
+    fn total_bytes(&self, indices: &[usize]) -> u64 {
         indices
             .iter()
             .map(|index| self.wanted[*index].bytes.min(SMALL_BYTES))
@@ -232,7 +234,7 @@ impl SmallFileFetch<'_> {
     ) -> Result<(), ReceiveError> {
         let digests = self.digests(missing);
         // The peer has these files, so never push them back.
-        pushes.note_transfers(&digests);
+        pushes.record_transfers(&digests);
         let pushed = tokio::select! {
             biased;
             () = pushes.wait_for_files(&digests) => missing.iter().map(|index| (*index, 0)).collect(),
@@ -255,7 +257,10 @@ impl SmallFileFetch<'_> {
     }
 
     fn digests(&self, indices: &[usize]) -> Vec<Digest> {
-        indices.iter().map(|index| self.wanted[*index].digest).collect()
+        indices
+            .iter()
+            .map(|index| self.wanted[*index].digest)
+            .collect()
     }
 
     /// Requests the files at the indexes in `missing`. Returns the index and push sequence number
@@ -265,7 +270,7 @@ impl SmallFileFetch<'_> {
         link: &Link,
         missing: &[usize],
     ) -> Result<Vec<(usize, u64)>, ReceiveError> {
-        let bytes = self.bytes_of(missing);
+        let bytes = self.total_bytes(missing);
         let _credit = link.is_distant().then(|| link.window().receive(bytes));
         let request = BulkRequest::Get(self.digests(missing));
         let (mut sending, mut receiving) = send_request(link, &request).await?;
@@ -299,11 +304,13 @@ impl SmallFileFetch<'_> {
     }
 
     fn report_stored(&mut self) {
-        let is_stored = |index: &usize| self.ends[*index] == Some(FetchResult::Stored);
-        let stored_indices: Vec<usize> = (0..self.ends.len()).filter(is_stored).collect();
+        let is_stored = |index: &usize| self.results[*index] == Some(FetchResult::Stored);
+        let stored_indices: Vec<usize> = (0..self.results.len()).filter(is_stored).collect();
         let digests = self.digests(&stored_indices);
         if (self.report)(digests) {
-            stored_indices.into_iter().for_each(|index| self.ends[index] = None);
+            stored_indices
+                .into_iter()
+                .for_each(|index| self.results[index] = None);
         }
     }
 
@@ -325,7 +332,7 @@ impl SmallFileFetch<'_> {
     /// Sets a file's result unless it was already reported. A file may arrive both as a response
     /// and as a push.
     fn set_result(&mut self, index: usize, result: FetchResult) {
-        if let Some(entry) = &mut self.ends[index] {
+        if let Some(entry) = &mut self.results[index] {
             *entry = result;
         }
     }

@@ -25,7 +25,7 @@ pub struct FetchQueue {
     /// Files to remove from the store, until `take_forgotten` collects them.
     forgotten: BTreeSet<Digest>,
     /// Links that may have fetches to start.
-    touched: BTreeSet<LinkId>,
+    dirty_links: BTreeSet<LinkId>,
 }
 
 /// The fetches of one link.
@@ -34,7 +34,7 @@ struct LinkQueue {
     small: SizeClass,
     large: SizeClass,
     /// The number of results that the state machine expects for each digest.
-    open: BTreeMap<Digest, u32>,
+    pending_results: BTreeMap<Digest, u32>,
 }
 
 /// The queue for either the small or the large files from one peer.
@@ -42,7 +42,7 @@ struct LinkQueue {
 struct SizeClass {
     /// Queued files, ordered by urgency and then by request order.
     waiting: BTreeMap<(Reverse<Urgency>, u64), FileRef>,
-    asked: u64,
+    last_sequence: u64,
     /// The urgency of each batch in progress.
     streams: Vec<Urgency>,
     /// The link's flow-control window when the last batch finished. A larger window allows more
@@ -78,11 +78,11 @@ impl FetchQueue {
         in_progress.forget = false;
         self.forgotten.remove(&wanted.digest);
         let queue = self.queues.entry(link).or_default();
-        *queue.open.entry(wanted.digest).or_default() += 1;
+        *queue.pending_results.entry(wanted.digest).or_default() += 1;
         queue
             .class(wanted.bytes > SMALL_BYTES)
             .push(wanted, urgency);
-        self.touched.insert(link);
+        self.dirty_links.insert(link);
     }
 
     /// Raises the urgency of a queued file.
@@ -91,7 +91,7 @@ impl FetchQueue {
             if queue.small.raise_urgency(digest, urgency)
                 || queue.large.raise_urgency(digest, urgency)
             {
-                self.touched.insert(*link);
+                self.dirty_links.insert(*link);
             }
         }
     }
@@ -118,14 +118,14 @@ impl FetchQueue {
     /// Returns whether a file is queued or being fetched on any link except `except`.
     pub fn is_under_way(&self, digest: Digest, except: Option<LinkId>) -> bool {
         let queue = except.and_then(|link| self.queues.get(&link));
-        let excluded_count = queue.and_then(|queue| queue.open.get(&digest));
+        let excluded_count = queue.and_then(|queue| queue.pending_results.get(&digest));
         let in_progress = self.in_progress.get(&digest);
         in_progress.is_some_and(|in_progress| in_progress.count > *excluded_count.unwrap_or(&0))
     }
 
     /// Returns the next batch to request. Call this until it returns `None`.
     pub fn next_batch(&mut self) -> Option<FetchBatch> {
-        while let Some(link) = self.touched.first().copied() {
+        while let Some(link) = self.dirty_links.first().copied() {
             if let Some((wanted, urgency)) =
                 self.queues.get_mut(&link).and_then(LinkQueue::take_batch)
             {
@@ -137,7 +137,7 @@ impl FetchQueue {
                     urgency,
                 });
             }
-            self.touched.remove(&link);
+            self.dirty_links.remove(&link);
         }
         None
     }
@@ -152,16 +152,16 @@ impl FetchQueue {
         let digests = batch.wanted.iter().map(|wanted| wanted.digest);
         let results: Vec<(Digest, FetchResult)> = digests.zip(results).collect();
         for (digest, _) in &results {
-            self.arrived(*digest);
+            self.end_fetch(*digest);
         }
         let Some(queue) = self.queues.get_mut(&batch.link) else {
             return Vec::new();
         };
-        queue.class(batch.is_large).end(batch.urgency);
+        queue.class(batch.is_large).remove_stream(batch.urgency);
         queue.class(batch.is_large).window_bytes = batch.window_bytes;
-        self.touched.insert(batch.link);
+        self.dirty_links.insert(batch.link);
         for (digest, _) in &results {
-            queue.close(digest);
+            queue.remove_pending_result(digest);
         }
         results
     }
@@ -169,11 +169,13 @@ impl FetchQueue {
     /// Completes the fetches of files that were stored ahead of the rest of their batch. Returns
     /// the files to report to the state machine.
     pub fn finish_early(&mut self, link: LinkId, digests: Vec<Digest>) -> Vec<Digest> {
-        digests.iter().for_each(|digest| self.arrived(*digest));
+        digests.iter().for_each(|digest| self.end_fetch(*digest));
         let Some(queue) = self.queues.get_mut(&link) else {
             return Vec::new();
         };
-        digests.iter().for_each(|digest| queue.close(digest));
+        digests
+            .iter()
+            .for_each(|digest| queue.remove_pending_result(digest));
         digests
     }
 
@@ -189,10 +191,14 @@ impl FetchQueue {
             .values()
             .chain(queue.large.waiting.values())
         {
-            self.arrived(wanted.digest);
+            self.end_fetch(wanted.digest);
         }
         let repeat_digest = |(digest, count): (Digest, u32)| (0..count).map(move |_| digest);
-        queue.open.into_iter().flat_map(repeat_digest).collect()
+        queue
+            .pending_results
+            .into_iter()
+            .flat_map(repeat_digest)
+            .collect()
     }
 
     /// Takes the digests of the files to remove.
@@ -210,7 +216,7 @@ impl FetchQueue {
         !self.forgotten.is_empty()
     }
 
-    fn arrived(&mut self, digest: Digest) {
+    fn end_fetch(&mut self, digest: Digest) {
         let Some(in_progress) = self.in_progress.get_mut(&digest) else {
             return;
         };
@@ -242,11 +248,11 @@ impl LinkQueue {
         self.large.take_batch()
     }
 
-    fn close(&mut self, digest: &Digest) {
-        if let Some(count) = self.open.get_mut(digest) {
+    fn remove_pending_result(&mut self, digest: &Digest) {
+        if let Some(count) = self.pending_results.get_mut(digest) {
             *count -= 1;
             if *count == 0 {
-                self.open.remove(digest);
+                self.pending_results.remove(digest);
             }
         }
     }
@@ -254,8 +260,9 @@ impl LinkQueue {
 
 impl SizeClass {
     fn push(&mut self, wanted: FileRef, urgency: Urgency) {
-        self.asked += 1;
-        self.waiting.insert((Reverse(urgency), self.asked), wanted);
+        self.last_sequence += 1;
+        self.waiting
+            .insert((Reverse(urgency), self.last_sequence), wanted);
     }
 
     /// Changes a queued file's urgency. Returns false if the file is not queued.
@@ -271,7 +278,7 @@ impl SizeClass {
     }
 
     /// Returns the urgency of the first queued file.
-    fn next(&self) -> Option<Urgency> {
+    fn next_urgency(&self) -> Option<Urgency> {
         let ((Reverse(urgency), _), _) = self.waiting.first_key_value()?;
         Some(*urgency)
     }
@@ -280,17 +287,19 @@ impl SizeClass {
     /// transfers.
     fn is_postponed(&self) -> bool {
         let is_urgent = |other: &Urgency| *other > Urgency::Background;
-        self.next() == Some(Urgency::Background) && self.streams.iter().any(is_urgent)
+        self.next_urgency() == Some(Urgency::Background) && self.streams.iter().any(is_urgent)
     }
 
     /// Dequeues the files for one stream, unless too many streams are open. Less urgent streams
     /// count only towards the total limit.
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
-        let urgency = self.next()?;
+        let urgency = self.next_urgency()?;
         let competing = self.streams.iter().filter(|other| **other >= urgency);
         let streams_max =
             ((self.window_bytes / SEGMENT_BYTES) as usize).clamp(STREAMS_MAX, WIDE_STREAMS_MAX);
-        if competing.count() >= streams_max || self.streams.len() >= streams_max + URGENT_STREAMS_MAX {
+        if competing.count() >= streams_max
+            || self.streams.len() >= streams_max + URGENT_STREAMS_MAX
+        {
             return None;
         }
         self.streams.push(urgency);
@@ -308,7 +317,7 @@ impl SizeClass {
     }
 
     /// Removes a stream that has ended.
-    fn end(&mut self, urgency: Urgency) {
+    fn remove_stream(&mut self, urgency: Urgency) {
         if let Some(index) = self.streams.iter().position(|other| *other == urgency) {
             self.streams.swap_remove(index);
         }
@@ -375,7 +384,10 @@ mod tests {
         for (batch, bytes) in [(&large[0], SMALL_BYTES + 1), (&small[0], SMALL_BYTES)] {
             let digest = batch.wanted[0].digest;
             let results = vec![FetchResult::Stored; batch.wanted.len()];
-            assert_eq!(queue.finish(batch, results)[0], (digest, FetchResult::Stored));
+            assert_eq!(
+                queue.finish(batch, results)[0],
+                (digest, FetchResult::Stored)
+            );
             let next = batches(&mut queue);
             assert_eq!(next.len(), 1, "another of its kind");
             assert_eq!(next[0].wanted[0].bytes, bytes);
@@ -430,7 +442,11 @@ mod tests {
         queue.push(LINK, file(2, 10), Urgency::Staging);
         assert_eq!(
             queue.remove_link(LINK),
-            [repeated_file.digest, repeated_file.digest, file(2, 10).digest]
+            [
+                repeated_file.digest,
+                repeated_file.digest,
+                file(2, 10).digest
+            ]
         );
         assert_eq!(
             queue.finish(&started[0], vec![FetchResult::Stored]),

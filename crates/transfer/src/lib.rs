@@ -87,7 +87,7 @@ pub struct PoolGuard {
 
 impl Drop for PoolGuard {
     fn drop(&mut self) {
-        self.pool.with(|state| {
+        self.pool.with_state(|state| {
             let connection = state.by_peer.get(&self.peer);
             if connection.is_some_and(|(number, _)| *number == self.number) {
                 state.by_peer.remove(&self.peer);
@@ -102,7 +102,7 @@ impl ConnectionPool {
     #[must_use]
     pub fn insert(self: &Arc<Self>, link: Link) -> PoolGuard {
         let peer = link.peer().clone();
-        let (number, older) = self.with(|state| {
+        let (number, older) = self.with_state(|state| {
             state.last_number += 1;
             let number = state.last_number;
             if matches!(peer.role, Role::Master | Role::Foreman) {
@@ -136,7 +136,7 @@ impl ConnectionPool {
 
     /// Returns the push state of the connection to a master or foreman, if connected.
     pub fn pushes(&self, peer: &Peer) -> Option<Arc<Pushes>> {
-        self.with(|state| state.pushes.get(peer).cloned())
+        self.with_state(|state| state.pushes.get(peer).cloned())
     }
 
     /// Returns how many bytes may be requested from `peer` at once, or 0 if there is no connection.
@@ -159,7 +159,7 @@ impl ConnectionPool {
     /// requesting worker serves files to others.
     fn site_peers(&self, link: &Link, digest: Digest, port: u16) -> Vec<SitePeer> {
         let address = SocketAddr::new(link.remote_address().ip(), port);
-        self.with(|state| {
+        self.with_state(|state| {
             let connections = &state.by_peer;
             let is_connected = |peer: &SitePeer| {
                 let peer = Peer {
@@ -176,18 +176,18 @@ impl ConnectionPool {
 
     /// Closes all connections.
     pub fn close(&self, code: CloseCode) {
-        let connections = self.with(|state| std::mem::take(&mut state.by_peer));
+        let connections = self.with_state(|state| std::mem::take(&mut state.by_peer));
         for (_, link) in connections.into_values() {
             link.close(code);
         }
     }
 
     fn get(&self, peer: &Peer) -> Option<Link> {
-        let link = self.with(|state| state.by_peer.get(peer).map(|(_, link)| link.clone()));
+        let link = self.with_state(|state| state.by_peer.get(peer).map(|(_, link)| link.clone()));
         link.filter(|link| !link.is_closed())
     }
 
-    fn with<T>(&self, change: impl FnOnce(&mut PoolState) -> T) -> T {
+    fn with_state<T>(&self, change: impl FnOnce(&mut PoolState) -> T) -> T {
         // A panic cannot leave the map half changed, so a poisoned lock is still consistent.
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }

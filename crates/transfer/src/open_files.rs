@@ -148,7 +148,7 @@ impl OutgoingFile {
         if remaining > SMALL_BYTES {
             return Ok(OutgoingFile::Large(FileReader {
                 threads: Arc::clone(threads),
-                file: Arc::new(threads.own(file)),
+                file: Arc::new(threads.drop_on_pool(file)),
                 offset: 0,
                 remaining,
             }));

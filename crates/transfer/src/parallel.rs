@@ -34,7 +34,7 @@ pub fn maintain<'a>(
         }
         loop {
             link.window().wait_for_use().await;
-            follow_rate(link, credentials, store).await;
+            scale_connections(link, credentials, store).await;
         }
     })
 }
@@ -51,7 +51,7 @@ pub async fn accept(link: Link, connections: &ConnectionPool, store: StoreHandle
 
 /// Adds connections as the transfer rate grows. Returns, which closes them, once the transfers have
 /// ended.
-async fn follow_rate(link: &Link, credentials: &Credentials, store: &StoreHandle) {
+async fn scale_connections(link: &Link, credentials: &Credentials, store: &StoreHandle) {
     let (mut server_tasks, mut dialled, mut last_used) = (Tasks::new(), 0, Instant::now());
     loop {
         let target_count = connections_for(measure_rate(link).await).min(transfer_threads());
@@ -76,7 +76,9 @@ async fn follow_rate(link: &Link, credentials: &Credentials, store: &StoreHandle
                     });
                 }
                 Ok(wrong_peer) => wrong_peer.close(CloseCode::Done),
-                Err(error) => tracing::debug!(peer = %link.peer(), why = %error, "no parallel connection"),
+                Err(error) => {
+                    tracing::debug!(peer = %link.peer(), why = %error, "no parallel connection")
+                }
             }
         }
     }
@@ -97,8 +99,8 @@ fn connections_for(bytes_per_s: u64) -> usize {
 }
 
 async fn serve_parallel(primary: &Link, link: Link, store: StoreHandle) {
-    let added = AddedLink {
-        first: primary,
+    let added = ParallelLinkGuard {
+        primary,
         link: primary.add_parallel(link),
     };
     let mut server = Tasks::new();
@@ -116,18 +118,18 @@ async fn serve_parallel(primary: &Link, link: Link, store: StoreHandle) {
 }
 
 /// Closes a parallel connection when it is dropped.
-struct AddedLink<'a> {
-    first: &'a Link,
+struct ParallelLinkGuard<'a> {
+    primary: &'a Link,
     link: Link,
 }
 
-impl Drop for AddedLink<'_> {
+impl Drop for ParallelLinkGuard<'_> {
     fn drop(&mut self) {
         if !self.link.is_closed() {
             self.link.close(CloseCode::Done);
         }
         // Listing the links prunes the closed link, which frees its socket and buffers.
-        self.first.parallel_links();
+        self.primary.parallel_links();
     }
 }
 

@@ -71,7 +71,7 @@ impl IncomingParts {
 /// Fetches a large file from `peer`, skipping the parts that an earlier transfer has stored.
 ///
 /// If the connection breaks, the fetch resumes on the next connection. It gives up after
-/// `FRUITLESS_ATTEMPTS_MAX` consecutive attempts without progress.
+/// `ATTEMPTS_WITHOUT_PROGRESS_MAX` consecutive attempts without progress.
 pub(super) fn fetch<'a>(
     connections: &'a ConnectionPool,
     store: &'a StoreHandle,
@@ -165,7 +165,7 @@ async fn fetch_from(
         return Some(result);
     }
     let mut attempts_without_progress = 0;
-    while attempts_without_progress < FRUITLESS_ATTEMPTS_MAX
+    while attempts_without_progress < ATTEMPTS_WITHOUT_PROGRESS_MAX
         && let Some(link) = connections.wait_for(peer, CONNECTION_TIMEOUT).await
     {
         let before = *incoming.received.borrow();
@@ -183,7 +183,11 @@ async fn fetch_from(
                     ReceiveError::Stream(TransferError::Refused(_) | TransferError::Protocol)
                     | ReceiveError::WrongContents => break,
                 }
-                attempts_without_progress = if received_bytes == 0 { attempts_without_progress + 1 } else { 0 };
+                attempts_without_progress = if received_bytes == 0 {
+                    attempts_without_progress + 1
+                } else {
+                    0
+                };
             }
         }
     }
@@ -230,7 +234,7 @@ fn log_disk_error(error: &ContentError) -> ReceiveError {
 }
 
 /// Converts a range of groups to its wire form. The group numbers of any file fit into a `u32`.
-pub(super) fn groups(range: &Range<u64>) -> Groups {
+pub(super) fn to_wire_groups(range: &Range<u64>) -> Groups {
     let number = |group| u32::try_from(group).unwrap_or(u32::MAX);
     Groups {
         first: number(range.start),
@@ -238,19 +242,19 @@ pub(super) fn groups(range: &Range<u64>) -> Groups {
     }
 }
 
-fn range(groups: &Groups) -> Range<u64> {
+fn to_group_range(groups: &Groups) -> Range<u64> {
     let first = u64::from(groups.first);
     first..first + u64::from(groups.count)
 }
 
 /// Returns the hash pairs that verify `groups` of a file, or an empty vector if they are
 /// unavailable.
-pub(super) async fn proof(
+pub(super) async fn read_proof(
     digest: Digest,
     groups: &Groups,
     store: &StoreHandle,
 ) -> Result<Vec<u8>, RequestError> {
-    let open_result = store.open_parts(digest, vec![range(groups)]).await;
+    let open_result = store.open_parts(digest, vec![to_group_range(groups)]).await;
     let Some(source) = open_result.map_err(|error| log_read_error(&error))? else {
         return Ok(Vec::new());
     };
@@ -271,13 +275,13 @@ pub(super) async fn send(
     link: &Link,
     sending: &mut impl Sink,
 ) -> Result<(), RequestError> {
-    let ranges: Vec<Range<u64>> = groups.iter().map(range).collect();
+    let ranges: Vec<Range<u64>> = groups.iter().map(to_group_range).collect();
     let (mut reader, mut progress, _permit) = loop {
         let permit = timeout(BUSY_TIMEOUT, store.threads().uploads.acquire()).await;
         let permit = permit.map_err(|_| RequestError::Local(RefusalReason::Busy))?;
         let open_result = store.open_parts(digest, ranges.clone()).await;
         match open_result.map_err(|error| log_read_error(&error))? {
-            Some(PartsSource { reader, growth: progress }) => {
+            Some(PartsSource { reader, progress }) => {
                 // Release the upload permit if the file is still arriving, because the file is open
                 // anyway and sending may have to wait for other peers.
                 let permit = progress.is_none().then_some(permit);
@@ -326,7 +330,7 @@ fn log_read_error(error: &io::Error) -> RequestError {
 pub(super) struct PartsSource {
     pub(super) reader: DropOn<PartsReader>,
     /// Signals that more parts are available. `None` if the file is complete.
-    pub(super) growth: Option<watch::Receiver<u64>>,
+    pub(super) progress: Option<watch::Receiver<u64>>,
 }
 
 impl PartsSource {
@@ -337,10 +341,10 @@ impl PartsSource {
         ranges: &[Range<u64>],
     ) -> PartsSource {
         PartsSource {
-            growth: Some(incoming.received.subscribe()),
+            progress: Some(incoming.received.subscribe()),
             reader: store
                 .threads()
-                .own(PartsReader::partial(Arc::clone(&incoming.partial), ranges)),
+                .drop_on_pool(PartsReader::partial(Arc::clone(&incoming.partial), ranges)),
         }
     }
 }
@@ -350,6 +354,6 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval at which a claim is renewed while a transfer makes progress.
 const CLAIM_RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// The number of consecutive attempts without progress after which a fetch fails.
-const FRUITLESS_ATTEMPTS_MAX: u32 = 5;
+const ATTEMPTS_WITHOUT_PROGRESS_MAX: u32 = 5;
 /// How many bytes are handed to or from a disk thread at once.
 const PARTS_CHUNK_BYTES: usize = 512 << 10;

@@ -110,7 +110,7 @@ impl SitePeers {
         let connected = timeout(DIAL_TIMEOUT, dialled).await;
         let link = connected.ok().and_then(Result::ok);
         let link = link.filter(|link| *link.peer() == expected_peer);
-        self.with(|state| {
+        self.with_state(|state| {
             if link.is_some() {
                 state.failures = 0;
                 return;
@@ -118,7 +118,7 @@ impl SitePeers {
             state.failures += 1;
             if state.failures >= FAILURES_MAX {
                 state.failures = 0;
-                state.paused_until = self.clock.now() + PAUSE;
+                state.paused_until = self.clock.now() + FAILURE_PAUSE;
                 tracing::info!(
                     "other workers of the site cannot be reached; fetching files from the parent"
                 );
@@ -130,7 +130,7 @@ impl SitePeers {
     /// Starts listening if necessary, and returns the port, or 0 if listening has failed. Returns
     /// `None` while peer transfers are paused.
     fn open_listener(&self, parent: IpAddr) -> Option<u16> {
-        self.with(|state| {
+        self.with_state(|state| {
             if self.clock.now() < state.paused_until {
                 return None;
             }
@@ -153,7 +153,7 @@ impl SitePeers {
         })
     }
 
-    fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn with_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         // The fields are independent of each other, so a poisoned lock is still consistent.
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -206,7 +206,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Consecutive failures before a pause.
 const FAILURES_MAX: u32 = 3;
 /// How long peer transfers pause after repeated failures. Network problems are rarely fixed sooner.
-const PAUSE: Span = Span::secs(600);
+const FAILURE_PAUSE: Span = Span::secs(600);
 /// The maximum number of workers served at once. It allows for the workers that the parent assigns
 /// to this one, plus workers whose original source has gone away.
 const SERVED_MAX: usize = 16;
@@ -221,7 +221,7 @@ mod tests {
     use muster_transport::endpoint::{CloseReason, dial};
     use muster_transport::identity::Authority;
 
-    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     fn peer(role: Role, site: &str, name: &str) -> Peer {
         Peer {
@@ -239,14 +239,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_bulk_connections_of_workers_of_the_site_are_served() {
+    async fn serves_only_bulk_connections_from_same_site_workers() {
         let authority = Authority::ephemeral().expect("an authority");
         let dir = tempfile::tempdir().expect("a directory");
         let first = worker(&authority, "w1", dir.path());
         let port = first
-            .open_listener(HERE)
+            .open_listener(LOCALHOST)
             .expect("no peer has failed to answer");
-        assert_eq!(first.open_listener(HERE), Some(port), "it stays open");
+        assert_eq!(first.open_listener(LOCALHOST), Some(port), "it stays open");
         for (client, kind, is_served) in [
             (peer(Role::Worker, "campus", "w2"), LinkKind::Bulk, true),
             (peer(Role::Worker, "campus", "w2"), LinkKind::Control, false),
@@ -256,7 +256,7 @@ mod tests {
         ] {
             let credentials = authority.issue(&client).expect("a certificate");
             let dialled = dial(
-                SocketAddr::new(HERE, port),
+                SocketAddr::new(LOCALHOST, port),
                 &credentials,
                 kind,
                 &[Role::Worker],
@@ -282,14 +282,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_worker_that_reaches_wrong_peers_pauses() {
+    async fn three_consecutive_failures_pause_peer_transfers() {
         let authority = Authority::ephemeral().expect("an authority");
         let dir = tempfile::tempdir().expect("a directory");
         let (first, second) = (
             worker(&authority, "w1", dir.path()),
             worker(&authority, "w2", dir.path()),
         );
-        let address = SocketAddr::new(HERE, first.open_listener(HERE).expect("it has not failed"));
+        let address = SocketAddr::new(
+            LOCALHOST,
+            first.open_listener(LOCALHOST).expect("it has not failed"),
+        );
         let site_peer = |name: &str| SitePeer {
             name: name.to_owned(),
             address,
@@ -297,9 +300,9 @@ mod tests {
         for name in ["w3", "w3", "w1", "w3", "w3"] {
             let connected = second.connect(&site_peer(name)).await;
             assert_eq!(connected.is_some(), name == "w1", "{name}");
-            assert!(second.open_listener(HERE).is_some());
+            assert!(second.open_listener(LOCALHOST).is_some());
         }
         assert!(second.connect(&site_peer("w3")).await.is_none());
-        assert_eq!(second.open_listener(HERE), None);
+        assert_eq!(second.open_listener(LOCALHOST), None);
     }
 }

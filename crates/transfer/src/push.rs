@@ -43,7 +43,7 @@ struct Outgoing {
     queue: VecDeque<FileRef>,
     queued_bytes: u64,
     count: u64,
-    is_over: bool,
+    is_closed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ struct Incoming {
     by_age: VecDeque<(Digest, u64)>,
     bytes: u64,
     count: u64,
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl Pushes {
@@ -66,7 +66,7 @@ impl Pushes {
             .into_iter()
             .filter(|file| file.bytes <= PUSHED_BYTES_MAX)
         {
-            if outgoing.is_over || outgoing.queued_bytes >= PACK_BYTES {
+            if outgoing.is_closed || outgoing.queued_bytes >= PACK_BYTES {
                 break;
             }
             if !outgoing.known.contains_key(&file.digest) {
@@ -82,9 +82,9 @@ impl Pushes {
 
     /// Records that the peer has or is receiving these files. Returns each file's push number if
     /// the file was pushed and this is the first request since.
-    pub(super) fn note_transfers(&self, digests: &[Digest]) -> Vec<Option<u64>> {
+    pub(super) fn record_transfers(&self, digests: &[Digest]) -> Vec<Option<u64>> {
         let mut outgoing = lock(&self.outgoing);
-        let is_open = !outgoing.is_over;
+        let is_open = !outgoing.is_closed;
         let numbers = digests
             .iter()
             .map(|digest| outgoing.remember(*digest, None));
@@ -101,7 +101,7 @@ impl Pushes {
             let Err(error) = self.send_queued(&mut sending, link, store).await;
             tracing::debug!(peer = %link.peer(), why = %error, "files are pushed no longer");
         }
-        lock(&self.outgoing).is_over = true;
+        lock(&self.outgoing).is_closed = true;
     }
 
     async fn send_queued(
@@ -143,7 +143,7 @@ impl Pushes {
         link: &Link,
     ) -> Result<(), TransferError> {
         let Err(error) = self.receive_files(receiving, link).await;
-        lock(&self.incoming).is_over = true;
+        lock(&self.incoming).is_closed = true;
         self.arrived.notify_waiters();
         Err(error)
     }
@@ -196,7 +196,7 @@ impl Pushes {
     pub(super) async fn wait_for_push(&self, number: u64) -> Result<(), TransferError> {
         loop {
             let arrived = self.arrived.notified();
-            if lock(&self.incoming).has_passed(number) {
+            if lock(&self.incoming).has_received_or_closed(number) {
                 return Ok(());
             }
             stream::with_timeout(STALL_TIMEOUT, arrived).await?;
@@ -248,8 +248,8 @@ impl Incoming {
         }
     }
 
-    fn has_passed(&self, number: u64) -> bool {
-        self.count >= number || self.is_over
+    fn has_received_or_closed(&self, number: u64) -> bool {
+        self.count >= number || self.is_closed
     }
 }
 
@@ -281,17 +281,17 @@ mod tests {
     fn a_small_file_is_pushed_once_and_its_second_request_gets_the_contents() {
         let pushes = Pushes::default();
         let (small, large, sent) = (file(1, 10), file(2, PUSHED_BYTES_MAX + 1), file(3, 10));
-        pushes.note_transfers(&[sent.digest]);
+        pushes.record_transfers(&[sent.digest]);
 
         pushes.push([small, large, sent, small]);
 
         assert_eq!(lock(&pushes.outgoing).take_pack(), [small.digest]);
         let requested = [small.digest, large.digest, small.digest];
-        assert_eq!(pushes.note_transfers(&requested), [Some(1), None, None]);
+        assert_eq!(pushes.record_transfers(&requested), [Some(1), None, None]);
     }
 
     #[test]
-    fn files_that_nothing_requests_take_bounded_memory() {
+    fn unrequested_pushes_use_bounded_memory() {
         let mut incoming = Incoming::default();
 
         for n in 0..=u8::MAX {
@@ -299,8 +299,11 @@ mod tests {
         }
 
         let cached_bytes: usize = incoming.files.values().map(Vec::len).sum();
-        assert!((1..=KEPT_BYTES_MAX).contains(&(cached_bytes as u64)), "{cached_bytes}");
+        assert!(
+            (1..=KEPT_BYTES_MAX).contains(&(cached_bytes as u64)),
+            "{cached_bytes}"
+        );
         assert!(incoming.files.contains_key(&file(u8::MAX, 0).digest));
-        assert!(incoming.has_passed(256) && !incoming.has_passed(257));
+        assert!(incoming.has_received_or_closed(256) && !incoming.has_received_or_closed(257));
     }
 }

@@ -36,8 +36,8 @@ pub struct RangeReader {
 #[derive(Debug)]
 struct RequestedRange {
     stream: RecvStream,
-    left: u64,
-    has_begun: bool,
+    bytes_left: u64,
+    has_read_header: bool,
     credit: ReceiveCredit,
 }
 
@@ -67,18 +67,18 @@ impl RangeReader {
         let Some(range) = self.requested.front_mut() else {
             return Ok(Some(Vec::new()));
         };
-        if !std::mem::replace(&mut range.has_begun, true) {
+        if !std::mem::replace(&mut range.has_read_header, true) {
             match stream::read_length(&mut range.stream).await? {
                 ABSENT => return Ok(None),
                 bytes if bytes != self.file.bytes => return Err(TransferError::Protocol),
                 _ => {}
             }
         }
-        let bytes = range.left.min(CHUNK_BYTES as u64);
+        let bytes = range.bytes_left.min(CHUNK_BYTES as u64);
         let chunk = stream::read_small(&mut range.stream, bytes, self.link.rate_limiter()).await?;
-        range.left -= bytes;
+        range.bytes_left -= bytes;
         range.credit.consume(bytes);
-        if range.left == 0 {
+        if range.bytes_left == 0 {
             self.requested.pop_front();
         }
         Ok(Some(chunk))
@@ -116,8 +116,8 @@ impl RangeReader {
             .await?;
             self.requested.push_back(RequestedRange {
                 stream,
-                left: bytes_left,
-                has_begun: false,
+                bytes_left,
+                has_read_header: false,
                 credit,
             });
             self.offset += bytes_left;

@@ -44,8 +44,8 @@ pub fn serve(
             let (link, store) = (link.clone(), store.clone());
             streams.spawn("pushes", async move { pushes.send(&link, &store).await });
         }
-        let sender = Arc::new(Sender {
-            number: NEXT_SENDER.fetch_add(1, Ordering::Relaxed),
+        let sender = Arc::new(Uploader {
+            number: NEXT_UPLOADER_NUMBER.fetch_add(1, Ordering::Relaxed),
             was_refused: AtomicBool::new(false),
         });
         while let Ok((sending, receiving)) = link.accept().await {
@@ -72,13 +72,13 @@ pub fn serve(
 }
 
 /// Per-connection state for a user's uploads.
-struct Sender {
+struct Uploader {
     number: u64,
     /// Whether an input was rejected for lack of disk space.
     was_refused: AtomicBool,
 }
 
-impl Sender {
+impl Uploader {
     /// Fails if an upload of `bytes` does not fit on the disk. Unless an earlier upload was already
     /// rejected, first waits briefly for the master to free space.
     async fn wait_for_free_space(
@@ -106,7 +106,7 @@ impl Sender {
     }
 }
 
-static NEXT_SENDER: AtomicU64 = AtomicU64::new(0);
+static NEXT_UPLOADER_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 /// The maximum number of polls for free space before an upload is rejected. A master measures its
 /// disk at least every two seconds.
@@ -115,7 +115,7 @@ const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Handles the requests of one peer.
 struct RequestHandler {
-    sender: Arc<Sender>,
+    sender: Arc<Uploader>,
     link: Link,
     connections: Arc<ConnectionPool>,
     store: StoreHandle,
@@ -234,7 +234,7 @@ impl RequestHandler {
                 Ok(stream::write(sending, &encode_source_url(source_url.as_ref())).await?)
             }
             BulkRequest::Proof { digest, groups } if role == Role::Foreman => {
-                let pairs = parts::proof(digest, &groups, store).await?;
+                let pairs = parts::read_proof(digest, &groups, store).await?;
                 Ok(stream::write(sending, &encode_proof(&pairs)).await?)
             }
             BulkRequest::PutSourceUrl(digest, source_url) if role.may_submit() => {
@@ -275,7 +275,8 @@ impl RequestHandler {
             let answer = receiving.read_arrived(1, &mut Vec::new()).await;
             send_result = answer.map(drop).map_err(Into::into);
         }
-        if let Err(RequestError::Peer(TransferError::Refused(RefusalReason::WrongContents))) = send_result
+        if let Err(RequestError::Peer(TransferError::Refused(RefusalReason::WrongContents))) =
+            send_result
         {
             self.store.verify(digest).await;
         }
@@ -290,9 +291,10 @@ impl RequestHandler {
         sending: &mut Direction<SendStream>,
     ) -> Result<(), RequestError> {
         let credit = self.link.window().send(bytes);
-        let Some(OutgoingFile::Large(mut file)) = read(&self.store, vec![digest], self.link.peer())
-            .await?
-            .pop()
+        let Some(OutgoingFile::Large(mut file)) =
+            open_pack(&self.store, vec![digest], self.link.peer())
+                .await?
+                .pop()
         else {
             return Ok(stream::write(sending, &ABSENT.to_le_bytes()).await?);
         };
@@ -378,7 +380,7 @@ impl RequestHandler {
             return send_files(digests, &self.store, &self.link, sending).await;
         };
         let mut first_unsent = 0;
-        let numbers = pushes.note_transfers(digests);
+        let numbers = pushes.record_transfers(digests);
         if numbers.iter().all(Option::is_some) {
             // Send the push numbers first: they are only a few bytes, and the peer needs them to
             // start using the pushed files.
@@ -386,7 +388,13 @@ impl RequestHandler {
         }
         for (index, number) in numbers.into_iter().enumerate() {
             if let Some(number) = number {
-                send_files(&digests[first_unsent..index], &self.store, &self.link, sending).await?;
+                send_files(
+                    &digests[first_unsent..index],
+                    &self.store,
+                    &self.link,
+                    sending,
+                )
+                .await?;
                 let marker = [PUSHED.to_le_bytes(), number.to_le_bytes()];
                 stream::write(sending, marker.as_flattened()).await?;
                 first_unsent = index + 1;
@@ -419,7 +427,7 @@ async fn send_files(
     let mut remaining = digests;
     while !remaining.is_empty() {
         let next = remaining.iter().take(PACK_FILES).copied().collect();
-        let pack = read(store, next, link.peer()).await?;
+        let pack = open_pack(store, next, link.peer()).await?;
         remaining = &remaining[pack.len()..];
         for file in pack {
             match file {
@@ -462,7 +470,7 @@ async fn finish_answer(sending: &mut Direction<SendStream>, credit: Option<SendC
 
 /// Opens files from the start of `digests`, up to about `PACK_BYTES` in total. Waits for missing
 /// files that this process is still fetching.
-async fn read(
+async fn open_pack(
     store: &StoreHandle,
     digests: Vec<Digest>,
     peer: &Peer,
@@ -490,7 +498,7 @@ async fn read(
 async fn receive_files(
     digests: Vec<Digest>,
     store: &StoreHandle,
-    sender: &Sender,
+    sender: &Uploader,
     receiving: &mut Direction<RecvStream>,
 ) -> Result<(), RequestError> {
     let mut pack = Vec::new();
@@ -505,15 +513,15 @@ async fn receive_files(
             let mut file = IncomingFile::create(store, FileRef { digest, bytes })
                 .await
                 .map_err(RequestError::Local)?;
-            receive(receiving, bytes, &mut file)
-                .await
-                .map_err(|receive_error| match receive_error {
+            receive(receiving, bytes, &mut file).await.map_err(
+                |receive_error| match receive_error {
                     ReceiveError::Stream(error) => RequestError::Peer(error),
                     ReceiveError::WrongContents => {
                         RequestError::Local(RefusalReason::WrongContents)
                     }
                     ReceiveError::Disk => RequestError::Local(RefusalReason::Disk),
-                })?;
+                },
+            )?;
             check_stored(file.publish().await)?;
             continue;
         }
@@ -533,7 +541,7 @@ async fn receive_files(
 async fn store_pack(
     pack: Vec<(Digest, Vec<u8>)>,
     store: &StoreHandle,
-    sender: &Sender,
+    sender: &Uploader,
 ) -> Result<(), RequestError> {
     sender
         .wait_for_free_space(

@@ -66,7 +66,7 @@ struct StoreEvents {
     /// connection.
     announced: Mutex<BTreeSet<(Digest, u64)>>,
     /// Events that are passed to the state machine unchanged.
-    others: Mutex<Vec<StoreEvent>>,
+    forwarded: Mutex<Vec<StoreEvent>>,
     changed: Notify,
 }
 
@@ -192,7 +192,9 @@ impl StoreHandle {
             .await;
         match share_result.map(DropOn::into_inner) {
             Ok(ShareResult::Stored) => HostLookup::Stored,
-            Ok(ShareResult::Claimed(claim)) => HostLookup::Fetch(Some(self.threads.own(claim))),
+            Ok(ShareResult::Claimed(claim)) => {
+                HostLookup::Fetch(Some(self.threads.drop_on_pool(claim)))
+            }
             Ok(ShareResult::InProgress(renewed_ms))
                 if self.is_worker && wall_ms() < renewed_ms + CLAIM_AGE_MS_MAX =>
             {
@@ -325,7 +327,7 @@ impl StoreHandle {
         {
             Ok(reader) => Ok(Some(PartsSource {
                 reader,
-                growth: None,
+                progress: None,
             })),
             Err(ContentError::Absent { .. }) => {
                 if let Some(incoming) = self.find_incoming(digest) {
@@ -408,7 +410,7 @@ impl StoreHandle {
 
     /// Passes an event to the state machine.
     pub fn report(&self, event: StoreEvent) {
-        lock(&self.events.others).push(event);
+        lock(&self.events.forwarded).push(event);
         self.events.changed.notify_one();
     }
 
@@ -419,7 +421,7 @@ impl StoreHandle {
 
     /// Returns the events that were reported since the last call.
     pub fn take_reported(&self) -> Vec<StoreEvent> {
-        std::mem::take(&mut lock(&self.events.others))
+        std::mem::take(&mut lock(&self.events.forwarded))
     }
 
     /// Waits until there is an event of any kind; cancel safe.
@@ -484,7 +486,10 @@ impl StoreHandle {
     async fn request<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> Job) -> io::Result<T> {
         let thread_exited = || io::Error::other("the content store's thread has ended");
         let (answer, answer_receiver) = oneshot::channel();
-        self.jobs.send(job(answer)).await.map_err(|_| thread_exited())?;
+        self.jobs
+            .send(job(answer))
+            .await
+            .map_err(|_| thread_exited())?;
         answer_receiver.await.map_err(|_| thread_exited())
     }
 }

@@ -87,7 +87,7 @@ impl StoreThreads {
 
     /// Wraps a value that holds open files, so that it is dropped on the pool instead of the
     /// caller's thread.
-    pub(crate) fn own<T: Send + 'static>(&self, value: T) -> DropOn<T> {
+    pub(crate) fn drop_on_pool<T: Send + 'static>(&self, value: T) -> DropOn<T> {
         self.pool.own(value)
     }
 
@@ -104,7 +104,7 @@ impl StoreThreads {
 }
 
 /// Runs `work`, sleeping and retrying while the process is out of file descriptors.
-pub(crate) fn with_descriptors<T>(
+pub(crate) fn retry_on_descriptor_shortage<T>(
     work: impl Fn() -> Result<T, ContentError>,
 ) -> Result<T, ContentError> {
     loop {

@@ -51,7 +51,7 @@ impl TransferError {
     pub const BUSY: TransferError = TransferError::Refused(RefusalReason::Busy);
 
     /// Converts the QUIC error code from a reset or stopped stream.
-    pub(crate) fn of_code(code: VarInt) -> TransferError {
+    pub(crate) fn from_code(code: VarInt) -> TransferError {
         let code = code.into_inner();
         [
             RefusalReason::Protocol,
@@ -110,7 +110,12 @@ pub async fn read_small(
     while (contents.len() as u64) < bytes {
         let length_before = contents.len();
         let remaining = usize::try_from(bytes - length_before as u64).unwrap_or(usize::MAX);
-        read_some(stream, rate_limiter.chunk_bytes(remaining) as u64, &mut contents).await?;
+        read_some(
+            stream,
+            rate_limiter.chunk_bytes(remaining) as u64,
+            &mut contents,
+        )
+        .await?;
         rate_limiter
             .wait_after_receive(contents.len() - length_before)
             .await;

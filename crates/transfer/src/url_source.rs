@@ -35,7 +35,7 @@ use crate::curl::Curl;
 /// an entry is harmless, because the file can always come from the master.
 #[derive(Debug, Default)]
 pub(super) struct UrlSources {
-    known: Mutex<BTreeMap<Digest, SourceUrl>>,
+    urls: Mutex<BTreeMap<Digest, SourceUrl>>,
     states: Mutex<BTreeMap<Digest, DownloadState>>,
 }
 
@@ -48,11 +48,11 @@ enum DownloadState {
 
 impl UrlSources {
     pub(super) fn put(&self, digest: Digest, source_url: SourceUrl) {
-        remember(&mut lock(&self.known), digest, source_url);
+        insert_bounded(&mut lock(&self.urls), digest, source_url);
     }
 
     pub(super) fn get(&self, digest: Digest) -> Option<SourceUrl> {
-        lock(&self.known).get(&digest).cloned()
+        lock(&self.urls).get(&digest).cloned()
     }
 
     /// Registers a download. Returns the existing state as an error if a download of this file is
@@ -62,7 +62,7 @@ impl UrlSources {
         match states.get(&digest) {
             Some(state) => Err(*state),
             None => {
-                remember(&mut states, digest, DownloadState::Running);
+                insert_bounded(&mut states, digest, DownloadState::Running);
                 Ok(DownloadGuard {
                     url_sources: self,
                     digest,
@@ -85,12 +85,12 @@ impl Drop for DownloadGuard<'_> {
         let mut states = lock(&self.url_sources.states);
         states.remove(&self.digest);
         if self.has_failed {
-            remember(&mut states, self.digest, DownloadState::Failed);
+            insert_bounded(&mut states, self.digest, DownloadState::Failed);
         }
     }
 }
 
-fn remember<T>(map: &mut BTreeMap<Digest, T>, digest: Digest, value: T) {
+fn insert_bounded<T>(map: &mut BTreeMap<Digest, T>, digest: Digest, value: T) {
     if map.len() >= URLS_MAX {
         map.clear();
     }
@@ -236,12 +236,15 @@ impl Download<'_> {
         let mut chunk = Vec::new();
         for first in gap.clone().step_by(PROOF_GROUPS_MAX as usize) {
             let section = first..gap.end.min(first + u64::from(PROOF_GROUPS_MAX));
-            let pairs = self.proof(&section).await.ok_or(DownloadError::Unproved)?;
+            let pairs = self
+                .request_proof(&section)
+                .await
+                .ok_or(DownloadError::Unproved)?;
             let mut interleaver = ProofInterleaver::new(tree, &section, pairs);
             let mut writer = self
                 .store
                 .threads()
-                .own(self.incoming.partial().writer(&[section]));
+                .drop_on_pool(self.incoming.partial().writer(&[section]));
             while !interleaver.is_done() {
                 if chunk.is_empty() {
                     let (curl, output) = match process.take() {
@@ -252,7 +255,9 @@ impl Download<'_> {
                     if chunk.is_empty() {
                         let result = blocking(move || curl.finish()).await;
                         let unexpected_eof = || io::ErrorKind::UnexpectedEof.into();
-                        return Err(DownloadError::Curl(result.err().unwrap_or_else(unexpected_eof)));
+                        return Err(DownloadError::Curl(
+                            result.err().unwrap_or_else(unexpected_eof),
+                        ));
                     }
                     process = Some((curl, output));
                 }
@@ -264,7 +269,8 @@ impl Download<'_> {
                     .run(move || Ok((writer.push(&stream), writer)))
                     .await;
                 let written;
-                (written, writer) = push_result.map_err(|error| DownloadError::Store(error.into()))?;
+                (written, writer) =
+                    push_result.map_err(|error| DownloadError::Store(error.into()))?;
                 let (written, _) = written.map_err(DownloadError::Store)?;
                 self.incoming
                     .record_received(written, &mut self.is_first, self.store);
@@ -294,16 +300,18 @@ impl Download<'_> {
         let start = Instant::now();
         let read = blocking(move || {
             let mut chunk = Vec::with_capacity(bytes_max);
-            (&mut output).take(bytes_max as u64).read_to_end(&mut chunk)?;
+            (&mut output)
+                .take(bytes_max as u64)
+                .read_to_end(&mut chunk)?;
             Ok((output, chunk))
         });
         let too_slow = || DownloadError::Curl(io::ErrorKind::TimedOut.into());
-        let read = timeout(SLOW_START, read).await.map_err(|_| too_slow())?;
+        let read = timeout(RAMP_UP_TIME, read).await.map_err(|_| too_slow())?;
         let output;
         (output, *chunk) = read.map_err(DownloadError::Curl)?;
         self.received += chunk.len() as u64;
         self.waited += start.elapsed();
-        if self.waited > SLOW_START + Duration::from_secs(self.received / BYTES_PER_S_MIN) {
+        if self.waited > RAMP_UP_TIME + Duration::from_secs(self.received / BYTES_PER_S_MIN) {
             return Err(too_slow());
         }
         rate_limiter.wait_after_receive(chunk.len()).await;
@@ -312,10 +320,10 @@ impl Download<'_> {
 
     /// Requests the proof for the groups in `section`. Retries because the master may have to hash
     /// the whole file first, or the connection may break.
-    async fn proof(&mut self, section: &Range<u64>) -> Option<Vec<u8>> {
+    async fn request_proof(&mut self, section: &Range<u64>) -> Option<Vec<u8>> {
         let request = BulkRequest::Proof {
             digest: self.incoming.partial().tree().digest,
-            groups: parts::groups(section),
+            groups: parts::to_wire_groups(section),
         };
         for _ in 0..PROOF_REQUESTS_MAX {
             self.link = self
@@ -345,7 +353,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 const BYTES_PER_S_MIN: u64 = 4 << 20;
 /// The grace period before the minimum rate applies, because connections take a while to reach full
 /// speed.
-const SLOW_START: Duration = Duration::from_secs(10);
+const RAMP_UP_TIME: Duration = Duration::from_secs(10);
 /// The maximum number of times that `curl` is restarted after an interruption.
 const RESTARTS_MAX: u32 = 10;
 /// The maximum number of attempts to get a proof.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_proto::Role;
 
 use crate::endpoint::{
-    ANSWER_TIMEOUT, DialError, Link, LinkKind, Patience, TCP_DELAY, dial_within,
+    ANSWER_TIMEOUT, DialError, DialTimeouts, Link, LinkKind, TCP_DELAY, dial_within,
 };
 use crate::identity::Credentials;
 
@@ -33,7 +33,7 @@ impl Backoff {
         kind: LinkKind,
         roles: &[Role],
     ) -> Result<Link, DialError> {
-        let timeouts = Patience {
+        let timeouts = DialTimeouts {
             answer: ANSWER_TIMEOUT,
             // Fall back to TCP early if a person is waiting for the command.
             before_tcp: { credentials.peer().role.is_person() }.then_some(TCP_DELAY),

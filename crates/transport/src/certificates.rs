@@ -32,8 +32,9 @@ pub async fn join(
     name: &str,
 ) -> Result<Credentials, IdentityError> {
     let applicant = Applicant::new(token.federation())?;
-    let request = applicant.ask_by_token(token, role, name)?;
-    let Answer::Issued(leaf, trust) = ask_all(&applicant, addresses, &request).await? else {
+    let request = applicant.request_with_token(token, role, name)?;
+    let Answer::Issued(leaf, trust) = request_certificate(&applicant, addresses, &request).await?
+    else {
         return Err(IdentityError::OtherAuthority);
     };
     let trusted = trusted_by_token(token, &trust)?;
@@ -53,7 +54,7 @@ pub async fn redeem_worker_token(
     // Generate the key outside the loop, because a retry must use the same key.
     let applicant = Applicant::new(token.federation())?;
     let (request, anonymous) = (
-        applicant.ask_by_token(token, Some(Role::Worker), "worker")?,
+        applicant.request_with_token(token, Some(Role::Worker), "worker")?,
         applicant.credentials()?,
     );
     let mut last_error = String::new();
@@ -86,13 +87,13 @@ pub async fn derive(
     addresses: &[SocketAddr],
 ) -> Result<Credentials, IdentityError> {
     let applicant = Applicant::new(host.federation().to_owned())?;
-    let request = applicant.ask_by_credentials(host, wanted)?;
-    let derived = match ask_all(&applicant, addresses, &request).await? {
+    let request = applicant.request_with_credentials(host, wanted)?;
+    let derived = match request_certificate(&applicant, addresses, &request).await? {
         Answer::Issued(leaf, trust) => {
             host.trusted().learn(&trust);
             applicant.accept(leaf, host.trusted().clone())?
         }
-        Answer::Reserve(shared) => shared_for(host, &shared, wanted)?,
+        Answer::Reserve(shared) => accept_shared(host, &shared, wanted)?,
     };
     addresses
         .iter()
@@ -109,40 +110,40 @@ pub async fn renew(
     credentials: &Credentials,
     addresses: &[SocketAddr],
 ) -> Result<(), IdentityError> {
-    renew_by(credentials, credentials, addresses).await
+    renew_with_signer(credentials, credentials, addresses).await
 }
 
 /// Renews `credentials`, authenticating with `signer`. This lets a process renew its host's
 /// certificate.
-pub(crate) async fn renew_by(
+pub(crate) async fn renew_with_signer(
     credentials: &Credentials,
     signer: &Credentials,
     addresses: &[SocketAddr],
 ) -> Result<(), IdentityError> {
     let applicant = Applicant::of(credentials)?;
-    let request = applicant.ask_by_credentials(signer, &credentials.certified_peer())?;
-    match ask_all(&applicant, addresses, &request).await? {
+    let request = applicant.request_with_credentials(signer, &credentials.certified_peer())?;
+    match request_certificate(&applicant, addresses, &request).await? {
         Answer::Issued(leaf, trust) => {
             credentials.trusted().learn(&trust);
             credentials.replace(leaf.into())
         }
         // A worker adopts the shared credentials only if its own are unusable, or urgently need
         // renewal and expire sooner.
-        Answer::Reserve(shared) if is_worse(credentials, &shared) => {
-            credentials.adopt(&shared_for(credentials, &shared, credentials.peer())?)
+        Answer::Reserve(shared) if should_adopt_shared(credentials, &shared) => {
+            credentials.adopt(&accept_shared(credentials, &shared, credentials.peer())?)
         }
         Answer::Reserve(_) => Err(IdentityError::Refused(CertificateRefusal::NoAuthority)),
     }
 }
 
-fn is_worse(current: &Credentials, shared: &Credentials) -> bool {
+fn should_adopt_shared(current: &Credentials, shared: &Credentials) -> bool {
     !current.need().is_usable()
         || current.need() == Need::UrgentRenewal && current.expires_ms() < shared.expires_ms()
 }
 
 /// Checks that the `shared` credentials from a foreman were issued by the same authority as
 /// `current` and suit the worker `wanted`. Returns them under that worker's name.
-fn shared_for(
+fn accept_shared(
     current: &Credentials,
     shared: &Credentials,
     wanted: &Peer,
@@ -159,7 +160,7 @@ fn shared_for(
     // An older foreman (wire version 8) sends credentials that already have a name, so use those
     // unchanged.
     if shared.is_shared() {
-        shared.named(&wanted.name)
+        shared.with_worker_name(&wanted.name)
     } else {
         Ok(shared.clone())
     }
@@ -172,8 +173,8 @@ fn shared_for(
 /// Fails if no process answers, or the authority refuses the request.
 pub async fn clock_ahead_ms(host: &Credentials, address: SocketAddr) -> Result<i64, IdentityError> {
     let applicant = Applicant::of(host)?;
-    let request = applicant.ask_by_credentials(host, host.peer())?;
-    match ask_all(&applicant, &[address], &request).await? {
+    let request = applicant.request_with_credentials(host, host.peer())?;
+    match request_certificate(&applicant, &[address], &request).await? {
         Answer::Issued(leaf, _) => {
             let issued_ms = issued_ms(&leaf.into())?;
             Ok(i64::try_from(wall_ms()).unwrap_or(0) - i64::try_from(issued_ms).unwrap_or(0))
@@ -189,7 +190,7 @@ enum Answer {
 }
 
 /// Tries `addresses` until a process sends a reply other than `NoAuthority`.
-fn ask_all<'a>(
+fn request_certificate<'a>(
     applicant: &'a Applicant,
     addresses: &'a [SocketAddr],
     request: &'a CertificateRequest,

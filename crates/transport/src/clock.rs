@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_time_is_of_this_century() {
+    fn wall_time_is_plausible() {
         assert!(wall_ms() > 1_700_000_000_000);
     }
 }

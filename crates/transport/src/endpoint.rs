@@ -47,7 +47,7 @@ mod window;
 
 pub(crate) use arrivals::ANSWER_TIMEOUT;
 pub use dial::{DialError, answers_by_udp, dial, dial_parallel};
-pub(crate) use dial::{Patience, dial_within};
+pub(crate) use dial::{DialTimeouts, dial_within};
 pub use link::{Carrier, CloseReason, Link, LinkStatistics};
 pub use listen::{Listener, listen};
 pub use proxy::{Proxy, ProxyError, remember_host_name, set_ssh_tunnel_file};
@@ -174,7 +174,7 @@ struct PeerPolicy {
 }
 
 /// A peer that has passed `PeerPolicy`.
-struct Admitted {
+struct AdmittedPeer {
     peer: Peer,
     kind: LinkKind,
     /// The digests of the peer's keys; see
@@ -186,7 +186,7 @@ struct Admitted {
 
 impl PeerPolicy {
     /// Checks a peer after its handshake. A rejected peer is disconnected and logged.
-    fn admit(&self, connection: &quinn::Connection) -> Result<Admitted, PeerRejection> {
+    fn admit(&self, connection: &quinn::Connection) -> Result<AdmittedPeer, PeerRejection> {
         self.check(connection).inspect_err(|rejection| {
             let code = rejection.code();
             connection.close(
@@ -197,10 +197,11 @@ impl PeerPolicy {
         })
     }
 
-    fn check(&self, connection: &quinn::Connection) -> Result<Admitted, PeerRejection> {
+    fn check(&self, connection: &quinn::Connection) -> Result<AdmittedPeer, PeerRejection> {
         let kind = kind_of(connection).ok_or(PeerRejection::NoCertificate)?;
-        let chain = chain_of(connection);
-        let (certificate, intermediates) = chain.split_first().ok_or(PeerRejection::NoCertificate)?;
+        let chain = peer_chain(connection);
+        let (certificate, intermediates) =
+            chain.split_first().ok_or(PeerRejection::NoCertificate)?;
         let peer = peer_of_chain(certificate, intermediates, &self.federation)?;
         let keys = keys_of(certificate);
         if let Some(reason) = self.trusted.revocation(&keys) {
@@ -209,7 +210,7 @@ impl PeerPolicy {
         if !self.roles.contains(&peer.role) {
             return Err(PeerRejection::WrongRole(peer));
         }
-        Ok(Admitted {
+        Ok(AdmittedPeer {
             peer,
             kind,
             keys,
@@ -220,7 +221,7 @@ impl PeerPolicy {
 }
 
 /// Returns the peer's certificate chain, leaf first.
-fn chain_of(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     let chain = connection
         .peer_identity()
         .and_then(|chain| chain.downcast().ok());

@@ -187,7 +187,9 @@ async fn try_exchange(
         return Err(link.closed().await.into());
     }
     match frames.next(link.peer().role).await {
-        Ok(Frame::Hello(peer_hello)) if peer_hello.newest < VERSIONS.0 || peer_hello.oldest > VERSIONS.1 => {
+        Ok(Frame::Hello(peer_hello))
+            if peer_hello.newest < VERSIONS.0 || peer_hello.oldest > VERSIONS.1 =>
+        {
             // Give the peer time to read our `Hello` and detect the mismatch itself.
             timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
             Err(HelloError::Version {
@@ -197,7 +199,7 @@ async fn try_exchange(
         }
         Ok(Frame::Hello(peer_hello)) => {
             frames.version = muster_proto::legacy::spoken_version(peer_hello.newest);
-            if let Some(trust) = trust_for(frames.version, link.trusted())
+            if let Some(trust) = encode_trust_frame(frames.version, link.trusted())
                 && send_stream.write_all(&trust).await.is_err()
             {
                 return Err(link.closed().await.into());
@@ -214,7 +216,7 @@ async fn try_exchange(
 
 /// Encodes a `Trust` frame. Returns `None` if there is no trust list or the peer's version predates
 /// that frame.
-pub(crate) fn trust_for(version: u16, trusted: &TrustedKeys) -> Option<Vec<u8>> {
+pub(crate) fn encode_trust_frame(version: u16, trusted: &TrustedKeys) -> Option<Vec<u8>> {
     let trust = trusted.signed().filter(|_| version >= TRUST_VERSION)?;
     let mut bytes = Vec::new();
     Frame::from(trust).encode(&mut bytes);

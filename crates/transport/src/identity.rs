@@ -82,7 +82,7 @@ impl Authority {
     /// Fails if the directory or the key is accessible to others, belongs to another user or is
     /// damaged, or if this host has joined another user's federation. Also fails on an IO error.
     pub fn open_or_create(dir: &Path) -> Result<Authority, IdentityError> {
-        key_files::private_dir(dir)?;
+        key_files::ensure_private_dir(dir)?;
         let key_path = dir.join(KEY_FILE);
         if dir.join(revocations::NEXT_KEY_FILE).exists() {
             // A key rotation is in progress or was interrupted, so wait for it or complete it.
@@ -129,7 +129,7 @@ impl Authority {
         dir: &Path,
         secret: &[u8; SECRET_BYTES],
     ) -> Result<Authority, IdentityError> {
-        key_files::private_dir(dir)?;
+        key_files::ensure_private_dir(dir)?;
         match key_files::read(&dir.join(KEY_FILE))? {
             Some(text) => Authority::open_existing(dir, &text),
             None => Authority::create(dir, Authority::derive(secret)?),
@@ -172,7 +172,7 @@ impl Authority {
     pub fn issue(&self, identity: &Peer) -> Result<Credentials, IdentityError> {
         let lifetime = match self.dir {
             Some(_) => Duration::from_millis(CERTIFICATE_LIFE_MS),
-            None => UNRENEWED_LIFE,
+            None => EPHEMERAL_CERTIFICATE_LIFETIME,
         };
         self.issue_for(identity, lifetime)
     }
@@ -181,7 +181,11 @@ impl Authority {
     ///
     /// # Errors
     /// Returns the same errors as [`Authority::issue`].
-    pub fn issue_for(&self, identity: &Peer, lifetime: Duration) -> Result<Credentials, IdentityError> {
+    pub fn issue_for(
+        &self,
+        identity: &Peer,
+        lifetime: Duration,
+    ) -> Result<Credentials, IdentityError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let leaf = self.certify(&key, identity, None, lifetime)?;
         let key =
@@ -189,8 +193,12 @@ impl Authority {
         let certificate = Certificate::new(leaf, key, self.certificate.clone(), None);
         let certificate = certificate.map_err(IdentityError::Unusable)?;
         let trusted = Arc::clone(&self.trusted);
-        let credentials =
-            Credentials::new(identity.clone(), self.federation.clone(), certificate, trusted);
+        let credentials = Credentials::new(
+            identity.clone(),
+            self.federation.clone(),
+            certificate,
+            trusted,
+        );
         Ok(match &self.dir {
             Some(dir) => credentials.renewed_by(dir),
             None => credentials,
@@ -204,7 +212,12 @@ impl Authority {
         identity: &Peer,
     ) -> Result<CertificateDer<'static>, IdentityError> {
         let key = SubjectPublicKeyInfo::from_der(&spki_of(leaf)?)?;
-        self.certify(&key, identity, None, Duration::from_millis(CERTIFICATE_LIFE_MS))
+        self.certify(
+            &key,
+            identity,
+            None,
+            Duration::from_millis(CERTIFICATE_LIFE_MS),
+        )
     }
 
     /// Issues a certificate for `key`. `holder` is the key that authenticated the request, if that
@@ -312,7 +325,7 @@ impl Authority {
     /// Generates a key and a federation name. Returns the contents of `authority.key`.
     fn generate() -> Result<String, IdentityError> {
         let mut bytes = [0; 8];
-        key_files::random(&mut bytes)?;
+        key_files::fill_random(&mut bytes)?;
         Authority::generate_for(u64::from_be_bytes(bytes))
     }
 
@@ -339,7 +352,7 @@ impl Authority {
 
     fn encode(federation: u64, key: &KeyPair) -> Result<String, IdentityError> {
         let subject = format!("{SUBJECT_PREFIX}{federation:016x}");
-        let mut params = certificate_params(&subject, AUTHORITY_LIFE);
+        let mut params = certificate_params(&subject, AUTHORITY_LIFETIME);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(key)?;
@@ -446,7 +459,7 @@ impl Diagnostic for IdentityError {
 fn applicant_certificate(
     key: &PrivateKeyDer<'_>,
 ) -> Result<CertificateDer<'static>, IdentityError> {
-    self_signed(key, peer::APPLICANT)
+    self_signed(key, peer::APPLICANT_URI)
 }
 
 /// Creates a self-signed certificate that only carries `uri`. No peer trusts it.
@@ -490,10 +503,10 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The tolerated clock skew. One day is enough for any host whose clock has been set at all.
 const CLOCK_SLACK: Duration = Duration::from_millis(CLOCK_SLACK_MS);
 /// Lifetime of the authority's certificate, long enough that a federation never has to replace it.
-const AUTHORITY_LIFE: Duration = Duration::from_secs(DAY.as_secs() * 365 * 40);
+const AUTHORITY_LIFETIME: Duration = Duration::from_secs(DAY.as_secs() * 365 * 40);
 /// The lifetime of certificates that are never renewed, because their authority only lives as long
 /// as the process.
-const UNRENEWED_LIFE: Duration = Duration::from_secs(DAY.as_secs() * 365 * 5);
+const EPHEMERAL_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(DAY.as_secs() * 365 * 5);
 
 #[cfg(test)]
 mod tests;

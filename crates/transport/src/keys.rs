@@ -66,7 +66,11 @@ impl Keys {
     ///
     /// # Errors
     /// Fails if the name is invalid, no process answers, or the authority refuses the request.
-    pub fn issue(&self, identity: &Peer, parents: &[SocketAddr]) -> Result<Credentials, IdentityError> {
+    pub fn issue(
+        &self,
+        identity: &Peer,
+        parents: &[SocketAddr],
+    ) -> Result<Credentials, IdentityError> {
         match self {
             Keys::Authority(authority) => authority.issue(identity),
             Keys::Joined(joined) => block_on(joined.role_for(identity).derive(identity, parents))?,

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::endpoint::{CloseReason, Link};
-use crate::frames::trust_for;
+use crate::frames::encode_trust_frame;
 
 /// The send queue of one link. The event loop appends frames, and the link's writer takes all
 /// queued bytes at once.
@@ -101,11 +101,11 @@ impl LinkOutbox {
 
     /// Returns whether everything has been passed to the transport.
     pub fn is_empty(&self) -> bool {
-        self.with(|state| state.waiting.is_empty() && state.in_flight == 0)
+        self.with_state(|state| state.waiting.is_empty() && state.in_flight == 0)
     }
 
     fn append(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), Overflow> {
-        self.with(|state| {
+        self.with_state(|state| {
             write(&mut state.waiting);
             if state.waiting.len() + state.in_flight > LINK_QUEUE_BYTES_MAX {
                 return Err(Overflow);
@@ -120,7 +120,7 @@ impl LinkOutbox {
         // Read the close flag before taking the queue, so that no frame queued before the close is
         // missed.
         let closing = *self.closing.borrow();
-        self.with(|state| {
+        self.with_state(|state| {
             mem::swap(&mut state.waiting, bytes);
             state.in_flight = bytes.len();
             match closing {
@@ -131,7 +131,7 @@ impl LinkOutbox {
         })
     }
 
-    fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn with_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         // Ignore poisoning, because a panic cannot leave the state half updated.
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -180,7 +180,7 @@ async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) 
                     trust_changes.mark_unchanged();
                     bytes.splice(
                         ..0,
-                        trust_for(outbox.version, link.trusted()).unwrap_or_default(),
+                        encode_trust_frame(outbox.version, link.trusted()).unwrap_or_default(),
                     );
                 }
                 if stream.write_all(&bytes).await.is_err() {
@@ -190,7 +190,7 @@ async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) 
             WriterStep::Wait => tokio::select! {
                 () = outbox.wake.notified() => {}
                 Ok(()) = trust_changes.changed() => {
-                    if let Some(trust) = trust_for(outbox.version, link.trusted())
+                    if let Some(trust) = encode_trust_frame(outbox.version, link.trusted())
                         && stream.write_all(&trust).await.is_err()
                     {
                         return;

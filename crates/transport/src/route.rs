@@ -147,7 +147,7 @@ impl SshRoute {
     /// # Errors
     /// Fails if the tunnel is down.
     pub async fn ask(&self, request: &RouteRequest) -> io::Result<Vec<String>> {
-        Ok(enter(&self.keys, request).await?.1)
+        Ok(send_tunnel_request(&self.keys, request).await?.1)
     }
 }
 
@@ -204,11 +204,12 @@ pub fn set_relay(relay: Relay) {
 pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     match (RELAY.get(), placeholder_at(address)) {
         (Some(relay), _) => relay(address).await,
-        (None, Some(entry)) => Ok(
-            enter(&entry.keys, &RouteRequest::Connect(entry.destination))
-                .await?
-                .0,
-        ),
+        (None, Some(entry)) => Ok(send_tunnel_request(
+            &entry.keys,
+            &RouteRequest::Connect(entry.destination),
+        )
+        .await?
+        .0),
         (None, None) => TcpStream::connect(address).await,
     }
 }
@@ -244,7 +245,10 @@ pub async fn read_line<T: DeserializeOwned>(
     timeout(LINE_TIMEOUT, read).await?
 }
 
-async fn enter(keys: &Path, request: &RouteRequest) -> io::Result<(TcpStream, Vec<String>)> {
+async fn send_tunnel_request(
+    keys: &Path,
+    request: &RouteRequest,
+) -> io::Result<(TcpStream, Vec<String>)> {
     let exchange = async {
         let port: u16 = serde_json::from_str(
             &key_files::read_fresh(port_file(keys))

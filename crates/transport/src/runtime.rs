@@ -160,9 +160,9 @@ pub(crate) fn round_up(deadline: Instant, step_ms: u64) -> Instant {
 }
 
 fn current_pool() -> ThreadPool {
-    static OF_OTHER_THREADS: PerProcess<ThreadPool> = PerProcess::new(general_pool);
+    static FALLBACK_POOL: PerProcess<ThreadPool> = PerProcess::new(general_pool);
     let runtime_pool = CURRENT.with_borrow(|current| Some(current.as_ref()?.pool.clone()));
-    runtime_pool.unwrap_or_else(|| OF_OTHER_THREADS.with(|pool| pool.clone()))
+    runtime_pool.unwrap_or_else(|| FALLBACK_POOL.with(|pool| pool.clone()))
 }
 
 fn general_pool() -> ThreadPool {

@@ -98,7 +98,10 @@ impl Worker {
         let tasks: Vec<_> = running.chain(staging).take(ACTIVE_TASKS_MAX).collect();
         let sent = Some((
             link,
-            tasks.iter().map(|(key, started_at, _)| (*key, *started_at)).collect(),
+            tasks
+                .iter()
+                .map(|(key, started_at, _)| (*key, *started_at))
+                .collect(),
         ));
         if activity.sent == sent && activity.copies_bytes == copies_bytes {
             return;

@@ -7,7 +7,7 @@
 //! 2. `add_input` counts the arriving inputs, and `finish_staging` lets the attempt wait for
 //!    resources.
 //! 3. `start_runs` gives it a free slot, or queues it behind a short attempt (`slot_queue`).
-//!    `hand_over` passes it to the task runner.
+//!    `send_to_runner` passes it to the task runner.
 //! 4. `finish_run` reports its end. An attempt that was recalled from a slot's queue, or found the
 //!    disk full (`full_disk`), waits again and keeps its attempt number.
 //!
@@ -32,7 +32,7 @@ use muster_proto::{AttemptId, AttemptNo, Digest, RelPath, Resources, Role, Span,
 use muster_sched::cache::inputs;
 use muster_sched::{Admission, RunClock};
 
-use crate::devices::needs_any;
+use crate::devices::needs_devices;
 use crate::slot_queue::{OpenSlot, ResourceWait};
 use crate::{Effect, RunId, RunnerCommand, StartRun, Worker};
 
@@ -258,7 +258,7 @@ impl Worker {
             self.waiting.remove(&position);
             let run = self.slots.start(now, position.key, resources);
             self.devices.assign(run, grant);
-            self.hand_over(now, position.key, run, None, out);
+            self.send_to_runner(now, position.key, run, None, out);
         }
     }
 
@@ -287,7 +287,7 @@ impl Worker {
             });
             let (Some(slot), false) = (
                 slot.copied(),
-                attempt.is_start_reported() || needs_any(&request),
+                attempt.is_start_reported() || needs_devices(&request),
             ) else {
                 return;
             };
@@ -295,7 +295,7 @@ impl Worker {
             self.waiting.pop_first();
             let run = self.slots.enqueue(now, key, slot.running);
             self.devices.share_cpus(slot.running, run);
-            self.hand_over(now, key, run, Some(slot.last), out);
+            self.send_to_runner(now, key, run, Some(slot.last), out);
             let queued = slot.queued + 1;
             if queued < queued_max {
                 slots.insert(OpenSlot {
@@ -308,7 +308,7 @@ impl Worker {
     }
 
     /// Hands an attempt to the task runner.
-    fn hand_over(
+    fn send_to_runner(
         &mut self,
         now: Time,
         key: TaskKey,
@@ -364,7 +364,9 @@ impl Worker {
                 }
                 // The attempt was dropped, but its run finished before the kill. Let the cache
                 // evict its files.
-                run_result.files().for_each(|file| self.add_unneeded_file(file));
+                run_result
+                    .files()
+                    .for_each(|file| self.add_unneeded_file(file));
             }
             return;
         };
@@ -381,7 +383,7 @@ impl Worker {
             return self.wait_for_resources(key);
         };
         if matches!(end.loss(), Some(Loss::NoSpace | Loss::DiskFull)) {
-            if stop.is_none() && self.make_room_for(now, key, out) {
+            if stop.is_none() && self.free_space_for(now, key, out) {
                 return self.wait_for_resources(key);
             }
             if let AttemptEnd::TooLarge(bytes) = end {
@@ -395,7 +397,9 @@ impl Worker {
             self.end_attempt(key);
         }
         match end {
-            AttemptEnd::Ran(run_result) if stop == Some(StopCause::Vacated) && !run_result.has_overlapped() => {
+            AttemptEnd::Ran(run_result)
+                if stop == Some(StopCause::Vacated) && !run_result.has_overlapped() =>
+            {
                 self.report_vacated(id, run_result)
             }
             AttemptEnd::Ran(run_result) => self.report_run(id, run_result),
@@ -471,7 +475,11 @@ impl Worker {
     /// Flags a failed result if another task of the same template has been running here for at
     /// least `AT_ONCE_MAX`. This tells the parent that the host can run such tasks.
     fn note_working_kind(&self, now: Time, key: TaskKey, run_result: &mut Arc<RunResult>) {
-        let Some(failed) = self.attempts.get(&key).filter(|_| run_result.result.is_err()) else {
+        let Some(failed) = self
+            .attempts
+            .get(&key)
+            .filter(|_| run_result.result.is_err())
+        else {
             return;
         };
         let has_working_sibling = self.attempts.iter().any(|(other_key, other)| {
@@ -585,7 +593,9 @@ impl ActiveAttempt {
         let task_specific = &self.body.argv;
         let (argv, call) = match &template.command {
             Command::Call(server) => (server.clone(), Some(task_specific.clone())),
-            command if task_specific.is_empty() => (command.argv().cloned().unwrap_or_default(), None),
+            command if task_specific.is_empty() => {
+                (command.argv().cloned().unwrap_or_default(), None)
+            }
             Command::Exec(_) | Command::Noop => (task_specific.clone(), None),
         };
         let software = self.body.software.as_ref().or(template.software.as_ref());
@@ -594,11 +604,13 @@ impl ActiveAttempt {
         let task_specific = self.body.inputs.iter();
         let task_specific = task_specific.filter(|input| input.kind != InputKind::Archive);
         let task_specific: BTreeSet<&RelPath> = task_specific.map(|input| &input.name).collect();
-        let is_replaced =
-            |input: &&InputFile| input.kind != InputKind::Archive && task_specific.contains(&input.name);
+        let is_replaced = |input: &&InputFile| {
+            input.kind != InputKind::Archive && task_specific.contains(&input.name)
+        };
         let shared = template.inputs.iter().filter(|input| !is_replaced(input));
         let received = self.body.made_inputs();
-        let received_names: BTreeSet<&str> = received.iter().map(|input| input.name.as_str()).collect();
+        let received_names: BTreeSet<&str> =
+            received.iter().map(|input| input.name.as_str()).collect();
         let is_shadowed = |input: &&InputFile| {
             let name = input.name.as_str();
             let mut prefixes = name

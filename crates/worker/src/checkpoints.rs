@@ -59,7 +59,9 @@ impl Worker {
             Arc::make_mut(&mut run_result).result = Err(Failure::Cancelled);
             self.report_run(id, run_result);
         } else {
-            run_result.files().for_each(|file| self.add_unneeded_file(file));
+            run_result
+                .files()
+                .for_each(|file| self.add_unneeded_file(file));
             self.report(id, AttemptEnd::Lost(Loss::Evicted));
         }
     }
@@ -89,7 +91,8 @@ impl Worker {
             .ends
             .filter(|_| template.batch_job.is_none())
             .map(|ends| ends.since(now + grace));
-        let stop_before_exit = time_left.filter(|time_left| *time_left >= grace && grace > LEAVING_GRACE_MAX);
+        let stop_before_exit =
+            time_left.filter(|time_left| *time_left >= grace && grace > LEAVING_GRACE_MAX);
         let stop_after = interval.into_iter().chain(stop_before_exit).min();
         Some(Box::new(CheckpointRun {
             previous,

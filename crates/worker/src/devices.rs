@@ -29,7 +29,7 @@ pub(crate) struct Devices {
 pub(crate) struct DeviceGrant {
     cpus: Vec<u32>,
     gpus: Vec<u32>,
-    milli_of_each: u32,
+    gpu_share: u32,
     counted: Counted,
 }
 
@@ -69,16 +69,17 @@ impl Devices {
     ///
     /// A request never waits for its `cpu_count` CPUs. If too few are free, the task runs unpinned.
     pub fn take(&mut self, request: &Request, cpu_count: usize) -> Option<DeviceGrant> {
-        if !needs_any(request) && cpu_count == 0 {
+        if !needs_devices(request) && cpu_count == 0 {
             return Some(DeviceGrant::default());
         }
-        let (gpu_count, gpu_share) =
-            (request.resources.gpus as usize, request.milli_of_each_gpu());
+        let (gpu_count, gpu_share) = (request.resources.gpus as usize, request.milli_of_each_gpu());
         let shareable = self
             .gpu_use
             .iter()
             .filter(|(_, used)| **used + gpu_share <= WHOLE_GPU);
-        let fullest = shareable.max_by_key(|(_, used)| **used).map(|(gpu, _)| *gpu);
+        let fullest = shareable
+            .max_by_key(|(_, used)| **used)
+            .map(|(gpu, _)| *gpu);
         let idle = (0..self.gpus).filter(|gpu| !self.gpu_use.contains_key(gpu));
         let (near, far): (Vec<u32>, Vec<u32>) =
             idle.partition(|gpu| cpu_count == 0 || self.free_cpus_near(*gpu) >= cpu_count);
@@ -107,7 +108,7 @@ impl Devices {
         Some(DeviceGrant {
             cpus,
             gpus,
-            milli_of_each: gpu_share,
+            gpu_share,
             counted: request.counted.clone(),
         })
     }
@@ -178,7 +179,7 @@ impl Devices {
         for gpu in &grant.gpus {
             self.gpu_use
                 .entry(*gpu)
-                .and_modify(|used| *used -= grant.milli_of_each);
+                .and_modify(|used| *used -= grant.gpu_share);
         }
         self.gpu_use.retain(|_, used| *used > 0);
         for cpu in grant.cpus {
@@ -190,7 +191,7 @@ impl Devices {
 
 /// Returns whether a request needs a GPU or a counted resource.
 #[inline]
-pub(crate) fn needs_any(request: &Request) -> bool {
+pub(crate) fn needs_devices(request: &Request) -> bool {
     request.resources.gpus > 0 || !request.counted.is_empty()
 }
 
@@ -220,7 +221,7 @@ mod tests {
     }
 
     /// Returns a random host with one GPU per NUMA node, and its number of threads per core.
-    fn draw_topology(rng: &mut Rng) -> (Topology, usize) {
+    fn random_topology(rng: &mut Rng) -> (Topology, usize) {
         let (nodes, threads) = (*rng.pick(&[1, 2, 4]), *rng.pick(&[1, 2, 4]));
         let cores = nodes * rng.pick(&[1, 3, 8]);
         let [has_adjacent_threads, is_interleaved, is_reversed] =
@@ -256,7 +257,7 @@ mod tests {
     fn tasks_get_separate_whole_cores_in_one_node_near_their_gpu_without_waiting() {
         for seed in 0..300 {
             let rng = &mut Rng::new(seed);
-            let (host, threads) = draw_topology(rng);
+            let (host, threads) = random_topology(rng);
             let nodes = host.gpu_nodes.len() as u32;
             let mut devices = Devices::new(nodes);
             devices.set_topology(host.clone());
@@ -300,9 +301,16 @@ mod tests {
                 let fits = |node: u32| free.iter().filter(|cpu| cpu.node == node).count() >= count;
                 if (0..nodes).any(fits) {
                     let node = granted_cpus[0].node;
-                    assert!(granted_cpus.iter().all(|cpu| cpu.node == node), "seed {seed}");
+                    assert!(
+                        granted_cpus.iter().all(|cpu| cpu.node == node),
+                        "seed {seed}"
+                    );
                     let possible = whole_cores(&free, node, threads).min(count / threads);
-                    assert_eq!(whole_cores(&granted_cpus, node, threads), possible, "seed {seed}");
+                    assert_eq!(
+                        whole_cores(&granted_cpus, node, threads),
+                        possible,
+                        "seed {seed}"
+                    );
                 }
                 if gpus > 0
                     && idle

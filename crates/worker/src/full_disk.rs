@@ -63,7 +63,12 @@ impl Worker {
 
     /// Frees disk space for an attempt that ran out of it. Returns whether the attempt is worth
     /// restarting.
-    pub(crate) fn make_room_for(&mut self, now: Time, key: TaskKey, out: &mut Vec<Effect>) -> bool {
+    pub(crate) fn free_space_for(
+        &mut self,
+        now: Time,
+        key: TaskKey,
+        out: &mut Vec<Effect>,
+    ) -> bool {
         if self.short_of_space.replace(key) != Some(key) {
             self.full_disk_retries = 0;
         }

@@ -509,7 +509,9 @@ impl Worker {
     /// Reports the end of an attempt to the parent. A result is kept until it is acknowledged.
     fn report(&mut self, attempt: AttemptId, end: AttemptEnd) {
         if let AttemptEnd::Ran(run_result) = &end {
-            run_result.files().for_each(|file| self.cache.insert_pinned(file));
+            run_result
+                .files()
+                .for_each(|file| self.cache.insert_pinned(file));
             // Drop any earlier result first, because a foreman may assign the same attempt twice.
             self.drop_result(attempt);
             self.results.insert(attempt, run_result.clone());

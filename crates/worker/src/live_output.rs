@@ -68,5 +68,11 @@ impl Worker {
 }
 
 fn reply(link: LinkId, request_id: u64, result: Result<OutputChunk, OutputUnavailable>) -> Effect {
-    send_now(link, ReadOutputReply { ask: request_id, seen: result })
+    send_now(
+        link,
+        ReadOutputReply {
+            ask: request_id,
+            seen: result,
+        },
+    )
 }

@@ -91,7 +91,7 @@ impl Worker {
             }
         }
         self.return_if_stalled(out);
-        self.yield_replaced(master, out);
+        self.evict_replaced_projects(master, out);
     }
 
     /// Records a master's epoch. Returns `false` if a higher epoch is already known.
@@ -241,7 +241,9 @@ impl Worker {
 
     pub(crate) fn drop_result(&mut self, attempt: AttemptId) {
         if let Some(run_result) = self.results.remove(&attempt) {
-            run_result.files().for_each(|file| self.cache.unpin(file.digest));
+            run_result
+                .files()
+                .for_each(|file| self.cache.unpin(file.digest));
         }
     }
 }

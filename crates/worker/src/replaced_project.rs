@@ -18,7 +18,7 @@ pub(crate) struct DirectMasters {
 
 impl Worker {
     /// Drops attempts of replaced masters until the tasks that `master` has just assigned fit.
-    pub(crate) fn yield_replaced(&mut self, master: MasterId, out: &mut Vec<Effect>) {
+    pub(crate) fn evict_replaced_projects(&mut self, master: MasterId, out: &mut Vec<Effect>) {
         let Some(parent) = self
             .parent
             .as_ref()
@@ -69,7 +69,10 @@ impl Worker {
         };
         let mut remaining = amounts(self.config.shape).map(Some);
         for (_, attempt) in self.attempts.iter() {
-            for (remaining, needed) in remaining.iter_mut().zip(amounts(attempt.template.resources)) {
+            for (remaining, needed) in remaining
+                .iter_mut()
+                .zip(amounts(attempt.template.resources))
+            {
                 *remaining = remaining.and_then(|remaining| remaining.checked_sub(needed));
             }
         }

@@ -33,7 +33,9 @@ impl Worker {
                     cache.unpinned_bytes(&attempt.template, &attempt.body)
                 })
             };
-            let admitted = self.admission.admit_next(cache.bytes_needed(), missing_bytes);
+            let admitted = self
+                .admission
+                .admit_next(cache.bytes_needed(), missing_bytes);
             let Some(position) = admitted else { return };
             self.stage(position.key, out);
         }

@@ -87,7 +87,12 @@ impl Topology {
                     .all(|gpu| self.node_of_gpu(*gpu) != Some(**node));
                 // Break ties towards the emptiest node, which has the most memory bandwidth left.
                 // This also keeps CPUs free near each GPU.
-                (free < missing, is_far_from_gpus, whole_core_threads < missing, Reverse(free))
+                (
+                    free < missing,
+                    is_far_from_gpus,
+                    whole_core_threads < missing,
+                    Reverse(free),
+                )
             });
             let Some(cores) = best
                 .map(|(node, _)| *node)
@@ -114,7 +119,12 @@ fn choose_in_node(mut cores: Vec<FreeCore>, count: usize) -> Vec<u32> {
         !fits
     });
     let (whole, partly_used): (Vec<_>, Vec<_>) = cores.into_iter().partition(|core| core.is_whole);
-    chosen.extend(partly_used.into_iter().chain(whole).flat_map(|core| core.threads));
+    chosen.extend(
+        partly_used
+            .into_iter()
+            .chain(whole)
+            .flat_map(|core| core.threads),
+    );
     chosen.truncate(count);
     chosen
 }

@@ -117,25 +117,25 @@ pub struct RuleResources {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileNames {
     names: Vec<Arc<str>>,
-    places: BTreeMap<Arc<str>, u32>,
+    indices: BTreeMap<Arc<str>, u32>,
 }
 
 impl FileNames {
     /// Returns the index of a name, adding the name if it is new.
     pub fn add(&mut self, name: &str) -> u32 {
-        if let Some(index) = self.places.get(name) {
+        if let Some(index) = self.indices.get(name) {
             return *index;
         }
         let index = u32::try_from(self.names.len()).unwrap_or(u32::MAX);
         let name: Arc<str> = name.into();
         self.names.push(Arc::clone(&name));
-        self.places.insert(name, index);
+        self.indices.insert(name, index);
         index
     }
 
     /// Returns the index of a known name.
     pub fn find(&self, name: &str) -> Option<u32> {
-        self.places.get(name).copied()
+        self.indices.get(name).copied()
     }
 
     /// Returns the name at an index.

@@ -110,7 +110,7 @@ impl Exchange {
         let first = (self.round % 2) as usize;
         let tried: Vec<Swap> = (first..self.pairs.len())
             .step_by(2)
-            .map(|rung| self.attempt(rung, energies))
+            .map(|rung| self.try_swap(rung, energies))
             .collect();
         for swap in &tried {
             if is_equilibrated {
@@ -130,7 +130,7 @@ impl Exchange {
 
     /// Tries to swap `rung` with the next rung, using the Metropolis probability `min(1, exp((1/T_i
     /// - 1/T_j)(E_i - E_j)))`.
-    fn attempt(&self, rung: usize, energies: &[f64]) -> Swap {
+    fn try_swap(&self, rung: usize, energies: &[f64]) -> Swap {
         let temperatures = self.plan.ladder.temperatures();
         let inverse_gap = 1.0 / temperatures[rung] - 1.0 / temperatures[rung + 1];
         let probability = (inverse_gap * (energies[rung] - energies[rung + 1]))

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_comes_after_its_neighbours() {
+    fn cells_are_scheduled_after_their_neighbours() {
         for (width, height, side) in [(9, 6, 1), (9, 6, 4), (3, 20, 7), (1, 1, 5)] {
             let border = |x: usize, y: usize| x == 0 || y == 0 || (x, y) == (1, 1);
             let mut table = Wavefront::new(width, height, border);

@@ -14,7 +14,11 @@ pub fn root() -> PathBuf {
     // which another checkout may have compiled.
     let manifest_dir = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     let manifest_dir = manifest_dir.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    manifest_dir.ancestors().nth(2).unwrap_or(&manifest_dir).to_path_buf()
+    manifest_dir
+        .ancestors()
+        .nth(2)
+        .unwrap_or(&manifest_dir)
+        .to_path_buf()
 }
 
 /// Returns a cargo command that runs in the workspace root, using the same cargo that started
@@ -23,7 +27,7 @@ pub fn command(arguments: &[&str]) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
     command.args(arguments).current_dir(root());
-    plain(&mut command);
+    remove_package_variables(&mut command);
     command
 }
 
@@ -32,8 +36,9 @@ pub fn command(arguments: &[&str]) -> Command {
 ///
 /// Some build scripts read these variables. When the values change, cargo reruns the scripts and
 /// rebuilds half of the workspace, and then does so again in the next build from a shell.
-pub fn plain(command: &mut Command) {
-    let is_package_variable = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+pub fn remove_package_variables(command: &mut Command) {
+    let is_package_variable =
+        |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars_os() {
         if name.to_str().is_some_and(is_package_variable) {
             command.env_remove(name);
@@ -100,11 +105,11 @@ pub fn target() -> Result<PathBuf> {
 
 /// Returns whether `cargo-nextest` is installed.
 pub fn has_nextest() -> bool {
-    answers(&["nextest", "--version"])
+    succeeds(&["nextest", "--version"])
 }
 
 /// Runs cargo silently with `arguments`, and returns whether it succeeded.
-pub fn answers(arguments: &[&str]) -> bool {
+pub fn succeeds(arguments: &[&str]) -> bool {
     command(arguments)
         .output()
         .is_ok_and(|output| output.status.success())

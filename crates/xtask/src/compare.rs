@@ -17,7 +17,7 @@ use std::thread;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 
-use crate::{cargo, numbers};
+use crate::{cargo, parse_numeric_options};
 
 mod bare;
 mod files;
@@ -119,7 +119,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     if let ["--python", options @ ..] = options {
         return python(options);
     }
-    let [tasks, workers] = numbers(options, [("--tasks", 2000), ("--workers", 2)])?;
+    let [tasks, workers] = parse_numeric_options(options, [("--tasks", 2000), ("--workers", 2)])?;
     let muster = cargo::release_binary()?;
     let workload = Workload {
         tasks,
@@ -135,7 +135,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
                 entries.push((system, PathBuf::from("(none)")))
             }
             Ok(()) => entries.extend(programs.iter().map(|program| (system, program.clone()))),
-            Err(error) => skipped(system, &error),
+            Err(error) => report_skipped(system, &error),
         }
     }
     let entry = |(system, program)| Entry {
@@ -153,7 +153,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
                     true
                 }
                 Err(error) => {
-                    skipped(entry.system, &error);
+                    report_skipped(entry.system, &error);
                     false
                 }
             },
@@ -187,21 +187,21 @@ fn scratch(muster: &Path) -> Result<PathBuf> {
     Ok(scratch)
 }
 
-fn skipped(system: System, error: &anyhow::Error) {
+fn report_skipped(system: System, error: &anyhow::Error) {
     eprintln!("skipped {}: {error:#}", system.name());
 }
 
 /// Returns the programs to run: `/bin/true`, and the static null task if it builds on this machine.
 fn programs(workload: &Workload) -> Vec<PathBuf> {
     let mut programs = vec![PathBuf::from("/bin/true")];
-    match null_task(workload) {
+    match build_null_task(workload) {
         Ok(null_program) => programs.push(null_program),
         Err(error) => eprintln!("skipped the static task: {error:#}"),
     }
     programs
 }
 
-fn null_task(workload: &Workload) -> Result<PathBuf> {
+fn build_null_task(workload: &Workload) -> Result<PathBuf> {
     let null_program = workload.scratch.join("null");
     let source = cargo::root().join("examples/null-task/null.rs");
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
@@ -220,18 +220,18 @@ fn null_task(workload: &Workload) -> Result<PathBuf> {
         .args(["-C", "link-args=-nostartfiles -nostdlib -static", "-o"])
         .arg(&null_program)
         .arg(source);
-    succeed(&mut command)?;
+    run_quietly(&mut command)?;
     Ok(null_program)
 }
 
 /// Runs a command and discards its output. Fails unless it exits successfully.
-fn succeed(command: &mut Command) -> Result<()> {
-    output_of(command).map(drop)
+fn run_quietly(command: &mut Command) -> Result<()> {
+    capture_stdout(command).map(drop)
 }
 
 /// Runs a command and returns its standard output. On failure, the error includes the last line of
 /// its standard error.
-fn output_of(command: &mut Command) -> Result<String> {
+fn capture_stdout(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command
         .stdin(Stdio::null())
@@ -249,7 +249,11 @@ fn output_of(command: &mut Command) -> Result<String> {
 }
 
 /// Calls `run_one` for each number in `0..count`, on `threads` threads.
-fn in_parallel(threads: usize, count: u64, run_one: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
+fn in_parallel(
+    threads: usize,
+    count: u64,
+    run_one: impl Fn(u64) -> Result<()> + Sync,
+) -> Result<()> {
     let next = AtomicU64::new(0);
     let run_until_done = || -> Result<()> {
         loop {

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_rust_tests_are_repeated_one_by_one() {
+    fn each_failed_rust_test_gets_a_rerun_command() {
         let nextest = "        FAIL [   0.010s] (1/4) muster-node::driver a::fails
      Summary [   3.000s] 4 tests run: 1 passed, 2 failed, 1 timed out
         SLOW [ 130.000s] (2/4) muster-node::driver a::slow
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_of_a_step_has_its_directory_variables_and_arguments() {
+    fn rerun_command_preserves_directory_environment_and_arguments() {
         let mut step = Command::new("sh");
         step.args(["-c", "echo $FLAGS; pwd -P"])
             .env("FLAGS", "-D 'warnings'")

@@ -7,13 +7,13 @@ use std::process::{Command, ExitCode};
 use anyhow::{Result, ensure};
 
 use crate::steps::StepRunner;
-use crate::{cargo, numbers};
+use crate::{cargo, parse_numeric_options};
 
 /// Runs the named targets, or all targets if none is named, for `--seconds` each.
 pub fn run(args: &[&str]) -> Result<ExitCode> {
     let first_option = args.iter().position(|arg| arg.starts_with('-'));
     let (selected, options) = args.split_at(first_option.unwrap_or(args.len()));
-    let [seconds] = numbers(options, [("--seconds", 300)])?;
+    let [seconds] = parse_numeric_options(options, [("--seconds", 300)])?;
     let target_names = TARGETS.map(|(name, _)| name);
     ensure!(
         selected.iter().all(|name| target_names.contains(name)),
@@ -21,19 +21,19 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         target_names.join(", ")
     );
     ensure!(
-        cargo::answers(&["fuzz", "--version"]),
+        cargo::succeeds(&["fuzz", "--version"]),
         "cargo-fuzz is missing: install it with `cargo install --locked cargo-fuzz`."
     );
     let mut steps = StepRunner::default();
     let result = TARGETS
         .iter()
         .filter(|(name, _)| selected.is_empty() || selected.contains(name))
-        .try_for_each(|(name, crates)| steps.run(name, &mut command(name, crates, seconds)?));
+        .try_for_each(|(name, crates)| steps.run(name, &mut fuzz_command(name, crates, seconds)?));
     steps.print_times();
     steps.finish(result)
 }
 
-fn command(name: &str, crates: &[&str], seconds: u64) -> Result<Command> {
+fn fuzz_command(name: &str, crates: &[&str], seconds: u64) -> Result<Command> {
     let fuzz_dir = cargo::target()?.join("fuzz");
     let corpus = fuzz_dir.join("corpus").join(name);
     fs::create_dir_all(&corpus)?;

@@ -15,7 +15,7 @@ const PYTHON_PACKAGES: [&str; 3] = ["mypy", "numpy", "ruff"];
 pub fn run() -> Result<ExitCode> {
     for (component, subcommand) in [("rustfmt", "fmt"), ("clippy", "clippy")] {
         ensure!(
-            cargo::answers(&[subcommand, "--version"]),
+            cargo::succeeds(&[subcommand, "--version"]),
             "{component} is missing: install it with `rustup component add {component}`."
         );
     }

@@ -98,7 +98,10 @@ fn main() -> ExitCode {
 
 /// Parses `--name value` options with positive integer values. `defaults` lists the option names with
 /// their default values. The values are returned in the same order.
-fn numbers<const N: usize>(options: &[&str], defaults: [(&str, u64); N]) -> anyhow::Result<[u64; N]> {
+fn parse_numeric_options<const N: usize>(
+    options: &[&str],
+    defaults: [(&str, u64); N],
+) -> anyhow::Result<[u64; N]> {
     let mut values = defaults.map(|(_, default)| default);
     for pair in options.chunks(2) {
         let index = defaults.iter().position(|(name, _)| *name == pair[0]);
@@ -113,11 +116,13 @@ fn numbers<const N: usize>(options: &[&str], defaults: [(&str, u64); N]) -> anyh
 
 #[cfg(test)]
 mod tests {
-    use super::numbers;
+    use super::parse_numeric_options;
 
     #[test]
-    fn an_option_replaces_its_default_and_leaves_the_others() {
-        let values = numbers(&["--rounds", "3"], [("--seeds", 5000), ("--rounds", 20)]).unwrap();
+    fn option_overrides_only_its_own_default() {
+        let values =
+            parse_numeric_options(&["--rounds", "3"], [("--seeds", 5000), ("--rounds", 20)])
+                .unwrap();
         assert_eq!(values, [5000, 3]);
     }
 
@@ -130,7 +135,7 @@ mod tests {
             &["--sleep", "3"],
         ] {
             assert!(
-                numbers(invalid_options, [("--rounds", 20)]).is_err(),
+                parse_numeric_options(invalid_options, [("--rounds", 20)]).is_err(),
                 "{invalid_options:?} was taken"
             );
         }

@@ -181,11 +181,11 @@ fn run_pytest(
         ReportStream::Stdout,
         failures::find_python_tests,
     )?;
-    Ok(summary(name, &lines))
+    Ok(pytest_summary(name, &lines))
 }
 
 /// Returns pytest's summary line, prefixed with `name`.
-fn summary(name: &str, lines: &[String]) -> String {
+fn pytest_summary(name: &str, lines: &[String]) -> String {
     let last_line = lines.iter().rev().find(|line| !line.trim().is_empty());
     format!(
         "{name}: {}",
@@ -200,7 +200,7 @@ pub fn release(architectures: &[&str]) -> Result<ExitCode> {
     command
         .arg(cargo::root().join(PACKAGES[0]).join("build/release.py"))
         .args(architectures);
-    cargo::plain(&mut command);
+    cargo::remove_package_variables(&mut command);
     let status = command.status().context("python3 cannot be started")?;
     Ok(exit_code(status))
 }

@@ -49,8 +49,8 @@ impl Runner {
             host: cargo::host()?,
             toolchains: None,
         };
-        fs::copy("/proc/self/exe", runner.program())?;
-        fs::write(runner.log(), "")?;
+        fs::copy("/proc/self/exe", runner.xtask_path())?;
+        fs::write(runner.skip_log_path(), "")?;
         if rustix::process::geteuid().is_root() {
             let toolchains = Toolchains::find()?;
             match unprivileged::probe(&toolchains) {
@@ -67,23 +67,26 @@ impl Runner {
     /// Returns a cargo command that starts its test binaries through the runner.
     pub fn cargo(&self, arguments: &[&str]) -> Command {
         // Format the runner command as a JSON array, which is also valid TOML.
-        let runner_command = serde_json::json!([self.program().to_string_lossy(), SUBCOMMAND]);
+        let runner_command = serde_json::json!([self.xtask_path().to_string_lossy(), SUBCOMMAND]);
         let mut command = cargo::command(arguments);
         // Set the runner for the exact target triple, so that it overrides the runner in
         // `.cargo/config.toml`.
-        command.args(["--config", &format!("target.{}.runner={runner_command}", self.host)]);
+        command.args([
+            "--config",
+            &format!("target.{}.runner={runner_command}", self.host),
+        ]);
         self.set_variables(&mut command);
         command
     }
 
     /// Returns a command that starts `program` through the runner.
     pub fn command(&self, program: &Path) -> Command {
-        let mut command = Command::new(self.program());
+        let mut command = Command::new(self.xtask_path());
         command
             .arg(SUBCOMMAND)
             .arg(program)
             .current_dir(cargo::root());
-        cargo::plain(&mut command);
+        cargo::remove_package_variables(&mut command);
         self.set_variables(&mut command);
         command
     }
@@ -91,13 +94,13 @@ impl Runner {
     /// Adds tests that cannot run on this host to the list of skipped cases.
     pub fn record_skip(&self, tests: &str, case: &str, reason: &anyhow::Error) -> Result<()> {
         let reason = format!("{reason:#}").replace(['\t', '\n'], " ");
-        let mut log = OpenOptions::new().append(true).open(self.log())?;
+        let mut log = OpenOptions::new().append(true).open(self.skip_log_path())?;
         Ok(writeln!(log, "skipped\t{tests}\t{case}\t{reason}")?)
     }
 
     /// Prints the skipped cases. Returns the skips that the policy does not allow.
     pub fn report_skips(&self) -> Result<Vec<String>> {
-        let log = SkipLog::parse(&fs::read_to_string(self.log())?)?;
+        let log = SkipLog::parse(&fs::read_to_string(self.skip_log_path())?)?;
         let report = log.report(&skips::SkipPolicy::from_environment()?);
         print!("\n{}", report.text);
         Ok(report.rejected)
@@ -107,17 +110,17 @@ impl Runner {
     /// toolchains.
     pub fn set_variables(&self, command: &mut Command) {
         command.env("MUSTER_BIN", &self.artifacts.muster);
-        command.env(skips::LOG_VARIABLE, self.log());
+        command.env(skips::LOG_VARIABLE, self.skip_log_path());
         if let Some(toolchains) = &self.toolchains {
             toolchains.pass_to(command);
         }
     }
 
-    fn program(&self) -> PathBuf {
+    fn xtask_path(&self) -> PathBuf {
         self.directory.path().join("xtask")
     }
 
-    fn log(&self) -> PathBuf {
+    fn skip_log_path(&self) -> PathBuf {
         self.directory.path().join("skips")
     }
 }
@@ -176,7 +179,11 @@ fn run_as_both_users(
         .args(tests)
         .stdout(io::stderr())
         .status()?;
-    Ok(if status.success() { root_status } else { status })
+    Ok(if status.success() {
+        root_status
+    } else {
+        status
+    })
 }
 
 #[cfg(test)]

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_case_is_listed_unless_it_ran_as_the_user_that_it_needs() {
+    fn case_counts_as_skipped_unless_rerun_as_required_user() {
         let log = "needs-root\ta\tone\tno root\nran\ta\tone\t\n\
                    ran\ta\ttwo\t\nneeds-user\ta\ttwo\tno user\n\
                    needs-root\tb\tone\tno root\n\
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_allows_exactly_the_cases_that_it_names() {
+    fn allowlist_accepts_only_listed_cases() {
         let policy =
             SkipPolicy::parse("# A comment.\n\na (one) # Why.\nb.py::t[x] # Why.").unwrap();
         for (line, is_allowed) in [

@@ -1,7 +1,7 @@
 //! Divides the tests between `cargo xtask test` and `cargo xtask test --slow`.
 
 /// The slow tests: substrings of Rust test names, and pytest paths or node ids.
-const LIST: &str = include_str!("../../../.config/slow-tests.txt");
+const SLOW_TESTS: &str = include_str!("../../../.config/slow-tests.txt");
 
 /// The tests that a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ fn exclusion_option(name: &str) -> &'static str {
 }
 
 fn entries() -> impl Iterator<Item = &'static str> {
-    let lines = LIST.lines().map(str::trim);
+    let lines = SLOW_TESTS.lines().map(str::trim);
     lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_entry_is_left_out_of_the_quick_tests_and_is_one_of_the_slow_ones() {
+    fn listed_tests_run_only_in_slow_selection() {
         let arguments = |selection: TestSelection| {
             let python = crate::python::SUITES
                 .iter()
@@ -81,7 +81,8 @@ mod tests {
         for entry in entries() {
             let occurrences = quick.windows(2).filter(|pair| pair[1] == entry);
             assert!(
-                occurrences.map(|pair| pair[0])
+                occurrences
+                    .map(|pair| pair[0])
                     .all(|option| option.starts_with("--")),
                 "{entry}"
             );

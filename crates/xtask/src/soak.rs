@@ -9,11 +9,11 @@ use anyhow::Result;
 use crate::runner::Runner;
 use crate::steps::{EarlyEnd, StepRunner};
 use crate::suite::{self, Faults};
-use crate::{cargo, numbers, python};
+use crate::{cargo, parse_numeric_options, python};
 
 /// Runs until something fails or all rounds are done.
 pub fn run(options: &[&str]) -> Result<ExitCode> {
-    let [seeds, rounds] = numbers(options, [("--seeds", 20_000), ("--rounds", 20)])?;
+    let [seeds, rounds] = parse_numeric_options(options, [("--seeds", 20_000), ("--rounds", 20)])?;
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
     let result = run_steps(&mut steps, &runner, seeds, rounds);
@@ -68,7 +68,7 @@ pub fn run_folding() -> Result<ExitCode> {
 
 /// Runs the long multi-site scenario in `tests/network/unattended.py` with a release build.
 pub fn run_campaign(options: &[&str]) -> Result<ExitCode> {
-    let [seed] = numbers(options, [("--seed", 1)])?;
+    let [seed] = parse_numeric_options(options, [("--seed", 1)])?;
     let (runner, mut steps) = (Runner::new()?, StepRunner::default());
     let mut campaign = Command::new("unshare");
     campaign

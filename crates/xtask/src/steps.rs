@@ -40,7 +40,7 @@ pub enum ReportStream {
 impl StepRunner {
     /// Runs a step that later steps depend on, for example a build.
     pub fn run(&mut self, name: &str, command: &mut Command) -> Result<(), EarlyEnd> {
-        if self.timed(name, || command.status().context("it cannot be started")) {
+        if self.run_timed(name, || command.status().context("it cannot be started")) {
             return Ok(());
         }
         self.add_failure(Failure::of_step(name, command));
@@ -63,7 +63,7 @@ impl StepRunner {
         find_failures: impl FnOnce(&[String]) -> Vec<Failure>,
     ) -> Result<Vec<String>, EarlyEnd> {
         let mut lines = Vec::new();
-        let has_passed = self.timed(name, || {
+        let has_passed = self.run_timed(name, || {
             match report {
                 ReportStream::Stdout => command.stdout(Stdio::piped()),
                 ReportStream::Stderr => command.stderr(Stdio::piped()),
@@ -123,7 +123,7 @@ impl StepRunner {
     }
 
     /// Announces and times a step. Returns whether the step has succeeded.
-    fn timed(&mut self, name: &str, run: impl FnOnce() -> Result<ExitStatus>) -> bool {
+    fn run_timed(&mut self, name: &str, run: impl FnOnce() -> Result<ExitStatus>) -> bool {
         println!("== {name}");
         let stopwatch = Stopwatch::start();
         let status = run();

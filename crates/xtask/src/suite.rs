@@ -20,7 +20,7 @@ use crate::tidy::dependencies::PackageGraph;
 pub const PROCESS_TESTS: &str = "muster-tests";
 /// A filter for the end-to-end smoke tests, which run after testing any crate that is linked into
 /// `muster`. They run tasks on each federation topology, and take seconds.
-const QUICK_PROCESS_TESTS: &str = "topologies::";
+const SMOKE_TESTS: &str = "topologies::";
 /// The Python extension's package, which has no Rust tests. Selecting it along with another package
 /// enables the same dependency features as a workspace build, which avoids a rebuild.
 pub const EXTENSION: &str = "muster-python";
@@ -33,8 +33,8 @@ pub const OPTIMISED_PROFILE: &str = "optimised";
 pub fn run(names: &[&str]) -> Result<ExitCode> {
     require_python()?;
     match names {
-        [] => run_steps(test_quickly),
-        ["--slow"] => run_steps(test_slowly),
+        [] => run_steps(run_quick_tests),
+        ["--slow"] => run_steps(run_slow_tests),
         [name] => run_steps(|steps, runner| test_crate(steps, runner, name)),
         _ => bail!("name one crate, or --slow, or nothing"),
     }
@@ -145,14 +145,14 @@ pub fn run_tests(
     }
 }
 
-fn test_quickly(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
+fn run_quick_tests(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
     let summary = test_workspace(steps, runner, &[], TestSelection::Quick)?;
     Ok(format!(
         "{summary}\n`cargo xtask test --slow` runs the tests of .config/slow-tests.txt, and `cargo xtask lint` the linters."
     ))
 }
 
-fn test_slowly(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
+fn run_slow_tests(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
     let simulations = test_simulator(steps, runner, TestSelection::Slow);
     let simulations = steps.continue_after(simulations).unwrap_or_default();
     let options = ["--exclude", SIMULATOR];
@@ -231,7 +231,7 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
             PROCESS_TESTS,
             "--package",
             EXTENSION,
-            QUICK_PROCESS_TESTS,
+            SMOKE_TESTS,
         ];
         summaries.push(run_tests(steps, &selection, runner, Faults::Short)?);
     }
@@ -266,7 +266,12 @@ fn harness_summary(lines: &[String]) -> String {
         .map(String::as_str)
         .filter(|line| line.starts_with("test result: "))
         .collect();
-    let count = |label: &str| -> u64 { results.iter().filter_map(|line| counted(line, label)).sum() };
+    let count = |label: &str| -> u64 {
+        results
+            .iter()
+            .filter_map(|line| parse_count(line, label))
+            .sum()
+    };
     let (passed, failed, ignored) = (count("passed"), count("failed"), count("ignored"));
     let run = passed + failed;
     let binaries = results.len();
@@ -276,7 +281,7 @@ fn harness_summary(lines: &[String]) -> String {
     )
 }
 
-fn counted(line: &str, label: &str) -> Option<u64> {
+fn parse_count(line: &str, label: &str) -> Option<u64> {
     let words: Vec<&str> = line
         .split([' ', ';', '.'])
         .filter(|word| !word.is_empty())
@@ -310,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_of_nextest_is_passed_on() {
+    fn extracts_nextest_summary_line() {
         let report =
             lines("  PASS a\n------\n     Summary [   0.012s] 3 tests run: 3 passed, 0 skipped");
         assert_eq!(

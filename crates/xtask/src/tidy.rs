@@ -27,23 +27,23 @@ mod sources;
 pub struct Finding {
     path: String,
     line: Option<usize>,
-    what: String,
+    advice: String,
 }
 
 impl Finding {
-    fn at(file: &File, line: usize, advice: impl Into<String>) -> Self {
+    fn at_line(file: &File, line: usize, advice: impl Into<String>) -> Self {
         Self {
             path: file.path.clone(),
             line: Some(line),
-            what: advice.into(),
+            advice: advice.into(),
         }
     }
 
-    fn of(path: &str, advice: impl Into<String>) -> Self {
+    fn in_file(path: &str, advice: impl Into<String>) -> Self {
         Self {
             path: path.to_owned(),
             line: None,
-            what: advice.into(),
+            advice: advice.into(),
         }
     }
 }
@@ -51,8 +51,8 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
-            Some(line) => write!(f, "{}:{line}: {}", self.path, self.what),
-            None => write!(f, "{}: {}", self.path, self.what),
+            Some(line) => write!(f, "{}:{line}: {}", self.path, self.advice),
+            None => write!(f, "{}: {}", self.path, self.advice),
         }
     }
 }
@@ -80,7 +80,7 @@ impl File {
 
 /// Prints every finding and fails if there is one.
 pub fn run() -> Result<ExitCode> {
-    let findings = findings()?;
+    let findings = collect_findings()?;
     for finding in &findings {
         println!("{finding}");
     }
@@ -93,15 +93,15 @@ pub fn run() -> Result<ExitCode> {
 }
 
 /// Checks the whole tree, and returns the findings in sorted order.
-fn findings() -> Result<Vec<Finding>> {
-    let files = files(&cargo::root())?;
+fn collect_findings() -> Result<Vec<Finding>> {
+    let files = read_files(&cargo::root())?;
     let graph = dependencies::PackageGraph::read(&cargo::metadata()?)?;
     let mut findings = dependencies::check(&graph);
     findings.extend(features::check()?);
     findings.extend(files.iter().flat_map(sources::check));
     findings.extend(files.iter().flat_map(skips::check));
     findings.extend(files.iter().flat_map(commands::check));
-    findings.extend(documents::check(&files, &graph.outside));
+    findings.extend(documents::check(&files, &graph.external));
     findings.extend(guarantees::check(&files));
     findings.extend(links::check(&files, &cargo::root()));
     findings.sort();
@@ -110,7 +110,7 @@ fn findings() -> Result<Vec<Finding>> {
 }
 
 /// Reads every text file below `root` that is not excluded by a `.gitignore`.
-fn files(root: &Path) -> Result<Vec<File>> {
+fn read_files(root: &Path) -> Result<Vec<File>> {
     // Point git at a temporary empty repository, so that it lists every file as untracked. This
     // works even if `root` is not a clone.
     let repository = tempfile::tempdir()?;
@@ -155,11 +155,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_walk_sees_hidden_folders_and_skips_what_is_ignored() {
+    fn listing_includes_hidden_files_and_excludes_ignored_files() {
         if !muster_testkit::require_program("listing files", "git") {
             return;
         }
-        let files = files(&cargo::root()).unwrap();
+        let files = read_files(&cargo::root()).unwrap();
         let is_listed = |path: &str| files.iter().any(|file| file.path == path);
         assert!(is_listed(".cargo/config.toml") && is_listed("crates/xtask/src/tidy.rs"));
         assert!(

@@ -68,7 +68,7 @@ impl Command {
             "describe" => {
                 let mut flags = Flags::parse(rest, &["--native"])?;
                 Ok(Command::Describe {
-                    native: flags.need("--native")?.into(),
+                    native: flags.require("--native")?.into(),
                 })
             }
             other => Err(format!("there is no command {other}")),
@@ -79,9 +79,9 @@ impl Command {
 impl Step {
     fn parse(mut flags: Flags) -> Result<Step, String> {
         Ok(Step {
-            native: flags.need("--native")?.into(),
+            native: flags.require("--native")?.into(),
             state: flags.take("--state").map(PathBuf::from),
-            out: flags.need("--out")?.into(),
+            out: flags.require("--out")?.into(),
             temperature: flags.number("--temperature", "a number above 0", |t: &f64| {
                 t.is_finite() && *t > 0.0
             })?,
@@ -95,7 +95,7 @@ impl Step {
     fn run(&self) -> Result<String, Trouble> {
         let native = native::read(&self.native)?;
         let field = Field::of(&native);
-        let (mut state, mut random) = self.start(&native)?;
+        let (mut state, mut random) = self.initial_state(&native)?;
         let measurements = langevin::integrate(
             &field,
             Bath::at(self.temperature),
@@ -119,7 +119,7 @@ impl Step {
 
     /// Returns the initial state and the random number generator. The random stream is selected by
     /// the number of completed steps, so a whole chain of tasks can share one seed.
-    fn start(&self, native: &[[f64; 3]]) -> Result<(State, Random), Trouble> {
+    fn initial_state(&self, native: &[[f64; 3]]) -> Result<(State, Random), Trouble> {
         if let Some(path) = &self.state {
             let mut state = State::read(path, native.len())?;
             state.move_to(self.temperature);
@@ -172,7 +172,7 @@ impl Flags {
         Some(self.pairs.swap_remove(index).1)
     }
 
-    fn need(&mut self, flag: &str) -> Result<OsString, String> {
+    fn require(&mut self, flag: &str) -> Result<OsString, String> {
         self.take(flag).ok_or_else(|| format!("{flag} is missing"))
     }
 
@@ -182,7 +182,7 @@ impl Flags {
         expected: &str,
         is_valid: impl FnOnce(&T) -> bool,
     ) -> Result<T, String> {
-        let argument = self.need(flag)?;
+        let argument = self.require(flag)?;
         let number = argument
             .to_str()
             .and_then(|argument| argument.parse().ok())

@@ -12,7 +12,8 @@ pub fn contacts_formed(contacts: &[Contact], beads: &[Vec3]) -> f64 {
         return 1.0;
     }
     let formed = contacts.iter().filter(|contact| {
-        norm(sub(beads[contact.first], beads[contact.second])) < CONTACT_REACH * contact.distance
+        norm(sub(beads[contact.first], beads[contact.second]))
+            < CONTACT_TOLERANCE * contact.distance
     });
     formed.count() as f64 / contacts.len() as f64
 }
@@ -67,32 +68,32 @@ fn largest_eigenvalue(matrix: Matrix4, bound: f64) -> f64 {
             return -bound;
         }
         power.iter_mut().flatten().for_each(|cell| *cell /= trace);
-        power = times(power, power);
+        power = multiply(power, power);
     }
     let eigenvector = power
         .iter()
-        .max_by(|a, b| square(a).total_cmp(&square(b)))
+        .max_by(|a, b| norm_squared(a).total_cmp(&norm_squared(b)))
         .unwrap_or(&power[0]);
-    let image = matrix.map(|row| inner(&row, eigenvector));
-    inner(&image, eigenvector) / square(eigenvector)
+    let image = matrix.map(|row| dot4(&row, eigenvector));
+    dot4(&image, eigenvector) / norm_squared(eigenvector)
 }
 
-fn times(a: Matrix4, b: Matrix4) -> Matrix4 {
+fn multiply(a: Matrix4, b: Matrix4) -> Matrix4 {
     std::array::from_fn(|i| std::array::from_fn(|j| (0..4).map(|k| a[i][k] * b[k][j]).sum()))
 }
 
-fn inner(a: &[f64; 4], b: &[f64; 4]) -> f64 {
+fn dot4(a: &[f64; 4], b: &[f64; 4]) -> f64 {
     a.iter().zip(b).map(|(x, y)| x * y).sum()
 }
 
-fn square(a: &[f64; 4]) -> f64 {
-    inner(a, a)
+fn norm_squared(a: &[f64; 4]) -> f64 {
+    dot4(a, a)
 }
 
 type Matrix4 = [[f64; 4]; 4];
 
 /// A contact counts as formed within this multiple of its native distance.
-const CONTACT_REACH: f64 = 1.2;
+const CONTACT_TOLERANCE: f64 = 1.2;
 
 #[cfg(test)]
 mod tests;

@@ -35,7 +35,7 @@ pub fn parse(text: &str, path: &Path) -> Result<Vec<Vec3>, Trouble> {
         if !is_alpha_carbon(line) {
             continue;
         }
-        beads.push(position(line).ok_or(Trouble::Record {
+        beads.push(parse_position(line).ok_or(Trouble::Record {
             path: path.into(),
             line: index + 1,
         })?);
@@ -72,7 +72,7 @@ fn is_alpha_carbon(line: &str) -> bool {
 }
 
 /// Parses an atom's coordinates from PDB columns 31-38 (x), 39-46 (y) and 47-54 (z).
-fn position(line: &str) -> Option<Vec3> {
+fn parse_position(line: &str) -> Option<Vec3> {
     let mut coordinates = [0.0; 3];
     for (axis, value) in coordinates.iter_mut().enumerate() {
         let number: f64 = line

@@ -26,15 +26,15 @@ impl Random {
             return spare;
         }
         // 1 - u lies in (0, 1], so that the logarithm is finite.
-        let radius = (-2.0 * (1.0 - self.unit()).ln()).sqrt();
-        let (sine, cosine) = (TAU * self.unit()).sin_cos();
+        let radius = (-2.0 * (1.0 - self.uniform()).ln()).sqrt();
+        let (sine, cosine) = (TAU * self.uniform()).sin_cos();
         self.spare = Some(radius * sine);
         radius * cosine
     }
 
     /// Returns a uniform number in [0, 1), using the upper 53 bits, which is the precision of an
     /// `f64`.
-    fn unit(&mut self) -> f64 {
+    fn uniform(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }
 

@@ -86,7 +86,7 @@ impl State {
     /// Returns the file's text.
     pub fn text(&self) -> String {
         let mut text = format!(
-            "{TITLE}\nsteps {}\ntemperature {}\nbeads {}\n",
+            "{HEADER}\nsteps {}\ntemperature {}\nbeads {}\n",
             self.steps,
             self.temperature,
             self.beads.len()
@@ -105,12 +105,12 @@ impl State {
             number: 0,
             path,
         };
-        lines.next(TITLE, |line| (line == TITLE).then_some(()))?;
+        lines.next(HEADER, |line| (line == HEADER).then_some(()))?;
         let steps = lines.next("steps and a count", |line| {
             line.strip_prefix("steps ")?.parse().ok()
         })?;
         let temperature = lines.next("temperature and a number above 0", |line| {
-            finite(line.strip_prefix("temperature ")?).filter(|t| *t > 0.0)
+            parse_finite(line.strip_prefix("temperature ")?).filter(|t| *t > 0.0)
         })?;
         let found: usize = lines.next("beads and a count", |line| {
             line.strip_prefix("beads ")?.parse().ok()
@@ -129,7 +129,7 @@ impl State {
             velocities: Vec::new(),
         };
         for _ in 0..bead_count {
-            let [x, y, z, vx, vy, vz] = lines.next("six numbers", six)?;
+            let [x, y, z, vx, vy, vz] = lines.next("six numbers", parse_six_numbers)?;
             state.beads.push([x, y, z]);
             state.velocities.push([vx, vy, vz]);
         }
@@ -167,21 +167,21 @@ impl Lines<'_> {
     }
 }
 
-fn six(line: &str) -> Option<[f64; 6]> {
+fn parse_six_numbers(line: &str) -> Option<[f64; 6]> {
     let mut fields = line.split(' ');
     let mut numbers = [0.0; 6];
     for number in &mut numbers {
-        *number = finite(fields.next()?)?;
+        *number = parse_finite(fields.next()?)?;
     }
     fields.next().is_none().then_some(numbers)
 }
 
-fn finite(word: &str) -> Option<f64> {
+fn parse_finite(word: &str) -> Option<f64> {
     word.parse().ok().filter(|number: &f64| number.is_finite())
 }
 
 /// The first line of a state file, including the format version.
-const TITLE: &str = "gomodel state 1";
+const HEADER: &str = "gomodel state 1";
 
 #[cfg(test)]
 mod tests;

@@ -29,7 +29,7 @@ pub fn shaken(beads: &[Vec3], sigma: f64, seed: u64) -> Vec<Vec3> {
 }
 
 #[test]
-fn a_structure_with_a_hole_in_its_chain_is_refused_with_the_place() {
+fn chain_gap_error_names_the_atoms() {
     let with_gap: String = UBIQUITIN
         .lines()
         .filter(|line| !line.contains("ILE A  30"))
@@ -53,7 +53,7 @@ fn a_record_without_coordinates_is_refused_with_its_line() {
 }
 
 #[test]
-fn a_file_that_is_no_structure_is_refused() {
+fn non_pdb_file_is_rejected() {
     let error = native::parse("once upon a time\n", Path::new("tale.txt")).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -62,7 +62,7 @@ fn a_file_that_is_no_structure_is_refused() {
 }
 
 #[test]
-fn normal_deviates_have_mean_zero_and_variance_one_and_no_two_streams_agree() {
+fn normal_deviates_are_standard_and_streams_differ() {
     let mut random = Random::seeded(7, 0);
     let samples: Vec<f64> = (0..100_000).map(|_| random.normal()).collect();
     let mean = samples.iter().sum::<f64>() / 1e5;

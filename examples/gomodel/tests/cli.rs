@@ -12,14 +12,14 @@ use std::process::{Command, Output};
 const NATIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/ubiquitin-ca.pdb");
 
 #[test]
-fn a_chain_of_runs_is_repeated_to_the_last_byte() {
-    let folder = Folder::new("chain");
+fn chained_runs_are_reproducible() {
+    let folder = TestDir::new("chain");
     for name in ["a", "b"] {
         let first = folder.step(&["--out", &format!("{name}1"), "--temperature", "0.8"]);
-        assert!(first.status.success(), "{}", said(&first));
+        assert!(first.status.success(), "{}", stderr_of(&first));
         let (from, to) = (format!("{name}1"), format!("{name}2"));
         let second = folder.step(&["--state", &from, "--out", &to, "--temperature", "0.9"]);
-        assert!(second.status.success(), "{}", said(&second));
+        assert!(second.status.success(), "{}", stderr_of(&second));
         fs::write(folder.path.join(format!("{name}.json")), second.stdout).unwrap();
     }
     for name in ["1", "2", ".json"] {
@@ -39,7 +39,7 @@ fn a_chain_of_runs_is_repeated_to_the_last_byte() {
 
 #[test]
 fn a_step_prints_one_line_of_json_with_every_measurement() {
-    let folder = Folder::new("json");
+    let folder = TestDir::new("json");
     let output = folder.step(&["--out", "o", "--temperature", "0.5"]);
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(text.lines().count(), 1);
@@ -112,9 +112,9 @@ fn a_wrong_command_line_shows_the_usage_and_exits_with_2() {
         assert_eq!(output.status.code(), Some(2), "{arguments:?}");
         assert!(output.stdout.is_empty());
         assert!(
-            said(&output).starts_with(&format!("gomodel: {message}\n\nusage: gomodel step")),
+            stderr_of(&output).starts_with(&format!("gomodel: {message}\n\nusage: gomodel step")),
             "{}",
-            said(&output)
+            stderr_of(&output)
         );
     }
     let help = gomodel(Path::new("."), &["--help"]);
@@ -127,21 +127,21 @@ fn a_wrong_command_line_shows_the_usage_and_exits_with_2() {
 }
 
 #[test]
-fn bad_input_is_one_sentence_and_exits_with_1_and_leaves_no_state() {
-    let folder = Folder::new("bad");
+fn bad_input_exits_with_1_and_writes_no_state() {
+    let folder = TestDir::new("bad");
     fs::write(folder.path.join("s"), "gomodel state 1\nsteps 5\n").unwrap();
     let truncated = folder.step(&["--state", "s", "--out", "o", "--temperature", "0.8"]);
     assert_eq!(truncated.status.code(), Some(1));
     assert_eq!(
-        said(&truncated),
+        stderr_of(&truncated),
         "gomodel: s line 3: temperature and a number above 0 should stand here\n"
     );
     let absent = folder.step(&["--state", "none", "--out", "o", "--temperature", "0.8"]);
     assert_eq!(absent.status.code(), Some(1));
     assert!(
-        said(&absent).starts_with("gomodel: cannot read none: "),
+        stderr_of(&absent).starts_with("gomodel: cannot read none: "),
         "{}",
-        said(&absent)
+        stderr_of(&absent)
     );
     assert!(!folder.path.join("o").exists());
 }
@@ -154,20 +154,20 @@ fn gomodel(folder: &Path, arguments: &[&str]) -> Output {
         .unwrap()
 }
 
-fn said(output: &Output) -> String {
+fn stderr_of(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
 /// A temporary directory for one test.
-struct Folder {
+struct TestDir {
     path: PathBuf,
 }
 
-impl Folder {
-    fn new(name: &str) -> Folder {
+impl TestDir {
+    fn new(name: &str) -> TestDir {
         let path = std::env::temp_dir().join(format!("gomodel-{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
-        Folder { path }
+        TestDir { path }
     }
 
     /// Runs `gomodel step` on ubiquitin for 50 time steps.
@@ -181,7 +181,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         // Ignore a failure. A leftover directory is harmless, because its name includes the process
         // id.

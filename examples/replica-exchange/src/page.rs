@@ -19,7 +19,7 @@ pub fn page(exchange: &Exchange, record: &Record, checks: &[(CheckResult, String
         .iter()
         .map(|(check, sentence)| (*check, sentence.as_str()));
     let sections = [
-        numbers(record),
+        headline_numbers(record),
         page::checks(checks),
         section(
             "Workers and tasks over time",
@@ -30,27 +30,27 @@ pub fn page(exchange: &Exchange, record: &Record, checks: &[(CheckResult, String
         ),
         section(
             "Energy and exchanges",
-            [beside([energy(exchange), acceptance(exchange)])],
+            [beside([energy_chart(exchange), acceptance_chart(exchange)])],
         ),
-        section("Replicas on the ladder", [paths(exchange)]),
+        section("Replicas on the ladder", [replica_paths_chart(exchange)]),
         section(
             "Numbers",
             [beside([
                 summary::energies(exchange, record).html(),
                 summary::pairs(exchange).html(),
                 summary::ledger(record).html(),
-                sites(record).html(),
+                sites_table(record).html(),
             ])],
         ),
     ];
     page::page(
         "Replica exchange on an embedded federation",
-        &lead(exchange),
+        &introduction(exchange),
         sections,
     )
 }
 
-fn lead(exchange: &Exchange) -> String {
+fn introduction(exchange: &Exchange) -> String {
     let ladder = &exchange.plan().ladder;
     format!(
         "Ubiquitin as a C-alpha Go model: {} rounds of Langevin dynamics at {} temperatures, one task of an external \
@@ -62,7 +62,7 @@ fn lead(exchange: &Exchange) -> String {
     )
 }
 
-fn numbers(record: &Record) -> Markup {
+fn headline_numbers(record: &Record) -> Markup {
     let headline = |number: String, what: &str| Headline {
         number,
         what: what.to_owned(),
@@ -78,7 +78,7 @@ fn numbers(record: &Record) -> Markup {
     ])
 }
 
-fn energy(exchange: &Exchange) -> Markup {
+fn energy_chart(exchange: &Exchange) -> Markup {
     let temperatures = exchange.plan().ladder.temperatures();
     let points = temperatures
         .iter()
@@ -100,7 +100,7 @@ fn energy(exchange: &Exchange) -> Markup {
     figure.draw("energy").html()
 }
 
-fn acceptance(exchange: &Exchange) -> Markup {
+fn acceptance_chart(exchange: &Exchange) -> Markup {
     let temperatures = exchange.plan().ladder.temperatures();
     let bars = temperatures
         .windows(2)
@@ -122,7 +122,7 @@ fn acceptance(exchange: &Exchange) -> Markup {
     figure.draw("acceptance").html()
 }
 
-fn paths(exchange: &Exchange) -> Markup {
+fn replica_paths_chart(exchange: &Exchange) -> Markup {
     let rungs = exchange
         .plan()
         .ladder
@@ -141,7 +141,7 @@ fn paths(exchange: &Exchange) -> Markup {
     figure.draw("paths").html()
 }
 
-fn sites(record: &Record) -> Table {
+fn sites_table(record: &Record) -> Table {
     let mut table = Table::new("Sites", ["site", "workers", "results", "share"]);
     for site in record.sites() {
         let workers = site

@@ -37,7 +37,7 @@ impl Progress {
         let progress = || summary::progress(exchange, record, rounds);
         match &mut self.style {
             Style::Terminal => write(format_args!("\r\x1b[K{}", progress())),
-            Style::Lines(last) if now.since(*last) >= LINE_EVERY => {
+            Style::Lines(last) if now.since(*last) >= LINE_INTERVAL => {
                 *last = now;
                 write(format_args!("{}\n", progress()));
             }
@@ -60,4 +60,4 @@ fn write(text: std::fmt::Arguments<'_>) {
     let _written = stderr.write_fmt(text).and_then(|()| stderr.flush());
 }
 
-const LINE_EVERY: Span = Span::secs(10);
+const LINE_INTERVAL: Span = Span::secs(10);

@@ -12,8 +12,8 @@ use crate::timeline::{Event, Site, Timeline};
 /// The observations, with times in seconds since the start.
 #[derive(Debug)]
 pub struct Record {
-    workers_wanted: u32,
-    workers_seen: u32,
+    workers_expected: u32,
+    workers_connected: u32,
     sites: BTreeMap<String, Site>,
     /// The time at which each worker finished its last task.
     idle_since: BTreeMap<String, f64>,
@@ -57,8 +57,8 @@ impl Record {
     /// Creates an empty record for a run that expects `workers` workers.
     pub fn new(exchange: &Exchange, workers: u32) -> Record {
         Record {
-            workers_wanted: workers,
-            workers_seen: 0,
+            workers_expected: workers,
+            workers_connected: 0,
             sites: BTreeMap::new(),
             idle_since: BTreeMap::new(),
             first_submit: None,
@@ -121,7 +121,7 @@ impl Record {
                 site.workers.push((time_s, count));
             }
         }
-        if connected != self.workers_seen {
+        if connected != self.workers_connected {
             self.workers_changed(now, connected);
         }
         let lost_before = self.counted().lost();
@@ -136,18 +136,23 @@ impl Record {
     /// Records a change in the number of workers. During start-up, the only event is the moment
     /// when all workers are connected.
     fn workers_changed(&mut self, now: Time, connected: u32) {
-        let expected = self.workers_wanted;
+        let expected = self.workers_expected;
         let has_started_up = self
             .events
             .iter()
-            .any(|event| event.description.starts_with(ALL));
+            .any(|event| event.description.starts_with(ALL_CONNECTED_PREFIX));
         match (has_started_up, connected == expected) {
-            (false, true) => self.add_event(now, format!("{ALL} {expected} workers are connected")),
+            (false, true) => self.add_event(
+                now,
+                format!("{ALL_CONNECTED_PREFIX} {expected} workers are connected"),
+            ),
             (true, true) => self.add_event(now, format!("again {expected} workers")),
-            (true, false) => self.add_event(now, format!("{connected} of {expected} workers connected")),
+            (true, false) => {
+                self.add_event(now, format!("{connected} of {expected} workers connected"))
+            }
             (false, false) => {}
         }
-        self.workers_seen = connected;
+        self.workers_connected = connected;
     }
 
     pub fn add_result(&mut self, now: Time, site: &str, result: &RunResult) {
@@ -162,7 +167,9 @@ impl Record {
         }
         self.walls.add(wall);
         self.last_result = time_s;
-        self.site(site).runs.push(((time_s - wall).max(previous_end), time_s));
+        self.site(site)
+            .runs
+            .push(((time_s - wall).max(previous_end), time_s));
     }
 
     pub fn add_failure(&mut self, message: String) {
@@ -254,7 +261,7 @@ fn seconds(now: Time) -> f64 {
     now.since(Time(0)).as_secs_f64()
 }
 
-const ALL: &str = "all";
+const ALL_CONNECTED_PREFIX: &str = "all";
 
 /// Maximum number of timeline events, because each event is labelled with a letter.
 const EVENTS_MAX: usize = 26;

@@ -96,10 +96,10 @@ impl<'a> Rounds<'a> {
     pub async fn run(&mut self, rounds: u32, dir: &Path) -> Result<Ending, CommandError> {
         self.client.put_files(self.tasks.files()).await?;
         while self.exchange.round() < rounds {
-            self.announce(rounds);
+            self.record_milestone(rounds);
             let tasks = self.exchange.round_tasks();
-            let outcomes = self.outcomes(&tasks, rounds).await?;
-            let Some(energies) = self.energies(&tasks, &outcomes) else {
+            let outcomes = self.run_round(&tasks, rounds).await?;
+            let Some(energies) = self.collect_energies(&tasks, &outcomes) else {
                 self.poll(rounds).await?;
                 return Ok(Ending::Failed);
             };
@@ -121,7 +121,7 @@ impl<'a> Rounds<'a> {
         (self.exchange, self.record)
     }
 
-    fn announce(&mut self, rounds: u32) {
+    fn record_milestone(&mut self, rounds: u32) {
         let round = self.exchange.round();
         let description = match round {
             _ if round > 0 && round + 1 == rounds => "the last round begins",
@@ -134,7 +134,7 @@ impl<'a> Rounds<'a> {
     }
 
     /// Submits a round and waits for it. Returns the outcomes in the order of `tasks`.
-    async fn outcomes(
+    async fn run_round(
         &mut self,
         tasks: &[RoundTask],
         rounds: u32,
@@ -170,9 +170,11 @@ impl<'a> Rounds<'a> {
 
     fn record_outcome(&mut self, outcome: &Outcome) {
         match &outcome.kind {
-            OutcomeKind::Ran { ran: run_result, .. } => {
-                self.record.add_result(self.clock.now(), &outcome.site, run_result)
-            }
+            OutcomeKind::Ran {
+                ran: run_result, ..
+            } => self
+                .record
+                .add_result(self.clock.now(), &outcome.site, run_result),
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {}
         }
     }
@@ -188,11 +190,11 @@ impl<'a> Rounds<'a> {
 
     /// Returns a round's energies and saves each replica's state file. If any task failed, records
     /// the failure and returns `None`.
-    fn energies(&mut self, tasks: &[RoundTask], outcomes: &[Outcome]) -> Option<Vec<f64>> {
+    fn collect_energies(&mut self, tasks: &[RoundTask], outcomes: &[Outcome]) -> Option<Vec<f64>> {
         let is_equilibrated = self.exchange.round() >= self.exchange.plan().equilibration_rounds;
         let mut energies = Vec::new();
         for (task, outcome) in tasks.iter().zip(outcomes) {
-            match result_of(outcome) {
+            match parse_outcome(outcome) {
                 Ok((answer, state)) => {
                     energies.push(answer.energy);
                     self.states[task.replica] = Some(state.clone());
@@ -212,7 +214,8 @@ impl<'a> Rounds<'a> {
     async fn download(&mut self, dir: &Path) -> Result<(), CommandError> {
         fs::create_dir_all(dir).map_err(|error| FileError::new(dir, error))?;
         let states = self.states.iter().enumerate();
-        let targets = states.filter_map(|(replica, state)| Some(target(replica, state.as_ref()?)));
+        let targets =
+            states.filter_map(|(replica, state)| Some(download_target(replica, state.as_ref()?)));
         let targets: Vec<DownloadTarget> = targets.collect();
         self.client.get_files(dir, &targets).await?;
         self.client.mark_delivered(&self.undelivered).await?;
@@ -222,7 +225,7 @@ impl<'a> Rounds<'a> {
 }
 
 /// Returns the download target for a replica's final state.
-fn target(replica: usize, state: &ReturnedFile) -> DownloadTarget {
+fn download_target(replica: usize, state: &ReturnedFile) -> DownloadTarget {
     DownloadTarget {
         name: RelPath::new(&format!("replica-{replica}.state")).expect("a plain name"),
         file: state.file,
@@ -238,14 +241,20 @@ fn ids(ranges: &[TaskRange]) -> Vec<TaskId> {
 }
 
 /// Returns a task's parsed output and state file, or a description of its failure.
-fn result_of(outcome: &Outcome) -> Result<(Answer, &ReturnedFile), String> {
+fn parse_outcome(outcome: &Outcome) -> Result<(Answer, &ReturnedFile), String> {
     let run_result = match &outcome.kind {
-        OutcomeKind::Ran { ran: run_result, .. } => run_result,
+        OutcomeKind::Ran {
+            ran: run_result, ..
+        } => run_result,
         OutcomeKind::GivenUp(reason) => return Err(format!("given up ({reason:?})")),
         OutcomeKind::Cancelled => return Err("it was cancelled".to_owned()),
     };
     if let Err(reason) = &run_result.result {
-        return Err(format!("{reason:?} on {}: {}", run_result.worker, last_line(run_result)));
+        return Err(format!(
+            "{reason:?} on {}: {}",
+            run_result.worker,
+            last_line(run_result)
+        ));
     }
     let answer = Answer::parse(&run_result.stdout.tail).ok_or("its answer cannot be read")?;
     let state = run_result.outputs.first().ok_or("it left no state")?;

@@ -14,8 +14,9 @@ pub fn energies(exchange: &Exchange, record: &Record) -> Table {
         .energies()
         .first()
         .map_or(0, |energy| energy.count());
-    let caption =
-        format!("Energy and native contacts by temperature ({sampled_rounds} rounds after equilibration)");
+    let caption = format!(
+        "Energy and native contacts by temperature ({sampled_rounds} rounds after equilibration)"
+    );
     let mut table = Table::new(caption, ["T", "mean energy", "sd", "contacts Q"]);
     let temperatures = exchange.plan().ladder.temperatures();
     for ((t, energy), contacts) in temperatures
@@ -66,7 +67,10 @@ pub fn ledger(record: &Record) -> Table {
     let mut table = Table::new(caption, ["what", "value"]);
     let received = u64::from(record.received());
     table.push(["Tasks submitted".to_owned(), tasks.submitted.to_string()]);
-    table.push(["Attempts assigned".to_owned(), counters.attempts.to_string()]);
+    table.push([
+        "Attempts assigned".to_owned(),
+        counters.attempts.to_string(),
+    ]);
     table.push(["= results received".to_owned(), received.to_string()]);
     for (cause, count) in &counters.losses {
         table.push([format!("+ lost: {cause}"), count.to_string()]);
@@ -74,7 +78,8 @@ pub fn ledger(record: &Record) -> Table {
     if counters.losses.is_empty() {
         table.push(["+ lost".to_owned(), "0".to_owned()]);
     }
-    let unaccounted = i128::from(counters.attempts) - i128::from(received) - i128::from(counters.lost());
+    let unaccounted =
+        i128::from(counters.attempts) - i128::from(received) - i128::from(counters.lost());
     if unaccounted != 0 {
         // Show the attempts that are unaccounted for. After a restart, the master's counts from
         // between its last status and the restart are missing.

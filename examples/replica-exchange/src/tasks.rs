@@ -39,7 +39,7 @@ impl DemoTasks {
             result.map_err(|error| FileError::new(&path, error))?;
             let digest = Digest(*blake3::hash(contents).as_bytes());
             inputs.push(InputFile {
-                name: named(name),
+                name: sandbox_path(name),
                 file: FileRef {
                     digest,
                     bytes: contents.len() as u64,
@@ -53,7 +53,7 @@ impl DemoTasks {
             files.push((digest, path));
         }
         let template = Template {
-            command: Command::Exec(words(&[START.to_owned()])),
+            command: Command::Exec(to_argv(&[PROGRAM_PATH.to_owned()])),
             environment: Vec::new(),
             inputs,
             outputs: Vec::new(),
@@ -77,7 +77,7 @@ impl DemoTasks {
 
     /// Builds the body of `task`. `state` is the replica's state file from the previous round.
     pub fn body(&self, task: &RoundTask, state: Option<&ReturnedFile>) -> TaskBody {
-        let mut command = vec![START.to_owned()];
+        let mut command = vec![PROGRAM_PATH.to_owned()];
         command.extend(ensemble::arguments(task, NATIVE, ensemble::MD_STEPS));
         let inputs = state.map(|state| InputFile {
             name: state.name.clone(),
@@ -85,13 +85,13 @@ impl DemoTasks {
             kind: InputKind::Data,
         });
         let output = OutputFile {
-            name: named(&task.state_out),
+            name: sandbox_path(&task.state_out),
             need: OutputNeed::Required,
             when: ReturnWhen::Always,
             location: OutputLocation::Master,
         };
         TaskBody {
-            argv: words(&command),
+            argv: to_argv(&command),
             inputs: inputs.into_iter().collect(),
             outputs: [output].into(),
             ..TaskBody::default()
@@ -99,16 +99,16 @@ impl DemoTasks {
     }
 }
 
-fn named(name: &str) -> RelPath {
+fn sandbox_path(name: &str) -> RelPath {
     RelPath::new(name).expect("names of the demo are plain")
 }
 
-fn words(arguments: &[String]) -> Argv {
+fn to_argv(arguments: &[String]) -> Argv {
     Argv::new(arguments).expect("a few short words without NUL")
 }
 
 const PROGRAM: &str = "gomodel";
-const START: &str = "./gomodel";
+const PROGRAM_PATH: &str = "./gomodel";
 const NATIVE: &str = "ubiquitin-ca.pdb";
 
 /// The simulation executable, compiled by the build script.
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_named_and_not_sent_again() {
+    fn previous_state_is_referenced_instead_of_uploaded() {
         let dir = tempfile::tempdir().expect("a directory");
         let tasks = DemoTasks::new(dir.path()).expect("written");
         let mut exchange = ensemble::exchange(1);
@@ -155,7 +155,7 @@ mod tests {
             .expect("a round");
         let task = &exchange.round_tasks()[0];
         let state = ReturnedFile::new(
-            named(task.state_in.as_ref().expect("the second round")),
+            sandbox_path(task.state_in.as_ref().expect("the second round")),
             FileRef {
                 digest: Digest([7; 32]),
                 bytes: 9,

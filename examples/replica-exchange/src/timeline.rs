@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn series_have_their_points() {
+    fn series_match_the_site_history() {
         let running = running_tasks(&site(), 42.0);
         assert_eq!(running[..3], [(0.0, 1.0), (1.0, 1.5), (2.0, 1.0)]);
         assert_eq!(running.last(), Some(&(42.0, 0.0)));

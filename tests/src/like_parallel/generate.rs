@@ -69,7 +69,7 @@ const VALUES: [&str; 14] = [
 ];
 
 /// Shell commands that read the file named by the first argument.
-const READERS: [&str; 22] = [
+const FILE_COMMANDS: [&str; 22] = [
     "cat {@}",
     "wc -c < {@}",
     "cksum {@} ref.txt",
@@ -95,7 +95,7 @@ const READERS: [&str; 22] = [
 ];
 
 /// Commands that print their arguments.
-const PRINTERS: [&str; 18] = [
+const PRINT_COMMANDS: [&str; 18] = [
     "printf '<%s>' {}",
     "printf '<%s>' {.} {/} {//} {/.}",
     "printf '<%s>' {1} {-1} {#}",
@@ -117,7 +117,7 @@ const PRINTERS: [&str; 18] = [
 ];
 
 /// Commands for `--plus`.
-const PLUS: [&str; 8] = [
+const PLUS_COMMANDS: [&str; 8] = [
     "printf '<%s>' {%.fq} {%%_.*} {1%R.*}",
     "printf '<%s>' {#s} {##.*/} {#.*a}",
     "printf '<%s>' {/R1/R2} {//a/o} {1/#s/t} {/%q/k}",
@@ -129,7 +129,7 @@ const PLUS: [&str; 8] = [
 ];
 
 /// Programs with their arguments, which mean the same with and without a shell.
-const WORDS: [&str; 7] = [
+const PLAIN_COMMANDS: [&str; 7] = [
     "cksum {@} ref.txt",
     "cat {=@ s/_R1/_R2/ =}",
     "dd if={@} status=none",
@@ -141,7 +141,7 @@ const WORDS: [&str; 7] = [
 
 /// Commands that Muster may interpret differently from GNU parallel, each with text that Muster's
 /// message must then contain.
-const DIFFERENT: [(&str, &str); 9] = [
+const KNOWN_DIFFERENCES: [(&str, &str); 9] = [
     ("echo {= $_=uc =}", "Perl"),
     ("echo {= s/(?<=s)1/2/ =}", "Perl"),
     ("echo {1} {7}", "{7}"),
@@ -178,7 +178,11 @@ impl Case {
         match rng.below(100) {
             0..5 => case.draw_difference(&mut rng),
             5..25 => {
-                let template = rng.pick(if has_files { &WORDS[..] } else { &WORDS[3..] });
+                let template = rng.pick(if has_files {
+                    &PLAIN_COMMANDS[..]
+                } else {
+                    &PLAIN_COMMANDS[3..]
+                });
                 let command = template.replace('@', position);
                 case.for_muster = command.split(' ').map(str::to_owned).collect();
                 case.for_parallel.clone_from(&case.for_muster);
@@ -266,9 +270,9 @@ impl Case {
         let has_plus = rng.permille(150);
         self.options.extend(has_plus.then_some("--plus"));
         let draw = |rng: &mut Rng| match position {
-            _ if has_plus => (*rng.pick(&PLUS)).to_owned(),
-            Some(position) if rng.permille(700) => rng.pick(&READERS).replace('@', position),
-            Some(_) | None => (*rng.pick(&PRINTERS)).to_owned(),
+            _ if has_plus => (*rng.pick(&PLUS_COMMANDS)).to_owned(),
+            Some(position) if rng.permille(700) => rng.pick(&FILE_COMMANDS).replace('@', position),
+            Some(_) | None => (*rng.pick(&PRINT_COMMANDS)).to_owned(),
         };
         let mut line = draw(rng);
         // Extend only a line that has a placeholder, because otherwise the arguments are appended
@@ -300,7 +304,7 @@ impl Case {
     }
 
     fn draw_difference(&mut self, rng: &mut Rng) {
-        let (command, words) = *rng.pick(&DIFFERENT);
+        let (command, message) = *rng.pick(&KNOWN_DIFFERENCES);
         self.for_muster = vec![command.to_owned()];
         self.for_parallel.clone_from(&self.for_muster);
         self.difference = Some(message);

@@ -21,7 +21,10 @@ fn library_dir() -> Option<PathBuf> {
         (!info.dli_fname.is_null()).then(|| CStr::from_ptr(info.dli_fname))?
     };
     let object_path = Path::new(OsStr::from_bytes(name.to_bytes()));
-    let file = if object_path.extension().is_some_and(|extension| extension == "so") {
+    let file = if object_path
+        .extension()
+        .is_some_and(|extension| extension == "so")
+    {
         object_path.canonicalize()
     } else {
         env::current_exe()

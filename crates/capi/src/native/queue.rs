@@ -112,7 +112,7 @@ pub extern "C" fn muster_queue_free(queue: Option<Box<muster_queue>>) {
 /// Returns the port of the queue's master, or 0 on error.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_queue_port(queue: Option<&muster_queue>) -> c_int {
-    value_of(|| Ok(usable(queue)?.queue.address().port().into())).unwrap_or(0)
+    value_of(|| Ok(check_queue(queue)?.queue.address().port().into())).unwrap_or(0)
 }
 
 /// Starts workers on this host. They stop when the queue is freed.
@@ -122,14 +122,16 @@ pub extern "C" fn muster_add_workers(
     workers: c_int,
     cores: c_int,
 ) -> c_int {
-    code_of(|| usable(queue)?.add_workers(in_range("workers", workers)?, in_range("cores", cores)?))
+    code_of(|| {
+        check_queue(queue)?.add_workers(in_range("workers", workers)?, in_range("cores", cores)?)
+    })
 }
 
 /// Submits a copy of a task. Returns the task's number, starting at 1, or 0 on error.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_submit(queue: Option<&muster_queue>, task: Option<&muster_task>) -> i64 {
     let number = value_of(|| {
-        let queue = usable(queue)?;
+        let queue = check_queue(queue)?;
         let task = lock(&present(task)?.0).clone();
         queue.submit(task)
     });
@@ -139,7 +141,7 @@ pub extern "C" fn muster_submit(queue: Option<&muster_queue>, task: Option<&must
 /// Waits until the master has written all submitted tasks to disk.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_flush(queue: Option<&muster_queue>) -> c_int {
-    code_of(|| Ok(usable(queue)?.queue.request(QueueRequest::Flush)?))
+    code_of(|| Ok(check_queue(queue)?.queue.request(QueueRequest::Flush)?))
 }
 
 /// Returns the next result, after downloading its output files. Waits for at most `seconds`, or
@@ -151,7 +153,7 @@ pub extern "C" fn muster_wait(
     seconds: f64,
 ) -> Option<Box<muster_result>> {
     let timeout = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
-    value_of(|| usable(queue)?.wait(timeout).map(Box::new))
+    value_of(|| check_queue(queue)?.wait(timeout).map(Box::new))
 }
 
 /// Changes an option of an unfinished task, like `muster update`. For example, pass "memory" with
@@ -164,7 +166,7 @@ pub extern "C" fn muster_update(
     value: Text,
 ) -> c_int {
     code_of(|| {
-        let (queue, number) = (usable(queue)?, in_range("the id", id)?);
+        let (queue, number) = (check_queue(queue)?, in_range("the id", id)?);
         if !lock(&queue.tasks).open.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
@@ -183,7 +185,7 @@ pub extern "C" fn muster_update(
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_cancel(queue: Option<&muster_queue>, id: i64) -> c_int {
     code_of(|| {
-        let (queue, number) = (usable(queue)?, in_range("the id", id)?);
+        let (queue, number) = (check_queue(queue)?, in_range("the id", id)?);
         if !lock(&queue.tasks).open.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
@@ -201,7 +203,7 @@ pub extern "C" fn muster_get_stats(
     stats: Option<&mut std::mem::MaybeUninit<muster_stats>>,
 ) -> c_int {
     code_of(|| {
-        let queue = usable(queue)?;
+        let queue = check_queue(queue)?;
         let status = queue.queue.request(QueueRequest::Status)?;
         let tasks = lock(&queue.tasks);
         let children = status.links.iter().filter(|link| link.is_below);
@@ -241,7 +243,7 @@ impl muster_queue {
 
     pub fn connect(project: String) -> Result<Box<muster_queue>, Error> {
         let connect = || QueueHandle::connect(&project, RemoteMaster::default(), PROGRAM);
-        let queue = in_background(connect)??;
+        let queue = run_on_masked_thread(connect)??;
         Ok(muster_queue::new(queue))
     }
 
@@ -292,8 +294,9 @@ impl muster_queue {
                 ));
             }
             drop(tasks);
-            let remaining = timeout.saturating_sub(Duration::from_micros(clock.now().since(start).0));
-            state.wait_for_ended(remaining.min(LOOK_INTERVAL))?;
+            let remaining =
+                timeout.saturating_sub(Duration::from_micros(clock.now().since(start).0));
+            state.wait_for_ended(remaining.min(POLL_INTERVAL))?;
             if remaining.is_zero() {
                 return Err(Error(
                     MUSTER_TIMEOUT,
@@ -309,13 +312,13 @@ impl Drop for muster_queue {
         // Close the queue on a thread that blocks signals, because writing to a worker that has
         // exited raises SIGPIPE. If the thread cannot start, the queue closes when it is dropped.
         let queue = &self.queue;
-        in_background(|| queue.close(StopMode::Kill)).ok();
+        run_on_masked_thread(|| queue.close(StopMode::Kill)).ok();
     }
 }
 
 /// Runs `call` on a thread that blocks signals, and waits for it. The calling thread can still
 /// receive Ctrl-C, but never receives a SIGPIPE that `call` causes.
-fn in_background<T: Send>(call: impl Send + FnOnce() -> T) -> std::io::Result<T> {
+fn run_on_masked_thread<T: Send>(call: impl Send + FnOnce() -> T) -> std::io::Result<T> {
     thread::scope(|scope| {
         let thread = without_signals(|| thread::Builder::new().spawn_scoped(scope, call))?;
         Ok(thread
@@ -324,13 +327,13 @@ fn in_background<T: Send>(call: impl Send + FnOnce() -> T) -> std::io::Result<T>
     })
 }
 
-fn usable(queue: Option<&muster_queue>) -> Result<&muster_queue, CallError> {
+fn check_queue(queue: Option<&muster_queue>) -> Result<&muster_queue, CallError> {
     present(queue).and_then(|queue| queue.queue.check_process().map(|()| queue))
 }
 
 /// The client type shown on status pages.
 const PROGRAM: &str = "c";
 /// How often a wait checks whether another thread has taken the last result.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of workers that one call can start.
 const WORKERS_MAX: u16 = 1_000;

@@ -38,7 +38,7 @@ pub unsafe extern "C" fn muster_run_all(
                 .zip(array(inputs, count)?)
                 .zip(array(outputs, count)?)
             {
-                tasks.push(describe(line, inputs, outputs)?);
+                tasks.push(build_task(line, inputs, outputs)?);
             }
             for (index, exit_code) in (1..).zip(run(present(project.as_ref())?.required()?, tasks)?)
             {
@@ -49,7 +49,7 @@ pub unsafe extern "C" fn muster_run_all(
     }
 }
 
-fn describe(line: &Text, inputs: &Text, outputs: &Text) -> Result<Description, Error> {
+fn build_task(line: &Text, inputs: &Text, outputs: &Text) -> Result<Description, Error> {
     let mut task = Description::new(Some(line.required()?));
     for path in inputs.required()?.lines() {
         task.add_input(PathBuf::from(path), None)?;

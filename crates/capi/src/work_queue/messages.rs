@@ -34,8 +34,8 @@ pub fn checked<T>(name: &str, call: impl FnOnce() -> Result<T, CallError>) -> Op
 /// Warns, once per process, that `work_queue_<name>` is not supported, and sets `errno`. `reason`
 /// is either the explanation or the key of a [`limitation`].
 pub fn refuse(name: &str, reason: &str) {
-    static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if lock(&TOLD).insert(name.to_owned()) {
+    static WARNED_FUNCTIONS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if lock(&WARNED_FUNCTIONS).insert(name.to_owned()) {
         print(
             name,
             &format!(

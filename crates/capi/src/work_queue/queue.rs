@@ -262,11 +262,14 @@ impl work_queue {
     ) -> Result<Option<NonNull<work_queue_task>>, CallError> {
         let mut remaining = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
         let report = loop {
-            let wait_result = self.state.manager.wait(tag, remaining.min(CHILD_INTERVAL));
-            remaining = remaining.saturating_sub(CHILD_INTERVAL);
+            let wait_result = self
+                .state
+                .manager
+                .wait(tag, remaining.min(CHILD_POLL_INTERVAL));
+            remaining = remaining.saturating_sub(CHILD_POLL_INTERVAL);
             match wait_result {
                 Ok(Waited::Ended(report)) => break report,
-                Ok(Waited::TimedOut) if !remaining.is_zero() && !self.has_ended_child() => {}
+                Ok(Waited::TimedOut) if !remaining.is_zero() && !self.has_exited_child() => {}
                 Ok(Waited::TimedOut | Waited::Empty) => return Ok(None),
                 // Fail all tasks, because applications loop until the queue is empty and do not
                 // check for errors.
@@ -284,7 +287,7 @@ impl work_queue {
             }))
     }
 
-    fn has_ended_child(&self) -> bool {
+    fn has_exited_child(&self) -> bool {
         // SAFETY: a zeroed `siginfo_t` is valid. `WNOWAIT` leaves the child for the application to
         // reap.
         self.watches_children.load(Ordering::Relaxed)
@@ -329,4 +332,4 @@ fn check_supported(task: &mut work_queue_task) -> Result<(), CallError> {
 }
 
 /// How often a wait checks for exited child processes.
-const CHILD_INTERVAL: Duration = Duration::from_millis(200);
+const CHILD_POLL_INTERVAL: Duration = Duration::from_millis(200);

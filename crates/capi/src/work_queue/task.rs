@@ -173,7 +173,7 @@ pub extern "C" fn work_queue_task_specify_end_time(
     microseconds: i64,
 ) {
     if let Some(task) = task {
-        task.requested().end = seconds_of(microseconds);
+        task.requested().end = to_seconds_or_unset(microseconds);
     }
 }
 
@@ -184,7 +184,7 @@ pub extern "C" fn work_queue_task_specify_running_time(
     microseconds: i64,
 ) {
     if let Some(task) = task {
-        task.requested().wall_time = seconds_of(microseconds);
+        task.requested().wall_time = to_seconds_or_unset(microseconds);
     }
 }
 
@@ -195,7 +195,7 @@ pub extern "C" fn work_queue_task_specify_running_time_max(
     seconds: i64,
 ) {
     if let Some(task) = task {
-        task.requested().wall_time = seconds_of(seconds.saturating_mul(1_000_000));
+        task.requested().wall_time = to_seconds_or_unset(seconds.saturating_mul(1_000_000));
     }
 }
 
@@ -218,7 +218,7 @@ pub extern "C" fn work_queue_task_specify_start_time_min(
     microseconds: i64,
 ) {
     if let Some(task) = task {
-        task.requested().start = seconds_of(microseconds);
+        task.requested().start = to_seconds_or_unset(microseconds);
     }
 }
 
@@ -233,7 +233,7 @@ pub extern "C" fn work_queue_task_specify_coprocess(
     }
 }
 
-fn seconds_of(microseconds: i64) -> f64 {
+fn to_seconds_or_unset(microseconds: i64) -> f64 {
     if microseconds > 0 {
         microseconds as f64 / 1e6
     } else {

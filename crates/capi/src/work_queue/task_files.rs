@@ -22,9 +22,9 @@ pub extern "C" fn work_queue_task_specify_file(
     kind: work_queue_file_type_t,
     flags: work_queue_file_flags_t,
 ) -> c_int {
-    add("task_specify_file", task, &remote, || match kind {
+    add_file("task_specify_file", task, &remote, || match kind {
         WORK_QUEUE_OUTPUT => Ok(FileSpec::Output(local.path()?, flags)),
-        _ => only_input(kind, FileSpec::Input(local.path()?)),
+        _ => require_input(kind, FileSpec::Input(local.path()?)),
     })
 }
 
@@ -39,7 +39,7 @@ pub extern "C" fn work_queue_task_specify_directory(
     recursive: c_int,
 ) -> c_int {
     if kind == WORK_QUEUE_INPUT && recursive == 0 {
-        add("task_specify_directory", task, &remote, || {
+        add_file("task_specify_directory", task, &remote, || {
             Ok(FileSpec::EmptyDirectory)
         })
     } else {
@@ -59,13 +59,13 @@ pub extern "C" fn work_queue_task_specify_file_piece(
     kind: work_queue_file_type_t,
     _flags: work_queue_file_flags_t,
 ) -> c_int {
-    add("task_specify_file_piece", task, &remote, || {
+    add_file("task_specify_file_piece", task, &remote, || {
         if last < first {
             return Err(CallError::invalid(
                 "the last byte of a file piece is before its first byte",
             ));
         }
-        only_input(
+        require_input(
             kind,
             FileSpec::Piece(
                 local.path()?,
@@ -85,7 +85,7 @@ pub unsafe extern "C" fn work_queue_task_specify_buffer(
     remote: Text,
     _flags: work_queue_file_flags_t,
 ) -> c_int {
-    add("task_specify_buffer", task, &remote, || {
+    add_file("task_specify_buffer", task, &remote, || {
         // SAFETY: the caller guarantees that `data` points to `length` readable bytes.
         Ok(FileSpec::Buffer(
             unsafe { array(data.cast(), in_range("the length", length)?) }?.to_vec(),
@@ -102,8 +102,8 @@ pub extern "C" fn work_queue_task_specify_url(
     kind: work_queue_file_type_t,
     _flags: work_queue_file_flags_t,
 ) -> c_int {
-    add("task_specify_url", task, &remote, || {
-        only_input(kind, FileSpec::Url(url.required()?))
+    add_file("task_specify_url", task, &remote, || {
+        require_input(kind, FileSpec::Url(url.required()?))
     })
 }
 
@@ -116,8 +116,8 @@ pub extern "C" fn work_queue_task_specify_file_command(
     kind: work_queue_file_type_t,
     _flags: work_queue_file_flags_t,
 ) -> c_int {
-    add("task_specify_file_command", task, &remote, || {
-        only_input(kind, FileSpec::Command(command.required()?))
+    add_file("task_specify_file_command", task, &remote, || {
+        require_input(kind, FileSpec::Command(command.required()?))
     })
 }
 
@@ -153,7 +153,7 @@ pub extern "C" fn work_queue_task_specify_output_file(
     work_queue_task_specify_file(task, local, remote, WORK_QUEUE_OUTPUT, 0)
 }
 
-fn add(
+fn add_file(
     name: &str,
     task: Option<&mut work_queue_task>,
     remote: &Text,
@@ -170,7 +170,7 @@ fn add(
     result.is_some().into()
 }
 
-fn only_input(kind: work_queue_file_type_t, spec: FileSpec) -> Result<FileSpec, CallError> {
+fn require_input(kind: work_queue_file_type_t, spec: FileSpec) -> Result<FileSpec, CallError> {
     match kind {
         WORK_QUEUE_INPUT => Ok(spec),
         _ => Err(CallError::invalid("the file type must be WORK_QUEUE_INPUT")),

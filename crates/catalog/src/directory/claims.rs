@@ -26,19 +26,27 @@ impl Directory {
         let is_replaced = match self.claim_of(key) {
             Some(existing) if existing.master == claim.master => false,
             Some(existing)
-                if replaces && existing.owner == claim.owner && !self.has_standby(existing.master) =>
+                if replaces
+                    && existing.owner == claim.owner
+                    && !self.has_standby(existing.master) =>
             {
                 true
             }
             Some(_) => return Err(Refusal::OwnedByOther),
-            None => replaces && self.items.get(key).is_some_and(|item| item.owner == *requester),
+            None => {
+                replaces
+                    && self
+                        .items
+                        .get(key)
+                        .is_some_and(|item| item.owner == *requester)
+            }
         };
         if is_replaced {
             self.remove_item(key);
         }
         let version = self.register(requester, key, value, lease)?;
         let item = self.new_item(requester, Value::Claim(claim.clone()), None);
-        if self.claim_of(key).is_none() && self.check_room(&claim_key(key), &item).is_ok() {
+        if self.claim_of(key).is_none() && self.check_capacity(&claim_key(key), &item).is_ok() {
             self.insert_item(claim_key(key), item);
         }
         Ok(version)
@@ -51,7 +59,10 @@ impl Directory {
         master: MasterId,
         epoch: Epoch,
     ) -> CommandResult {
-        if self.claim_of(key).is_some_and(|existing| existing.master != master) || self.has_standby(master)
+        if self
+            .claim_of(key)
+            .is_some_and(|existing| existing.master != master)
+            || self.has_standby(master)
         {
             return Err(Refusal::OwnedByOther);
         }

@@ -10,7 +10,7 @@ use super::Directory;
 
 impl Directory {
     /// Replaces the addresses of the member `node`. A member may only change its own addresses.
-    pub(super) fn move_member(
+    pub(super) fn set_member_addresses(
         &mut self,
         requester: &Peer,
         node: NodeId,

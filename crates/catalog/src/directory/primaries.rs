@@ -25,7 +25,7 @@ impl Directory {
             return Err(Refusal::VersionMismatch { version });
         }
         if version == 0 {
-            self.make_room_for_primary()?;
+            self.evict_primary_if_full()?;
         }
         let new = self.new_item(requester, Value::Primary(record.clone()), None);
         let item = Item {
@@ -33,7 +33,7 @@ impl Directory {
             version: version + 1,
             ..new
         };
-        self.check_room(&key, &item)
+        self.check_capacity(&key, &item)
             .map(|()| self.insert_item(key, item))
     }
 
@@ -58,7 +58,7 @@ impl Directory {
 
     /// If there are already `PRIMARIES_MAX` records, evicts the oldest one whose master holds no
     /// project name and has no standby in sync.
-    fn make_room_for_primary(&mut self) -> Result<(), Refusal> {
+    fn evict_primary_if_full(&mut self) -> Result<(), Refusal> {
         if self
             .count_by_kind
             .get(&KeyKind::Primary)

@@ -27,7 +27,8 @@ pub(super) struct Session {
 impl Directory {
     pub(super) fn open_session(&mut self, index: u64, requester: &Peer) -> CommandReply {
         let client_sessions = self.sessions_by_owner.get(requester);
-        let is_at_limit = client_sessions.is_some_and(|client_sessions| client_sessions.len() >= SESSIONS_PER_CLIENT_MAX);
+        let is_at_limit = client_sessions
+            .is_some_and(|client_sessions| client_sessions.len() >= SESSIONS_PER_CLIENT_MAX);
         let oldest = match client_sessions {
             // If the client is at its limit, evict its own oldest session, not another client's.
             Some(client_sessions) if is_at_limit => client_sessions.first(),

@@ -53,7 +53,10 @@ impl Directory {
         let mut bytes = 0;
         for (key, item) in candidates.filter(|(key, _)| matches(&filter.names, &key.name)) {
             if page.items.len() >= limit || bytes >= PAGE_BYTES_MAX {
-                page.next = page.items.last().map(|named_item| named_item.key.name.clone());
+                page.next = page
+                    .items
+                    .last()
+                    .map(|named_item| named_item.key.name.clone());
                 break;
             }
             bytes += encode(&(key, item)).len();
@@ -82,7 +85,8 @@ impl Directory {
             return Err(oldest);
         }
         let skipped = (since.0 - oldest.0).min(kept_count) as usize;
-        let (mut changes, mut complete_through, mut bytes) = (Vec::new(), since.max(self.revision), 0);
+        let (mut changes, mut complete_through, mut bytes) =
+            (Vec::new(), since.max(self.revision), 0);
         for change in self.changes.range(skipped..) {
             if changes.len() >= PAGE_ITEMS_MAX || bytes >= PAGE_BYTES_MAX {
                 complete_through = Revision(change.revision.0 - 1);

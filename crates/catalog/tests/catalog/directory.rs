@@ -44,7 +44,7 @@ impl Fixture {
         )
     }
 
-    fn open(&mut self, requester: &Peer) -> u64 {
+    fn open_session(&mut self, requester: &Peer) -> u64 {
         match self.apply(requester, None, CatalogCommand::OpenSession) {
             CommandReply::SessionOpened { session } => session,
             reply @ (CommandReply::Done { .. }
@@ -60,7 +60,7 @@ impl Fixture {
     fn run(&mut self, requester: &Peer, command: CatalogCommand) -> CommandReply {
         let session = match self.sessions.get(requester) {
             Some(session) => *session,
-            None => self.open(requester),
+            None => self.open_session(requester),
         };
         self.sessions.insert(requester.clone(), session);
         self.seq += 1;
@@ -119,7 +119,7 @@ fn put(name: &str, bytes: &[u8], expect: Precondition) -> CatalogCommand {
     }
 }
 
-fn refused(reply: &CommandReply) -> Refusal {
+fn expect_refusal(reply: &CommandReply) -> Refusal {
     match reply {
         CommandReply::Refused(refusal) => *refusal,
         CommandReply::SessionOpened { .. }
@@ -131,18 +131,18 @@ fn refused(reply: &CommandReply) -> Refusal {
 }
 
 #[test]
-fn a_name_belongs_to_its_holder_until_it_is_given_up() {
+fn name_is_exclusive_until_its_owner_removes_it() {
     let mut fixture = Fixture::default();
     assert!(matches!(
         fixture.run(&master("fold"), register("fold", 1)),
         CommandReply::Done { version: 1, .. }
     ));
     let other = fixture.run(&master("other"), register("fold", 9));
-    assert_eq!(refused(&other), Refusal::OwnedByOther);
+    assert_eq!(expect_refusal(&other), Refusal::OwnedByOther);
     let key = key(KeyKind::Project, "fold");
     let remove = CatalogCommand::Remove { key: key.clone() };
     assert_eq!(
-        refused(&fixture.run(&master("other"), remove.clone())),
+        expect_refusal(&fixture.run(&master("other"), remove.clone())),
         Refusal::OwnedByOther
     );
     assert!(matches!(
@@ -164,7 +164,7 @@ fn older_epoch_cannot_replace_a_newer_registration() {
     let mut fixture = Fixture::default();
     fixture.run(&master("fold"), register("fold", 3));
     assert_eq!(
-        refused(&fixture.run(&master("fold"), register("fold", 2))),
+        expect_refusal(&fixture.run(&master("fold"), register("fold", 2))),
         Refusal::Outdated
     );
     let old = CatalogCommand::Renew {
@@ -172,7 +172,7 @@ fn older_epoch_cannot_replace_a_newer_registration() {
         value: Some(project(2, 0)),
     };
     assert_eq!(
-        refused(&fixture.run(&master("fold"), old)),
+        expect_refusal(&fixture.run(&master("fold"), old)),
         Refusal::Outdated
     );
     assert!(matches!(
@@ -196,7 +196,7 @@ fn renewal_advances_the_revision_only_if_the_value_changes() {
     fixture.run(&master("fold"), renew(Some(project(1, 6))));
     assert_eq!(fixture.directory.revision(), Revision(before.0 + 1));
     assert_eq!(
-        refused(&fixture.run(
+        expect_refusal(&fixture.run(
             &master("fold"),
             CatalogCommand::Renew {
                 key: key(KeyKind::Project, "gone"),
@@ -208,7 +208,7 @@ fn renewal_advances_the_revision_only_if_the_value_changes() {
 }
 
 #[test]
-fn the_end_of_a_lease_is_void_once_it_was_renewed() {
+fn expiry_is_refused_after_a_renewal() {
     let mut fixture = Fixture::default();
     fixture.run(&master("fold"), register("fold", 1));
     let key = key(KeyKind::Project, "fold");
@@ -224,11 +224,11 @@ fn the_end_of_a_lease_is_void_once_it_was_renewed() {
         },
     );
     assert_eq!(
-        refused(&fixture.apply(&catalog(), None, expire(0))),
+        expect_refusal(&fixture.apply(&catalog(), None, expire(0))),
         Refusal::AlreadySuperseded
     );
     assert_eq!(
-        refused(&fixture.run(&master("fold"), expire(1))),
+        expect_refusal(&fixture.run(&master("fold"), expire(1))),
         Refusal::NotAllowed,
         "only the catalog ends leases"
     );
@@ -238,7 +238,7 @@ fn the_end_of_a_lease_is_void_once_it_was_renewed() {
     ));
     assert!(fixture.item(&key).is_none());
     assert_eq!(
-        refused(&fixture.apply(&catalog(), None, expire(1))),
+        expect_refusal(&fixture.apply(&catalog(), None, expire(1))),
         Refusal::NotFound
     );
 }
@@ -258,7 +258,7 @@ fn an_invitation_is_used_once() {
         lease,
     };
     assert_eq!(
-        refused(&fixture.run(&master("fold"), invite.clone())),
+        expect_refusal(&fixture.run(&master("fold"), invite.clone())),
         Refusal::NotAllowed
     );
     fixture.run(&user(), invite);
@@ -267,14 +267,17 @@ fn an_invitation_is_used_once() {
         fixture.run(&catalog(), redeem.clone()),
         CommandReply::Granted { grant }
     );
-    assert_eq!(refused(&fixture.run(&catalog(), redeem)), Refusal::NotFound);
+    assert_eq!(
+        expect_refusal(&fixture.run(&catalog(), redeem)),
+        Refusal::NotFound
+    );
 }
 
 #[test]
-fn settings_are_compared_and_set() {
+fn settings_support_compare_and_swap() {
     let mut fixture = Fixture::default();
     assert_eq!(
-        refused(&fixture.run(&user(), put("a", b"1", Precondition::Version(1)))),
+        expect_refusal(&fixture.run(&user(), put("a", b"1", Precondition::Version(1)))),
         Refusal::VersionMismatch { version: 0 }
     );
     assert!(matches!(
@@ -282,7 +285,7 @@ fn settings_are_compared_and_set() {
         CommandReply::Done { version: 1, .. }
     ));
     assert_eq!(
-        refused(&fixture.run(&user(), put("a", b"2", Precondition::Absent))),
+        expect_refusal(&fixture.run(&user(), put("a", b"2", Precondition::Absent))),
         Refusal::VersionMismatch { version: 1 }
     );
     assert!(matches!(
@@ -290,7 +293,7 @@ fn settings_are_compared_and_set() {
         CommandReply::Done { version: 2, .. }
     ));
     assert_eq!(
-        refused(&fixture.run(&master("m"), put("a", b"3", Precondition::Any))),
+        expect_refusal(&fixture.run(&master("m"), put("a", b"3", Precondition::Any))),
         Refusal::NotAllowed
     );
     let delete = |expect| CatalogCommand::Delete {
@@ -298,7 +301,7 @@ fn settings_are_compared_and_set() {
         expect,
     };
     assert_eq!(
-        refused(&fixture.run(&user(), delete(Precondition::Version(1)))),
+        expect_refusal(&fixture.run(&user(), delete(Precondition::Version(1)))),
         Refusal::VersionMismatch { version: 2 }
     );
     assert!(matches!(
@@ -306,15 +309,15 @@ fn settings_are_compared_and_set() {
         CommandReply::Done { version: 0, .. }
     ));
     assert_eq!(
-        refused(&fixture.run(&user(), delete(Precondition::Any))),
+        expect_refusal(&fixture.run(&user(), delete(Precondition::Any))),
         Refusal::NotFound
     );
 }
 
 #[test]
-fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
+fn c10_retry_is_applied_once_and_evicted_session_is_refused() {
     let mut fixture = Fixture::default();
-    let session = fixture.open(&user());
+    let session = fixture.open_session(&user());
     let command_id = |seq| Some(CommandId { session, seq });
     let first = fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any));
     assert_eq!(
@@ -329,31 +332,35 @@ fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
     );
     fixture.apply(&user(), command_id(2), put("a", b"2", Precondition::Any));
     assert_eq!(
-        refused(&fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any))),
+        expect_refusal(&fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any))),
         Refusal::AlreadySuperseded
     );
     let other_user = identity(Role::User, "eve");
     assert_eq!(
-        refused(&fixture.apply(&other_user, command_id(3), put("a", b"3", Precondition::Any))),
+        expect_refusal(&fixture.apply(
+            &other_user,
+            command_id(3),
+            put("a", b"3", Precondition::Any)
+        )),
         Refusal::UnknownSession
     );
     // A client that opens many sessions evicts only its own. It takes many clients to evict the
     // sessions of others.
     let greedy = identity(Role::User, "eve");
     for _ in 0..CATALOG_SESSIONS_MAX {
-        fixture.open(&greedy);
+        fixture.open_session(&greedy);
     }
     let late = fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any));
     assert_eq!(
-        refused(&late),
+        expect_refusal(&late),
         Refusal::AlreadySuperseded,
         "it is still known"
     );
     for number in 0..CATALOG_SESSIONS_MAX {
-        fixture.open(&identity(Role::User, &format!("u{number}")));
+        fixture.open_session(&identity(Role::User, &format!("u{number}")));
     }
     assert_eq!(
-        refused(&fixture.apply(&user(), command_id(2), put("a", b"2", Precondition::Any))),
+        expect_refusal(&fixture.apply(&user(), command_id(2), put("a", b"2", Precondition::Any))),
         Refusal::UnknownSession
     );
     fixture.directory.check();
@@ -363,11 +370,11 @@ fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
 fn user_raises_the_command_version_one_step_at_a_time() {
     let mut fixture = Fixture::default();
     assert_eq!(
-        refused(&fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 4 })),
+        expect_refusal(&fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 4 })),
         Refusal::Outdated
     );
     assert_eq!(
-        refused(&fixture.run(
+        expect_refusal(&fixture.run(
             &master("m"),
             CatalogCommand::SetCommandVersion { version: 2 }
         )),
@@ -397,7 +404,7 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
         epoch: Epoch(1),
     };
     assert_eq!(
-        refused(&fixture.run(&requester, claim(1, "ada", 1, false))),
+        expect_refusal(&fixture.run(&requester, claim(1, "ada", 1, false))),
         Refusal::NeedsUpgrade
     );
     fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
@@ -422,7 +429,7 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
                 "{command:?}: {reply:?}"
             );
         } else {
-            assert_eq!(refused(&reply), Refusal::OwnedByOther, "{command:?}");
+            assert_eq!(expect_refusal(&reply), Refusal::OwnedByOther, "{command:?}");
         }
     }
 }
@@ -443,7 +450,7 @@ fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> Catalo
 }
 
 #[test]
-fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
+fn primary_record_outlives_the_registration_and_fences_older_epochs() {
     let (mut fixture, requester) = (Fixture::default(), master("fold"));
     fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
     let name = key(KeyKind::Project, "fold");
@@ -463,7 +470,7 @@ fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
         epoch: Epoch(epoch),
     };
     assert_eq!(
-        refused(&fixture.run(&master("other"), set_primary(1, 5, None, 0))),
+        expect_refusal(&fixture.run(&master("other"), set_primary(1, 5, None, 0))),
         Refusal::NotAllowed
     );
 
@@ -490,7 +497,11 @@ fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
     ] {
         let reply = fixture.run(&requester, command.clone());
         let is_done = matches!(reply, CommandReply::Done { .. });
-        assert_eq!((!is_done).then(|| refused(&reply)), refusal, "{command:?}");
+        assert_eq!(
+            (!is_done).then(|| expect_refusal(&reply)),
+            refusal,
+            "{command:?}"
+        );
     }
 }
 
@@ -513,7 +524,7 @@ fn at_its_limit_the_catalog_forgets_the_oldest_primary_without_a_standby() {
 }
 
 #[test]
-fn nothing_grows_without_a_limit() {
+fn item_count_and_size_are_limited() {
     let mut fixture = Fixture::default();
     let big = vec![0; 16 << 10];
     let replies = (0..)
@@ -526,10 +537,13 @@ fn nothing_grows_without_a_limit() {
         "{count} settings of 16 KiB fit"
     );
     let long = put("long", &vec![0; (16 << 10) + 1], Precondition::Any);
-    assert_eq!(refused(&fixture.run(&user(), long)), Refusal::Malformed);
+    assert_eq!(
+        expect_refusal(&fixture.run(&user(), long)),
+        Refusal::Malformed
+    );
 
     let mut fixture = Fixture::default();
-    let session = fixture.open(&user());
+    let session = fixture.open_session(&user());
     for seq in 1..=ITEMS_PER_KIND_MAX as u64 {
         fixture.apply(
             &user(),
@@ -538,7 +552,7 @@ fn nothing_grows_without_a_limit() {
         );
     }
     assert_eq!(
-        refused(&fixture.run(&user(), put("one", b"", Precondition::Any))),
+        expect_refusal(&fixture.run(&user(), put("one", b"", Precondition::Any))),
         Refusal::Full
     );
     assert!(matches!(
@@ -598,7 +612,7 @@ fn lists_are_paginated_and_filtered() {
 }
 
 #[test]
-fn changes_come_in_order_without_gaps_or_not_at_all() {
+fn change_feed_is_complete_or_reports_compaction() {
     let mut fixture = Fixture::default();
     for number in 0..3_000 {
         fixture.run(
@@ -665,7 +679,7 @@ fn c5_a_damaged_snapshot_is_refused() {
 }
 
 /// Returns a random command, which may be malformed.
-fn draw(rng: &mut Rng) -> CatalogCommand {
+fn random_command(rng: &mut Rng) -> CatalogCommand {
     let kind = KeyKind::ALL[rng.below(KeyKind::ALL.len() as u64) as usize];
     let name = ["a", "b", "east/f1", "", "-", "0000000000000001", "x\n"][rng.below(7) as usize];
     let key = key(kind, name);
@@ -720,14 +734,14 @@ fn random_commands_keep_two_directories_equal_and_consistent() {
             let requester = identity(role, ["p", "q"][rng.below(2) as usize]);
             let (session, seq) = (rng.below(40), rng.below(50));
             let command_id = rng.permille(800).then_some(CommandId { session, seq });
-            let command = draw(&mut rng);
+            let command = random_command(&mut rng);
             let reply = original.apply(&requester, command_id, command.clone());
             assert_eq!(replica.apply(&requester, command_id, command), reply);
             if step % 50 == 0 {
                 original.directory.check();
                 // Round-trip through a snapshot, which must not change later behaviour.
-                replica.directory =
-                    Directory::from_snapshot(&original.directory.to_snapshot()).expect("it is whole");
+                replica.directory = Directory::from_snapshot(&original.directory.to_snapshot())
+                    .expect("it is whole");
             }
             assert_eq!(original.directory.hash(), replica.directory.hash());
         }

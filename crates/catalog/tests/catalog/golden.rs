@@ -48,7 +48,7 @@ fn grant() -> Grant {
 
 /// Returns a sample of the variant that follows `command`. The exhaustive match forces a sample to
 /// be added for every new variant.
-fn next(command: &CatalogCommand) -> Option<CatalogCommand> {
+fn next_command(command: &CatalogCommand) -> Option<CatalogCommand> {
     let (project, lease) = (key(KeyKind::Project, "fold"), Span::secs(60));
     let value = Value::Project(Project {
         addresses: vec!["m1:7777".to_owned()],
@@ -137,7 +137,7 @@ fn set_primary() -> CatalogCommand {
 }
 
 fn commands() -> Vec<CatalogCommand> {
-    std::iter::successors(Some(CatalogCommand::OpenSession), next).collect()
+    std::iter::successors(Some(CatalogCommand::OpenSession), next_command).collect()
 }
 
 fn proposals(command_version: u16) -> Vec<u8> {
@@ -348,7 +348,7 @@ fn forwarded_messages() -> Vec<u8> {
     postcard::to_allocvec(&(forward, response)).expect("plain data")
 }
 
-fn events() -> Vec<(&'static str, CatalogRecord)> {
+fn sample_records() -> Vec<(&'static str, CatalogRecord)> {
     let next = |record: &CatalogRecord| match record {
         CatalogRecord::Created(..) => Some(log_update()),
         CatalogRecord::LogUpdated(_) => None,
@@ -373,5 +373,5 @@ fn released_bytes_are_unchanged() {
 
 #[test]
 fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
-    assert_records(env!("CARGO_MANIFEST_DIR"), events(), 1);
+    assert_records(env!("CARGO_MANIFEST_DIR"), sample_records(), 1);
 }

@@ -31,7 +31,7 @@ struct Victim {
 
 impl Victim {
     /// Takes the running replica on `host` out of a simulated three-replica catalog.
-    fn of(world: &mut CatalogWorld, host: usize) -> Self {
+    fn take_from(world: &mut CatalogWorld, host: usize) -> Self {
         let others = world
             .hosts
             .iter()
@@ -55,7 +55,7 @@ impl Victim {
 
     /// Creates a replica that waits to be added to the catalog.
     fn joiner(world: &mut CatalogWorld, seed: u64) -> Self {
-        let mut victim = Self::of(world, 0);
+        let mut victim = Self::take_from(world, 0);
         let config = Config {
             new_storage: NewStorage {
                 node: NodeId(seed | 1),
@@ -100,14 +100,14 @@ impl Victim {
     fn feed_forged_message(&mut self, rng: &mut Rng) {
         let status = self.node.status();
         let near = [status.committed, status.applied, status.committed + 3, 0];
-        let mut generator = Draw {
+        let mut generator = MessageGenerator {
             rng,
-            near,
+            plausible_indexes: near,
             term: status.term,
             victim: self.node.id(),
             others: &self.others,
             entries: &self.entries,
-            frozen: self.node.directory(),
+            directory: self.node.directory(),
         };
         let (from, message) = generator.message();
         self.feed(ReplicaInput::Message { from, message });
@@ -136,17 +136,17 @@ impl Victim {
     }
 }
 
-struct Draw<'a> {
+struct MessageGenerator<'a> {
     rng: &'a mut Rng,
-    near: [u64; 4],
+    plausible_indexes: [u64; 4],
     term: u64,
     victim: NodeId,
     others: &'a [NodeId],
     entries: &'a [Entry],
-    frozen: &'a Directory,
+    directory: &'a Directory,
 }
 
-impl Draw<'_> {
+impl MessageGenerator<'_> {
     fn message(&mut self) -> (NodeId, Message) {
         let link = self.node();
         let is_honest = self.rng.permille(950);
@@ -189,8 +189,8 @@ impl Draw<'_> {
     }
 
     /// Draws an index or term, usually close to a plausible value.
-    fn count(&mut self) -> u64 {
-        let near = self.near[self.rng.below(4) as usize];
+    fn index_or_term(&mut self) -> u64 {
+        let near = self.plausible_indexes[self.rng.below(4) as usize];
         match self.rng.below(20) {
             0 => self.rng.next(),
             1 => u64::MAX,
@@ -202,7 +202,7 @@ impl Draw<'_> {
 
     fn past_term(&mut self) -> u64 {
         if self.rng.permille(50) {
-            self.count()
+            self.index_or_term()
         } else {
             self.term.saturating_sub(self.rng.below(3))
         }
@@ -214,13 +214,13 @@ impl Draw<'_> {
         } else {
             VoteKind::Vote
         };
-        let (index, commit) = (self.count(), self.count());
+        let (index, commit) = (self.index_or_term(), self.index_or_term());
         match self.rng.below(11) {
             0..=2 => self.append(term),
             3 => MessageBody::AppendAccepted { index, commit },
             4 => MessageBody::AppendRejected {
                 index,
-                hint: self.count(),
+                hint: self.index_or_term(),
                 hint_term: self.past_term(),
                 commit,
             },
@@ -251,7 +251,7 @@ impl Draw<'_> {
                 };
                 MessageBody::VoteResponse { kind, result }
             }
-            9 => self.part(),
+            9 => self.snapshot_chunk(),
             _ if self.rng.permille(500) => MessageBody::ReadIndex {
                 context: self.context(),
             },
@@ -263,7 +263,8 @@ impl Draw<'_> {
     }
 
     fn append(&mut self, term: u64) -> MessageBody {
-        let (index, log_term, commit) = (self.count(), self.past_term(), self.count());
+        let (index, log_term, commit) =
+            (self.index_or_term(), self.past_term(), self.index_or_term());
         let mut next = index.saturating_add(u64::from(self.rng.permille(970)));
         let mut entries = Vec::new();
         for _ in 0..self.rng.below(5) {
@@ -306,16 +307,16 @@ impl Draw<'_> {
         }
     }
 
-    fn part(&mut self) -> MessageBody {
+    fn snapshot_chunk(&mut self) -> MessageBody {
         let bytes = if self.rng.permille(900) {
-            self.frozen.to_snapshot()
+            self.directory.to_snapshot()
         } else {
             vec![9; 50]
         };
         let total = if self.rng.permille(950) {
             bytes.len() as u64
         } else {
-            self.count()
+            self.index_or_term()
         };
         let mut nodes: Vec<NodeId> = self.others.to_vec();
         nodes.push(self.victim);
@@ -350,14 +351,14 @@ impl Draw<'_> {
             },
         };
         MessageBody::SnapshotChunk(SnapshotChunk {
-            index: self.count(),
+            index: self.index_or_term(),
             log_term: self.past_term(),
             membership,
             total,
             offset: if self.rng.permille(950) {
                 0
             } else {
-                self.count()
+                self.index_or_term()
             },
             bytes,
         })
@@ -378,7 +379,7 @@ fn fuzz(victim: &mut Victim, seed: u64) -> usize {
 }
 
 #[test]
-fn c9_no_lie_ends_a_leader_or_a_follower() {
+fn c9_forged_messages_do_not_panic_a_leader_or_follower() {
     let (mut forged_count, mut sent) = (0, 0);
     for seed in 0..150 {
         let mut world = formed(seed % 7, 3, CatalogMutant::None);
@@ -388,7 +389,7 @@ fn c9_no_lie_ends_a_leader_or_a_follower() {
         } else {
             (leader + 1) % 3
         };
-        let mut victim = Victim::of(&mut world, host);
+        let mut victim = Victim::take_from(&mut world, host);
         forged_count += fuzz(&mut victim, seed);
         sent += victim.sent;
     }
@@ -399,7 +400,7 @@ fn c9_no_lie_ends_a_leader_or_a_follower() {
 }
 
 #[test]
-fn c9_no_lie_ends_one_that_waits_to_be_added() {
+fn c9_forged_messages_do_not_panic_a_joining_replica() {
     let mut forged_count = 0;
     for seed in 0..150 {
         let mut world = formed(seed % 7, 3, CatalogMutant::None);

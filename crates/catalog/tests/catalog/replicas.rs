@@ -47,7 +47,7 @@ fn advance_time(world: &mut CatalogWorld, micros: u64) {
     }
 }
 
-fn open(world: &mut CatalogWorld, host: usize, requester: &Peer) -> u64 {
+fn open_session(world: &mut CatalogWorld, host: usize, requester: &Peer) -> u64 {
     match world.request_and_wait(
         host,
         requester,
@@ -95,7 +95,7 @@ fn write(world: &mut CatalogWorld, session: u64, seq: u64, value: u8) -> Option<
 fn single_replica_serves_without_an_election_timeout() {
     let mut world = CatalogWorld::new(1, 1, CatalogMutant::None, GOOD);
     world.start_all();
-    let session = open(&mut world, 0, &user());
+    let session = open_session(&mut world, 0, &user());
     assert!(world.now < 200_000, "no election is waited for");
     assert!(matches!(
         write(&mut world, session, 1, 7),
@@ -117,7 +117,7 @@ fn single_replica_serves_without_an_election_timeout() {
 fn every_replica_answers_reads_and_only_the_leader_takes_commands() {
     let mut world = formed(2, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
-    let session = open(&mut world, leader, &user());
+    let session = open_session(&mut world, leader, &user());
     write(&mut world, session, 1, 7);
     for host in 0..3 {
         assert_eq!(
@@ -141,10 +141,10 @@ fn every_replica_answers_reads_and_only_the_leader_takes_commands() {
 }
 
 #[test]
-fn c3_a_minority_says_so_before_the_deadline_and_gives_what_it_has_if_asked() {
+fn c3_minority_reports_no_quorum_and_serves_stale_reads() {
     let mut world = formed(3, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
-    let session = open(&mut world, leader, &user());
+    let session = open_session(&mut world, leader, &user());
     write(&mut world, session, 1, 7);
     advance_time(&mut world, SECOND);
     let others: Vec<usize> = (0..3).filter(|host| *host != leader).collect();
@@ -154,7 +154,10 @@ fn c3_a_minority_says_so_before_the_deadline_and_gives_what_it_has_if_asked() {
     let started_at = world.now;
     let read = world.request_and_wait(leader, &user(), get(1, Freshness::Linearizable));
     assert_eq!(read, Some(Response::Error(RequestError::NoQuorum)));
-    assert!(world.now - started_at < 5 * SECOND, "before the client gives up");
+    assert!(
+        world.now - started_at < 5 * SECOND,
+        "before the client gives up"
+    );
     let command = world.request_and_wait(
         leader,
         &user(),
@@ -181,7 +184,7 @@ fn c3_a_minority_says_so_before_the_deadline_and_gives_what_it_has_if_asked() {
 fn uncommitted_command_has_an_unknown_outcome_and_can_be_retried() {
     let mut world = formed(4, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
-    let session = open(&mut world, leader, &user());
+    let session = open_session(&mut world, leader, &user());
     (0..3)
         .filter(|host| *host != leader)
         .for_each(|host| world.hosts[host].paused_until = world.now + 12 * SECOND);
@@ -197,12 +200,12 @@ fn uncommitted_command_has_an_unknown_outcome_and_can_be_retried() {
 }
 
 #[test]
-fn c2_with_one_of_three_or_two_of_five_lost_writes_go_on_within_five_seconds() {
+fn c2_writes_resume_within_five_seconds_of_losing_a_minority() {
     for seed in 0..10 {
         let hosts = [3, 5][seed as usize % 2];
         let mut world = formed(seed, hosts, CatalogMutant::None);
         let leader = world.current_leader().expect("there is one");
-        let session = open(&mut world, leader, &user());
+        let session = open_session(&mut world, leader, &user());
         assert!(write(&mut world, session, 1, 7).is_some());
         for lost in 0..hosts / 2 {
             world.kill_process((leader + lost) % hosts, 600 * SECOND);
@@ -233,7 +236,7 @@ fn a_lease_expires_unless_it_is_renewed() {
     let masters = ["kept", "left"].map(|name| identity(Role::Master, name));
     let mut sessions = Vec::new();
     for requester in &masters {
-        let session = open(&mut world, leader, requester);
+        let session = open_session(&mut world, leader, requester);
         sessions.push(session);
         let command = CatalogCommand::Register {
             key: key(&requester.name),
@@ -263,7 +266,11 @@ fn a_lease_expires_unless_it_is_renewed() {
         let leader = world.current_leader().expect("there is one");
         assert!(
             world
-                .request_and_wait(leader, &masters[0], CatalogOperation::Command(command_id, renew))
+                .request_and_wait(
+                    leader,
+                    &masters[0],
+                    CatalogOperation::Command(command_id, renew)
+                )
                 .is_some()
         );
     }
@@ -293,7 +300,7 @@ fn paused_catalog_keeps_registrations() {
     let mut world = CatalogWorld::new(5, 1, CatalogMutant::None, GOOD);
     world.start_all();
     let requester = identity(Role::Master, "fold");
-    let session = open(&mut world, 0, &requester);
+    let session = open_session(&mut world, 0, &requester);
     let key = Key {
         kind: KeyKind::Project,
         name: "fold".to_owned(),
@@ -320,7 +327,10 @@ fn paused_catalog_keeps_registrations() {
             .as_ref()
             .is_some_and(|node| node.directory().get(&key).is_some())
     };
-    assert!(is_registered(&world), "it may have been renewed all the while");
+    assert!(
+        is_registered(&world),
+        "it may have been renewed all the while"
+    );
     advance_time(&mut world, 10 * SECOND);
     assert!(!is_registered(&world), "it was not");
 }
@@ -330,7 +340,7 @@ fn watch_waits_for_a_change_and_delivers_it() {
     let mut world = formed(6, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
     let follower = (leader + 1) % 3;
-    let session = open(&mut world, leader, &user());
+    let session = open_session(&mut world, leader, &user());
     let filter = Filter {
         kind: KeyKind::Setting,
         names: Pattern::All,
@@ -385,7 +395,7 @@ fn watch_waits_for_a_change_and_delivers_it() {
 }
 
 #[test]
-fn a_change_of_membership_that_makes_no_sense_is_refused() {
+fn invalid_membership_change_is_refused() {
     let mut world = formed(7, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
     let (leader_id, other) = (
@@ -395,7 +405,10 @@ fn a_change_of_membership_that_makes_no_sense_is_refused() {
     for invalid_change in [
         MembershipChange::AddLearner(other),
         MembershipChange::Promote(leader_id),
-        MembershipChange::Replace { old: leader_id, new: leader_id },
+        MembershipChange::Replace {
+            old: leader_id,
+            new: leader_id,
+        },
     ] {
         let response = world.request_and_wait(
             leader,
@@ -423,10 +436,10 @@ fn a_change_of_membership_that_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn a_leader_that_is_removed_leaves_and_the_others_go_on() {
+fn removing_the_leader_elects_a_new_one() {
     let mut world = formed(8, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
-    let session = open(&mut world, leader, &user());
+    let session = open_session(&mut world, leader, &user());
     let leader_id = world.hosts[leader].storage;
     assert_eq!(
         world.request_and_wait(
@@ -448,7 +461,7 @@ fn a_leader_that_is_removed_leaves_and_the_others_go_on() {
 #[test]
 fn oversized_command_and_unsupported_version_are_not_proposed() {
     let mut world = formed(9, 1, CatalogMutant::None);
-    let session = open(&mut world, 0, &user());
+    let session = open_session(&mut world, 0, &user());
     let oversized = CatalogCommand::Put {
         key: setting_key(1),
         value: Value::Setting(vec![0; 1 << 20]),
@@ -457,7 +470,10 @@ fn oversized_command_and_unsupported_version_are_not_proposed() {
     let unsupported_version = CatalogCommand::SetCommandVersion {
         version: COMMAND_VERSION + 1,
     };
-    for (seq, command, refusal) in [(1, oversized, Refusal::Malformed), (2, unsupported_version, Refusal::Outdated)] {
+    for (seq, command, refusal) in [
+        (1, oversized, Refusal::Malformed),
+        (2, unsupported_version, Refusal::Outdated),
+    ] {
         let command = CatalogOperation::Command(Some(CommandId { session, seq }), command);
         assert_eq!(
             world.request_and_wait(0, &user(), command),
@@ -470,9 +486,10 @@ fn oversized_command_and_unsupported_version_are_not_proposed() {
 fn c7_states_are_compared_every_thousand_entries() {
     let mut world = formed(10, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
-    let session = open(&mut world, leader, &user());
+    let session = open_session(&mut world, leader, &user());
     for seq in 1..=1_200 {
-        let operation = CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
+        let operation =
+            CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
         world.request(leader, &user(), Span::secs(5), operation);
         if seq % 100 == 0 {
             advance_time(&mut world, SECOND / 2);
@@ -489,11 +506,12 @@ fn c7_states_are_compared_every_thousand_entries() {
 }
 
 #[test]
-fn c7_a_replica_whose_state_is_not_the_leaders_stops() {
+fn c7_diverged_replica_halts() {
     let mut world = formed(11, 1, CatalogMutant::None);
-    let session = open(&mut world, 0, &user());
+    let session = open_session(&mut world, 0, &user());
     for seq in 1..=1_100 {
-        let operation = CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
+        let operation =
+            CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
         world.request(0, &user(), Span::secs(5), operation);
         advance_time(&mut world, u64::from(seq % 100 == 0) * SECOND);
     }
@@ -519,7 +537,7 @@ fn c1_paused_leader_serves_no_stale_read() {
     for seed in 0..20 {
         let mut world = formed(seed, 3, CatalogMutant::None);
         let old = world.current_leader().expect("there is one");
-        let session = open(&mut world, old, &user());
+        let session = open_session(&mut world, old, &user());
         write(&mut world, session, 1, 7);
         world.hosts[old].paused_until = world.now + 8 * SECOND;
         // The read waits in the socket of a replica that still believes it is the leader.
@@ -550,7 +568,7 @@ fn c1_paused_leader_serves_no_stale_read() {
 fn new_replica_receives_a_large_snapshot_despite_loss_and_duplication() {
     let mut world = CatalogWorld::new(13, 2, CatalogMutant::None, GOOD);
     world.start_process(0);
-    let session = open(&mut world, 0, &user());
+    let session = open_session(&mut world, 0, &user());
     for seq in 1..=200 {
         let command = CatalogCommand::Put {
             key: setting_key(seq),

@@ -56,7 +56,7 @@ pub enum FailureKind {
 }
 
 /// Returns the outcome of an ended task that ran `command`.
-pub(super) fn outcome_of(ended: EndedTask, command: String) -> Outcome {
+pub(super) fn into_outcome(ended: EndedTask, command: String) -> Outcome {
     let task = FinishedTask { command, ended };
     match task.ended.error.clone() {
         None => Ok(task),

@@ -13,7 +13,7 @@ use muster_frontend::describe::task_options::OptionValue;
 use muster_node::host;
 use muster_proto::Resources;
 
-use super::outcome::outcome_of;
+use super::outcome::into_outcome;
 use super::threads::unblock;
 use super::{ConnectOptions, Error, LocalOptions, Outcome, Task, TaskNumber};
 use muster_frontend::local::local_sites::StopMode;
@@ -209,7 +209,7 @@ impl Queue {
             Ok(ended) => {
                 state.accept_taken(&ended);
                 let command = open.remove(&ended.record.number).unwrap_or_default();
-                outcome_of(ended, command)
+                into_outcome(ended, command)
             }
             Err(failure) => {
                 let count = std::mem::take(&mut *open).len();

@@ -132,7 +132,7 @@ impl Task {
 
     /// Adds an archive, tar or tar.gz, that is unpacked into the directory `dir` of the sandbox.
     pub fn unpack(self, archive: impl AsRef<Path>, dir: impl AsRef<Path>) -> Task {
-        self.with("unpack", named(dir.as_ref(), archive.as_ref()))
+        self.with("unpack", named_value(dir.as_ref(), archive.as_ref()))
     }
 
     /// Runs the program in a conda-pack or venv-pack environment, or an Apptainer image. Each
@@ -143,7 +143,7 @@ impl Task {
 
     /// Adds the file `name`, which `submit` downloads once with curl.
     pub fn url(self, url: &str, name: impl AsRef<Path>) -> Task {
-        self.with("url", named(name.as_ref(), url))
+        self.with("url", named_value(name.as_ref(), url))
     }
 
     /// Adds a range of a file's bytes as the file `name`.
@@ -253,7 +253,7 @@ impl Task {
     /// Requests an amount of a worker's or project's counted resource, for example a licence. A
     /// local queue ignores this requirement.
     pub fn resource(self, name: &str, amount: u32) -> Task {
-        self.with("resource", named(name, amount.to_string()))
+        self.with("resource", named_value(name, amount.to_string()))
     }
 
     /// Chooses the task's resources from the measured usage of other tasks in its category.
@@ -264,7 +264,7 @@ impl Task {
 
     /// Sets an environment variable.
     pub fn env(self, name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Task {
-        self.with("env", named(name, value))
+        self.with("env", named_value(name, value))
     }
 
     /// Passes on the environment variables of this process.
@@ -599,7 +599,7 @@ fn number(number: impl Into<f64>) -> OptionValue {
     OptionValue::Number(number.into())
 }
 
-fn named(name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> OptionValue {
+fn named_value(name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> OptionValue {
     OptionValue::Named(encode(name), encode(value))
 }
 
@@ -608,7 +608,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_method_sets_the_option_of_its_name() {
+    fn builder_methods_match_named_options() {
         let new = || Task::new("true");
         let tasks = [
             (new().unpack("a.tar", "d"), "unpack a.tar=d"),

@@ -51,8 +51,9 @@ pub fn is_only_site(name: &str) -> Result<bool, CommandError> {
         return Ok(true);
     }
     let roles = roles();
-    let can_own_projects =
-        |member: &Peer| matches!(member.role, Role::User | Role::Master) && !belongs_to_site(member, name);
+    let can_own_projects = |member: &Peer| {
+        matches!(member.role, Role::User | Role::Master) && !belongs_to_site(member, name)
+    };
     Ok(roles
         .iter()
         .any(|member| member.role == Role::Foreman && member.site == name)

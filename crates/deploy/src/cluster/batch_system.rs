@@ -60,7 +60,7 @@ pub fn detect() -> Result<BatchSystem, ClusterError> {
     for (signs, system) in installed {
         match list_jobs(&system) {
             Ok(()) => return Ok(system),
-            Err(error_text) if is_set_up(&signs, &error_text) => {
+            Err(error_text) if is_configured(&signs, &error_text) => {
                 outage.get_or_insert(ClusterError::SilentBatchSystem {
                     system: system.name(),
                     answer: error_text.lines().next().unwrap_or_default().to_owned(),
@@ -94,10 +94,13 @@ fn has_variable(signs: &Signs) -> bool {
     env::var_os(signs.variable).is_some_and(|value| !value.is_empty())
 }
 
-fn is_set_up(signs: &Signs, error_text: &str) -> bool {
+fn is_configured(signs: &Signs, error_text: &str) -> bool {
     has_variable(signs)
         || signs.file.is_some_and(|file| Path::new(file).exists())
-        || signs.outage_texts.iter().any(|text| error_text.contains(text))
+        || signs
+            .outage_texts
+            .iter()
+            .any(|text| error_text.contains(text))
 }
 
 /// Returns the name of a batch system that responds on this host but that Muster does not support.

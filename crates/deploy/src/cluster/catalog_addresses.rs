@@ -32,7 +32,7 @@ pub fn token_addresses(
 ) -> Result<(Vec<String>, Vec<String>), CommandError> {
     match explicit {
         [] => Ok((
-            replicas_for_others(location)?,
+            externally_reachable_replicas(location)?,
             find_master::advertised_by_masters_here()?,
         )),
         explicit => Ok((Vec::new(), explicit.to_vec())),
@@ -41,7 +41,7 @@ pub fn token_addresses(
 
 /// Returns the catalog addresses that other hosts can use. The configured addresses come first,
 /// followed by the addresses that the replicas have registered.
-fn replicas_for_others(location: &MasterLocation) -> Result<Vec<String>, CommandError> {
+fn externally_reachable_replicas(location: &MasterLocation) -> Result<Vec<String>, CommandError> {
     let Some(mut replicas) = replicas_of(location) else {
         return Ok(Vec::new());
     };

@@ -185,7 +185,7 @@ impl Daemon {
     /// Fails if a manually started process holds the lock on the state directory.
     pub fn refuse_manual_start(&self) -> Result<(), CommandError> {
         if self.whereabouts()? == ServiceLocation::Stopped
-            && let Some(holder) = self.holder()
+            && let Some(holder) = self.lock_holder()
         {
             let (role, name, holder) = (self.role, self.name.clone(), holder.to_string());
             return Err(ClusterError::StartedByHand { role, name, holder }.into());
@@ -203,7 +203,7 @@ impl Daemon {
                 by: Some(LockHolder {
                     pid, host: None, ..
                 }),
-            }) = self.holder()
+            }) = self.lock_holder()
             && fs::read(format!("/proc/{pid}/cmdline"))
                 .is_ok_and(|cmdline| cmdline.ends_with(expected_suffix.as_bytes()))
             && let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw)
@@ -213,14 +213,14 @@ impl Daemon {
             wait_for(
                 &format!("the earlier {} to stop", self.role),
                 Span::secs(15),
-                || self.holder().is_none().then_some(()),
+                || self.lock_holder().is_none().then_some(()),
             );
             self.start(manager, arguments)?;
         }
         Ok(())
     }
 
-    fn holder(&self) -> Option<LockError> {
+    fn lock_holder(&self) -> Option<LockError> {
         DirLock::acquire(&self.state_dir.join("journal"))
             .err()
             .filter(|error| matches!(error, LockError::Held { .. }))

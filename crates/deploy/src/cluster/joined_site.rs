@@ -39,7 +39,8 @@ pub fn plan(
     let options = given.clone().or(previous).parse().map_err(|error| {
         let message = error.to_string();
         SiteError::Usage(
-            message.lines()
+            message
+                .lines()
                 .next()
                 .unwrap_or_default()
                 .trim_start_matches("error: ")

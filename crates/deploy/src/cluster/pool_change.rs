@@ -19,8 +19,8 @@ use crate::waiting::Waiting;
 /// The difference between the existing pool and the desired pool.
 pub struct PoolChange {
     kind: PoolChangeKind,
-    earlier: Option<Definition>,
-    wanted: Definition,
+    existing: Option<Definition>,
+    target: Definition,
 }
 
 impl PoolChange {
@@ -37,18 +37,18 @@ impl PoolChange {
                 // Count this as a resume, so that a pool whose jobs were rejected tries again. The
                 // user may have fixed the cause.
                 target.resumed = existing.resumed + 1;
-                compare(existing, &target)
+                classify_change(existing, &target)
             });
         PoolChange {
             kind,
-            earlier: existing,
-            wanted: target,
+            existing,
+            target,
         }
     }
 
     /// Returns the desired pool.
     pub fn definition(&self) -> &Definition {
-        &self.wanted
+        &self.target
     }
 
     /// Returns whether the desired pool submits different batch jobs than the existing pool.
@@ -59,8 +59,11 @@ impl PoolChange {
     /// Saves the desired pool, which the foreman then maintains.
     pub fn apply(&self, site: &Site, dir: &PoolDir) -> Result<Vec<Step>, CommandError> {
         let set_state_of_existing = |desired| {
-            self.earlier.clone().map_or(Ok(()), |existing| {
-                dir.define(&Definition { desired, ..existing })
+            self.existing.clone().map_or(Ok(()), |existing| {
+                dir.define(&Definition {
+                    desired,
+                    ..existing
+                })
             })
         };
         match self.kind {
@@ -74,10 +77,10 @@ impl PoolChange {
             }
             PoolChangeKind::Same | PoolChangeKind::Limits => {}
         }
-        dir.define(&self.wanted)?;
+        dir.define(&self.target)?;
         dir.mark_tried();
-        let description = describe(&self.wanted);
-        let before = self.earlier.as_ref().map(describe);
+        let description = describe(&self.target);
+        let before = self.existing.as_ref().map(describe);
         let before = before.filter(|before| *before != description);
         Ok(vec![Step::Pool {
             change: self.kind,
@@ -87,7 +90,7 @@ impl PoolChange {
     }
 }
 
-fn compare(existing: &Definition, target: &Definition) -> PoolChangeKind {
+fn classify_change(existing: &Definition, target: &Definition) -> PoolChangeKind {
     // Ignore the environment, because variables such as the ssh agent's differ between logins.
     let normalized = Definition {
         environment: target.environment.clone(),

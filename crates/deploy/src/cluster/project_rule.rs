@@ -24,7 +24,7 @@ pub fn has_batch_options(pool: &Definition) -> bool {
 /// Adds a `projects` rule that allows only `project`. An existing `projects` rule is left
 /// unchanged.
 pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
-    if rule(site)?.is_some() {
+    if read_projects_rule(site)?.is_some() {
         return Ok(());
     }
     let path = rules_path(&site.state_dir);
@@ -35,7 +35,10 @@ pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
     // Prepend the rule, because a line appended to the file could end up inside a TOML table.
     let line = format!("projects = \"{}\"\n", project.replace('.', "[.]"));
     let write_result = existing_rules.and_then(|existing_rules| {
-        private_file::write_text(&path, &(line + existing_rules.trim_start_matches('\u{feff}')))
+        private_file::write_text(
+            &path,
+            &(line + existing_rules.trim_start_matches('\u{feff}')),
+        )
     });
     Ok(write_result.map_err(|source| FileError::new(&path, source))?)
 }
@@ -43,14 +46,14 @@ pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
 /// Returns a step that tells the user which projects the site serves, or nothing if it serves all
 /// projects.
 pub fn describe(site: &Site) -> Result<Vec<Step>, CommandError> {
-    let rule = rule(site)?.filter(|rule| rule != ".*");
+    let rule = read_projects_rule(site)?.filter(|rule| rule != ".*");
     let rules = rules_path(&site.state_dir).display().to_string();
     Ok(Vec::from_iter(rule.map(|pattern| {
         Step::ProjectsRestricted { pattern, rules }
     })))
 }
 
-fn rule(site: &Site) -> Result<Option<String>, NoSite> {
+fn read_projects_rule(site: &Site) -> Result<Option<String>, NoSite> {
     Ok(RulesFile::read(&site.state_dir)
         .map_err(NoSite::Rules)?
         .projects)

@@ -199,7 +199,7 @@ impl SitePlan {
         steps.extend(self.describe_leftovers()?);
         super::joined_site::forget(&self.site)?;
         if manager == Manager::None {
-            note_missing_manager();
+            warn_about_missing_manager();
         }
         steps.extend(project_rule::describe(&self.site)?);
         Ok(steps)
@@ -243,7 +243,10 @@ impl SitePlan {
         });
         Ok(was_single_project
             || has_new_options
-            || self.data.iter().any(|argument| !foreman.has_argument(argument)))
+            || self
+                .data
+                .iter()
+                .any(|argument| !foreman.has_argument(argument)))
     }
 
     fn start_foreman(
@@ -277,7 +280,7 @@ impl SitePlan {
         {
             services::end_process(installed)?;
         }
-        note_secrets();
+        warn_about_secrets();
         Ok(vec![Step::Daemon(foreman.converge(manager, &desired)?)])
     }
 
@@ -309,7 +312,8 @@ impl SitePlan {
 /// `muster site add` do not generate.
 pub fn has_own_options(foreman: &Daemon, kind: SiteKind) -> bool {
     let arguments = foreman.words().iter().map(String::as_str);
-    let arguments = Vec::from_iter(arguments.filter(|argument| !OfferedDataArgs::is_word(argument)));
+    let arguments =
+        Vec::from_iter(arguments.filter(|argument| !OfferedDataArgs::is_word(argument)));
     match (kind, &arguments[..]) {
         (_, [])
         | (
@@ -336,7 +340,7 @@ pub fn has_own_options(foreman: &Daemon, kind: SiteKind) -> bool {
     }
 }
 
-fn note_secrets() {
+fn warn_about_secrets() {
     let names = Vec::from_iter(environment::secrets().into_keys());
     if !names.is_empty() {
         notify(&Notice::SecretsNotStored {
@@ -345,7 +349,7 @@ fn note_secrets() {
     }
 }
 
-fn note_missing_manager() {
+fn warn_about_missing_manager() {
     if is_in_batch_job() {
         notify(&Notice::EndsWithBatchJob);
     } else {

@@ -13,16 +13,23 @@ pub fn pool_words(pool: &Definition, default_overlay: OverlayName) -> Vec<String
         .or(pool.nodes.filter(|nodes| *nodes > 1))
         .unwrap_or(default.max_workers);
     let changed_number = |value: u32, default: u32| (value != default).then(|| value.to_string());
-    let changed_time = |ms: u64, default: u64| (ms != default).then(|| with_unit(ms, &TIME_UNITS));
-    let format_size = |bytes: u64| with_unit(bytes, &SIZE_UNITS);
+    let changed_time =
+        |ms: u64, default: u64| (ms != default).then(|| format_with_unit(ms, &TIME_UNITS));
+    let format_size = |bytes: u64| format_with_unit(bytes, &SIZE_UNITS);
     let nodes = if pool.has_nodes_of_options {
         None
     } else {
         pool.nodes
     };
     let values = [
-        ("max-workers", changed_number(pool.max_workers, default_max_workers)),
-        ("min-workers", changed_number(pool.min_workers, default.min_workers)),
+        (
+            "max-workers",
+            changed_number(pool.max_workers, default_max_workers),
+        ),
+        (
+            "min-workers",
+            changed_number(pool.min_workers, default.min_workers),
+        ),
         ("backlog", changed_number(pool.backlog, default.backlog)),
         ("nodes", nodes.map(|nodes| nodes.to_string())),
         (
@@ -31,12 +38,13 @@ pub fn pool_words(pool: &Definition, default_overlay: OverlayName) -> Vec<String
         ),
         (
             "time-limit",
-            pool.time_limit_ms.map(|ms| with_unit(ms, &TIME_UNITS)),
+            pool.time_limit_ms
+                .map(|ms| format_with_unit(ms, &TIME_UNITS)),
         ),
         (
             "idle-timeout",
             pool.has_own_idle_timeout()
-                .then(|| with_unit(pool.idle_ms, &TIME_UNITS)),
+                .then(|| format_with_unit(pool.idle_ms, &TIME_UNITS)),
         ),
         (
             "cores",
@@ -65,7 +73,8 @@ pub fn pool_words(pool: &Definition, default_overlay: OverlayName) -> Vec<String
 
 /// Returns the options that take no value or may be repeated, and the batch system's options.
 fn flags_and_lists(pool: &Definition, default_overlay: OverlayName) -> Vec<String> {
-    let mut arguments = Vec::from_iter(pool.features.iter().map(|name| format!("--feature={name}")));
+    let mut arguments =
+        Vec::from_iter(pool.features.iter().map(|name| format!("--feature={name}")));
     arguments.extend(
         pool.counted
             .iter()
@@ -122,7 +131,7 @@ pub fn pool_add_words(site: &str, pool: &Definition) -> Vec<String> {
 }
 
 /// Formats an amount without rounding, in the largest unit that divides it evenly.
-fn with_unit(amount: u64, units: &[(&str, u64)]) -> String {
+fn format_with_unit(amount: u64, units: &[(&str, u64)]) -> String {
     let unit = units.iter().find(|(_, size)| amount.is_multiple_of(*size));
     unit.map_or_else(
         || amount.to_string(),

@@ -56,8 +56,8 @@ impl GivenOptions {
         for first in command.get_arguments() {
             for second in command.get_arg_conflicts_with(first) {
                 for (given, other) in [(first, second), (second, first)] {
-                    if self.named.contains_key(&spelling(given)) {
-                        previous.named.remove(&spelling(other));
+                    if self.named.contains_key(&long_flag(given)) {
+                        previous.named.remove(&long_flag(other));
                     }
                 }
             }
@@ -107,7 +107,7 @@ impl FromArgMatches for GivenOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<GivenOptions, clap::Error> {
         let mut given = GivenOptions::default();
         for option in parser().get_arguments() {
-            let (id, name) = (option.get_id().as_str(), spelling(option));
+            let (id, name) = (option.get_id().as_str(), long_flag(option));
             if matches.value_source(id) != Some(ValueSource::CommandLine) {
                 continue;
             }
@@ -165,7 +165,7 @@ fn parser() -> Command {
     SiteOptions::augment_args(Command::new("muster site add").no_binary_name(true))
 }
 
-fn spelling(option: &Arg) -> String {
+fn long_flag(option: &Arg) -> String {
     format!("--{}", option.get_long().unwrap_or_default())
 }
 
@@ -179,11 +179,11 @@ mod tests {
     use crate::options::overlay::OverlayName;
     use crate::options::pool_words::pool_words;
 
-    fn given(line: &str) -> GivenOptions {
+    fn options_from(line: &str) -> GivenOptions {
         GivenOptions::from_words(line.split_whitespace().map(str::to_owned))
     }
 
-    fn define(options: &GivenOptions) -> Definition {
+    fn define_pool(options: &GivenOptions) -> Definition {
         let pool =
             options
                 .parse()
@@ -207,9 +207,9 @@ mod tests {
             "",
         ];
         for line in lines {
-            let pool = define(&given(line));
+            let pool = define_pool(&options_from(line));
             assert_eq!(
-                define(&GivenOptions::from_words(pool_words(
+                define_pool(&GivenOptions::from_words(pool_words(
                     &pool,
                     OverlayName::Auto
                 ))),
@@ -218,7 +218,7 @@ mod tests {
         }
         for option in PoolOptions::augment_args(Command::new(""))
             .get_arguments()
-            .map(spelling)
+            .map(long_flag)
         {
             assert!(
                 option == "--for-me" || lines.concat().contains(&option),
@@ -228,12 +228,12 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_keeps_the_options_that_it_does_not_give_or_contradict() {
-        let merged =
-            given("--cores=2 --memory=1G").or(given("--cores=8 --no-memory --gpus=1 -- -A bio"));
+    fn merge_keeps_previous_options_unless_overridden_or_conflicting() {
+        let merged = options_from("--cores=2 --memory=1G")
+            .or(options_from("--cores=8 --no-memory --gpus=1 -- -A bio"));
         assert_eq!(
-            define(&merged),
-            define(&given("--cores=2 --memory=1G --gpus=1 -- -A bio"))
+            define_pool(&merged),
+            define_pool(&options_from("--cores=2 --memory=1G --gpus=1 -- -A bio"))
         );
     }
 }

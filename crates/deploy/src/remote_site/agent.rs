@@ -124,28 +124,28 @@ fn serve(site: &Site) -> Result<(), FileError> {
     while let Some(request) = protocol::receive(&mut io::stdin().lock()) {
         responders.drain(..).for_each(Responder::stop);
         if let Err(error) = keys::check_name(site) {
-            answer(Err::<(), _>(error))?;
+            send_result(Err::<(), _>(error))?;
             continue;
         }
         match request {
-            Request::Repair(addresses) => answer(repair::at_site(site, &addresses)),
-            Request::Check(spec) => answer(check(site, &spec, &mut responders)),
+            Request::Repair(addresses) => send_result(repair::repair_local_site(site, &addresses)),
+            Request::Check(spec) => send_result(check(site, &spec, &mut responders)),
             Request::SetUp(spec, tokens) => send(
                 &join(site, &spec, &tokens)
                     .and_then(|joined| Ok([joined, set_up(site, &spec)?].concat())),
             ),
             Request::ListStandbys => {
-                answer(adopt_processes(site).and_then(|()| removal::list_standbys(site)))
+                send_result(adopt_processes(site).and_then(|()| removal::list_standbys(site)))
             }
-            Request::Drain => answer(removal::drain(site)),
-            Request::RemoveServices => answer(removal::remove_services(site)),
-            Request::RemoveRest => answer(removal::remove_rest(site)),
+            Request::Drain => send_result(removal::drain(site)),
+            Request::RemoveServices => send_result(removal::remove_services(site)),
+            Request::RemoveRest => send_result(removal::remove_rest(site)),
         }?;
     }
     Ok(())
 }
 
-fn answer(result: Result<impl Serialize, CommandError>) -> Result<(), FileError> {
+fn send_result(result: Result<impl Serialize, CommandError>) -> Result<(), FileError> {
     send(&result.map_err(Failure::from))
 }
 
@@ -263,12 +263,10 @@ fn set_up(site: &Site, spec: &Wanted) -> Result<Vec<Step>, CommandError> {
     }
     removal::cancel_drain(site)?;
     steps.extend(crate::cluster::reserves::set_default_rule(site)?);
-    steps.extend(
-        joined_site::plan(site, spec.pool, &spec.options)?.apply(
-            manager,
-            Some(project),
-            None,
-        )?,
-    );
+    steps.extend(joined_site::plan(site, spec.pool, &spec.options)?.apply(
+        manager,
+        Some(project),
+        None,
+    )?);
     Ok(steps)
 }

@@ -31,7 +31,7 @@ enum ScriptState {
 /// Logs in, installs the executable in `~/.local/bin` if necessary, and starts the agent of a site.
 pub fn agent(ssh: &Ssh, site: &str) -> Result<(Child, BufReader<ChildStdout>), SiteError> {
     let script = format!(
-        r#"{CHECK}; old=$HOME/.local/bin/muster; {INSTALL}; exec "$old" __site agent "$0""#
+        r#"{SCRIPT_HELPERS}; old=$HOME/.local/bin/muster; {INSTALL_SCRIPT}; exec "$old" __site agent "$0""#
     );
     notify(&Notice::LoggingIn {
         host: ssh.host.clone(),
@@ -43,7 +43,7 @@ pub fn agent(ssh: &Ssh, site: &str) -> Result<(Child, BufReader<ChildStdout>), S
 /// is a symbolic link to it. The account's own executable is never replaced.
 pub fn relay(ssh: &Ssh) -> Result<(), SiteError> {
     let script = format!(
-        r#"{CHECK}; old={RELAY}; fits "$old" || link "$HOME/.local/bin/muster" || link "$(command -v muster)" || true; {INSTALL}"#
+        r#"{SCRIPT_HELPERS}; old={RELAY_PATH}; fits "$old" || link "$HOME/.local/bin/muster" || link "$(command -v muster)" || true; {INSTALL_SCRIPT}"#
     );
     // Capture standard error in a file, because the shared ssh connection would keep a pipe open.
     // Password prompts still work, because they use the terminal.
@@ -61,7 +61,7 @@ pub fn relay(ssh: &Ssh) -> Result<(), SiteError> {
         .and_then(|()| file.read_to_string(&mut messages))
         .ok();
     Err(if matches!(error, SiteError::SessionEnded(_)) {
-        SiteError::of_ssh(&ssh.host, &messages)
+        SiteError::from_ssh_stderr(&ssh.host, &messages)
     } else {
         error
     })
@@ -83,7 +83,7 @@ pub fn agent_command(arguments: &[&str]) -> Vec<String> {
 
 /// Returns the command that starts an installed relay.
 pub fn relay_command() -> Vec<String> {
-    ["sh", "-c", &format!(r#"exec "{RELAY}" __site relay"#)]
+    ["sh", "-c", &format!(r#"exec "{RELAY_PATH}" __site relay"#)]
         .map(str::to_owned)
         .to_vec()
 }
@@ -130,14 +130,14 @@ pub(super) fn ssh_error(error: io::Error) -> SiteError {
     SiteError::Failed(format!("cannot run ssh: {error}"))
 }
 
-const RELAY: &str = "$HOME/.local/libexec/muster-relay";
+const RELAY_PATH: &str = "$HOME/.local/libexec/muster-relay";
 
 /// Defines the script's helper functions: `say` prints a `ScriptState`, `fits` checks an
 /// executable's release, and `link` links `$old` to a matching executable.
 ///
 /// The script's arguments are the CPU architecture, the executable's size in bytes, and the
 /// release.
-const CHECK: &str = concat!(
+const SCRIPT_HELPERS: &str = concat!(
     r#"set -e; release=$3; say() { echo; echo "muster-site-message \"$1\""; }; "#,
     r#"fits() { [ "$("$1" __site release 2> /dev/null < /dev/null)" = "$release" ]; }; "#,
     r#"link() { fits "$1" && mkdir -p "${old%/*}" && ln -sf "$1" "$old"; }"#
@@ -145,7 +145,7 @@ const CHECK: &str = concat!(
 
 /// Installs the executable at the path `$old`. An existing executable is replaced only if the new
 /// one runs.
-const INSTALL: &str = concat!(
+const INSTALL_SCRIPT: &str = concat!(
     r#"if fits "$old"; then :; elif [ "$(uname -sm)" = "Linux $1" ]; then "#,
     r#"mkdir -p "${old%/*}"; new=$old.new$$; clean() { rm -f "$new"; }; trap clean EXIT; say NeedsProgram; "#,
     r#"head -c "$2" > "$new"; [ "$(wc -c < "$new")" -eq "$2" ]; chmod 755 "$new"; "#,

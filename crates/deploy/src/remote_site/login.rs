@@ -32,11 +32,14 @@ pub fn print_environment() -> Result<ExitCode, CommandError> {
 /// to this process.
 pub fn apply_to(command: &mut Command) {
     let _waiting = Waiting::for_event("the login shell at the site");
-    let Some((mut variables, settings)) = ask_login_shell(Path::new(command.get_program())) else {
+    let Some((mut variables, settings)) = read_login_environment(Path::new(command.get_program()))
+    else {
         return notify(&Notice::NoLoginShell);
     };
     let original_variables = all_variables();
-    if let (Some(login_path), Some(original_path)) = (variables.get_mut("PATH"), original_variables.get("PATH")) {
+    if let (Some(login_path), Some(original_path)) =
+        (variables.get_mut("PATH"), original_variables.get("PATH"))
+    {
         *login_path = merge_paths(login_path, original_path);
     }
     // Earlier releases did not use a login shell. If a site already exists here, ignore the
@@ -49,14 +52,18 @@ pub fn apply_to(command: &mut Command) {
             "XDG_CONFIG_HOME",
         ] {
             variables.remove(name);
-            variables.extend(original_variables.get(name).map(|value| (name.to_owned(), value.clone())));
+            variables.extend(
+                original_variables
+                    .get(name)
+                    .map(|value| (name.to_owned(), value.clone())),
+            );
         }
     }
     settings.apply();
     command.env_clear().envs(variables);
 }
 
-fn ask_login_shell(program: &Path) -> Option<(Variables, ProcessSettings)> {
+fn read_login_environment(program: &Path) -> Option<(Variables, ProcessSettings)> {
     let shell = env::var("SHELL").unwrap_or_else(|_| "/bin/sh".to_owned());
     let line = format!(
         "exec {} __site environment",
@@ -90,7 +97,12 @@ fn merge_paths(login_path: &str, original_path: &str) -> String {
         Vec::from_iter(login_path.split(':')),
         Vec::from_iter(original_path.split(':')),
     );
-    let dropped = Vec::from_iter(original_path.iter().copied().filter(|dir| !merged.contains(dir)));
+    let dropped = Vec::from_iter(
+        original_path
+            .iter()
+            .copied()
+            .filter(|dir| !merged.contains(dir)),
+    );
     let first_common = merged
         .iter()
         .position(|dir| original_path.contains(dir))

@@ -44,7 +44,7 @@ impl Responder {
         let (local, number) = (udp.local_addr()?, super::random().to_le_bytes());
         let (stop, stop_receiver) = mpsc::sync_channel(1);
         let thread = spawn_thread(move || {
-            while stop_receiver.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            while stop_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 // Errors are ignored, because usually no request is pending.
                 tcp.accept()
                     .and_then(|(mut stream, _)| stream.write_all(&number))
@@ -75,7 +75,7 @@ impl Listening {
     pub fn is_reachable(&self) -> bool {
         let (sender, answers) = mpsc::sync_channel(1);
         for address in self.addresses.iter().filter_map(|text| text.parse().ok()) {
-            for probe in [ask_by_tcp, ask_by_udp] {
+            for probe in [probe_tcp, probe_udp] {
                 let sender = sender.clone();
                 spawn_thread(move || sender.send(probe(address).ok()));
             }
@@ -85,13 +85,13 @@ impl Listening {
     }
 }
 
-fn ask_by_tcp(address: SocketAddr) -> io::Result<[u8; 8]> {
+fn probe_tcp(address: SocketAddr) -> io::Result<[u8; 8]> {
     let (mut stream, mut answer) = (TcpStream::connect_timeout(&address, TIMEOUT)?, [0; 8]);
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.read_exact(&mut answer).map(|()| answer)
 }
 
-fn ask_by_udp(address: SocketAddr) -> io::Result<[u8; 8]> {
+fn probe_udp(address: SocketAddr) -> io::Result<[u8; 8]> {
     let (socket, mut answer) = (
         UdpSocket::bind(if address.is_ipv4() {
             "0.0.0.0:0"
@@ -108,5 +108,5 @@ fn ask_by_udp(address: SocketAddr) -> io::Result<[u8; 8]> {
     socket.recv(&mut answer).map(|_| answer)
 }
 
-const INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(5);

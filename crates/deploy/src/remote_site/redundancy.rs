@@ -88,7 +88,7 @@ pub struct Replicas(Vec<Replica>);
 struct Replica {
     member: Member,
     is_voter: bool,
-    answers: bool,
+    is_responding: bool,
 }
 
 impl Replicas {
@@ -115,7 +115,7 @@ impl Replicas {
                 client.close().await;
                 Replica {
                     is_voter: voters.contains(&member.node),
-                    answers: is_responding,
+                    is_responding,
                     member,
                 }
             });
@@ -128,7 +128,7 @@ impl Replicas {
         self.0
             .iter()
             .filter(|replica| replica.is_voter)
-            .map(|replica| (&replica.member, replica.answers))
+            .map(|replica| (&replica.member, replica.is_responding))
     }
 
     /// Returns whether `site` has a voting replica.
@@ -149,7 +149,7 @@ impl Replicas {
                 .filter(|replica| replica.member.peer.site != site),
         );
         let has_majority = |group: &[&Replica]| {
-            2 * group.iter().filter(|replica| replica.answers).count() > group.len()
+            2 * group.iter().filter(|replica| replica.is_responding).count() > group.len()
         };
         if !self.has_voter_at(site) || has_majority(&voters) && has_majority(&others) {
             return Ok(others.len());
@@ -157,7 +157,7 @@ impl Replicas {
         let unresponsive = Vec::from_iter(
             voters
                 .iter()
-                .filter(|replica| !replica.answers)
+                .filter(|replica| !replica.is_responding)
                 .map(|replica| replica.member.peer.to_string()),
         );
         let remedy = if unresponsive.is_empty() {

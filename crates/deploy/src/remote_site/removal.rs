@@ -52,7 +52,7 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
     Daemon::foreman(site)?
         .on_this_host()?
         .start_if_installed(manager)?;
-    for master in masters_of(site)? {
+    for master in standby_masters(site)? {
         let project = master.name.clone();
         if !master.has_argument("--standby") {
             return Err(SiteError::Failed(format!(
@@ -73,7 +73,7 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
 }
 
 /// Returns the masters that run with the key of the site's standby.
-fn masters_of(site: &Site) -> Result<Vec<Daemon>, CommandError> {
+fn standby_masters(site: &Site) -> Result<Vec<Daemon>, CommandError> {
     if !has_role(site, Role::Master) {
         return Ok(Vec::new());
     }
@@ -103,7 +103,7 @@ pub fn drain(site: &Site) -> Result<(), CommandError> {
     }
     let previous_order =
         StopOrder::read(&site.state_dir).filter(|order| order.state != SiteState::Leaving);
-    set_order(
+    write_stop_order(
         site,
         Some(&StopOrder {
             state: SiteState::Leaving,
@@ -112,7 +112,7 @@ pub fn drain(site: &Site) -> Result<(), CommandError> {
     )?;
     let result = wait_until_empty(site);
     if result.is_err() {
-        set_order(site, previous_order.as_ref())?;
+        write_stop_order(site, previous_order.as_ref())?;
     }
     result
 }
@@ -120,12 +120,12 @@ pub fn drain(site: &Site) -> Result<(), CommandError> {
 /// Lets a site start tasks again after its removal was interrupted.
 pub fn cancel_drain(site: &Site) -> Result<(), FileError> {
     match StopOrder::read(&site.state_dir) {
-        Some(order) if order.state == SiteState::Leaving => set_order(site, None),
+        Some(order) if order.state == SiteState::Leaving => write_stop_order(site, None),
         Some(_) | None => Ok(()),
     }
 }
 
-fn set_order(site: &Site, order: Option<&StopOrder>) -> Result<(), FileError> {
+fn write_stop_order(site: &Site, order: Option<&StopOrder>) -> Result<(), FileError> {
     StopOrder::write(order, &site.state_dir)
         .map_err(|source| FileError::new(&site.state_dir, source))
 }
@@ -143,8 +143,8 @@ fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
     let clock = Clock::start();
     let (mut unblocked_at, mut next_message) = (clock.now(), clock.now());
     loop {
-        thread::sleep(INTERVAL);
-        let message = match progress(site) {
+        thread::sleep(POLL_INTERVAL);
+        let message = match check_progress(site) {
             Some(Progress::Empty) => return Ok(()),
             Some(Progress::Waiting(event)) => {
                 unblocked_at = clock.now();
@@ -168,7 +168,7 @@ fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
     }
 }
 
-fn progress(site: &Site) -> Option<Progress> {
+fn check_progress(site: &Site) -> Option<Progress> {
     // Read the status before the spool. A finishing task moves from the status to the spool, so the
     // opposite order could miss it.
     let (status, spool) = (foreman_status(site)?, read_spool(&site.state_dir)?);
@@ -199,7 +199,10 @@ fn progress(site: &Site) -> Option<Progress> {
             "the site {} is connected through it",
             child_site.peer.site
         ))
-    } else if let Some(project) = projects.iter().find(|project| !is_master_connected(project)) {
+    } else if let Some(project) = projects
+        .iter()
+        .find(|project| !is_master_connected(project))
+    {
         Progress::Blocked(format!(
             "it has results of the project {project}, whose master is not connected: start that master"
         ))
@@ -245,7 +248,7 @@ pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
     if !data.is_empty() {
         steps.push(Step::DataLeft(data));
     }
-    for daemon in [foreman].into_iter().chain(masters_of(site)?) {
+    for daemon in [foreman].into_iter().chain(standby_masters(site)?) {
         daemon.uninstall()?;
         // Delete the certificate, because the site gets a new key if it is added again.
         private_file::remove(&daemon.state_dir.join("identity.pem"))?;
@@ -276,7 +279,8 @@ pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
     let roles = account::roles();
     if let Some(identity) = site_keys::selected() {
         if identity.dir().exists() {
-            fs::remove_dir_all(identity.dir()).map_err(|source| FileError::new(identity.dir(), source))?;
+            fs::remove_dir_all(identity.dir())
+                .map_err(|source| FileError::new(identity.dir(), source))?;
         }
         private_file::remove(&identity.description_file())?;
     } else if !roles.is_empty()
@@ -294,7 +298,7 @@ pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
 
 /// How often to check a drain's progress. It exceeds the two seconds at which a foreman rereads its
 /// `StopOrder`.
-const INTERVAL: Duration = Duration::from_millis(2_500);
+const POLL_INTERVAL: Duration = Duration::from_millis(2_500);
 const MESSAGE_INTERVAL: Span = Span::secs(30);
 /// How long a drain may stay blocked. This is enough for a newly started foreman to reach its
 /// masters.

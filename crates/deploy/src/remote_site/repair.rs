@@ -60,7 +60,7 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
     results.extend(std::iter::from_fn(|| {
         receiver.recv_timeout(SESSION_TIMEOUT).ok()
     }));
-    let connected = wait_for_links(location, &results);
+    let connected = wait_for_sites(location, &results);
     let describe = |(site, result): (String, Result<Repaired, String>)| {
         let problem = match (result, connected.contains(&site)) {
             (Ok(Repaired::Started), true) => return Some(Step::SiteStarted(site)),
@@ -101,7 +101,7 @@ fn repair(
 
 /// Waits for the sites that are expected to connect, and returns the sites that have reached the
 /// master.
-fn wait_for_links(
+fn wait_for_sites(
     location: &MasterLocation,
     results: &BTreeMap<String, Result<Repaired, String>>,
 ) -> BTreeSet<String> {
@@ -132,7 +132,10 @@ fn wait_for_links(
 
 /// Runs at the site: updates the saved addresses of the masters and catalog, and starts the site's
 /// services.
-pub(super) fn at_site(site: &Site, current: &CurrentAddresses) -> Result<Repaired, CommandError> {
+pub(super) fn repair_local_site(
+    site: &Site,
+    current: &CurrentAddresses,
+) -> Result<Repaired, CommandError> {
     super::keys::check_federation(site, &current.federation)?;
     if let Some(host) = joined::host(None).filter(|host| {
         host.route().is_none() && host.credentials.federation() == current.federation

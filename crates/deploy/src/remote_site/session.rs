@@ -28,7 +28,7 @@ impl Session {
             ssh: child,
             replies,
         };
-        protocol::receive::<Hello>(&mut session.replies).ok_or_else(|| session.ended())?;
+        protocol::receive::<Hello>(&mut session.replies).ok_or_else(|| session.ended_error())?;
         Ok(session)
     }
 
@@ -56,7 +56,7 @@ impl Session {
             )),
             None => {
                 drop(session);
-                Err(SiteError::of_ssh(
+                Err(SiteError::from_ssh_stderr(
                     &ssh.host,
                     &String::from_utf8_lossy(&fs::read(&stderr_file).unwrap_or_default()),
                 ))
@@ -67,9 +67,9 @@ impl Session {
     /// Sends a request, and returns the agent's answer.
     pub fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, SiteError> {
         protocol::send(self.ssh.stdin.as_mut().expect("it is piped"), request)
-            .map_err(|_| self.ended())?;
+            .map_err(|_| self.ended_error())?;
         let answer: Result<T, Failure> =
-            protocol::receive(&mut self.replies).ok_or_else(|| self.ended())?;
+            protocol::receive(&mut self.replies).ok_or_else(|| self.ended_error())?;
         let host = &self.host;
         answer.map_err(|failure| SiteError::Failed(match failure {
             Failure::Other(text) => format!("at {host}: {text}"),
@@ -80,7 +80,7 @@ impl Session {
         }))
     }
 
-    fn ended(&self) -> SiteError {
+    fn ended_error(&self) -> SiteError {
         SiteError::SessionEnded(self.host.clone())
     }
 }

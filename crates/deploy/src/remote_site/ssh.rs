@@ -137,7 +137,7 @@ impl Ssh {
                     .line()
                     .options(&["ExitOnForwardFailure=no"])
                     .args(["-R", &argument]);
-                self.messages_of(line)?.contains(&format!(
+                self.capture_stderr(line)?.contains(&format!(
                     "forwarding failed for listen port {}",
                     forward.far_port
                 ))
@@ -151,7 +151,8 @@ impl Ssh {
 
     /// Returns whether the host's sshd refuses to forward a connection to an open loopback port.
     pub fn forbids_local_forwarding(&self, port: u16) -> io::Result<bool> {
-        let messages = self.messages_of(self.line().args(["-W", &format!("127.0.0.1:{port}")]))?;
+        let messages =
+            self.capture_stderr(self.line().args(["-W", &format!("127.0.0.1:{port}")]))?;
         Ok(messages.contains("administratively prohibited")
             || messages.contains("Stdio forwarding request failed"))
     }
@@ -190,7 +191,7 @@ impl Ssh {
             .is_ok_and(|output| output.status.success())
     }
 
-    fn messages_of(&self, line: SshLine) -> io::Result<String> {
+    fn capture_stderr(&self, line: SshLine) -> io::Result<String> {
         let output = self
             .without_prompts(line, &["true".to_owned()])?
             .stdin(Stdio::null())
@@ -306,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_failures_before_the_login_count_as_harmless() {
+    fn failures_are_classified_as_network_login_or_unknown() {
         let jump = "me@jump: Permission denied (password).\nkex_exchange_identification: Connection closed by remote host";
         for (messages, failure) in [
             (

@@ -16,7 +16,7 @@ pub fn is_available() -> bool {
 
 /// Adds a service's lines to the crontab, replacing its previous lines.
 pub fn install(definition: &ServiceDefinition) -> Result<(), CommandError> {
-    write(&(without(&read()?, definition) + &lines(definition)))
+    write(&(remove_service_lines(&read()?, definition) + &service_lines(definition)))
 }
 
 /// Removes the lines of a service, if there are any.
@@ -25,7 +25,7 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
         return Ok(());
     }
     let before = read()?;
-    let after = without(&before, definition);
+    let after = remove_service_lines(&before, definition);
     if after == before {
         Ok(())
     } else {
@@ -35,24 +35,24 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
 
 /// Returns the crontab lines that start a service at boot, and every five minutes in case it has
 /// exited.
-fn lines(definition: &ServiceDefinition) -> String {
+fn service_lines(definition: &ServiceDefinition) -> String {
     let program = definition.program().to_string_lossy().into_owned();
     let arguments = Vec::from_iter([program].into_iter().chain(definition.start_words()));
     let log = [definition.log().to_string_lossy().into_owned()];
     let command = format!("{} >> {} 2>&1", quote_line(&arguments), quote_line(&log));
     // Escape percent signs, because cron treats one as the end of the command.
     let command = command.replace('%', "\\%");
-    let mark = mark(definition);
+    let mark = marker_comment(definition);
     format!("@reboot {command}{mark}\n*/5 * * * * {command}{mark}\n")
 }
 
 /// Returns the trailing shell comment that identifies a service's crontab lines.
-fn mark(definition: &ServiceDefinition) -> String {
+fn marker_comment(definition: &ServiceDefinition) -> String {
     format!(" # {}", definition.name())
 }
 
-fn without(table: &str, definition: &ServiceDefinition) -> String {
-    let mark = mark(definition);
+fn remove_service_lines(table: &str, definition: &ServiceDefinition) -> String {
+    let mark = marker_comment(definition);
     let other_lines = table.lines().filter(|line| !line.ends_with(&mark));
     other_lines.map(|line| format!("{line}\n")).collect()
 }
@@ -67,7 +67,7 @@ fn read() -> Result<String, CommandError> {
         .output()
         .map_err(DaemonError::System)?;
     if !String::from_utf8_lossy(&output.stderr).contains("no crontab") {
-        super::check(Ok(output.status), &command)?;
+        super::check_status(Ok(output.status), &command)?;
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -81,5 +81,5 @@ fn write(table: &str) -> Result<(), CommandError> {
         .take()
         .map(|mut input| input.write_all(table.as_bytes()));
     write_result.transpose().map_err(DaemonError::System)?;
-    super::check(process.wait(), &command)
+    super::check_status(process.wait(), &command)
 }

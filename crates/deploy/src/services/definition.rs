@@ -58,7 +58,7 @@ impl ServiceDefinition {
             environment,
             settings: Some(ProcessSettings::current()),
             host: Some(this_host()),
-            place: services()?.join(name),
+            place: services_dir()?.join(name),
         })
     }
 
@@ -183,11 +183,11 @@ impl ServiceDefinition {
         }
     }
 
-    /// Waits up to `END_TIMEOUT` for the service's process `pid` to exit. Returns whether it did.
+    /// Waits up to `EXIT_TIMEOUT` for the service's process `pid` to exit. Returns whether it did.
     pub fn wait_for_end(&self, pid: u32) -> Result<bool, CommandError> {
         let mut waited = Duration::ZERO;
         while self.whereabouts()? == ServiceLocation::Process(pid) {
-            if waited >= END_TIMEOUT {
+            if waited >= EXIT_TIMEOUT {
                 return Ok(false);
             }
             thread::sleep(LOCK_INTERVAL);
@@ -247,7 +247,7 @@ impl ServiceDefinition {
             Err(LockError::Held { .. }) => Ok(ServiceLocation::Elsewhere(
                 "another host or container of this name".to_owned(),
             )),
-            Err(source) => Err(self.locked(source)),
+            Err(source) => Err(self.lock_error(source)),
         }
     }
 
@@ -286,7 +286,7 @@ impl ServiceDefinition {
                     thread::sleep(LOCK_INTERVAL);
                 }
                 Err(LockError::Held { .. }) => std::process::exit(0),
-                Err(source) => return self.locked(source),
+                Err(source) => return self.lock_error(source),
             }
         };
         // The service may have been removed while this process waited for the lock.
@@ -353,7 +353,7 @@ impl ServiceDefinition {
         command
     }
 
-    fn locked(&self, source: LockError) -> CommandError {
+    fn lock_error(&self, source: LockError) -> CommandError {
         let path = self.place.clone();
         DaemonError::Locked { path, source }.into()
     }
@@ -381,13 +381,15 @@ pub fn this_host() -> String {
 /// Reads the definition of a service in `dir`, or else in the state directory.
 pub fn open(name: &str, dir: Option<&Path>) -> Result<ServiceDefinition, CommandError> {
     let definitions = all(dir)?;
-    let found = definitions.into_iter().find(|definition| definition.name == name);
+    let found = definitions
+        .into_iter()
+        .find(|definition| definition.name == name);
     Ok(found.ok_or_else(|| UnknownService(name.to_owned()))?)
 }
 
 /// Reads the definitions of all services, sorted by name.
 pub fn all(dir: Option<&Path>) -> Result<Vec<ServiceDefinition>, CommandError> {
-    let entries = fs::read_dir(dir.map_or_else(services, |dir| Ok(dir.to_owned()))?);
+    let entries = fs::read_dir(dir.map_or_else(services_dir, |dir| Ok(dir.to_owned()))?);
     let mut service_paths: Vec<PathBuf> = entries
         .into_iter()
         .flatten()
@@ -418,7 +420,7 @@ pub fn of_current_keys() -> Result<Vec<ServiceDefinition>, CommandError> {
         .collect())
 }
 
-fn services() -> Result<PathBuf, dirs::NoHome> {
+fn services_dir() -> Result<PathBuf, dirs::NoHome> {
     let services = dirs::state()?.join("services");
     Ok(std::path::absolute(&services).unwrap_or(services))
 }
@@ -459,4 +461,4 @@ impl Diagnostic for OtherHost {
 const LOCK_ATTEMPTS: u32 = 10;
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a daemon to exit. Daemons exit within ten seconds of SIGTERM.
-const END_TIMEOUT: Duration = Duration::from_secs(11);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(11);

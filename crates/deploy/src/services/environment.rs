@@ -89,7 +89,7 @@ pub fn all_variables() -> Variables {
 /// Returns the variables to save in a service's definition.
 pub fn stored_variables() -> Variables {
     let (mut variables, unstored) = (all_variables(), unstored_variables());
-    variables.retain(|name, _| !is_of_session(name) && !unstored.contains_key(name));
+    variables.retain(|name, _| !is_session_variable(name) && !unstored.contains_key(name));
     variables
 }
 
@@ -105,7 +105,7 @@ pub fn unstored_variables() -> Variables {
 /// Returns the variables of this process that look like secrets.
 pub fn secrets() -> Variables {
     let mut variables = all_variables();
-    variables.retain(|name, value| !is_of_session(name) && is_secret(name, value));
+    variables.retain(|name, value| !is_session_variable(name) && is_secret(name, value));
     variables
 }
 
@@ -126,13 +126,14 @@ pub fn lacks_secrets(pid: u32) -> bool {
 /// Returns the variables that change with each login.
 pub fn of_login(variables: &Variables) -> Variables {
     let mut variables = variables.clone();
-    variables.retain(|name, _| OF_EACH_LOGIN.contains(&name.as_str()));
+    variables.retain(|name, _| PER_LOGIN_VARIABLES.contains(&name.as_str()));
     variables
 }
 
 /// Returns whether two environments are equal, ignoring variables that change with each login.
 pub fn are_alike(first: &Variables, second: &Variables) -> bool {
-    let is_compared = |variable: &(&String, &String)| !OF_EACH_LOGIN.contains(&variable.0.as_str());
+    let is_compared =
+        |variable: &(&String, &String)| !PER_LOGIN_VARIABLES.contains(&variable.0.as_str());
     first
         .iter()
         .filter(is_compared)
@@ -140,7 +141,7 @@ pub fn are_alike(first: &Variables, second: &Variables) -> bool {
 }
 
 /// Returns whether a variable describes a terminal or a login session, which a service outlives.
-fn is_of_session(name: &str) -> bool {
+fn is_session_variable(name: &str) -> bool {
     SESSION_NAMES.split(' ').any(|candidate| name == candidate)
         || SESSION_PREFIXES
             .split(' ')
@@ -153,7 +154,7 @@ const SESSION_NAMES: &str = "_ PWD OLDPWD SHLVL TERM COLORTERM COLUMNS LINES DIS
 const SESSION_PREFIXES: &str = "XDG_SESSION_ TMUX TERM_ VSCODE_ GNOME_TERMINAL_ KONSOLE_ STARSHIP_";
 /// Variables that change with each login. They are saved because pools and tunnels need them, but a
 /// changed value does not restart the service.
-const OF_EACH_LOGIN: [&str; 2] = ["SSH_AUTH_SOCK", "KRB5CCNAME"];
+const PER_LOGIN_VARIABLES: [&str; 2] = ["SSH_AUTH_SOCK", "KRB5CCNAME"];
 const LIMITS: [(&str, Resource); 10] = [
     ("as", Resource::As),
     ("core", Resource::Core),

@@ -60,7 +60,7 @@ impl Launch {
         }
     }
 
-    fn is_other_program(&self) -> bool {
+    fn uses_different_executable(&self) -> bool {
         std::env::current_exe().is_ok_and(|current_exe| current_exe != self.definition.program())
     }
 
@@ -68,17 +68,20 @@ impl Launch {
     /// Returns its address.
     pub fn wait_until_ready(&mut self) -> Result<String, CommandError> {
         let (definition, clock) = (self.definition.clone(), Clock::start());
-        let is_other_program = self.is_other_program();
+        let is_other_program = self.uses_different_executable();
         let started = clock.now();
         self.wait(|| {
             let Some(address) = definition.ready_address() else {
                 // Earlier releases do not report readiness, so treat a different executable as
                 // ready once it has run for `SPAWN_TIMEOUT`.
-                let is_running = matches!(definition.whereabouts(), Ok(ServiceLocation::Process(_)));
-                return (is_other_program && is_running && clock.now().since(started) > SPAWN_TIMEOUT)
+                let is_running =
+                    matches!(definition.whereabouts(), Ok(ServiceLocation::Process(_)));
+                return (is_other_program
+                    && is_running
+                    && clock.now().since(started) > SPAWN_TIMEOUT)
                     .then(String::new);
             };
-            thread::sleep(SETTLE);
+            thread::sleep(SETTLE_TIME);
             definition
                 .ready_address()
                 .filter(|current| *current == address)
@@ -87,7 +90,7 @@ impl Launch {
 
     /// Calls `check` until it returns a value. Fails if the service exits or times out first.
     fn wait<T>(&mut self, check: impl Fn() -> Option<T>) -> Result<T, CommandError> {
-        if self.is_other_program() {
+        if self.uses_different_executable() {
             notify(&Notice::OtherBuild {
                 service: self.definition.name().to_owned(),
                 program: self.definition.program().display().to_string(),
@@ -114,7 +117,7 @@ impl Launch {
                 let (service, log) = (self.definition.name().to_owned(), self.describe_log());
                 return Err(NotReady { service, log }.into());
             }
-            thread::sleep(INTERVAL);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -150,9 +153,9 @@ impl Diagnostic for NotReady {
     }
 }
 
-const INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a daemon must stay up after reporting ready, because the catalog may still reject it.
-const SETTLE: Duration = Duration::from_millis(300);
+const SETTLE_TIME: Duration = Duration::from_millis(300);
 /// How long a service may have no process before its launch is considered failed.
 const SPAWN_TIMEOUT: Span = Span::secs(10);
 /// How long to wait for readiness. It is long because a master may have a large journal to replay.

@@ -21,7 +21,8 @@ pub fn is_available() -> bool {
 pub fn enable(definition: &ServiceDefinition) -> Result<(), CommandError> {
     let path = unit_path(definition)?;
     let parent = path.parent().unwrap_or(&path);
-    let write_result = fs::create_dir_all(parent).and_then(|()| fs::write(&path, unit(definition)));
+    let write_result =
+        fs::create_dir_all(parent).and_then(|()| fs::write(&path, render_unit(definition)));
     write_result.map_err(|source| FileError::new(&path, source))?;
     run(&["daemon-reload"])?;
     run(&["enable", "--quiet", definition.name()])
@@ -72,12 +73,13 @@ fn loginctl(arguments: &[&str]) -> Command {
 /// `ConditionHost` is needed because every host that shares the home directory reads the unit.
 /// `KillMode=process` lets local workers outlive their foreman, and `OOMPolicy=continue` keeps the
 /// service running when the OOM killer kills a task.
-fn unit(definition: &ServiceDefinition) -> String {
+fn render_unit(definition: &ServiceDefinition) -> String {
     // Escape `%`, `$` and backslashes, which systemd would otherwise interpret.
     let quote = |argument: String| {
         format!(
             "\"{}\"",
-            argument.replace('\\', "\\\\")
+            argument
+                .replace('\\', "\\\\")
                 .replace('"', "\\\"")
                 .replace('%', "%%")
                 .replace('$', "$$")
@@ -114,5 +116,5 @@ fn systemctl(arguments: &[&str]) -> Command {
 }
 
 fn run(arguments: &[&str]) -> Result<(), CommandError> {
-    super::succeed(systemctl(arguments))
+    super::run_checked(systemctl(arguments))
 }

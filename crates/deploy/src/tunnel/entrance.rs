@@ -50,7 +50,7 @@ impl Entrance {
         let (mut tasks, permits) = (Tasks::new(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             let Ok((socket, _)) = self.listener.accept().await else {
-                sleep(ERROR_PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             socket.set_nodelay(true).ok();
@@ -79,4 +79,4 @@ impl Drop for Entrance {
 /// Maximum number of concurrent connections. Each uses up to three file descriptors, and the usual
 /// limit is 1024.
 const CONNECTIONS_MAX: usize = 300;
-const ERROR_PAUSE: Duration = Duration::from_millis(500);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -36,7 +36,7 @@ pub struct Start {
 pub fn run_at_site(keys: &Path, repair: impl FnOnce() + Send) -> io::Result<()> {
     let runtime = runtime().map_err(io::Error::other)?;
     let entrance = runtime.block_on(Entrance::for_keys(keys))?;
-    let ((pipes, start), (opener, requests)) = (greet(0)?, Opener::new());
+    let ((pipes, start), (opener, requests)) = (handshake(0)?, Opener::new());
     let forward = |socket| {
         let opener = opener.clone();
         async move { splice(opener.open().await?, socket).await }
@@ -60,7 +60,7 @@ pub fn run_relay() -> io::Result<()> {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let probe_port = listener.local_addr()?.port();
     spawn_thread(move || drop(listener.accept()));
-    let (pipes, _) = greet(probe_port)?;
+    let (pipes, _) = handshake(probe_port)?;
     runtime()
         .map_err(io::Error::other)?
         .block_on(pipes.accept_streams(|mut stream| async move {
@@ -88,7 +88,7 @@ pub fn hold_port_forward(port: u16) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn greet(probe_port: u16) -> io::Result<(Pipes, Start)> {
+fn handshake(probe_port: u16) -> io::Result<(Pipes, Start)> {
     let mut input = File::from(rustix::stdio::stdin().try_clone_to_owned()?);
     let mut output = File::from(rustix::stdio::stdout().try_clone_to_owned()?);
     // Redirect the standard streams, so that child processes such as `crontab` cannot read from or

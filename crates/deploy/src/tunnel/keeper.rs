@@ -135,7 +135,7 @@ pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
     };
     keeper.state.cancel_forward(&keeper.ssh);
     service_dir::announce(&args.host);
-    let mut backoff = PAUSE_MIN;
+    let mut backoff = BACKOFF_MIN;
     loop {
         // Even after failed logins it is safe to use an open shared connection, because that needs
         // no new login.
@@ -143,10 +143,10 @@ pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
             && (!keeper.state.needs_login() || keeper.ssh.is_logged_in())
             && keeper.connect()?
         {
-            backoff = PAUSE_MIN;
+            backoff = BACKOFF_MIN;
         }
         thread::sleep(backoff);
-        backoff = (2 * backoff).min(PAUSE_MAX);
+        backoff = (2 * backoff).min(BACKOFF_MAX);
     }
 }
 
@@ -181,7 +181,7 @@ impl Keeper<'_> {
             SshFailure::Login if !was_open => self.state.failed_logins = FAILED_LOGINS_MAX,
             SshFailure::Network | SshFailure::Login | SshFailure::Unknown => {}
         }
-        self.record()?;
+        self.save_and_log_state()?;
         Ok(was_open)
     }
 
@@ -196,7 +196,9 @@ impl Keeper<'_> {
                 install::agent_command(&[name, &format!("--tunnel-port={}", forward.far_port)])
             }
         };
-        let mut command = self.ssh.unattended(self.state.forward.as_deref(), &remote_command)?;
+        let mut command = self
+            .ssh
+            .unattended(self.state.forward.as_deref(), &remote_command)?;
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -288,11 +290,11 @@ impl Keeper<'_> {
             forward: self.state.forward.take(),
             ..TunnelState::default()
         };
-        self.record().map_err(io::Error::other)
+        self.save_and_log_state().map_err(io::Error::other)
     }
 
     /// Saves the state, and adds a line to the service's log.
-    fn record(&self) -> Result<(), FileError> {
+    fn save_and_log_state(&self) -> Result<(), FileError> {
         eprintln!(
             "{} {}",
             jiff::ZonedDateTime::now().strftime("%Y-%m-%d %H:%M"),
@@ -306,5 +308,5 @@ const STATE_FILE: &str = "tunnel.json";
 /// The number of possibly failed logins after which the keeper gives up, because computing centres
 /// lock accounts after three or more failures. An explicit rejection reaches the limit at once.
 const FAILED_LOGINS_MAX: u32 = 2;
-const PAUSE_MIN: Duration = Duration::from_secs(2);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);

@@ -52,7 +52,9 @@ impl Pipes {
                 {
                     pending_request = request;
                 }
-                let Some(sender) = pending_request.take() else { break };
+                let Some(sender) = pending_request.take() else {
+                    break;
+                };
                 match connection.poll_new_outbound(context)? {
                     Poll::Ready(stream) => drop(sender.send(stream.compat())),
                     Poll::Pending => {

@@ -62,7 +62,7 @@ pub fn join_through(
         })
     };
     let attempt = || {
-        save(keys, settings(invitation, Vec::new()))?;
+        save_route(keys, settings(invitation, Vec::new()))?;
         if let Some(host) = host {
             log_in(keys, host)?;
         }
@@ -72,13 +72,13 @@ pub fn join_through(
         // contents aside.
         port.map(|port| private_file::write(&route::port_file(keys), &port))
             .transpose()?;
-        save(keys, settings(&[], Vec::new()))?;
-        save(keys, settings(&[], joined::projects(Some(keys))))?;
+        save_route(keys, settings(&[], Vec::new()))?;
+        save_route(keys, settings(&[], joined::projects(Some(keys))))?;
         Ok(joined)
     };
     let joined = attempt();
     if joined.is_err() {
-        save(keys, previous)?;
+        save_route(keys, previous)?;
     }
     if (joined.is_err() || host.is_none())
         && let Some(service) = services::find_here(&service_name(keys))?
@@ -105,7 +105,7 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
         return Ok(());
     }
     let (service, can_prompt) = (
-        service(keys, host)?,
+        define_service(keys, host)?,
         File::open("/dev/tty").is_ok()
             || env::var_os("SSH_ASKPASS_REQUIRE").is_some_and(|value| value != "never"),
     );
@@ -136,13 +136,13 @@ fn log_in(keys: &Path, host: &str) -> Result<(), CommandError> {
         return Err(error.into());
     }
     private_file::remove(&keys.join(REJECTED_FILE))?;
-    let service = service(keys, host)?;
+    let service = define_service(keys, host)?;
     super::restart(Manager::None, &service, &TunnelState::default())?;
     super::wait_until_open(&service)?;
     Ok(())
 }
 
-fn save(keys: &Path, settings: Option<RouteSettings>) -> Result<(), FileError> {
+fn save_route(keys: &Path, settings: Option<RouteSettings>) -> Result<(), FileError> {
     let path = route::settings_file(keys);
     match settings {
         Some(settings) => private_file::write(&path, &settings),
@@ -150,7 +150,7 @@ fn save(keys: &Path, settings: Option<RouteSettings>) -> Result<(), FileError> {
     }
 }
 
-fn service(keys: &Path, host: &str) -> Result<ServiceDefinition, CommandError> {
+fn define_service(keys: &Path, host: &str) -> Result<ServiceDefinition, CommandError> {
     let (name, keys) = (
         service_name(keys),
         std::path::absolute(keys).map_err(DaemonError::System)?,
@@ -181,7 +181,7 @@ fn service_name(keys: &Path) -> String {
 /// Serves the person's commands until the session ends.
 pub(super) async fn serve(pipes: Pipes, entrance: &Entrance, keys: &Path) -> io::Result<()> {
     let (opener, requests) = Opener::new();
-    *session() = Some((opener, Tasks::new()));
+    *lock_session() = Some((opener, Tasks::new()));
     route::set_relay(|address| Box::pin(connect_through_relay(address)));
     let resolver = Resolver::new(Source::Person(keys.to_owned()));
     tokio::select! {
@@ -193,7 +193,7 @@ pub(super) async fn serve(pipes: Pipes, entrance: &Entrance, keys: &Path) -> io:
 /// Connects to `address` through the relay. The stream is bridged to a loopback socket pair,
 /// because the transport needs a real TCP socket.
 async fn connect_through_relay(address: SocketAddr) -> io::Result<TcpStream> {
-    let opener = session()
+    let opener = lock_session()
         .as_ref()
         .map(|(opener, _)| opener.clone())
         .ok_or(io::ErrorKind::NotConnected)?;
@@ -208,7 +208,7 @@ async fn connect_through_relay(address: SocketAddr) -> io::Result<TcpStream> {
             "another process has connected to the socket pair",
         ));
     }
-    if let Some((_, tasks)) = &mut *session() {
+    if let Some((_, tasks)) = &mut *lock_session() {
         tasks.spawn("relayed connection", async {
             drop(splice(stream, inner).await)
         });
@@ -217,7 +217,7 @@ async fn connect_through_relay(address: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Locks the current ssh session, and the async tasks that forward its connections.
-fn session() -> MutexGuard<'static, Option<(Opener, Tasks)>> {
+fn lock_session() -> MutexGuard<'static, Option<(Opener, Tasks)>> {
     static SESSION: Mutex<Option<(Opener, Tasks)>> = Mutex::new(None);
     SESSION.lock().unwrap_or_else(PoisonError::into_inner)
 }

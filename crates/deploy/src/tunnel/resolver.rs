@@ -35,7 +35,7 @@ pub struct Resolver {
     source: Arc<Source>,
     known: watch::Sender<Arc<KnownDaemons>>,
     /// Held while `read_files` refreshes the snapshot, so that only one read runs at a time.
-    reading: Arc<tokio::sync::Mutex<()>>,
+    read_lock: Arc<tokio::sync::Mutex<()>>,
     clock: Clock,
     state: Mutex<ResolverState>,
 }
@@ -62,7 +62,7 @@ impl Resolver {
         Arc::new(Resolver {
             source: Arc::new(source),
             known: watch::Sender::default(),
-            reading: Arc::default(),
+            read_lock: Arc::default(),
             clock: Clock::start(),
             state: Mutex::default(),
         })
@@ -99,7 +99,7 @@ impl Resolver {
             // identify a daemon.
 
             let addresses = with_loopback(vec![self.known().invitation.get(*index)?.clone()]);
-            for address in self.in_order(&addresses).await {
+            for address in self.resolve_failed_last(&addresses).await {
                 if let Some(socket) = self.open(address).await {
                     return Some(socket);
                 }
@@ -108,7 +108,7 @@ impl Resolver {
         }
         self.watch_catalog().await;
         let mut sources = [
-            self.registered(destination),
+            self.addresses_from_catalog(destination),
             self.known().local(destination),
             self.known().given(destination),
         ];
@@ -118,7 +118,7 @@ impl Resolver {
             sources.rotate_left(1);
         }
         for addresses in sources {
-            for address in self.in_order(&addresses).await {
+            for address in self.resolve_failed_last(&addresses).await {
                 if self
                     .identify(address)
                     .await
@@ -138,7 +138,12 @@ impl Resolver {
         self.read_files().await;
         self.watch_catalog().await;
         let (any_daemon, mut address) = (&Destination::Authority, None);
-        for text in [self.registered(any_daemon), self.known().given(any_daemon)].concat() {
+        for text in [
+            self.addresses_from_catalog(any_daemon),
+            self.known().given(any_daemon),
+        ]
+        .concat()
+        {
             if resolve(&[text]).await.contains(&requested) {
                 address = Some(requested);
             }
@@ -170,7 +175,7 @@ impl Resolver {
         if names.is_empty() {
             addresses.extend(self.known().given(&Destination::Authority));
         }
-        for address in self.in_order(&addresses).await {
+        for address in self.resolve_failed_last(&addresses).await {
             let should_skip = !names.is_empty()
                 && !address.ip().is_loopback()
                 && self.state().failed.contains(&address);
@@ -185,7 +190,7 @@ impl Resolver {
     }
 
     /// Returns the addresses that the catalog had for a destination when it last answered.
-    fn registered(&self, destination: &Destination) -> Vec<String> {
+    fn addresses_from_catalog(&self, destination: &Destination) -> Vec<String> {
         let (state, mut addresses) = (self.state(), Vec::new());
         for items in state
             .catalog
@@ -230,14 +235,15 @@ impl Resolver {
             let watch = state.catalog.as_ref()?;
             (watch.projects.clone(), watch.since)
         };
-        let remaining = FIRST_ANSWER_TIMEOUT.checked_sub(Duration::from_micros(now.since(since).0))?;
+        let remaining =
+            FIRST_ANSWER_TIMEOUT.checked_sub(Duration::from_micros(now.since(since).0))?;
         timeout(remaining, projects.wait_for(Option::is_some))
             .await
             .ok()
             .map(drop)
     }
 
-    async fn in_order(&self, texts: &[String]) -> Vec<SocketAddr> {
+    async fn resolve_failed_last(&self, texts: &[String]) -> Vec<SocketAddr> {
         let mut addresses = resolve(texts).await;
         let state = self.state();
         addresses.sort_by_key(|address| state.failed.contains(address));
@@ -288,7 +294,7 @@ impl Resolver {
     async fn read_files(&self) {
         let (source, known) = (Arc::clone(&self.source), self.known.clone());
         let read = async {
-            let guard = Arc::clone(&self.reading).lock_owned().await;
+            let guard = Arc::clone(&self.read_lock).lock_owned().await;
             spawn_blocking(move || {
                 known.send_replace(Arc::new(KnownDaemons::read(&source)));
                 drop(guard);

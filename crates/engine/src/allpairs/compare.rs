@@ -18,20 +18,24 @@ use crate::jobs::Calls;
 pub struct CompareFunction {
     /// `None` selects the built-in function `BITWISE`, which counts differing bytes.
     program: Option<PathBuf>,
-    words: Vec<String>,
+    extra_args: Vec<String>,
     files: [Vec<PathBuf>; 2],
 }
 
 impl CompareFunction {
     /// Locates the program named `function`, and splits `extra_args` as a shell would.
-    pub fn new(function: &str, extra_args: &str, sets: &Sets) -> Result<CompareFunction, FileError> {
+    pub fn new(
+        function: &str,
+        extra_args: &str,
+        sets: &Sets,
+    ) -> Result<CompareFunction, FileError> {
         let program = match function {
             "BITWISE" => None,
             function => Some(find_program(function)?),
         };
         Ok(CompareFunction {
             program,
-            words: shlex::split(extra_args).unwrap_or_else(|| vec![extra_args.to_owned()]),
+            extra_args: shlex::split(extra_args).unwrap_or_else(|| vec![extra_args.to_owned()]),
             files: sets
                 .members
                 .each_ref()
@@ -53,7 +57,7 @@ impl CompareFunction {
             let result = match &self.program {
                 None => count_different_bytes(first, second),
                 Some(program) => {
-                    let extra_args = self.words.iter().map(AsRef::as_ref);
+                    let extra_args = self.extra_args.iter().map(AsRef::as_ref);
                     let files = [first.as_os_str(), second.as_os_str()];
                     calls.call(program, extra_args.chain(files), None)
                 }

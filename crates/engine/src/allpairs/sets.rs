@@ -15,7 +15,7 @@ use muster_frontend::describe::sandbox_path::local_path;
 pub struct Sets {
     pub members: [Vec<SetMember>; 2],
     /// Member indices by name. A set may list a file several times.
-    numbers: [BTreeMap<Vec<u8>, Vec<usize>>; 2],
+    indices_by_name: [BTreeMap<Vec<u8>, Vec<usize>>; 2],
 }
 
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl Sets {
         let mut used_names = BTreeSet::new();
         for (index, path) in all_paths.into_iter().enumerate() {
             let mut name = base_name(path).to_owned();
-            while RESERVED.contains(&&*name) || !used_names.insert(name.clone()) {
+            while RESERVED_NAMES.contains(&&*name) || !used_names.insert(name.clone()) {
                 name = format!("{index}_{name}");
             }
             sandbox_names.insert(path, name);
@@ -67,7 +67,10 @@ impl Sets {
             }
             indices_by_name
         });
-        Ok(Sets { members, numbers: indices_by_name })
+        Ok(Sets {
+            members,
+            indices_by_name,
+        })
     }
 
     /// Parses result lines into the indices of both members and the result text.
@@ -75,8 +78,8 @@ impl Sets {
         let lines = text.split(|byte| *byte == b'\n').filter_map(|line| {
             let mut fields = line.splitn(3, |byte| *byte == b'\t');
             Some((
-                self.numbers[0].get(fields.next()?)?,
-                self.numbers[1].get(fields.next()?)?,
+                self.indices_by_name[0].get(fields.next()?)?,
+                self.indices_by_name[1].get(fields.next()?)?,
                 fields.next()?,
             ))
         });
@@ -94,7 +97,9 @@ impl Sets {
             (has_result[0][first], has_result[1][second]) = (true, true);
         }
         let members = self.members.iter().flatten().zip(has_result.concat());
-        Vec::from_iter(members.filter_map(|(member, is_present)| is_present.then_some(member.path.as_path())))
+        Vec::from_iter(
+            members.filter_map(|(member, is_present)| is_present.then_some(member.path.as_path())),
+        )
     }
 
     /// Returns, for each member, the first index of the same file in the other set, if any.
@@ -136,4 +141,4 @@ fn base_name(path: &str) -> &str {
 }
 
 /// Sandbox names that the job uses for its own files.
-const RESERVED: [&str; 4] = ["muster", "A.list", "B.list", "pairs"];
+const RESERVED_NAMES: [&str; 4] = ["muster", "A.list", "B.list", "pairs"];

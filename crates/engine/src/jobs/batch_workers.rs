@@ -25,8 +25,8 @@ pub struct BatchWorkers {
     master_keys: PathBuf,
     /// Keyed by the batch options that are added to `common_options`.
     factories: BTreeMap<Option<String>, Factory>,
-    leaving: Vec<Child>,
-    started: u64,
+    stopping_processes: Vec<Child>,
+    started_count: u64,
 }
 
 #[derive(Debug)]
@@ -53,17 +53,16 @@ impl BatchWorkers {
             master_port,
             master_keys,
             factories: BTreeMap::new(),
-            leaving: Vec::new(),
-            started: 0,
+            stopping_processes: Vec::new(),
+            started_count: 0,
         }
     }
 
     /// Returns whether a job with these options can be added without exceeding `FACTORIES_MAX`.
     pub fn has_room_for(&self, options: Option<&str>) -> bool {
-        let other_active = self
-            .factories
-            .iter()
-            .filter(|(factory_options, factory)| factory.open_jobs > 0 && factory_options.as_deref() != options);
+        let other_active = self.factories.iter().filter(|(factory_options, factory)| {
+            factory.open_jobs > 0 && factory_options.as_deref() != options
+        });
         other_active.count() < FACTORIES_MAX
     }
 
@@ -90,7 +89,7 @@ impl BatchWorkers {
 
     /// Fails if a factory has exited unexpectedly. The factory has already printed the reason.
     pub fn check(&mut self) -> io::Result<()> {
-        self.leaving
+        self.stopping_processes
             .retain_mut(|process| matches!(process.try_wait(), Ok(None)));
         for factory in self.factories.values_mut() {
             if factory.process.try_wait()?.is_some() {
@@ -113,11 +112,12 @@ impl BatchWorkers {
             .and_then(|key| self.factories.remove(&key))
         {
             drop(idle.process.stdin.take());
-            self.leaving.push(idle.process);
+            self.stopping_processes.push(idle.process);
         }
-        self.started += 1;
-        let counted =
-            Counted::from_iter(options.map(|_| (format!("{OPTIONS_RESOURCE}{}", self.started), 1)));
+        self.started_count += 1;
+        let counted = Counted::from_iter(
+            options.map(|_| (format!("{OPTIONS_RESOURCE}{}", self.started_count), 1)),
+        );
         let job_options = options.map(|options| {
             // HTCondor options are submit file lines, so pass each line with `-append`.
             if self.system == "condor" && !options.starts_with('-') {
@@ -131,7 +131,8 @@ impl BatchWorkers {
                 options.to_owned()
             }
         });
-        let all_options = Vec::from_iter(self.common_options.iter().cloned().chain(job_options)).join(" ");
+        let all_options =
+            Vec::from_iter(self.common_options.iter().cloned().chain(job_options)).join(" ");
         let mut command = Command::new(std::env::current_exe()?);
         command.args([
             "work_queue_factory",
@@ -161,15 +162,15 @@ impl BatchWorkers {
 
 impl Drop for BatchWorkers {
     fn drop(&mut self) {
-        self.leaving.extend(
+        self.stopping_processes.extend(
             std::mem::take(&mut self.factories)
                 .into_values()
                 .map(|factory| factory.process),
         );
-        self.leaving
+        self.stopping_processes
             .iter_mut()
             .for_each(|process| drop(process.stdin.take()));
-        for process in &mut self.leaving {
+        for process in &mut self.stopping_processes {
             process.wait().ok();
         }
     }

@@ -22,7 +22,7 @@ pub struct Blocks {
     compute: Sender<(u64, Compute)>,
     calls: Arc<Calls>,
     manager: Option<JobManager>,
-    received: Receiver<WorkflowJobEvent>,
+    event_receiver: Receiver<WorkflowJobEvent>,
     running: usize,
     limit: usize,
 }
@@ -30,7 +30,7 @@ pub struct Blocks {
 #[derive(Debug)]
 pub enum BlockEvent {
     Ended(JobEnd),
-    /// No block ended within `WAIT`.
+    /// No block ended within `EVENT_TIMEOUT`.
     Nothing,
     /// The user interrupted the command, and all local blocks have stopped.
     Interrupted,
@@ -79,7 +79,7 @@ impl Blocks {
             compute,
             calls,
             manager,
-            received: event_receiver,
+            event_receiver,
             running: 0,
             limit,
         })
@@ -129,7 +129,7 @@ impl Blocks {
             if self.calls.is_ended() && (self.running == 0 || self.manager.is_some()) {
                 return Ok(BlockEvent::Interrupted);
             }
-            match self.received.recv_timeout(WAIT) {
+            match self.event_receiver.recv_timeout(EVENT_TIMEOUT) {
                 Ok(WorkflowJobEvent::Ended(end)) => {
                     self.running -= 1;
                     if let Some(manager) = &self.manager {
@@ -196,4 +196,4 @@ fn compute_blocks(
 /// The default limit on blocks submitted to workers at once.
 const REMOTE_MAX: usize = 1_000;
 /// How long `next` waits before it returns so that the caller can show progress.
-const WAIT: Duration = Duration::from_millis(500);
+const EVENT_TIMEOUT: Duration = Duration::from_millis(500);

@@ -29,7 +29,7 @@ pub struct LocalJobs {
 
 #[derive(Debug)]
 struct Slot {
-    started: Sender<Started>,
+    started: Sender<RunningJob>,
     stdout: File,
     stderr: File,
     /// The number and process of the job in this slot.
@@ -38,12 +38,12 @@ struct Slot {
 
 /// A running job, which is handed to its slot's thread.
 #[derive(Debug)]
-struct Started {
+struct RunningJob {
     child: Child,
     job: WorkflowJob,
     /// The job's sandbox, if any.
     directory: Option<TempDir>,
-    at: Time,
+    started_at: Time,
 }
 
 impl LocalJobs {
@@ -55,7 +55,7 @@ impl LocalJobs {
         let clock = Clock::start();
         let slot = |_| {
             let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
-            let (started, receiver) = mpsc::channel::<Started>();
+            let (started, receiver) = mpsc::channel::<RunningJob>();
             let mut streams = [stdout.try_clone()?, stderr.try_clone()?];
             let (events, clock) = (events.clone(), clock);
             let wait = move || {
@@ -100,7 +100,7 @@ impl LocalJobs {
     pub fn start(&mut self, job: WorkflowJob) -> io::Result<u32> {
         let slot = self.slots.iter_mut().find(|slot| slot.running.is_none());
         let slot = slot.ok_or_else(|| io::Error::other("all slots are taken"))?;
-        let directory = job.is_apart.then(|| own_directory(&job)).transpose()?;
+        let directory = job.is_apart.then(|| create_sandbox(&job)).transpose()?;
         let mut command = Command::new("/bin/sh");
         let text = os_text::decode(&job.command);
         command.arg("-c").arg(as_os(&text));
@@ -119,11 +119,11 @@ impl LocalJobs {
         let process = child.id();
         slot.running = Pid::from_raw(process as i32).map(|pid| (job.number, pid));
         let started_at = self.clock.now();
-        let started = Started {
+        let started = RunningJob {
             child,
             job,
             directory,
-            at: started_at,
+            started_at,
         };
         // Sending cannot fail, because the receiving thread outlives the slot.
         slot.started.send(started).ok();
@@ -153,16 +153,18 @@ fn as_os(bytes: &[u8]) -> &std::ffi::OsStr {
 }
 
 /// Creates a sandbox that contains the job's inputs.
-fn own_directory(job: &WorkflowJob) -> io::Result<TempDir> {
+fn create_sandbox(job: &WorkflowJob) -> io::Result<TempDir> {
     let current_dir = std::env::current_dir()?;
     let directory = tempfile::Builder::new()
         .prefix(".makeflow-")
         .tempdir_in(&current_dir)?;
     for input in &job.inputs {
         let sandbox_path = directory.path().join(&input.there);
-        make_parent(&sandbox_path)?;
+        create_parent_dir(&sandbox_path)?;
         match &input.here {
-            JobSource::Path(path) => std::os::unix::fs::symlink(current_dir.join(path), sandbox_path)?,
+            JobSource::Path(path) => {
+                std::os::unix::fs::symlink(current_dir.join(path), sandbox_path)?
+            }
             JobSource::Bytes(bytes) => fs::write(sandbox_path, bytes)?,
             JobSource::Made(_) => {
                 return Err(io::Error::other(format!(
@@ -173,23 +175,23 @@ fn own_directory(job: &WorkflowJob) -> io::Result<TempDir> {
         }
     }
     for output in &job.outputs {
-        make_parent(&directory.path().join(&output.there))?;
+        create_parent_dir(&directory.path().join(&output.there))?;
     }
     Ok(directory)
 }
 
-fn make_parent(path: &Path) -> io::Result<()> {
+fn create_parent_dir(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)
 }
 
 /// Waits for a job's process to exit, and collects its result.
-fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd {
+fn wait(mut started: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobEnd {
     let status = match started.job.wall_max {
         None => started.child.wait().map(Some),
-        Some(limit) => wait_until(&mut started.child, clock, started.at + limit),
+        Some(limit) => wait_until(&mut started.child, clock, started.started_at + limit),
     };
-    let wall = clock.now().since(started.at);
-    let missing = missing_output(&started);
+    let wall = clock.now().since(started.started_at);
+    let missing = collect_outputs(&started);
     let failure = match status {
         Ok(Some(status)) if status.success() => describe_full_disk().or(missing),
         Ok(Some(status)) => Some(describe(status)),
@@ -201,7 +203,7 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
     };
     let [stdout, stderr] = streams
         .each_mut()
-        .map(|file| take(file).unwrap_or_default());
+        .map(|file| read_and_truncate(file).unwrap_or_default());
     JobEnd {
         has_too_much_output: false,
         lacks_input: false,
@@ -234,7 +236,7 @@ fn wait_until(child: &mut Child, clock: &Clock, deadline: Time) -> io::Result<Op
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
-        thread::sleep(STEP);
+        thread::sleep(POLL_INTERVAL);
     }
     if let Some(process) = Pid::from_raw(child.id() as i32) {
         kill_process_group(process, Signal::KILL)?;
@@ -243,7 +245,7 @@ fn wait_until(child: &mut Child, clock: &Clock, deadline: Time) -> io::Result<Op
 }
 
 /// Moves the outputs out of the sandbox. Returns a message about the first missing output.
-fn missing_output(started: &Started) -> Option<String> {
+fn collect_outputs(started: &RunningJob) -> Option<String> {
     let mut missing = None;
     for output in &started.job.outputs {
         let JobSource::Path(destination) = &output.here else {
@@ -252,7 +254,7 @@ fn missing_output(started: &Started) -> Option<String> {
         if let Some(directory) = &started.directory {
             let sandbox_path = directory.path().join(&output.there);
             let move_result = fs::symlink_metadata(&sandbox_path)
-                .and_then(|_| make_parent(destination))
+                .and_then(|_| create_parent_dir(destination))
                 .and_then(|()| merge_path(&sandbox_path, destination));
             if let Err(error) = move_result {
                 missing.get_or_insert(format!("did not make {}: {error}", output.there));
@@ -305,7 +307,7 @@ pub fn describe(status: ExitStatus) -> String {
 }
 
 /// Reads a capture file, and truncates it for the next job.
-fn take(file: &mut File) -> io::Result<Vec<u8>> {
+fn read_and_truncate(file: &mut File) -> io::Result<Vec<u8>> {
     // Fast path: most jobs print nothing.
     if file.stream_position()? == 0 && file.metadata()?.len() == 0 {
         return Ok(Vec::new());
@@ -319,4 +321,4 @@ fn take(file: &mut File) -> io::Result<Vec<u8>> {
 }
 
 /// The polling interval for a process with a time limit.
-const STEP: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);

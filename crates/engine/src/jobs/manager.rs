@@ -79,7 +79,7 @@ impl JobManager {
         let thread_queue = Arc::clone(&queue);
         let thread = thread::Builder::new().name("outcomes".to_owned());
         thread
-            .spawn(move || pass_on(thread_queue.state(), &events))
+            .spawn(move || forward_completions(thread_queue.state(), &events))
             .map_err(SystemError)?;
         Ok(JobManager {
             batch: None,
@@ -163,7 +163,7 @@ impl JobManager {
     /// Cancels the given jobs unless a worker already has them. Errors are ignored, because a lost
     /// master is reported as an event.
     pub fn take_back_waiting(&self, jobs: impl Iterator<Item = u64>) {
-        let mut numbers: BTreeSet<u64> = jobs.map(number_of).collect();
+        let mut numbers: BTreeSet<u64> = jobs.map(to_queue_number).collect();
         if let Ok(running) = self
             .queue
             .request(|reply| QueueRequest::FindRunning(Vec::from_iter(numbers.clone()), reply))
@@ -227,7 +227,11 @@ impl JobManager {
                 return Err(self.queue.state().failure().into());
             }
             let new_ids = self.queue.state().take_new_ids().into_iter();
-            on_ids(new_ids.map(|(number, task)| (job_of(number), task)).collect())?;
+            on_ids(
+                new_ids
+                    .map(|(number, task)| (to_job_number(number), task))
+                    .collect(),
+            )?;
             if flush_result.is_ok() {
                 return Ok(());
             }
@@ -256,7 +260,7 @@ impl JobManager {
                 name: output.name,
                 path: output.path,
             });
-            Ok((number_of(job.number), task, destinations.collect()))
+            Ok((to_queue_number(job.number), task, destinations.collect()))
         });
         let adopted = adopted.collect::<Result<Vec<_>, CommandError>>()?;
         self.queue.state().adopt(adopted);
@@ -268,7 +272,11 @@ impl JobManager {
             .in_place
             .as_ref()
             .map_or_else(Vec::new, |_| select_variables(&[], PassedVariables::All));
-        environment.retain(|(name, _)| job.environment.iter().all(|(job_variable, _)| job_variable != name));
+        environment.retain(|(name, _)| {
+            job.environment
+                .iter()
+                .all(|(job_variable, _)| job_variable != name)
+        });
         environment.extend(job.environment.iter().cloned());
         let template = Template {
             environment,
@@ -293,7 +301,9 @@ impl JobManager {
             dependencies: dependencies(job)?,
             ..NewTask::default()
         };
-        let prepared = self.queue.prepare(number_of(job.number), &template, task);
+        let prepared = self
+            .queue
+            .prepare(to_queue_number(job.number), &template, task);
         let mut prepared = prepared.map_err(command_error)?;
         let outputs = prepared.body.outputs.iter_mut();
         for output in outputs.filter(|output| output.when != ReturnWhen::Failure) {
@@ -350,7 +360,7 @@ fn inputs(job: &WorkflowJob) -> Result<Vec<NewInput>, CommandError> {
             JobSource::Path(path) => InputSource::Path(path.clone()),
             JobSource::Made(_) => continue,
         };
-        let name = name_there(&input.there)?.as_str().to_owned();
+        let name = parse_sandbox_name(&input.there)?.as_str().to_owned();
         inputs.push(NewInput {
             source,
             name,
@@ -366,8 +376,11 @@ fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
     for input in &job.inputs {
         if let JobSource::Made(producer) = input.here {
             // The queue translates this number to the master's task ID.
-            let (first, last) = (TaskId(number_of(producer)), TaskId(number_of(producer)));
-            let kind = DependencyKind::Output(name_there(&input.there)?);
+            let (first, last) = (
+                TaskId(to_queue_number(producer)),
+                TaskId(to_queue_number(producer)),
+            );
+            let kind = DependencyKind::Output(parse_sandbox_name(&input.there)?);
             dependencies.push(Dependency { first, last, kind });
         }
     }
@@ -375,12 +388,12 @@ fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
 }
 
 /// Converts a job number to the queue's numbering, which starts at 1.
-fn number_of(job: u64) -> u64 {
+fn to_queue_number(job: u64) -> u64 {
     job + 1
 }
 
-/// The inverse of `number_of`.
-fn job_of(number: u64) -> u64 {
+/// The inverse of `to_queue_number`.
+fn to_job_number(number: u64) -> u64 {
     number - 1
 }
 
@@ -394,7 +407,7 @@ fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
         let JobSource::Path(local_path) = &output.here else {
             continue;
         };
-        let name = name_there(&output.there)?.as_str().to_owned();
+        let name = parse_sandbox_name(&output.there)?.as_str().to_owned();
         // Download destinations must be absolute.
         let path = std::path::absolute(local_path).map_err(SystemError)?;
         let mut declared = NewOutput::required(name, path);
@@ -432,7 +445,7 @@ fn site_checksum(ended: &EndedTask) -> Option<String> {
 /// The length of a site checksum in hexadecimal digits.
 const CHECKSUM_DIGITS: usize = 16;
 
-fn name_there(name: &str) -> Result<RelPath, CommandError> {
+fn parse_sandbox_name(name: &str) -> Result<RelPath, CommandError> {
     let parsed = parse_sandbox_path(name);
     let parsed = parsed.map_err(|reason| {
         let text = format!(
@@ -459,9 +472,9 @@ fn command_error(error: CallError) -> CommandError {
 }
 
 /// Forwards job completions to `events` until the connection is closed.
-fn pass_on(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
+fn forward_completions(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
     loop {
-        match state.wait_for_ended(WAIT) {
+        match state.wait_for_ended(WAIT_TIMEOUT) {
             Ok(_) => {}
             Err(failure) => {
                 // Ignore a send error, which means that the command is exiting.
@@ -470,14 +483,17 @@ fn pass_on(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
             }
         }
         for ended in state.take_ended(usize::MAX) {
-            if events.send(WorkflowJobEvent::Ended(end_of(ended))).is_err() {
+            if events
+                .send(WorkflowJobEvent::Ended(to_job_end(ended)))
+                .is_err()
+            {
                 return;
             }
         }
     }
 }
 
-fn end_of(ended: EndedTask) -> JobEnd {
+fn to_job_end(ended: EndedTask) -> JobEnd {
     // Use the same wording as for local jobs.
     let failure = match ended.failure() {
         Some(Failure::Exit(code)) => Some(format!("ended with exit code {code}")),
@@ -533,11 +549,12 @@ fn end_of(ended: EndedTask) -> JobEnd {
 /// Fails if the file cannot be written.
 pub fn write_port(path: &Path, port: u16) -> Result<(), FileError> {
     let temp_path = path.with_extension("new");
-    let result = fs::write(&temp_path, format!("{port}\n")).and_then(|()| fs::rename(&temp_path, path));
+    let result =
+        fs::write(&temp_path, format!("{port}\n")).and_then(|()| fs::rename(&temp_path, path));
     result.map_err(|source| FileError::new(path, source))
 }
 
 /// The client type shown on status pages.
 const PROGRAM: &str = "workflow";
 /// The timeout of each wait for job completions.
-const WAIT: Duration = Duration::from_secs(1);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1);

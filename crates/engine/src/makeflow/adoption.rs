@@ -26,7 +26,7 @@ use super::host_files::changed_us;
 use crate::jobs::WorkflowJob;
 
 /// A task from an earlier run that this run reuses.
-struct Adopted {
+struct AdoptedTask {
     task: TaskIdentity,
     key: String,
 }
@@ -93,7 +93,9 @@ impl Engine<'_> {
                 |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
             if self.statuses[number as usize] == RuleStatus::Collected
                 && !self.is_at_project[number as usize]
-                && self.graph.followers[number as usize].iter().all(is_done_or_adopted)
+                && self.graph.followers[number as usize]
+                    .iter()
+                    .all(is_done_or_adopted)
             {
                 self.schedule.pass_over(self.makeflow, self.graph, number);
                 self.statuses[number as usize] = RuleStatus::UpToDate;
@@ -143,15 +145,17 @@ impl Engine<'_> {
         &mut self,
         client: &Client,
         logged: &BTreeMap<u64, RuleTask>,
-    ) -> Result<BTreeMap<u32, Adopted>, CommandError> {
+    ) -> Result<BTreeMap<u32, AdoptedTask>, CommandError> {
         let numbering = client.numbering().await?;
         let logged_ids = logged
             .values()
             .filter_map(|task| identify(task, &numbering));
-        let logged_ids: TaskSet = logged_ids.map(|identity| (identity.task, identity.task)).collect();
+        let logged_ids: TaskSet = logged_ids
+            .map(|identity| (identity.task, identity.task))
+            .collect();
         client.rely_on(&logged_ids);
         let pending = client.pending(&logged_ids).await?.unwrap_or(logged_ids);
-        let adopted = self.choose(logged, &numbering, &pending)?;
+        let adopted = self.choose_tasks_to_adopt(logged, &numbering, &pending)?;
         self.replace_logged_tasks(logged, &adopted)?;
         let kept: TaskSet = adopted
             .values()
@@ -164,19 +168,21 @@ impl Engine<'_> {
             .filter(|(_, rule)| !rule.is_local);
         let waiting = remote.filter(|(number, _)| self.schedule.is_waiting(*number));
         let new_count = waiting.count().saturating_sub(adopted.len());
-        client.check_room(QueueSize::of(new_count as u64, 0)).await?;
+        client
+            .check_room(QueueSize::of(new_count as u64, 0))
+            .await?;
         // Keep intermediate files at sites only with a recent master, because older masters do not
         // report which outputs they have recomputed.
         self.site_files.is_supported = client.stores_submits();
         Ok(adopted)
     }
 
-    fn choose(
+    fn choose_tasks_to_adopt(
         &self,
         logged: &BTreeMap<u64, RuleTask>,
         numbering: &Numbering,
         pending: &TaskSet,
-    ) -> Result<BTreeMap<u32, Adopted>, CommandError> {
+    ) -> Result<BTreeMap<u32, AdoptedTask>, CommandError> {
         let mut adopted = BTreeMap::new();
         let last_restored_task = numbering.last_before_copy();
         for number in self.graph.order() {
@@ -198,10 +204,12 @@ impl Engine<'_> {
             };
             if self.schedule.is_waiting(number)
                 && !rule.is_local
-                && self.graph.needed[number as usize].iter().all(is_producer_unchanged)
+                && self.graph.needed[number as usize]
+                    .iter()
+                    .all(is_producer_unchanged)
                 && let Some(key) = self.unchanged_key(number, entry)?
             {
-                adopted.insert(number, Adopted { task, key });
+                adopted.insert(number, AdoptedTask { task, key });
             }
         }
         Ok(adopted)
@@ -222,8 +230,10 @@ impl Engine<'_> {
             job.inputs.splice(0..0, self.job_files(&sources, false));
         }
         let key = self.task_key(rule, &job, &manager.hash_inputs(&job)?);
-        let is_older =
-            |input| changed_us(self.makeflow.name(input)).is_some_and(|modified_us| modified_us <= entry.at_us);
+        let is_older = |input| {
+            changed_us(self.makeflow.name(input))
+                .is_some_and(|modified_us| modified_us <= entry.at_us)
+        };
         let is_unchanged = match &entry.key {
             Some(logged) => *logged == key,
             None => sources.iter().all(is_older),
@@ -235,13 +245,13 @@ impl Engine<'_> {
     fn replace_logged_tasks(
         &mut self,
         logged: &BTreeMap<u64, RuleTask>,
-        adopted: &BTreeMap<u32, Adopted>,
+        adopted: &BTreeMap<u32, AdoptedTask>,
     ) -> Result<(), CommandError> {
         if logged.len() == adopted.len() {
             return Ok(());
         }
         let mut lines = FORGET_TASKS.to_owned();
-        for (number, Adopted { task, key }) in adopted {
+        for (number, AdoptedTask { task, key }) in adopted {
             let rule = fingerprint(self.makeflow, &self.makeflow.rules[*number as usize]);
             lines += &logged_task(*task, key.clone()).line(rule);
         }

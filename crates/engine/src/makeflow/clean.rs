@@ -183,7 +183,8 @@ fn make_all_writable(directory: &Path) {
     while let Some(directory) = pending.pop() {
         make_writable(&directory);
         let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
-        let subdirectories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let subdirectories =
+            entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         pending.extend(subdirectories.map(|entry| entry.path()));
     }
 }

@@ -19,7 +19,7 @@ impl Engine<'_> {
     pub fn ended(&mut self, end: JobEnd) -> Result<(), CommandError> {
         let number = u32::try_from(end.number).unwrap_or(u32::MAX);
         let running = self.running.remove(&number).unwrap_or_default();
-        self.free(number);
+        self.release_resources(number);
         let was_withdrawn = end.is_cancelled && running.is_in_place && !self.has_project();
         if let Some(skipped) = end.skipped.or(was_withdrawn.then_some(Skipped::Delivered)) {
             self.skip(number, skipped);
@@ -48,10 +48,10 @@ impl Engine<'_> {
             return self.log_change(number, RuleState::Waiting);
         }
         match &end.failure {
-            Some(cause) => self.failed(number, cause, &end),
+            Some(cause) => self.handle_failure(number, cause, &end),
             None => {
                 self.reporter.job_output(&end.stdout, &end.stderr);
-                self.succeeded(number, &running, &end)
+                self.handle_success(number, &running, &end)
             }
         }
     }
@@ -59,7 +59,12 @@ impl Engine<'_> {
     /// Retries a failed rule, or marks it as failed if it has no retries left. If several rules
     /// fail in the same way, only the first is reported here, and the final summary counts the
     /// others.
-    fn failed(&mut self, number: u32, cause: &str, end: &JobEnd) -> Result<(), CommandError> {
+    fn handle_failure(
+        &mut self,
+        number: u32,
+        cause: &str,
+        end: &JobEnd,
+    ) -> Result<(), CommandError> {
         let rule = &self.makeflow.rules[number as usize];
         let files = rule.inputs.iter().chain(&rule.outputs);
         let files = files.map(|file| self.makeflow.name(file)).collect();
@@ -78,7 +83,7 @@ impl Engine<'_> {
             self.schedule.retry(number);
             ("retrying".to_owned(), RuleState::Waiting)
         } else {
-            let failure_dir = self.keep_failed(number, end)?;
+            let failure_dir = self.save_failed_outputs(number, end)?;
             self.schedule.fail(number);
             (format!("see {failure_dir}"), RuleState::Failed)
         };
@@ -97,7 +102,7 @@ impl Engine<'_> {
         Ok(())
     }
 
-    fn free(&mut self, number: u32) {
+    fn release_resources(&mut self, number: u32) {
         let rule = &self.makeflow.rules[number as usize];
         let options = self.batch_options(rule);
         if let Some(manager) = self.manager.as_mut().filter(|_| !rule.is_local) {
@@ -143,7 +148,7 @@ impl Engine<'_> {
         }
     }
 
-    fn succeeded(
+    fn handle_success(
         &mut self,
         number: u32,
         running: &RunningRule<'_>,
@@ -186,7 +191,7 @@ impl Engine<'_> {
 
     /// Saves a failed rule's standard output, standard error and output files. Returns the
     /// directory that holds them.
-    fn keep_failed(&self, number: u32, end: &JobEnd) -> Result<String, FileError> {
+    fn save_failed_outputs(&self, number: u32, end: &JobEnd) -> Result<String, FileError> {
         let directory = failed_directory(number as usize);
         let to_error = |source| FileError::new(&directory, source);
         remove(&directory)?;

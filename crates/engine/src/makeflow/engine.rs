@@ -76,8 +76,10 @@ impl Engine<'_> {
             if self.void_changed_rules()? {
                 return Ok(None);
             }
-            self.reporter
-                .message(&format!("nothing left to do: {}", all_complete(total)));
+            self.reporter.message(&format!(
+                "nothing left to do: {}",
+                completion_message(total)
+            ));
             self.log.end("COMPLETED")?;
             return Ok(Some(ExitCode::Success));
         }
@@ -159,7 +161,7 @@ impl Engine<'_> {
         let groups = self.failures.groups();
         let Some(first) = groups.first().map(|group| group.first) else {
             self.log.end("COMPLETED")?;
-            self.reporter.message(&all_complete(complete));
+            self.reporter.message(&completion_message(complete));
             return Ok(ExitCode::Success);
         };
         self.log.end("FAILED")?;
@@ -267,7 +269,7 @@ impl Engine<'_> {
     }
 }
 
-fn all_complete(rules: usize) -> String {
+fn completion_message(rules: usize) -> String {
     match rules {
         1 => "the only rule is complete".to_owned(),
         _ => format!("all {rules} rules are complete"),

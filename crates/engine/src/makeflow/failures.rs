@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_files_and_numbers_in_standard_error_do_not_count() {
+    fn pattern_ignores_rule_files_and_numbers_in_stderr() {
         assert_eq!(
             pattern("did not make a.out", "cat: 'a.in': line 7", "a"),
             pattern("did not make b.out", "cat: 'b.in': line 12", "b")
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_codes_and_other_words_count() {
+    fn pattern_depends_on_exit_code_and_message() {
         let first = pattern("ended with exit code 1", "no memory", "a");
         assert_ne!(first, pattern("ended with exit code 2", "no memory", "a"));
         assert_ne!(first, pattern("ended with exit code 1", "no disk", "a"));

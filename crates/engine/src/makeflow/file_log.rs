@@ -153,15 +153,18 @@ pub fn now_us() -> u64 {
 /// Kills the rule processes left by a killed run.
 fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
     for (rule, job) in &logged.running {
-        let read_proc_file = |name: &str| fs::read(format!("/proc/{job}/{name}")).unwrap_or_default();
+        let read_proc_file =
+            |name: &str| fs::read(format!("/proc/{job}/{name}")).unwrap_or_default();
         // The PID may have been reused, so check the process's environment for this workflow's
         // marker. Earlier releases set no marker, so also accept a matching command line.
         let expected_cmdline = makeflow
             .rules
             .get(*rule as usize)
             .map(|rule| [b"/bin/sh\0-c\0", &*os_text::decode(&rule.command()), b"\0"].concat());
-        let is_rule_process =
-            || nesting.is_of_own_rule(&read_proc_file("environ")) || Some(read_proc_file("cmdline")) == expected_cmdline;
+        let is_rule_process = || {
+            nesting.is_of_own_rule(&read_proc_file("environ"))
+                || Some(read_proc_file("cmdline")) == expected_cmdline
+        };
         let process = i32::try_from(*job).ok().and_then(Pid::from_raw);
         if let Some(process) =
             process.filter(|pid| is_rule_process() && getpgid(Some(*pid)) == Ok(*pid))

@@ -19,19 +19,19 @@ use muster_workflow::makeflow::up_to_date::{DirectoryState, FileState, Files};
 pub struct HostFiles<'a> {
     makeflow: &'a Makeflow,
     log: PathBuf,
-    own: Option<OwnFiles<'a>>,
+    generated: Option<GeneratedFiles<'a>>,
     directories: BTreeMap<String, DirectoryState>,
 }
 
 /// The files that the workflow itself writes: rule outputs and the log.
-struct OwnFiles<'a> {
+struct GeneratedFiles<'a> {
     names: BTreeSet<&'a str>,
     /// The device and inode of each existing file, because the same file may be reached through
     /// several paths.
     inodes: BTreeSet<(u64, u64)>,
 }
 
-impl OwnFiles<'_> {
+impl GeneratedFiles<'_> {
     fn has_below(&self, directory: &str) -> bool {
         let prefix = format!("{}/", plain_name(directory));
         let next = self.names.range(prefix.as_str()..).next();
@@ -44,7 +44,7 @@ impl<'a> HostFiles<'a> {
         HostFiles {
             makeflow,
             log: log.to_owned(),
-            own: None,
+            generated: None,
             directories: BTreeMap::new(),
         }
     }
@@ -62,7 +62,7 @@ impl Files for HostFiles<'_> {
 
     fn directory_state(&mut self, directory: &str) -> DirectoryState {
         let makeflow = self.makeflow;
-        let generated = self.own.get_or_insert_with(|| {
+        let generated = self.generated.get_or_insert_with(|| {
             let outputs = makeflow.rules.iter().flat_map(|rule| &rule.outputs);
             let names =
                 BTreeSet::from_iter(outputs.map(|output| plain_name(makeflow.name(output))));
@@ -74,7 +74,7 @@ impl Files for HostFiles<'_> {
             let inodes = stat
                 .map(|metadata| (metadata.dev(), metadata.ino()))
                 .collect();
-            OwnFiles { names, inodes }
+            GeneratedFiles { names, inodes }
         });
         *self
             .directories
@@ -114,7 +114,7 @@ pub fn state_of(stat: &Metadata) -> FileState {
 }
 
 /// Scans a source directory, following symbolic links and visiting each directory once.
-fn directory_state(root: &str, generated: &OwnFiles<'_>) -> DirectoryState {
+fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState {
     let mut state = DirectoryState::default();
     let (mut seen, mut pending) = (BTreeSet::new(), vec![plain_name(root).to_owned()]);
     let (mut last_change_us, mut has_generated_files) = (0, false);

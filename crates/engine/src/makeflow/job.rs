@@ -169,8 +169,8 @@ impl Engine<'_> {
         if inherits_environment {
             let threads = requested
                 .cores
-                .or(process_variable(THREADS).is_none().then_some(1));
-            variables.extend(threads.map(|count| (THREADS.to_owned(), count.to_string())));
+                .or(process_variable(THREADS_VARIABLE).is_none().then_some(1));
+            variables.extend(threads.map(|count| (THREADS_VARIABLE.to_owned(), count.to_string())));
             requested.cores = requested
                 .cores
                 .or(process_variable("CORES").is_none().then_some(1));
@@ -285,4 +285,4 @@ impl Engine<'_> {
     }
 }
 
-const THREADS: &str = "OMP_NUM_THREADS";
+const THREADS_VARIABLE: &str = "OMP_NUM_THREADS";

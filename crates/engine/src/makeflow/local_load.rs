@@ -10,7 +10,7 @@ pub struct LocalLoad {
     cores: u128,
     memory: u128,
     /// The number of running rules that request cores explicitly.
-    stated: usize,
+    explicit_core_requests: usize,
 }
 
 impl LocalLoad {
@@ -25,26 +25,26 @@ impl LocalLoad {
     /// Returns whether a rule may start now. A rule that is larger than the host runs alone. As
     /// long as no rule requests cores, they are not limited here, and only the option `-j` applies.
     pub fn has_room(&self, request: &RuleResources) -> bool {
-        let (cores, memory) = amounts(request);
-        let has_cores = self.stated == 0 && request.cores.is_none()
+        let (cores, memory) = cores_and_memory(request);
+        let has_cores = self.explicit_core_requests == 0 && request.cores.is_none()
             || self.cores + cores <= self.cores_max.into();
         self.cores == 0 || has_cores && self.memory + memory <= self.memory_max.into()
     }
 
     pub fn add(&mut self, request: &RuleResources) {
-        let (cores, memory) = amounts(request);
+        let (cores, memory) = cores_and_memory(request);
         (self.cores, self.memory) = (self.cores + cores, self.memory + memory);
-        self.stated += usize::from(request.cores.is_some());
+        self.explicit_core_requests += usize::from(request.cores.is_some());
     }
 
     pub fn remove(&mut self, request: &RuleResources) {
-        let (cores, memory) = amounts(request);
+        let (cores, memory) = cores_and_memory(request);
         (self.cores, self.memory) = (self.cores - cores, self.memory - memory);
-        self.stated -= usize::from(request.cores.is_some());
+        self.explicit_core_requests -= usize::from(request.cores.is_some());
     }
 }
 
-fn amounts(request: &RuleResources) -> (u128, u128) {
+fn cores_and_memory(request: &RuleResources) -> (u128, u128) {
     (
         request.cores.unwrap_or(1).max(1).into(),
         request.memory.unwrap_or(0).into(),
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_share_the_host_by_what_they_state_and_a_larger_one_runs_alone() {
+    fn requests_limit_concurrency_and_oversized_rule_runs_alone() {
         let rule = |cores, memory| RuleResources {
             cores,
             memory,
@@ -67,14 +67,24 @@ mod tests {
             assert!(load.has_room(&request));
             load.add(&request);
             1 + (0..9)
-                .take_while(|_| load.has_room(&later_request).then(|| load.add(&later_request)).is_some())
+                .take_while(|_| {
+                    load.has_room(&later_request)
+                        .then(|| load.add(&later_request))
+                        .is_some()
+                })
                 .count()
         };
         let plain = rule(None, None);
         assert_eq!(count_concurrent(plain, plain), 10);
-        assert_eq!(count_concurrent(rule(Some(2), None), rule(Some(2), None)), 2);
+        assert_eq!(
+            count_concurrent(rule(Some(2), None), rule(Some(2), None)),
+            2
+        );
         assert_eq!(count_concurrent(rule(Some(2), None), plain), 3);
-        assert_eq!(count_concurrent(rule(None, Some(300)), rule(None, Some(300))), 3);
+        assert_eq!(
+            count_concurrent(rule(None, Some(300)), rule(None, Some(300))),
+            3
+        );
         assert_eq!(
             (
                 count_concurrent(rule(Some(64), None), plain),

@@ -19,7 +19,7 @@ pub struct Nesting {
     /// The hashes of the enclosing workflows, outermost first.
     parents: Vec<String>,
     /// Identifies this workflow: a hash of its log path, a dot, and a hash of its first commands.
-    own: String,
+    identity: String,
 }
 
 impl Nesting {
@@ -35,7 +35,7 @@ impl Nesting {
         Nesting {
             file: file.to_owned(),
             parents: parents.split_whitespace().map(str::to_owned).collect(),
-            own: format!("{log_hash:x}.{:x}", hasher.finish()),
+            identity: format!("{log_hash:x}.{:x}", hasher.finish()),
         }
     }
 
@@ -47,14 +47,14 @@ impl Nesting {
     /// Returns whether this workflow is nested inside itself. It must then run one rule at a time,
     /// because two recursive rules would double the number of processes at each level.
     pub fn is_repeated(&self) -> bool {
-        self.parents.contains(&self.own)
+        self.parents.contains(&self.identity)
     }
 
     /// Returns whether an enclosing workflow uses the same log.
     pub fn shares_log(&self) -> bool {
         self.parents
             .iter()
-            .any(|parent| parent.split('.').next() == self.own.split('.').next())
+            .any(|parent| parent.split('.').next() == self.identity.split('.').next())
     }
 
     /// Returns whether a process was started by a workflow that uses this log, given the contents
@@ -67,7 +67,7 @@ impl Nesting {
         let parent = values
             .next()
             .and_then(|parents| parents.split_whitespace().last());
-        parent.is_some_and(|parent| parent.split('.').next() == self.own.split('.').next())
+        parent.is_some_and(|parent| parent.split('.').next() == self.identity.split('.').next())
     }
 
     /// Returns the environment variable that passes the chain, including this workflow, to nested
@@ -75,7 +75,7 @@ impl Nesting {
     pub fn variable(&self) -> (String, String) {
         (
             PARENTS_VARIABLE.to_owned(),
-            format!("{} {}", self.parents.join(" "), self.own),
+            format!("{} {}", self.parents.join(" "), self.identity),
         )
     }
 

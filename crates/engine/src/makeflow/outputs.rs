@@ -86,11 +86,11 @@ impl<'a> Outputs<'a> {
                     .entries(rule, name)
                     .into_iter()
                     .chain([(name.to_owned(), metadata)]);
-                let names =
-                    entries.filter(|(_, metadata)| is_within(metadata) && !contains_current_dir(name));
+                let names = entries
+                    .filter(|(_, metadata)| is_within(metadata) && !contains_current_dir(name));
                 Owned::only(0, names.map(|(path, _)| name_hash(&path)).collect())
             };
-            lines += &self.note(name, owned);
+            lines += &self.record_ownership(name, owned);
         }
         lines
     }
@@ -105,13 +105,13 @@ impl<'a> Outputs<'a> {
                 self.remove_former_outputs(rule, name)?;
                 continue;
             };
-            let root = top_of(name, owned);
+            let root = owned_root(name, owned);
             let path = local_path(root);
             let to_error = |source| FileError::new(&path, source);
             let Ok(metadata) = fs::symlink_metadata(&path) else {
                 continue;
             };
-            if is_own_file(root, &metadata, owned) {
+            if is_owned_file(root, &metadata, owned) {
                 fs::remove_file(&path).map_err(to_error)?;
             } else if path.is_dir() {
                 let leftover = self.remove_directory(rule, root, owned, schedule);
@@ -187,7 +187,7 @@ impl<'a> Outputs<'a> {
     ) -> io::Result<Option<String>> {
         let mut is_in_use = false;
         let mut is_foreign = |path: &str| {
-            let (other, is_source) = (self.other_maker(rule, path), self.is_source(path));
+            let (other, is_source) = (self.other_producer(rule, path), self.is_source(path));
             is_in_use |= is_source || other.is_some_and(|other| !schedule.is_waiting(other));
             is_source || other.is_some()
         };
@@ -211,10 +211,10 @@ impl<'a> Outputs<'a> {
             }
         }
         let path = local_path(root);
-        move_back(&aside(&path), &path);
+        move_back(&aside_path(&path), &path);
         let is_owned = owned.has(root) && !path.is_symlink();
-        if is_owned && fs::remove_dir(&path).is_err() && !is_in_use && !aside(&path).exists() {
-            fs::rename(&path, aside(&path))?;
+        if is_owned && fs::remove_dir(&path).is_err() && !is_in_use && !aside_path(&path).exists() {
+            fs::rename(&path, aside_path(&path))?;
         }
         Ok(other.filter(|_| is_owned))
     }
@@ -256,7 +256,7 @@ impl<'a> Outputs<'a> {
                 }
             }
             let is_default = owned == Owned::default() && !is_recreating;
-            let line = self.note(name, owned);
+            let line = self.record_ownership(name, owned);
             lines += if is_default { "" } else { &line };
         }
         lines
@@ -274,10 +274,12 @@ impl<'a> Outputs<'a> {
             else {
                 continue;
             };
-            let root = top_of(name, owned);
+            let root = owned_root(name, owned);
             let path = local_path(root);
             let created = match fs::symlink_metadata(&path) {
-                Ok(metadata) if owned.levels == 0 && is_own_file(root, &metadata, owned) => Owned::file(),
+                Ok(metadata) if owned.levels == 0 && is_owned_file(root, &metadata, owned) => {
+                    Owned::file()
+                }
                 Ok(metadata) if metadata.is_file() => Owned::only(owned.levels, BTreeSet::new()),
                 Ok(_) => {
                     let entries = self.entries(rule, root).into_iter().map(|(path, _)| path);
@@ -292,11 +294,11 @@ impl<'a> Outputs<'a> {
                 // Restoring the files that were moved aside will recreate the directory, so record
                 // that the rule owns it.
                 Err(_) => {
-                    let names = aside(&path).exists().then(|| name_hash(root));
+                    let names = aside_path(&path).exists().then(|| name_hash(root));
                     Owned::only(owned.levels, BTreeSet::from_iter(names))
                 }
             };
-            lines += &self.note(name, created);
+            lines += &self.record_ownership(name, created);
         }
         lines
     }
@@ -316,8 +318,8 @@ impl<'a> Outputs<'a> {
                 .get(&name_hash(name))
                 .filter(|owned| owned.is_listed)
             {
-                let path = local_path(top_of(name, owned));
-                move_back(&aside(&path), &path);
+                let path = local_path(owned_root(name, owned));
+                move_back(&aside_path(&path), &path);
             }
         }
     }
@@ -336,7 +338,8 @@ impl<'a> Outputs<'a> {
         self.owned
             .get(&name_hash(name))
             .is_some_and(|owned| !owned.is_listed && is_owned(owned))
-            && below.all(|(other, producer)| *producer == rule || !other[name.len()..].starts_with('/'))
+            && below
+                .all(|(other, producer)| *producer == rule || !other[name.len()..].starts_with('/'))
     }
 
     /// Returns whether `name` is, or contains, a file that no rule is known to own.
@@ -357,10 +360,10 @@ impl<'a> Outputs<'a> {
         self.owned
             .get(&name_hash(name))
             .filter(|owned| owned.levels > 0)
-            .map(|owned| top_of(name, owned))
+            .map(|owned| owned_root(name, owned))
     }
 
-    fn note(&mut self, name: &str, owned: Owned) -> String {
+    fn record_ownership(&mut self, name: &str, owned: Owned) -> String {
         let line = owned.line(name);
         self.owned.insert(name_hash(name), owned);
         line
@@ -368,7 +371,7 @@ impl<'a> Outputs<'a> {
 
     /// Lists a directory recursively, skipping the outputs of other rules.
     fn entries(&self, rule: u32, directory: &str) -> Vec<(String, Metadata)> {
-        entries_below(directory, |path| self.other_maker(rule, path).is_none())
+        entries_below(directory, |path| self.other_producer(rule, path).is_none())
     }
 
     /// Returns whether `path` is an input that no rule produces.
@@ -377,7 +380,7 @@ impl<'a> Outputs<'a> {
         file.is_some_and(|file| self.graph.maker_of(self.makeflow, file).is_none())
     }
 
-    fn other_maker(&self, rule: u32, path: &str) -> Option<u32> {
+    fn other_producer(&self, rule: u32, path: &str) -> Option<u32> {
         self.makers()
             .get(path)
             .copied()
@@ -395,8 +398,9 @@ impl<'a> Outputs<'a> {
 }
 
 /// Returns whether an output is a file or symbolic link that its rule created.
-fn is_own_file(name: &str, metadata: &Metadata, owned: &Owned) -> bool {
-    let is_newly_written = !owned.is_listed && owned.has(name) && !is_untouched(name, metadata, owned);
+fn is_owned_file(name: &str, metadata: &Metadata, owned: &Owned) -> bool {
+    let is_newly_written =
+        !owned.is_listed && owned.has(name) && !is_untouched(name, metadata, owned);
     (metadata.is_file() || metadata.is_symlink()) && (owned.is_file || is_newly_written)
 }
 
@@ -407,7 +411,7 @@ fn is_untouched(name: &str, metadata: &Metadata, owned: &Owned) -> bool {
 
 /// Returns the topmost path that the rule creates for an output: the output itself or one of its
 /// ancestors.
-fn top_of<'n>(name: &'n str, owned: &Owned) -> &'n str {
+fn owned_root<'n>(name: &'n str, owned: &Owned) -> &'n str {
     let above = owned
         .levels
         .checked_sub(1)
@@ -424,7 +428,7 @@ fn contains_current_dir(name: &str) -> bool {
 }
 
 /// Returns the path to which a directory's unrelated files are moved while its rule runs.
-fn aside(directory: &Path) -> PathBuf {
+fn aside_path(directory: &Path) -> PathBuf {
     let mut name = directory.as_os_str().to_owned();
     name.push(".makeflow-kept");
     name.into()
@@ -432,7 +436,8 @@ fn aside(directory: &Path) -> PathBuf {
 
 /// Restores files that were moved aside, skipping any whose name is now taken.
 fn move_back(from: &Path, to: &Path) {
-    let is_directory = |path: &Path| fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir());
+    let is_directory =
+        |path: &Path| fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir());
     if fs::symlink_metadata(to).is_err() {
         fs::rename(from, to).ok();
     } else if is_directory(from) && is_directory(to) {

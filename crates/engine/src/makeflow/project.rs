@@ -65,7 +65,10 @@ impl Engine<'_> {
             && !self.is_at_project[number as usize]
             && !rule.is_local
             && !is_nested
-            && inputs.all(|input| self.is_here(input) || can_submit_early && self.is_coming(input));
+            && inputs.all(|input| {
+                self.is_already_produced(input)
+                    || can_submit_early && self.will_be_produced_at_master(input)
+            });
         self.is_at_project[number as usize] |= is_new;
         is_new
     }
@@ -102,13 +105,13 @@ impl Engine<'_> {
         producer.filter(|producer| !self.schedule.is_complete(*producer))
     }
 
-    fn is_here(&self, input: &RuleFile) -> bool {
+    fn is_already_produced(&self, input: &RuleFile) -> bool {
         self.unfinished_producer(input).is_none()
     }
 
     /// Returns whether a task at the master will produce `input` under the sandbox name that its
     /// consumer expects.
-    fn is_coming(&self, input: &RuleFile) -> bool {
+    fn will_be_produced_at_master(&self, input: &RuleFile) -> bool {
         let is_transferred = self.shared.is_none()
             && (input.name_there.is_some() || !self.makeflow.name(input).starts_with('/'));
         let producer = self
@@ -123,7 +126,7 @@ impl Engine<'_> {
     pub fn source_at_project(&self, input: &RuleFile) -> Option<JobSource> {
         let producer = self
             .unfinished_producer(input)
-            .filter(|_| self.is_coming(input))?;
+            .filter(|_| self.will_be_produced_at_master(input))?;
         Some(JobSource::Made(u64::from(producer)))
     }
 
@@ -134,8 +137,8 @@ impl Engine<'_> {
         let mut predecessors = self.graph.needed[number as usize].iter();
         // `Delivered` means that an earlier run received the outputs. They have since been deleted
         // or modified, so the rule must run again.
-        let is_ready =
-            skipped == Skipped::Delivered && predecessors.all(|rule| self.schedule.is_complete(*rule));
+        let is_ready = skipped == Skipped::Delivered
+            && predecessors.all(|rule| self.schedule.is_complete(*rule));
         let mut inputs = self.makeflow.rules[number as usize].inputs.iter();
         let is_missing = |input: &RuleFile| {
             local_path(self.makeflow.name(input))

@@ -28,7 +28,7 @@ pub fn open_log<'a>(
     let mut files = HostFiles::new(makeflow, path);
     let statuses = up_to_date(makeflow, graph, &logged, &mut files);
     let mut outputs = Outputs::new(makeflow, graph, std::mem::take(&mut logged.owned));
-    let lines = inherit(
+    let lines = convert_legacy_entries(
         makeflow,
         graph,
         &logged,
@@ -46,7 +46,7 @@ pub fn open_log<'a>(
 
 /// Converts log entries written by Makeflow or an earlier release to the current format. Returns
 /// the lines to append.
-fn inherit(
+fn convert_legacy_entries(
     makeflow: &Makeflow,
     graph: &Graph,
     logged: &Logged,

@@ -45,7 +45,7 @@ impl SharedDirectory {
             .map_or(MarkerLifetime::Command, |_| MarkerLifetime::Queue);
         let marker_result = DirectoryMarker::create(lifetime).inspect_err(|error| {
             reporter.message(&format!(
-                "warning: workers cannot recognise this directory ({error}), so {SANDBOXES}"
+                "warning: workers cannot recognise this directory ({error}), so {SANDBOX_FALLBACK_TEXT}"
             ));
         });
         marker_result.ok().map(|(_marker, place)| SharedDirectory {
@@ -74,7 +74,7 @@ impl Engine<'_> {
         if !shared.is_unseen && manager.has_missed_directory() {
             shared.is_unseen = true;
             self.reporter.message(&format!(
-                "warning: a worker does not see this directory, so {SANDBOXES}"
+                "warning: a worker does not see this directory, so {SANDBOX_FALLBACK_TEXT}"
             ));
         }
         if shared.is_unseen {
@@ -85,4 +85,4 @@ impl Engine<'_> {
     }
 }
 
-const SANDBOXES: &str = "rules run in sandboxes with the files that they name";
+const SANDBOX_FALLBACK_TEXT: &str = "rules run in sandboxes with the files that they name";

@@ -78,7 +78,9 @@ impl Engine<'_> {
             && self.options.collection != Collection::None
             && self.shared.is_none()
             && !self.site_files.too_many.contains(&number)
-            && self.graph.followers[number as usize].iter().all(is_done_or_submitted);
+            && self.graph.followers[number as usize]
+                .iter()
+                .all(is_done_or_submitted);
         let outputs = self.makeflow.rules[number as usize].outputs.iter();
         // Download an output that already exists locally, because the old file would be mistaken
         // for the new output.
@@ -107,7 +109,9 @@ impl Engine<'_> {
             && self.graph.followers[number as usize].iter().any(has_read);
         if is_changed {
             self.site_files.has_varied_again |= !self.site_files.varying.insert(number);
-            self.site_files.changed.insert(number, OTHER_BYTES);
+            self.site_files
+                .changed
+                .insert(number, CHANGED_CONTENTS_REASON);
         }
         let task = self.site_files.identities.remove(&number);
         let Some((task, checksum)) = task.zip(end.site_checksum.clone()) else {
@@ -184,18 +188,21 @@ impl Engine<'_> {
         let recomputed = self.recomputed_rules()?;
         for (number, change) in &recomputed {
             let mut outputs = self.makeflow.rules[*number as usize].outputs.iter();
-            let has_downloaded_output = outputs.any(|output| !self.schedule.is_collected(output.file));
+            let has_downloaded_output =
+                outputs.any(|output| !self.schedule.is_collected(output.file));
             // If the only consumer was recomputed too, it has already used the new contents.
             let is_consumer_recomputed = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
             if has_downloaded_output || *change == ChangedOutputs::Read && !is_consumer_recomputed {
-                self.site_files.changed.insert(*number, OTHER_BYTES);
+                self.site_files
+                    .changed
+                    .insert(*number, CHANGED_CONTENTS_REASON);
             }
         }
         let files = &mut self.site_files;
         for number in files.varying.iter().filter(|_| files.has_varied_again) {
             let key = fingerprint(self.makeflow, &self.makeflow.rules[*number as usize]);
             if files.tasks.contains_key(&key) {
-                files.changed.insert(*number, OTHER_BYTES);
+                files.changed.insert(*number, CHANGED_CONTENTS_REASON);
             }
         }
         self.invalidate_rules()?;
@@ -260,7 +267,7 @@ impl Engine<'_> {
     }
 }
 
-const OTHER_BYTES: &str = "was recomputed with different contents";
+const CHANGED_CONTENTS_REASON: &str = "was recomputed with different contents";
 /// The maximum number of results held at the master for their consumers. The master stops sending
 /// outcomes while too many are unacknowledged.
 const HELD_MAX: usize = OUTCOMES_OUT_MAX / 4;

@@ -17,7 +17,7 @@ use muster_workflow::makeflow::{Graph, Makeflow, from_json, limits, parse};
 use serde_json::Value;
 
 use super::file_log::decimals_of;
-use super::{graph_of, invalid};
+use super::{build_graph, invalid};
 
 /// Options that control how a workflow file is parsed.
 #[derive(Clone, Debug, Default)]
@@ -44,13 +44,18 @@ pub fn read_workflow(
     // JX is a superset of JSON, so one evaluator handles both.
     let makeflow = if language.is_jx || is_json {
         let decimals = decimals_of(log);
-        let value = jx::evaluate(&text, &variables(language, decimals)?, &Files, decimals);
+        let value = jx::evaluate(
+            &text,
+            &variables(language, decimals)?,
+            &LocalFiles,
+            decimals,
+        );
         let value = value.map_err(|error| invalid(file, &error))?;
         from_json(&value).map_err(|error| invalid(file, &error))?
     } else {
         parse(&text, &process_variable).map_err(|error| invalid(file, &error))?
     };
-    let graph = graph_of(file, &makeflow)?;
+    let graph = build_graph(file, &makeflow)?;
     Ok((makeflow, graph))
 }
 
@@ -83,7 +88,7 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
     let mut variables = Variables::new();
     for file in &language.jx_args {
         let text = read_text(file).map_err(|source| FileError::new(file, source))?;
-        let value = jx::evaluate(&text, &variables, &Files, decimals);
+        let value = jx::evaluate(&text, &variables, &LocalFiles, decimals);
         match value.map_err(|error| invalid(file, &error))? {
             Value::Object(fields) => variables.extend(fields),
             Value::Null
@@ -105,7 +110,7 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
             .split_once('=')
             .ok_or_else(|| invalid(option_name, &"expected NAME=VALUE"))?;
         // A value that is not valid JX, such as an unquoted word, is a string.
-        let value = match jx::evaluate(value, &variables, &Files, decimals) {
+        let value = match jx::evaluate(value, &variables, &LocalFiles, decimals) {
             Ok(value) => value,
             Err(error) if error.is_over_limit => {
                 return Err(invalid(option_name, &error).into());
@@ -118,9 +123,9 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
 }
 
 /// Gives JX expressions access to the local file system.
-struct Files;
+struct LocalFiles;
 
-impl External for Files {
+impl External for LocalFiles {
     fn read(&self, file: &str) -> Result<String, String> {
         read_text(&local_path(file)).map_err(|error| error.to_string())
     }

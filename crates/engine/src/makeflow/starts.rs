@@ -37,7 +37,8 @@ impl<'a> Engine<'a> {
     pub fn start_ready(&mut self) -> Result<(), CommandError> {
         let remote_max = self.options.place.max_remote.unwrap_or(REMOTE_MAX);
         loop {
-            let (has_local_slot, has_remote_slot) = (self.local.has_room(), self.at_workers < remote_max);
+            let (has_local_slot, has_remote_slot) =
+                (self.local.has_room(), self.at_workers < remote_max);
             let fits = |number: &u32| {
                 let rule = &self.makeflow.rules[*number as usize];
                 if self.is_local(*number) {
@@ -158,8 +159,8 @@ impl<'a> Engine<'a> {
         };
         let mut rule_dirs = Vec::from_iter(outputs_without_parent().filter_map(guess_rule_dir));
         if is_mkdir_retry {
-            let outermost =
-                outputs_without_parent().filter_map(|name| directories_above(name).find(is_missing));
+            let outermost = outputs_without_parent()
+                .filter_map(|name| directories_above(name).find(is_missing));
             rule_dirs = Vec::from_iter(outermost.filter(|_| rule_dirs.is_empty()));
         }
         rule_dirs.dedup();

@@ -78,12 +78,12 @@ pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, 
             return Err(FileError::new(reads, io::Error::other(message)).into());
         }
     }
-    let mut source = Lists {
+    let mut source = PairLists {
         options,
-        own: std::env::current_exe().map_err(SystemError)?,
+        current_exe: std::env::current_exe().map_err(SystemError)?,
         reads: by_name,
         pairs: open(pairs)?,
-        is_ended: false,
+        is_at_eof: false,
     };
     let output = OrderedOutput {
         path: &options.output,
@@ -100,23 +100,23 @@ pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, 
 }
 
 /// Splits the candidate pairs into lists of at most `block_size` pairs.
-struct Lists<'a> {
+struct PairLists<'a> {
     options: &'a AlignOptions,
     /// The path of the running executable.
-    own: PathBuf,
+    current_exe: PathBuf,
     reads: HashMap<Vec<u8>, Read>,
     pairs: BufReader<fs::File>,
-    is_ended: bool,
+    is_at_eof: bool,
 }
 
-impl BlockSource for Lists<'_> {
+impl BlockSource for PairLists<'_> {
     fn next(&mut self) -> Result<Option<Block>, CommandError> {
         let list = self.next_list()?;
         if list.is_empty() {
             return Ok(None);
         }
         if !self.options.place.is_local() {
-            return Ok(Some(Block::There(Box::new(self.job(list)))));
+            return Ok(Some(Block::There(Box::new(self.build_job(list)))));
         }
         let options = self.options.kernel;
         let Some(program) = self.options.program.clone() else {
@@ -128,7 +128,7 @@ impl BlockSource for Lists<'_> {
         };
         let program_args = shlex::split(&self.options.arguments).unwrap_or_default();
         Ok(Some(Block::Here(Box::new(
-            move |calls: &Calls| match call(&program, program_args, &list, calls) {
+            move |calls: &Calls| match run_aligner(&program, program_args, &list, calls) {
                 Ok(output) => (output, None),
                 Err(reason) => (Vec::new(), Some(reason)),
             },
@@ -154,7 +154,12 @@ impl BlockSource for Lists<'_> {
 }
 
 /// Writes a list of pairs to a temporary file, and runs an external aligner on it.
-fn call(program: &Path, program_args: Vec<String>, list: &[u8], calls: &Calls) -> Result<Vec<u8>, String> {
+fn run_aligner(
+    program: &Path,
+    program_args: Vec<String>,
+    list: &[u8],
+    calls: &Calls,
+) -> Result<Vec<u8>, String> {
     let to_message = |error: io::Error| error.to_string();
     let file = tempfile::NamedTempFile::new().map_err(to_message)?;
     fs::write(file.path(), list).map_err(to_message)?;
@@ -163,21 +168,22 @@ fn call(program: &Path, program_args: Vec<String>, list: &[u8], calls: &Calls) -
     calls.call(program, program_args.chain(file), None)
 }
 
-impl Lists<'_> {
+impl PairLists<'_> {
     /// Returns the next list, which is empty if there are no more pairs.
     fn next_list(&mut self) -> Result<Vec<u8>, FileError> {
         let (mut list, mut previous_name, mut line) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..self.options.block_size {
-            if self.is_ended {
+            if self.is_at_eof {
                 break;
             }
             line.clear();
             let read = self.pairs.read_until(b'\n', &mut line);
             read.map_err(|source| FileError::new(&self.options.pairs, source))?;
-            let invalid_input = |message: String| FileError::new(&self.options.pairs, io::Error::other(message));
+            let invalid_input =
+                |message: String| FileError::new(&self.options.pairs, io::Error::other(message));
             let text = line.trim_ascii_end();
             if text == b"EOF" {
-                self.is_ended = true;
+                self.is_at_eof = true;
                 break;
             }
             if text.is_empty() {
@@ -212,9 +218,9 @@ impl Lists<'_> {
         Ok(list)
     }
 
-    fn job(&self, list: Vec<u8>) -> WorkflowJob {
+    fn build_job(&self, list: Vec<u8>) -> WorkflowJob {
         let (program, name, command) = match &self.options.program {
-            None => (&self.own, "muster", "./muster sand align-kernel"),
+            None => (&self.current_exe, "muster", "./muster sand align-kernel"),
             Some(program) => (program, "align", "./align"),
         };
         let inputs = vec![

@@ -24,7 +24,7 @@ pub fn plain_fasta(input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
     }
     Ok(Box::new(BufReader::with_capacity(
         1 << 16,
-        LineFeeds(input),
+        NewlineNormalizer(input),
     )))
 }
 
@@ -37,9 +37,9 @@ fn peek(mut input: Box<dyn BufRead>) -> io::Result<(Vec<u8>, Box<dyn BufRead>)> 
 
 /// Converts carriage returns to line feeds. This turns CRLF into an extra empty line, which FASTA
 /// ignores.
-struct LineFeeds(Box<dyn BufRead>);
+struct NewlineNormalizer(Box<dyn BufRead>);
 
-impl Read for LineFeeds {
+impl Read for NewlineNormalizer {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.0.read(buffer)?;
         buffer[..count]

@@ -76,10 +76,10 @@ pub fn compare_files(
     let read = |path: &Path| read_all(&mut open(path)?).map_err(|error| reads_error(path, error));
     let first = read(first)?;
     let second = second.map(read).transpose()?.unwrap_or_default();
-    Ok(find(&first, &second, &pieces))
+    Ok(find_candidates(&first, &second, &pieces))
 }
 
-fn find(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<u8> {
+fn find_candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<u8> {
     let pairs = candidates(first, second, pieces);
     let mut output = Vec::new();
     // Writing to a `Vec` cannot fail.
@@ -109,7 +109,7 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
     } else {
         groups.iter().map(|group| pack(group)).collect()
     };
-    let mut source = Groups {
+    let mut source = GroupPairs {
         options,
         pieces,
         groups,
@@ -156,7 +156,7 @@ fn pack(reads: &[Read]) -> Arc<[u8]> {
 }
 
 /// Yields one block for each pair of groups, including each group with itself.
-struct Groups<'a> {
+struct GroupPairs<'a> {
     options: &'a FilterOptions,
     pieces: Arc<Pieces>,
     groups: Vec<Arc<[Read]>>,
@@ -167,7 +167,7 @@ struct Groups<'a> {
     program: PathBuf,
 }
 
-impl BlockSource for Groups<'_> {
+impl BlockSource for GroupPairs<'_> {
     fn next(&mut self) -> Result<Option<Block>, CommandError> {
         let (later, earlier) = self.next;
         if earlier == self.groups.len() {
@@ -179,21 +179,23 @@ impl BlockSource for Groups<'_> {
             (earlier + 1, earlier + 1)
         };
         if !self.options.place.is_local() {
-            return Ok(Some(Block::There(Box::new(self.job(later, earlier)))));
+            return Ok(Some(Block::There(Box::new(self.build_job(later, earlier)))));
         }
         let first = Arc::clone(&self.groups[later]);
         let second = (later != earlier).then(|| Arc::clone(&self.groups[earlier]));
         let pieces = Arc::clone(&self.pieces);
         Ok(Some(Block::Here(Box::new(move |_: &Calls| {
             let second = second.as_deref().unwrap_or_default();
-            (find(&first, second, &pieces), None)
+            (find_candidates(&first, second, &pieces), None)
         }))))
     }
 }
 
-impl Groups<'_> {
-    fn job(&self, later: usize, earlier: usize) -> WorkflowJob {
-        let packed = |group: usize, sandbox_name| JobFile::bytes(Arc::clone(&self.packed[group]), sandbox_name);
+impl GroupPairs<'_> {
+    fn build_job(&self, later: usize, earlier: usize) -> WorkflowJob {
+        let packed = |group: usize, sandbox_name| {
+            JobFile::bytes(Arc::clone(&self.packed[group]), sandbox_name)
+        };
         let pieces = &self.options.pieces;
         let mut command = format!(
             "./muster sand filter-kernel -k {} -w {}",

@@ -52,9 +52,9 @@ struct Writer {
     progress_path: PathBuf,
     progress: File,
     /// The number of blocks written.
-    written: u64,
+    blocks_written: u64,
     /// Results that arrived out of order, by block number.
-    waiting: BTreeMap<u64, Vec<u8>>,
+    out_of_order: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Writer {
@@ -101,17 +101,17 @@ impl Writer {
             file,
             length,
             progress,
-            written: done as u64,
-            waiting: BTreeMap::new(),
+            blocks_written: done as u64,
+            out_of_order: BTreeMap::new(),
             progress_path,
         })
     }
 
     fn add(&mut self, number: u64, result: Vec<u8>) -> Result<(), FileError> {
-        self.waiting.insert(number, result);
-        while let Some(result) = self.waiting.remove(&self.written) {
+        self.out_of_order.insert(number, result);
+        while let Some(result) = self.out_of_order.remove(&self.blocks_written) {
             self.write(&result)?;
-            self.written += 1;
+            self.blocks_written += 1;
             let progress_result = writeln!(self.progress, "{}", self.length);
             progress_result.map_err(|source| FileError::new(&self.progress_path, source))?;
         }
@@ -135,7 +135,7 @@ pub fn run_blocks(
 ) -> Result<ExitCode, CommandError> {
     let mut writer = Writer::open(output)?;
     let mut blocks = Blocks::open(place, reporter)?;
-    let (mut number, skipped, mut has_more) = (0, writer.written, true);
+    let (mut number, skipped, mut has_more) = (0, writer.blocks_written, true);
     if skipped > 0 {
         reporter.message(&format!("resuming after block {skipped}"));
     }
@@ -159,7 +159,7 @@ pub fn run_blocks(
         match blocks.next()? {
             BlockEvent::Ended(_) if blocks.is_interrupted() => {}
             BlockEvent::Ended(end) => {
-                let result = result_of(source, &end, reporter);
+                let result = check_block_result(source, &end, reporter);
                 let Some(result) = result else {
                     return Ok(ExitCode::Failed);
                 };
@@ -169,12 +169,12 @@ pub fn run_blocks(
             BlockEvent::Interrupted => {
                 reporter.message(&format!(
                     "interrupted after {} blocks; run the same command again to resume",
-                    writer.written
+                    writer.blocks_written
                 ));
                 return Ok(ExitCode::Interrupted);
             }
         }
-        reporter.progress(&format!("{} blocks", writer.written));
+        reporter.progress(&format!("{} blocks", writer.blocks_written));
     }
     reporter.clear_progress();
     writer.write(output.end)?;
@@ -182,13 +182,17 @@ pub fn run_blocks(
     fs::remove_file(&writer.progress_path).ok();
     reporter.message(&format!(
         "{} computed",
-        muster_proto::text::quantity::counted(writer.written, "block")
+        muster_proto::text::quantity::counted(writer.blocks_written, "block")
     ));
     Ok(ExitCode::Success)
 }
 
 /// Returns the result of a block, or reports its failure and returns `None`.
-fn result_of(source: &impl BlockSource, end: &JobEnd, reporter: &dyn Reporter) -> Option<Vec<u8>> {
+fn check_block_result(
+    source: &impl BlockSource,
+    end: &JobEnd,
+    reporter: &dyn Reporter,
+) -> Option<Vec<u8>> {
     let failure = match &end.failure {
         None => match source.result(end.stdout.clone()) {
             Ok(result) => return Some(result),

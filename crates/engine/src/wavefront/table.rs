@@ -66,12 +66,12 @@ impl WavefrontTable {
 
     pub fn is_known(&self, x: usize, y: usize) -> bool {
         match &self.values {
-            Values::Memory(values) => values[self.place(x, y)].is_some(),
+            Values::Memory(values) => values[self.cell_index(x, y)].is_some(),
             Values::Files => x == 0 || y == 0,
         }
     }
 
-    fn place(&self, x: usize, y: usize) -> usize {
+    fn cell_index(&self, x: usize, y: usize) -> usize {
         y * (self.size[0] + 1) + x
     }
 
@@ -88,7 +88,7 @@ impl WavefrontTable {
             let (Some(x), Some(y)) = (number(0), number(1)) else {
                 continue;
             };
-            let index = self.place(x, y);
+            let index = self.cell_index(x, y);
             if let (Values::Memory(values), Some(value)) = (&mut self.values, fields.next()) {
                 values[index] = Some(value.trim_ascii_end().into());
             }
@@ -97,7 +97,7 @@ impl WavefrontTable {
 
     fn value(&self, x: usize, y: usize) -> &[u8] {
         match &self.values {
-            Values::Memory(values) => values[self.place(x, y)].as_deref().unwrap_or_default(),
+            Values::Memory(values) => values[self.cell_index(x, y)].as_deref().unwrap_or_default(),
             Values::Files => &[],
         }
     }

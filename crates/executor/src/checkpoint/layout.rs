@@ -56,11 +56,11 @@ struct Reader<'a> {
     /// Whether to also save new files that are not declared as outputs.
     saves_all: bool,
     /// The targets of the saved symbolic links.
-    linked: BTreeSet<RelPath>,
+    link_targets: BTreeSet<RelPath>,
     /// The original permissions of the entries that had to be made readable.
-    modes: HashMap<RelPath, u32>,
+    original_modes: HashMap<RelPath, u32>,
     /// The path of the working directory, with a trailing slash.
-    top: Vec<u8>,
+    work_dir_prefix: Vec<u8>,
     inodes: HashMap<(u64, u64), RelPath>,
     layout: Layout,
     undeclared: Vec<RelPath>,
@@ -87,14 +87,14 @@ impl Layout {
             staged,
             patterns: patterns.collect(),
             saves_all: false,
-            linked: BTreeSet::new(),
-            modes: HashMap::new(),
-            top: format!("{path}/").into_bytes(),
+            link_targets: BTreeSet::new(),
+            original_modes: HashMap::new(),
+            work_dir_prefix: format!("{path}/").into_bytes(),
             inodes: HashMap::new(),
             layout: Layout::default(),
             undeclared: Vec::new(),
         };
-        let deleted = staged.deleted(work);
+        let deleted = staged.find_deleted(work);
         reader.saves_all = deleted.iter().any(|name| !reader.is_declared(name));
         reader.layout.deleted = deleted;
         for _ in 0..=LINKS_FOLLOWED_MAX {
@@ -176,11 +176,13 @@ impl Reader<'_> {
                 if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
                     pending.push(path);
                 }
-                let entry = self.entry_of(&name, dir.as_fd(), file_name, &stat);
+                let entry = self.read_entry(&name, dir.as_fd(), file_name, &stat);
                 if let Some(Entry::Directory { mode, .. } | Entry::File { mode, .. }) = &entry {
                     let is_directory = matches!(entry, Some(Entry::Directory { .. }));
                     let readable = mode | if is_directory { 0o500 } else { 0o400 };
-                    if readable != *mode && self.modes.insert(name.clone(), *mode).is_none() {
+                    if readable != *mode
+                        && self.original_modes.insert(name.clone(), *mode).is_none()
+                    {
                         rustix::fs::chmodat(
                             &dir,
                             file_name,
@@ -196,7 +198,7 @@ impl Reader<'_> {
     }
 
     /// Returns the metadata to save for a directory entry, or `None` if it is not saved.
-    fn entry_of(
+    fn read_entry(
         &mut self,
         name: &RelPath,
         dir: BorrowedFd<'_>,
@@ -205,7 +207,7 @@ impl Reader<'_> {
     ) -> Option<Entry> {
         let bytes = name.as_bytes();
         let mode = self
-            .modes
+            .original_modes
             .get(name)
             .copied()
             .unwrap_or(stat.st_mode & 0o7777);
@@ -231,9 +233,9 @@ impl Reader<'_> {
                 .ok()?
                 .into_bytes();
             // Make absolute targets relative, because the next sandbox has a different path.
-            let relative_target = target.strip_prefix(&self.top[..]);
-            let relative_target =
-                relative_target.map(|rest| [&b"../".repeat(name.parts().count() - 1), rest].concat());
+            let relative_target = target.strip_prefix(&self.work_dir_prefix[..]);
+            let relative_target = relative_target
+                .map(|rest| [&b"../".repeat(name.parts().count() - 1), rest].concat());
             return Some(Entry::Symlink(relative_target.unwrap_or(target)));
         }
         if kind != FileType::RegularFile {
@@ -252,7 +254,7 @@ impl Reader<'_> {
             self.undeclared.push(name.clone());
         }
         let is_sparse = stat.st_blocks.saturating_mul(512) < stat.st_size;
-        let holes = is_sparse.then(|| holes_of(dir, file_name, stat.st_size as u64).ok());
+        let holes = is_sparse.then(|| find_holes(dir, file_name, stat.st_size as u64).ok());
         Some(Entry::File {
             mode,
             holes: holes.flatten().unwrap_or_default(),
@@ -267,10 +269,12 @@ impl Reader<'_> {
             .match_indices('/')
             .map(|(index, _)| &text[..index])
             .chain([text]);
-        !self.linked.is_empty()
-            && ancestors.any(|ancestor| RelPath::new(ancestor).is_ok_and(|ancestor| self.linked.contains(&ancestor)))
+        !self.link_targets.is_empty()
+            && ancestors.any(|ancestor| {
+                RelPath::new(ancestor).is_ok_and(|ancestor| self.link_targets.contains(&ancestor))
+            })
             || self
-                .linked
+                .link_targets
                 .range(name.clone()..)
                 .take_while(|target| target.as_str().starts_with(text))
                 .any(|target| target.below(name).is_some())
@@ -278,13 +282,14 @@ impl Reader<'_> {
 
     /// Records the targets of the saved symbolic links. Returns whether any target is new.
     fn add_link_targets(&mut self) -> bool {
-        let count_before = self.linked.len();
+        let count_before = self.link_targets.len();
         for (name, entry) in &self.layout.entries {
             if let Entry::Symlink(target) = entry {
-                self.linked.extend(resolve_name(&name.as_bytes(), target));
+                self.link_targets
+                    .extend(resolve_name(&name.as_bytes(), target));
             }
         }
-        self.linked.len() > count_before
+        self.link_targets.len() > count_before
     }
 
     fn is_declared(&self, name: &RelPath) -> bool {
@@ -295,7 +300,12 @@ impl Reader<'_> {
 }
 
 impl Entry {
-    fn restore(&self, work: BorrowedFd<'_>, dir: BorrowedFd<'_>, file_name: &CString) -> io::Result<()> {
+    fn restore(
+        &self,
+        work: BorrowedFd<'_>,
+        dir: BorrowedFd<'_>,
+        file_name: &CString,
+    ) -> io::Result<()> {
         let remove = || match remove_tree::remove_at(dir, file_name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -322,7 +332,13 @@ impl Entry {
             }
             Entry::Pipe { mode } => {
                 remove()?;
-                rustix::fs::mknodat(dir, file_name, FileType::Fifo, Mode::from_raw_mode(*mode), 0)?;
+                rustix::fs::mknodat(
+                    dir,
+                    file_name,
+                    FileType::Fifo,
+                    Mode::from_raw_mode(*mode),
+                    0,
+                )?;
             }
         }
         Ok(())
@@ -364,7 +380,7 @@ fn restore_file(
     Ok(rustix::fs::fchmod(&file, Mode::from_raw_mode(mode))?)
 }
 
-fn holes_of(dir: BorrowedFd<'_>, file_name: &CString, bytes: u64) -> io::Result<Vec<(u64, u64)>> {
+fn find_holes(dir: BorrowedFd<'_>, file_name: &CString, bytes: u64) -> io::Result<Vec<(u64, u64)>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = rustix::fs::openat(dir, file_name, flags, Mode::empty())?;
     let (mut holes, mut offset) = (Vec::new(), 0);

@@ -29,7 +29,7 @@ impl NamedState {
         NamedState(
             files
                 .map(|(path, bytes)| {
-                    let hash = hash_of(&path, bytes);
+                    let hash = hash_file(&path, bytes);
                     (path, (bytes, hash))
                 })
                 .collect(),
@@ -49,7 +49,7 @@ impl NamedState {
             || self
                 .0
                 .iter()
-                .any(|(path, (bytes, hash))| hash_of(path, *bytes) != *hash)
+                .any(|(path, (bytes, hash))| hash_file(path, *bytes) != *hash)
     }
 }
 
@@ -83,17 +83,24 @@ fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
                 pending.push(base.join(OsStr::from_bytes(&path)));
                 ControlFlow::Continue(())
             };
-            pattern.search_directory(&work_dir, &mut steps_left, add).ok();
+            pattern
+                .search_directory(&work_dir, &mut steps_left, add)
+                .ok();
         }
     }
     let (mut files, named_path_count) = (BTreeMap::new(), pending.len());
     let mut index = 0;
-    while let Some(path) = pending.get(index).filter(|_| (index as u64) < SANDBOX_FILES_MAX) {
+    while let Some(path) = pending
+        .get(index)
+        .filter(|_| (index as u64) < SANDBOX_FILES_MAX)
+    {
         match fs::metadata(path) {
             Ok(metadata) if metadata.is_file() => drop(files.insert(path.clone(), metadata.len())),
             // Follow only the symbolic links that the user named, because links below them may form
             // a cycle.
-            Ok(metadata) if metadata.is_dir() && (index < named_path_count || !path.is_symlink()) => {
+            Ok(metadata)
+                if metadata.is_dir() && (index < named_path_count || !path.is_symlink()) =>
+            {
                 let entries = fs::read_dir(path).into_iter().flatten().flatten();
                 pending.extend(entries.map(|entry| entry.path()));
             }
@@ -104,7 +111,7 @@ fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
     files
 }
 
-fn hash_of(path: &Path, bytes: u64) -> Option<blake3::Hash> {
+fn hash_file(path: &Path, bytes: u64) -> Option<blake3::Hash> {
     let file = File::options()
         .read(true)
         .custom_flags(libc::O_NONBLOCK)

@@ -29,13 +29,14 @@ impl Sandbox {
         let Some(file) = &checkpoint.layout else {
             return self.restore_files(store, run, checkpoint, &|_| true);
         };
-        let layout = read_layout(store, file).map_err(|error| failed(store, file, &error))?;
+        let layout =
+            read_layout(store, file).map_err(|error| handle_restore_error(store, file, &error))?;
         self.delete(&layout.deleted)
-            .map_err(|error| failed(store, file, &error))?;
+            .map_err(|error| handle_restore_error(store, file, &error))?;
         self.restore_files(store, run, checkpoint, &|_| true)?;
         layout
             .apply(self.work.as_fd())
-            .map_err(|error| failed(store, file, &error))?;
+            .map_err(|error| handle_restore_error(store, file, &error))?;
         for name in layout.names() {
             self.staged.mark_restored(&name.as_bytes());
         }
@@ -44,11 +45,12 @@ impl Sandbox {
 
     /// Rolls the `--checkpoint` files back to the last snapshot, for a task that was interrupted
     /// while saving them.
-    pub(crate) fn restore_named(&mut self, store: &ContentStore, run: &RunSpec) {
+    pub(crate) fn roll_back_checkpoint_files(&mut self, store: &ContentStore, run: &RunSpec) {
         let patterns: Vec<PathPattern> = named_outputs(run)
             .map(|output| PathPattern::new(output.name.as_str()))
             .collect();
-        let is_checkpoint_file = |name: &RelPath| patterns.iter().any(|pattern| pattern.covers(name.as_str()));
+        let is_checkpoint_file =
+            |name: &RelPath| patterns.iter().any(|pattern| pattern.covers(name.as_str()));
         if let Some(spec) = &run.checkpoint {
             // Ignore errors, so that the user still gets the files in their current state.
             self.restore_files(store, run, &spec.previous, &is_checkpoint_file)
@@ -73,7 +75,7 @@ impl Sandbox {
                 }
             } else if is_wanted(&input.name) {
                 self.restore_file(store, input)
-                    .map_err(|error| failed(store, input, &error))?;
+                    .map_err(|error| handle_restore_error(store, input, &error))?;
             }
         }
         Ok(())
@@ -148,7 +150,7 @@ fn read_layout(store: &ContentStore, input: &InputFile) -> io::Result<Layout> {
     postcard::from_bytes(&bytes).map_err(io::Error::other)
 }
 
-fn failed(store: &ContentStore, input: &InputFile, error: &io::Error) -> ExitReason {
+fn handle_restore_error(store: &ContentStore, input: &InputFile, error: &io::Error) -> ExitReason {
     // Verifying removes a corrupt file from the store, so that it is fetched again.
     store.verify(input.file.digest).ok();
     staging_failure(&input.name, error)

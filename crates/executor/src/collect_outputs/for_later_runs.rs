@@ -20,7 +20,7 @@ use crate::message::{ExitReason, RunSpec};
 impl Collector<'_> {
     /// Collects the snapshot files that are not in the result: the success-only outputs and the
     /// `undeclared` files.
-    pub(super) fn collect_rest(
+    pub(super) fn collect_snapshot_files(
         &mut self,
         run: &RunSpec,
         undeclared: &[RelPath],
@@ -43,7 +43,8 @@ impl Collector<'_> {
         self.links.clear();
         for name in undeclared {
             if let Ok(dir) = self.open_subdirectory(split_name(name.as_str()).0) {
-                self.collect_entry(dir.as_fd(), name, &optional_output(name))?.ok();
+                self.collect_entry(dir.as_fd(), name, &optional_output(name))?
+                    .ok();
             }
         }
         self.finish_pack()?;
@@ -54,7 +55,12 @@ impl Collector<'_> {
 
     /// Records an unchanged input in the directory `parent`, if `output` covers that whole
     /// directory.
-    pub(super) fn note_unchanged(&mut self, name: RelPath, parent: &str, output: &OutputFile) {
+    pub(super) fn record_unchanged_input(
+        &mut self,
+        name: RelPath,
+        parent: &str,
+        output: &OutputFile,
+    ) {
         if parent == output.name.as_str()
             || !parent.is_empty()
                 && !output.is_whole_directory()
@@ -64,7 +70,7 @@ impl Collector<'_> {
         }
     }
 
-    /// Adds the inputs recorded by `note_unchanged`, so that a later task gets the complete
+    /// Adds the inputs recorded by `record_unchanged_input`, so that a later task gets the complete
     /// directory.
     pub(super) fn collect_unchanged(&mut self, run: &RunSpec) -> Result<(), ExitReason> {
         if self.unchanged.is_empty() {
@@ -77,7 +83,7 @@ impl Collector<'_> {
         let inputs: HashMap<&RelPath, FileRef> =
             inputs.map(|input| (&input.name, input.file)).collect();
         for (name, location) in std::mem::take(&mut self.unchanged) {
-            if self.taken.insert(name.clone()) {
+            if self.collected_names.insert(name.clone()) {
                 let result = self.add_unchanged(&name, inputs.get(&name).copied(), location);
                 result.map_err(|error| store_failure(name.as_str(), &error))?;
             }

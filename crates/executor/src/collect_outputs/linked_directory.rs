@@ -10,15 +10,22 @@ use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::outcome::DroppedFile;
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 
-use super::{Collector, FoundLink, LISTED_MAX, UNNAMED_MAX, resolve_name, store_failure};
+use super::{
+    Collector, DIRECTORY_ENTRIES_MAX, FoundLink, UNDECLARED_REPORTED_MAX, resolve_name,
+    store_failure,
+};
 use crate::message::ExitReason;
 use crate::open_within::open_within;
 
 impl Collector<'_> {
     /// Returns whether a symbolic link points to a directory that contains no input or output.
     pub(super) fn leads_to_unreturned_directory(&self, link: &FoundLink) -> bool {
-        let is_directory = |(_, stat): (OwnedFd, Stat)| kind_of(&stat) == FileType::Directory;
-        if link.is_named || !self.open_followed(&link.name).is_some_and(is_directory) {
+        let is_directory = |(_, stat): (OwnedFd, Stat)| file_type(&stat) == FileType::Directory;
+        if link.is_named
+            || !self
+                .open_following_links(&link.name)
+                .is_some_and(is_directory)
+        {
             return false;
         }
         let name = link.name.as_bytes();
@@ -30,7 +37,7 @@ impl Collector<'_> {
             return false;
         };
         let prefix = format!("{target}/");
-        let mut returned_names = self.taken.iter().chain([&link.name]);
+        let mut returned_names = self.collected_names.iter().chain([&link.name]);
         !self.sources.staged.contains(&target.as_bytes())
             && !returned_names.any(|name| *name == target || name.as_str().starts_with(&prefix))
     }
@@ -41,13 +48,13 @@ impl Collector<'_> {
         let mut pending = vec![(link.name.clone(), Vec::new())];
         while let Some((name, mut ancestor_inodes)) = pending.pop() {
             let is_full = self.listed_count() >= FILES_PER_TASK_MAX;
-            if is_full || self.taken.len() + pending.len() > LISTED_MAX {
+            if is_full || self.collected_names.len() + pending.len() > DIRECTORY_ENTRIES_MAX {
                 return Err(ExitReason::TooMuchOutput);
             }
-            self.taken.insert(name.clone());
+            self.collected_names.insert(name.clone());
             let to_exit_reason = |error: io::Error| store_failure(name.as_str(), &error);
-            match self.open_followed(&name) {
-                Some((file, stat)) if kind_of(&stat) == FileType::RegularFile => {
+            match self.open_following_links(&name) {
+                Some((file, stat)) if file_type(&stat) == FileType::RegularFile => {
                     let (bytes, attributes) = (stat.st_size as u64, self.attributes_of(&stat));
                     self.bytes_left = self
                         .bytes_left
@@ -58,7 +65,8 @@ impl Collector<'_> {
                         .map_err(to_exit_reason)?;
                 }
                 Some((dir, stat))
-                    if kind_of(&stat) == FileType::Directory && !ancestor_inodes.contains(&stat.st_ino) =>
+                    if file_type(&stat) == FileType::Directory
+                        && !ancestor_inodes.contains(&stat.st_ino) =>
                 {
                     ancestor_inodes.push(stat.st_ino);
                     let entries = self.list_directory(dir.as_fd(), name.as_str())?;
@@ -69,8 +77,10 @@ impl Collector<'_> {
                     }
                     for entry in entries.iter().rev() {
                         let entry = RelPath::new(&format!("{name}/{entry}"));
-                        pending
-                            .push((entry.map_err(|_| ExitReason::TooMuchOutput)?, ancestor_inodes.clone()));
+                        pending.push((
+                            entry.map_err(|_| ExitReason::TooMuchOutput)?,
+                            ancestor_inodes.clone(),
+                        ));
                     }
                 }
                 Some(_) | None => self.dropped.push(DroppedFile::special(name)),
@@ -81,31 +91,35 @@ impl Collector<'_> {
 
     /// Warns the user about symbolic links that output patterns did not follow, by listing a few of
     /// them as dropped files.
-    pub(super) fn name_unsearched_links(&mut self) {
-        let is_file = |(_, stat): (OwnedFd, Stat)| kind_of(&stat) != FileType::Directory;
+    pub(super) fn report_unsearched_links(&mut self) {
+        let is_file = |(_, stat): (OwnedFd, Stat)| file_type(&stat) != FileType::Directory;
         let mut links = std::mem::take(&mut self.unsearched_links);
         links.sort();
         links.dedup();
         links.retain(|name| {
-            !self.taken.contains(name)
+            !self.collected_names.contains(name)
                 && !self.sources.staged.contains(&name.as_bytes())
-                && !self.open_followed(name).is_some_and(is_file)
+                && !self.open_following_links(name).is_some_and(is_file)
         });
-        links.truncate(UNNAMED_MAX.min(FILES_PER_TASK_MAX.saturating_sub(self.listed_count())));
+        links.truncate(
+            UNDECLARED_REPORTED_MAX.min(FILES_PER_TASK_MAX.saturating_sub(self.listed_count())),
+        );
         let reported_links = links.into_iter();
-        self.dropped.extend(reported_links.map(DroppedFile::special));
+        self.dropped
+            .extend(reported_links.map(DroppedFile::special));
     }
 
     /// Opens an entry, following symbolic links as long as they stay inside the sandbox.
-    fn open_followed(&self, name: &RelPath) -> Option<(OwnedFd, Stat)> {
+    fn open_following_links(&self, name: &RelPath) -> Option<(OwnedFd, Stat)> {
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
+        let resolve_flags =
+            ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
         let file = open_within(self.sources.work, &*name.as_bytes(), flags, resolve_flags).ok()?;
         let stat = rustix::fs::fstat(&file).ok()?;
         Some((file, stat))
     }
 }
 
-fn kind_of(stat: &Stat) -> FileType {
+fn file_type(stat: &Stat) -> FileType {
     FileType::from_raw_mode(stat.st_mode)
 }

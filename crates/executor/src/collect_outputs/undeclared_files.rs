@@ -10,7 +10,7 @@ use muster_proto::task::OutputFile;
 use muster_proto::{RelPath, os_text};
 use rustix::fs::{AtFlags, FileType};
 
-use super::{Collector, LISTED_MAX, UNNAMED_MAX, UNNAMED_SEEN_MAX};
+use super::{Collector, DIRECTORY_ENTRIES_MAX, UNDECLARED_REPORTED_MAX, UNDECLARED_SCANNED_MAX};
 use crate::glob::{ExcludedPaths, PathPattern};
 use crate::message::RunSpec;
 use crate::remove_tree;
@@ -18,16 +18,16 @@ use crate::remove_tree;
 impl Collector<'_> {
     /// Finds some of the undeclared files that the task has written. Hidden files and Python's
     /// cache files are ignored.
-    pub(super) fn find_unnamed(&self, run: &RunSpec) -> io::Result<Vec<DroppedFile>> {
+    pub(super) fn find_undeclared_files(&self, run: &RunSpec) -> io::Result<Vec<DroppedFile>> {
         let mut files = Vec::new();
         let mut pending = vec![String::new()];
         let mut scanned_count = 0;
         // Scan more entries if paths are excluded. Otherwise a large input directory could use up
         // the limit before a new file in an excluded path is found.
         let scanned_max = if run.excluded_paths.is_empty() {
-            UNNAMED_SEEN_MAX
+            UNDECLARED_SCANNED_MAX
         } else {
-            LISTED_MAX
+            DIRECTORY_ENTRIES_MAX
         };
         while let Some(parent) = pending.pop() {
             let Ok(dir) = self.open_subdirectory(&parent) else {
@@ -53,7 +53,7 @@ impl Collector<'_> {
                     && !run
                         .outputs
                         .iter()
-                        .any(|output| names(output, &name, &self.excluded))
+                        .any(|output| covers_file(output, &name, &self.excluded))
                     && let Ok(stat) = rustix::fs::statat(&dir, entry, AtFlags::SYMLINK_NOFOLLOW)
                     && !self.is_unchanged(&name, &stat)
                 {
@@ -65,9 +65,9 @@ impl Collector<'_> {
                         reason,
                     });
                 }
-                files.len() < UNNAMED_MAX && scanned_count < scanned_max
+                files.len() < UNDECLARED_REPORTED_MAX && scanned_count < scanned_max
             })?;
-            if files.len() >= UNNAMED_MAX || scanned_count >= scanned_max {
+            if files.len() >= UNDECLARED_REPORTED_MAX || scanned_count >= scanned_max {
                 break;
             }
         }
@@ -77,7 +77,7 @@ impl Collector<'_> {
 }
 
 /// Returns whether a declaration covers a file by name, by directory or by pattern.
-fn names(output: &OutputFile, name: &RelPath, excluded: &ExcludedPaths) -> bool {
+fn covers_file(output: &OutputFile, name: &RelPath, excluded: &ExcludedPaths) -> bool {
     !(output.is_whole_directory() && excluded.covers(name.as_str()))
         && PathPattern::new(output.name.as_str()).covers(name.as_str())
 }

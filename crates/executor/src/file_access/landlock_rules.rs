@@ -17,7 +17,7 @@ use super::{Access, Restriction};
 
 /// The Landlock ABI version that defines which rights are restricted, if the kernel supports them.
 /// Later versions add rights for devices and sockets.
-const RIGHTS: ABI = ABI::V3;
+const LANDLOCK_ABI: ABI = ABI::V3;
 
 pub(super) fn is_available() -> bool {
     let strict_ruleset = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
@@ -32,13 +32,13 @@ pub(super) fn restrict(restriction: &Restriction) -> io::Result<()> {
         (restriction.protection == Protection::Confined).then(writable_part_of_proc);
     let apply_rules = || -> Result<RulesetStatus, RulesetError> {
         let mut rules = Ruleset::default()
-            .handle_access(AccessFs::from_all(RIGHTS))?
+            .handle_access(AccessFs::from_all(LANDLOCK_ABI))?
             .scope(Scope::Signal)?
             .create()?;
         for (path, access) in &restriction.allowed {
             allow_except(&mut rules, path, rights_of(*access), &restriction.hidden)?;
         }
-        for (path, access) in &restriction.own {
+        for (path, access) in &restriction.always_allowed {
             allow(&mut rules, path, rights_of(*access))?;
         }
         if let Some(path) = &writable_proc_dir {
@@ -72,8 +72,8 @@ fn writable_part_of_proc() -> PathBuf {
 
 fn rights_of(access: Access) -> BitFlags<AccessFs> {
     match access {
-        Access::Read => AccessFs::from_read(RIGHTS),
-        Access::Write => AccessFs::from_all(RIGHTS),
+        Access::Read => AccessFs::from_read(LANDLOCK_ABI),
+        Access::Write => AccessFs::from_all(LANDLOCK_ABI),
     }
 }
 
@@ -114,11 +114,10 @@ fn allow(
     ) else {
         return Ok(());
     };
-    let rights = match rustix::fs::fstat(&file).map(|stat| FileType::from_raw_mode(stat.st_mode))
-    {
+    let rights = match rustix::fs::fstat(&file).map(|stat| FileType::from_raw_mode(stat.st_mode)) {
         Ok(FileType::Directory) => rights,
         Ok(FileType::Symlink) | Err(_) => return Ok(()),
-        Ok(_) => rights & AccessFs::from_file(RIGHTS),
+        Ok(_) => rights & AccessFs::from_file(LANDLOCK_ABI),
     };
     rules.add_rule(PathBeneath::new(file, rights)).map(drop)
 }

@@ -54,7 +54,7 @@ pub(super) fn hide(hidden: &[PathBuf], exceptions: &[(PathBuf, Access)]) -> io::
         mount_bind("/dev/null", file)?;
     }
     for (path, access, source) in exposed_paths {
-        show(path, access, &source)?;
+        expose_path(path, access, &source)?;
     }
     for directory in directories {
         mount_remount(directory, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
@@ -81,7 +81,7 @@ fn enter_namespace() -> io::Result<()> {
 }
 
 /// Bind-mounts `source` at `path`, which is inside a hidden directory.
-fn show(path: &Path, access: Access, source: &OwnedFd) -> io::Result<()> {
+fn expose_path(path: &Path, access: Access, source: &OwnedFd) -> io::Result<()> {
     let source = PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd()));
     if source.is_dir() {
         fs::create_dir_all(path)?;

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_matches_at_any_depth_and_a_path_from_the_top() {
+    fn bare_names_match_at_any_depth_and_paths_are_anchored() {
         let excluded = ExcludedPaths::new(&["*.tmp", "venv/", "./data", "a/b"].map(str::to_owned));
 
         for path in ["x.tmp", ".a/b/x.tmp", "sub/venv/bin", "data/1", "./a/b/c"] {

@@ -14,7 +14,7 @@ use muster_proto::text::glob::matches_file_name;
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-use super::{is_pattern, is_special};
+use super::{is_pattern, needs_escaping};
 use crate::open_within::open_within;
 use crate::remove_tree::{BUFFER_BYTES, read_entries};
 
@@ -85,7 +85,12 @@ impl PathPattern {
     ) -> Result<(), SearchError> {
         let dir = File::open(dir).map_err(SearchError::Io)?;
         let base = format!("./{}", self.base());
-        match rustix::fs::openat(dir, &*os_text::decode(&base), DIRECTORY, Mode::empty()) {
+        match rustix::fs::openat(
+            dir,
+            &*os_text::decode(&base),
+            DIRECTORY_FLAGS,
+            Mode::empty(),
+        ) {
             Ok(base) => self.search(base.as_fd(), steps_left, visit, drop),
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(()),
             Err(error) => Err(SearchError::Io(error.into())),
@@ -112,7 +117,8 @@ impl PathPattern {
         mut visit: impl FnMut(Vec<u8>) -> ControlFlow<()>,
         mut visit_link: impl FnMut(Vec<u8>),
     ) -> Result<(), SearchError> {
-        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+        let resolve_flags =
+            ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
         let mut pending = vec![(Vec::new(), 0, self.states_from([self.base_length]))];
         let mut is_stopped = false;
@@ -121,7 +127,7 @@ impl PathPattern {
                 return Err(SearchError::TooLarge);
             }
             let path: &[u8] = prefix.strip_suffix(b"/").unwrap_or(b".");
-            let dir = match open_within(base, path, DIRECTORY, resolve_flags) {
+            let dir = match open_within(base, path, DIRECTORY_FLAGS, resolve_flags) {
                 Ok(dir) => dir,
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV | Errno::ACCESS) => {
                     continue;
@@ -138,7 +144,9 @@ impl PathPattern {
                 {
                     steps += depth;
                     pending.push(([&prefix, entry.to_bytes(), b"/"].concat(), depth + 1, next));
-                } else if kind == FileType::Symlink && self.is_named(&states, entry.to_bytes()) {
+                } else if kind == FileType::Symlink
+                    && self.matches_explicit_component(&states, entry.to_bytes())
+                {
                     visit_link([&prefix, entry.to_bytes()].concat());
                 }
                 *steps_left = steps_left.saturating_sub(steps as u64);
@@ -153,15 +161,17 @@ impl PathPattern {
     }
 
     /// Returns whether a component other than `**` matches `name` in one of `states`.
-    fn is_named(&self, states: &[usize], name: &[u8]) -> bool {
-        let is_single_level = |state: &usize| self.parts.get(*state).is_some_and(|part| part != ANY_DEPTH);
-        let single_level_states: Vec<usize> = states.iter().copied().filter(is_single_level).collect();
+    fn matches_explicit_component(&self, states: &[usize], name: &[u8]) -> bool {
+        let is_single_level =
+            |state: &usize| self.parts.get(*state).is_some_and(|part| part != ANY_DEPTH);
+        let single_level_states: Vec<usize> =
+            states.iter().copied().filter(is_single_level).collect();
         !self.advance(&single_level_states, name).is_empty()
     }
 
     /// Returns the states that follow `states` after the component `name`.
     fn advance(&self, states: &[usize], name: &[u8]) -> Vec<usize> {
-        let text = os_text::encode_except(name, is_special);
+        let text = os_text::encode_except(name, needs_escaping);
         self.states_from(states.iter().filter_map(|&state| {
             let part = self.parts.get(state)?;
             if part == ANY_DEPTH {
@@ -198,7 +208,7 @@ fn escape_controls(part: &str) -> String {
     let mut escaped = String::new();
     for character in part.chars() {
         if character.is_control() {
-            escaped += &os_text::encode_except(character.to_string().as_bytes(), is_special);
+            escaped += &os_text::encode_except(character.to_string().as_bytes(), needs_escaping);
         } else {
             escaped.push(character);
         }
@@ -207,7 +217,7 @@ fn escape_controls(part: &str) -> String {
 }
 
 const ANY_DEPTH: &str = "**";
-const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
+const DIRECTORY_FLAGS: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
 #[cfg(test)]
 mod tests {
@@ -227,8 +237,14 @@ mod tests {
             ("run[1]/x", "run[1]/x run1/x", "run2/x"),
         ] {
             let parsed = PathPattern::new(pattern);
-            assert!(matching_paths.split(' ').all(|name| parsed.covers(name)), "{pattern}");
-            assert!(!other_paths.split(' ').any(|name| parsed.covers(name)), "{pattern}");
+            assert!(
+                matching_paths.split(' ').all(|name| parsed.covers(name)),
+                "{pattern}"
+            );
+            assert!(
+                !other_paths.split(' ').any(|name| parsed.covers(name)),
+                "{pattern}"
+            );
         }
     }
 

@@ -33,7 +33,7 @@ use super::UserDirectory;
 pub(crate) struct Heartbeat {
     marker: OwnedFd,
     /// The device and inode of the marker directory.
-    place: (u64, u64),
+    marker_id: (u64, u64),
     inode: u64,
     name: String,
     /// Whether the file was renamed to a claim instead of linked, and so disappears with the claim.
@@ -58,11 +58,11 @@ impl Heartbeat {
         // the file is stale.
         let _ = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
         let mut beat = Self {
-            place: place_of(&directory.marker)?,
+            marker_id: directory_id(&directory.marker)?,
             marker: directory.marker.try_clone()?,
             inode: rustix::fs::fstat(&file)?.st_ino,
             name,
-            fixed_marks: marks_of(&file),
+            fixed_marks: fetch_marks(&file),
             file,
             is_renamed: false,
             beats: 0,
@@ -73,7 +73,7 @@ impl Heartbeat {
     }
 
     fn marks(&self) -> Mode {
-        marks_of(&self.file) - self.fixed_marks
+        fetch_marks(&self.file) - self.fixed_marks
     }
 
     /// Links the file as the claim `name`, which must not exist. Renames the file if hard links are
@@ -115,7 +115,7 @@ impl Drop for Heartbeat {
     }
 }
 
-fn place_of(directory: &OwnedFd) -> io::Result<(u64, u64)> {
+fn directory_id(directory: &OwnedFd) -> io::Result<(u64, u64)> {
     let stat = rustix::fs::fstat(directory)?;
     Ok((stat.st_dev, stat.st_ino))
 }
@@ -147,14 +147,16 @@ impl RunClaim {
         beat: &mut Option<Heartbeat>,
         other: &mut OtherAttempt,
     ) -> io::Result<Option<Self>> {
-        let marker = place_of(&directory.marker)?;
-        let mut heartbeat = match beat.take_if(|beat| beat.place == marker) {
+        let marker = directory_id(&directory.marker)?;
+        let mut heartbeat = match beat.take_if(|beat| beat.marker_id == marker) {
             Some(heartbeat) => heartbeat,
             None => Heartbeat::start(directory, now)?,
         };
         heartbeat.renew(now)?;
         let mut link_result = heartbeat.link_as(name);
-        if link_result == Err(Errno::EXIST) && may_take(directory, name, heartbeat.inode, now, other)? {
+        if link_result == Err(Errno::EXIST)
+            && may_take(directory, name, heartbeat.inode, now, other)?
+        {
             rustix::fs::unlinkat(&directory.marker, name, AtFlags::empty())?;
             link_result = heartbeat.link_as(name);
         }
@@ -214,21 +216,21 @@ impl RunClaim {
             .map(File::from)
         };
         // Fetch the directory's attributes, to make an NFS client drop its cached entries.
-        marks_of(&self.marker);
+        fetch_marks(&self.marker);
         let file = open()?;
-        if marks_of(&file).contains(TAKEN_OVER) {
+        if fetch_marks(&file).contains(TAKEN_OVER) {
             return Ok(false);
         }
         rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR | SPOILED)?;
-        marks_of(&self.marker);
-        Ok(marks_of(&open()?) == SPOILED)
+        fetch_marks(&self.marker);
+        Ok(fetch_marks(&open()?) == SPOILED)
     }
 
     /// Returns whether a later attempt at the task has already started. Otherwise records this attempt.
     pub fn is_superseded(&self, attempt_no: AttemptNo) -> bool {
         // Zero padding makes the strings sort in attempt order.
         let (path, this_attempt) = (
-            format!("{REPEATED_DIR}/{}", self.name),
+            format!("{RETRIES_DIR}/{}", self.name),
             format!("{:010}.{:010}", attempt_no.epoch.0, attempt_no.n),
         );
         if rustix::fs::readlinkat(&self.marker, &path, Vec::new())
@@ -238,26 +240,26 @@ impl RunClaim {
         }
         if attempt_no.n > 1 {
             // Ignore errors, because on a full disk the task fails anyway.
-            let _ = rustix::fs::mkdirat(&self.marker, REPEATED_DIR, Mode::RWXU);
+            let _ = rustix::fs::mkdirat(&self.marker, RETRIES_DIR, Mode::RWXU);
             let _ = rustix::fs::unlinkat(&self.marker, &path, AtFlags::empty());
             let _ = rustix::fs::symlinkat(this_attempt, &self.marker, &path);
             // To keep the cleanup cheap, only one task in a hundred removes expired entries.
             if self.name.ends_with("01") {
-                let _ = self.remove_old_numbers();
+                let _ = self.remove_expired_attempt_numbers();
             }
         }
         false
     }
 
-    fn remove_old_numbers(&self) -> Result<(), Errno> {
+    fn remove_expired_attempt_numbers(&self) -> Result<(), Errno> {
         let dir = rustix::fs::openat(
             &self.marker,
-            REPEATED_DIR,
+            RETRIES_DIR,
             OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
             Mode::empty(),
         )?;
         let oldest_s =
-            (muster_transport::clock::wall_ms() / 1_000).saturating_sub(REPEATED_AGE_MAX_S);
+            (muster_transport::clock::wall_ms() / 1_000).saturating_sub(RETRY_ENTRY_AGE_MAX_S);
         for entry in rustix::fs::Dir::read_from(&dir)?.flatten() {
             if rustix::fs::statat(&dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
                 .is_ok_and(|stat| (stat.st_mtime as u64) < oldest_s)
@@ -277,7 +279,7 @@ impl Drop for RunClaim {
 
 /// Reads a heartbeat file's marks, bypassing the attribute cache. Requesting the modification time
 /// also makes an NFS client flush the last renewal.
-fn marks_of(file: impl std::os::fd::AsFd) -> Mode {
+fn fetch_marks(file: impl std::os::fd::AsFd) -> Mode {
     let uncached_stat = rustix::fs::statx(
         &file,
         "",
@@ -310,7 +312,9 @@ fn may_take(
     }
     let is_unlocked = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
     let mut contents = Vec::new();
-    (&mut file).take(CLAIM_BYTES_MAX).read_to_end(&mut contents)?;
+    (&mut file)
+        .take(CLAIM_BYTES_MAX)
+        .read_to_end(&mut contents)?;
     let is_from_this_host = contents.starts_with(BOOT_ID.as_bytes());
     if is_unlocked && is_from_this_host {
         return Ok(true);
@@ -360,8 +364,8 @@ const TAKEN_OVER: Mode = Mode::XUSR;
 const SPOILED: Mode = Mode::XGRP;
 
 /// The marker's subdirectory that records the latest attempt number of each retried task.
-const REPEATED_DIR: &str = "repeated";
+const RETRIES_DIR: &str = "repeated";
 
-/// How long entries in `REPEATED_DIR` are kept: 30 days, which is longer than a batch job stays
+/// How long entries in `RETRIES_DIR` are kept: 30 days, which is longer than a batch job stays
 /// suspended.
-const REPEATED_AGE_MAX_S: u64 = 30 * 24 * 60 * 60;
+const RETRY_ENTRY_AGE_MAX_S: u64 = 30 * 24 * 60 * 60;

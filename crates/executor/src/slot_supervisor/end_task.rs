@@ -16,7 +16,7 @@ use rustix::process::{Pid, getpid};
 use super::{LinkState, SlotSupervisor};
 use crate::function_server::{CallState, EXIT_CODE_UNANSWERED, FunctionServer};
 use crate::message::{ExitReason, RunSpec};
-use crate::running_program::{RunningProgram, Upkeep};
+use crate::running_program::{PeriodicWork, RunningProgram};
 use crate::sys::{self, Reaped, WaitMode};
 use crate::{pipelines, process_tree};
 
@@ -27,7 +27,7 @@ impl SlotSupervisor<'_> {
         &mut self,
         run: &RunSpec,
         program: &mut RunningProgram,
-        periodic_work: &mut Upkeep,
+        periodic_work: &mut PeriodicWork,
     ) -> io::Result<LinkState> {
         self.space.begin_run();
         let link = self.watch_program(run, program, periodic_work)?;
@@ -50,7 +50,7 @@ impl SlotSupervisor<'_> {
         &mut self,
         run: &RunSpec,
         program: &mut RunningProgram,
-        periodic_work: &mut Upkeep,
+        periodic_work: &mut PeriodicWork,
     ) -> io::Result<LinkState> {
         loop {
             if self.space.next_check <= self.clock.now() {
@@ -58,8 +58,11 @@ impl SlotSupervisor<'_> {
             }
             let waited_from = self.clock.now();
             let ready = self.wait_ready(self.poll_timeout(program, run))?;
-            program.note_wait(waited_from);
-            if self.flush_at.is_some_and(|deadline| deadline <= self.clock.now()) {
+            program.record_wait(waited_from);
+            if self
+                .flush_at
+                .is_some_and(|deadline| deadline <= self.clock.now())
+            {
                 self.flush()?;
             }
             if ready.is_server_ready && self.poll_server(program)? {
@@ -82,7 +85,8 @@ impl SlotSupervisor<'_> {
                 if program.stop.is_none() && self.clock.now() < kill_at {
                     continue;
                 }
-                program.killed_processes = process_tree::name_descendants(KILLED_PROCESSES_MAX)?;
+                program.killed_processes =
+                    process_tree::list_descendant_names(KILLED_PROCESSES_MAX)?;
                 self.kill_survivors(Some(program))?;
                 return Ok(LinkState::Open);
             }
@@ -107,14 +111,14 @@ impl SlotSupervisor<'_> {
                 program.stop(reason, grace);
             }
             if !program.has_filters && program.stop.is_none() {
-                program.has_filters = !filters_of(run)?.is_empty();
+                program.has_filters = !find_pipeline_filters(run)?.is_empty();
             }
             if let Some(stop) = &mut program.stop {
                 if stop.kill_at <= self.clock.now() {
                     self.kill_survivors(Some(program))?;
                     return Ok(LinkState::Open);
                 }
-                if !std::mem::replace(&mut stop.is_told, true) {
+                if !std::mem::replace(&mut stop.has_received_sigterm, true) {
                     terminate(run, program)?;
                 }
             }
@@ -130,7 +134,7 @@ impl SlotSupervisor<'_> {
             return Ok(false);
         }
         if let Reaped::AllAlive = remaining_children {
-            program.stop_if_terminated(run.checkpoint.is_some() && program.asks_to_continue());
+            program.stop_if_terminated(run.checkpoint.is_some() && program.requests_restart());
             if program
                 .stop
                 .as_ref()
@@ -139,7 +143,7 @@ impl SlotSupervisor<'_> {
                 return Ok(false);
             }
             if program.stop.is_none() && run.call.is_none() {
-                let kill_at = self.clock.now() + survivor_time(run);
+                let kill_at = self.clock.now() + survivor_grace(run);
                 program.survivors_kill_at.get_or_insert(kill_at);
                 return Ok(false);
             }
@@ -252,27 +256,27 @@ impl SlotSupervisor<'_> {
 /// without a checkpoint when they get a second signal.
 fn terminate(run: &RunSpec, program: &mut RunningProgram) -> io::Result<()> {
     let sender = sys::take_sigterm_sender();
-    program.has_outside_signal |= sender.is_some();
+    program.has_external_sigterm |= sender.is_some();
     if sender.is_some_and(crate::job_membership::is_batch_daemon) {
         return Ok(());
     }
-    process_tree::terminate_descendants(&filters_of(run)?)
+    process_tree::terminate_descendants(&find_pipeline_filters(run)?)
 }
 
 /// Returns how long a task's remaining processes may run after its main program has exited.
-fn survivor_time(run: &RunSpec) -> Span {
+fn survivor_grace(run: &RunSpec) -> Span {
     // Allow the full grace period for a process substitution, such as `tee >(gzip > copy.gz)`,
     // because bash does not wait for it.
     if run.program().as_str().contains(">(") {
-        run.grace.max(SURVIVOR_TIME)
+        run.grace.max(SURVIVOR_GRACE)
     } else {
-        SURVIVOR_TIME
+        SURVIVOR_GRACE
     }
 }
 
 /// Returns the pipeline filters, such as `tee`, that must not get SIGTERM. Only runs with
 /// checkpoints spare them.
-fn filters_of(run: &RunSpec) -> io::Result<Vec<Pid>> {
+fn find_pipeline_filters(run: &RunSpec) -> io::Result<Vec<Pid>> {
     if run.checkpoint.is_none() {
         return Ok(Vec::new());
     }
@@ -280,7 +284,7 @@ fn filters_of(run: &RunSpec) -> io::Result<Vec<Pid>> {
 }
 
 /// How long helper processes get to notice that their parent has exited, and to exit too.
-const SURVIVOR_TIME: Span = Span::millis(200);
+const SURVIVOR_GRACE: Span = Span::millis(200);
 
 /// How long to wait for a function server to exit after it has closed its socket.
 const SERVER_EXIT_TIMEOUT: Timespec = Timespec {

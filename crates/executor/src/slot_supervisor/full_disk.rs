@@ -20,18 +20,18 @@ impl SlotSupervisor<'_> {
         let space = (!self.store.file_system().is_remote()).then(|| self.store.space().ok());
         let space = space.flatten().unwrap_or(DiskSpace::UNKNOWN);
         if self.space.add(self.clock.now(), space) {
-            self.note_lack_of_space();
+            self.record_full_disk();
         } else if space.free_bytes == 0 {
             self.store.note_full_disk();
         }
     }
 
-    fn note_lack_of_space(&self) {
+    fn record_full_disk(&self) {
         self.store.note_error(&io::Error::from(Errno::NOSPC).into());
     }
 
     /// Returns whether the sandbox's disk or quota has been full at any time since `start`.
-    pub(super) fn has_lacked_space(&self, start: Time) -> io::Result<bool> {
+    pub(super) fn was_disk_full_since(&self, start: Time) -> io::Result<bool> {
         if self.store.file_system().is_remote()
             && let Err(error) = self.streams.sync()
         {
@@ -41,8 +41,8 @@ impl SlotSupervisor<'_> {
             self.store.note_error(&error.into());
             return Ok(true);
         }
-        if self.space.has_shrunk() && self.streams.names_full_disk()? {
-            self.note_lack_of_space();
+        if self.space.has_shrunk() && self.streams.mentions_full_disk()? {
+            self.record_full_disk();
         }
         // Check the current state before the recorded history. Other slots record a full disk
         // before they free space, so this order cannot miss it.
@@ -58,7 +58,7 @@ impl SlotSupervisor<'_> {
 /// Fails a run in the user's own directory if that directory is full, or if the disk with the run's
 /// output streams was full. The run is not retried, because it has already changed the user's
 /// files.
-pub(super) fn fail_in_place(finished: &mut FinishedRun, is_directory_full: bool) {
+pub(super) fn fail_in_place_run_if_full(finished: &mut FinishedRun, is_directory_full: bool) {
     let has_ended = matches!(
         finished.reason,
         ExitReason::Exited(_) | ExitReason::Signalled(_)

@@ -12,8 +12,8 @@ use super::{LinkState, SlotSupervisor, full_disk};
 use crate::in_place::claim::{ClaimEnd, OtherAttempt, RunClaim};
 use crate::in_place::{self as user_directory, OutputStamps, UserDirectory};
 use crate::message::{ExitReason, FinishedRun, MissingReason, RunInPlace, RunSpec};
-use crate::running_program::{CHECK_INTERVAL, RunningProgram, Upkeep};
-use crate::start_program::WorkPlace;
+use crate::running_program::{CHECK_INTERVAL, PeriodicWork, RunningProgram};
+use crate::start_program::ProgramContext;
 
 impl SlotSupervisor<'_> {
     /// Executes `run` in the user's directory. Returns `None` if the worker has closed the link
@@ -34,7 +34,7 @@ impl SlotSupervisor<'_> {
             None => return Ok(None),
         };
         let output_stamps = OutputStamps::record(directory.dir.as_fd(), run);
-        let place = WorkPlace {
+        let place = ProgramContext {
             dir: directory.dir.as_fd(),
             umask: Mode::from_raw_mode(in_place.place.umask.into()),
             sandbox: None,
@@ -43,19 +43,20 @@ impl SlotSupervisor<'_> {
         self.guard.arm()?;
         let checkpoint_before = self.begin_checkpointed_attempt(run, place.dir);
         let start_time = self.clock.now();
-        let (pid, checkpoint_before) =
-            match checkpoint_before.and_then(|state| Ok((self.starter.start(run, &place)?, state))) {
-                Ok(started) => started,
-                Err(reason) => return self.streams.clear().and(not_started(reason)),
-            };
-        let mut program = self.running(run, pid, start_time, kernel_limits_memory);
-        let mut periodic_work = Upkeep::Claim(claim);
+        let (pid, checkpoint_before) = match checkpoint_before
+            .and_then(|state| Ok((self.starter.start(run, &place)?, state)))
+        {
+            Ok(started) => started,
+            Err(reason) => return self.streams.clear().and(not_started(reason)),
+        };
+        let mut program = self.track_program(run, pid, start_time, kernel_limits_memory);
+        let mut periodic_work = PeriodicWork::Claim(claim);
         if let LinkState::Closed = self.wait_for_end(run, &mut program, &mut periodic_work)? {
             return Ok(None);
         }
-        if let Upkeep::Claim(claim) = &mut periodic_work {
+        if let PeriodicWork::Claim(claim) = &mut periodic_work {
             match claim.end() {
-                ClaimEnd::Exclusive(heartbeat) => self.beat = heartbeat,
+                ClaimEnd::Exclusive(heartbeat) => self.heartbeat = heartbeat,
                 // Two attempts overlapped. Report a cancellation so that the task runs again,
                 // unless it uses checkpoints and would resume from the mixed files.
                 ClaimEnd::BothStopped if run.checkpoint.is_none() => {
@@ -69,10 +70,15 @@ impl SlotSupervisor<'_> {
                 }
             }
         }
-        let checkpoint_action = self.saving(run, &program, checkpoint_before.as_ref(), directory.dir.as_fd())?;
+        let checkpoint_action = self.choose_checkpoint_action(
+            run,
+            &program,
+            checkpoint_before.as_ref(),
+            directory.dir.as_fd(),
+        )?;
         let is_full = directory.is_full();
         let mut finished = self.build_result(run, program, checkpoint_action)?;
-        full_disk::fail_in_place(&mut finished, is_full);
+        full_disk::fail_in_place_run_if_full(&mut finished, is_full);
         finished.lower_limits = user_directory::lower_limits(&in_place.place);
         finished.missing = output_stamps.find_missing(directory.dir.as_fd(), run, &finished.reason);
         if run
@@ -104,7 +110,7 @@ impl SlotSupervisor<'_> {
                 directory,
                 &in_place.task,
                 self.clock.now(),
-                &mut self.beat,
+                &mut self.heartbeat,
                 &mut other_attempt,
             ) {
                 Ok(Some(claim)) if claim.is_superseded(in_place.attempt_no) => {

@@ -17,7 +17,7 @@ use crate::sys;
 
 /// What to do with a task's checkpoint snapshot when a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Saving {
+pub(super) enum CheckpointAction {
     /// The run does not use checkpoints, or was not interrupted.
     NotDue,
     /// The run saved nothing new, so the previous snapshot is kept.
@@ -66,9 +66,9 @@ impl SlotSupervisor<'_> {
             + now
                 .since(program.started)
                 .clamp(SIGNAL_WAIT_MIN, SIGNAL_WAIT_MAX);
-        while program.stop_reason().is_none() && !program.asks_to_continue() {
-            if program.has_outside_signal || sys::take_pending_sigterm() {
-                program.has_outside_signal = true;
+        while program.stop_reason().is_none() && !program.requests_restart() {
+            if program.has_external_sigterm || sys::take_pending_sigterm() {
+                program.has_external_sigterm = true;
                 program.stop(ExitReason::Stopped, Span::ZERO);
             } else if self.clock.now() >= deadline {
                 break;
@@ -84,45 +84,46 @@ impl SlotSupervisor<'_> {
 
     /// Decides whether to take a snapshot of a finished run. `before` is the state of its
     /// checkpoint files in `dir` when it started.
-    pub(super) fn saving(
+    pub(super) fn choose_checkpoint_action(
         &self,
         run: &RunSpec,
         program: &RunningProgram,
         before: Option<&NamedState>,
         dir: BorrowedFd<'_>,
-    ) -> io::Result<Saving> {
+    ) -> io::Result<CheckpointAction> {
         let is_stopped = matches!(
             program.stop_reason(),
             Some(ExitReason::Stopped | ExitReason::TimedOut)
         );
-        let requests_restart = program.asks_to_continue() && (is_stopped || program.stop_reason().is_none());
+        let requests_restart =
+            program.requests_restart() && (is_stopped || program.stop_reason().is_none());
         let Some(before) = before.filter(|_| is_stopped || requests_restart) else {
-            return Ok(Saving::NotDue);
+            return Ok(CheckpointAction::NotDue);
         };
         let has_lost_output =
-            program.has_filters && (program.has_outside_signal || sys::take_pending_sigterm());
+            program.has_filters && (program.has_external_sigterm || sys::take_pending_sigterm());
         if has_lost_output && run.in_place.is_some() {
             // This reaches the user, because the supervisor shares the task's standard error.
             // Ignore errors, because a full disk is reported separately.
-            let _ = io::Write::write_all(&mut io::stderr(), CUT_PIPELINE_WARNING.as_bytes());
+            let _ = io::Write::write_all(&mut io::stderr(), KILLED_PIPELINE_WARNING.as_bytes());
         }
         // A run in the user's own directory always counts as complete, because its files cannot be
         // rolled back and its streams must match them. A change above the working directory makes
         // the state incomplete, because a snapshot cannot include it.
         let is_complete = run.in_place.is_some()
-            || !(program.was_cut_short()
+            || !(program.was_killed_or_crashed()
                 || has_lost_output
                 || self.sandbox.staged.has_changed_above(dir)
-                || self.has_lacked_space(program.started)?);
+                || self.was_disk_full_since(program.started)?);
         let has_saved = named_outputs(run).next().is_none()
             || is_complete
                 && before.has_changed(dir, run, program.exit_code() == Some(EXIT_CODE_RESTART));
         Ok(if has_saved {
-            Saving::Snapshot
+            CheckpointAction::Snapshot
         } else if is_complete {
-            Saving::Nothing
+            CheckpointAction::Nothing
         } else {
-            Saving::CutShort
+            CheckpointAction::CutShort
         })
     }
 
@@ -151,5 +152,5 @@ const SIGNAL_WAIT_MIN: Span = Span::millis(100);
 const SIGNAL_WAIT_MAX: Span = Span::secs(1);
 const SIGNAL_POLL: Duration = Duration::from_millis(10);
 
-const CUT_PIPELINE_WARNING: &str = "muster: warning: the batch system's SIGTERM also reached this \
+const KILLED_PIPELINE_WARNING: &str = "muster: warning: the batch system's SIGTERM also reached this \
     task's pipeline, so output may be missing; use `>> FILE` instead of `| tee FILE`\n";

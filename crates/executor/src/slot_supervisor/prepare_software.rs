@@ -12,7 +12,7 @@ use muster_proto::task::{Argv, InputFile};
 use super::{LinkState, SlotSupervisor};
 use crate::message::{ExitReason, RunSpec};
 use crate::place_inputs::staging_failure;
-use crate::running_program::{RunningProgram, Upkeep};
+use crate::running_program::{PeriodicWork, RunningProgram};
 use crate::software::{Preparation, Software, UnpackedEnvironment};
 use crate::sys;
 
@@ -86,8 +86,8 @@ impl SlotSupervisor<'_> {
         // Supervise `conda-unpack` with default limits, because the task's time limit does not
         // cover staging.
         let default_spec = RunSpec::new(run.run_id, Argv::default());
-        let mut program = self.running(&default_spec, pid, self.clock.now(), false);
-        require_open(self.wait_for_end(&default_spec, &mut program, &mut Upkeep::None)?)?;
+        let mut program = self.track_program(&default_spec, pid, self.clock.now(), false);
+        require_open(self.wait_for_end(&default_spec, &mut program, &mut PeriodicWork::None)?)?;
         // Do not charge the IO of `conda-unpack` to the task.
         self.io.take();
         Ok(

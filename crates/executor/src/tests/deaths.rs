@@ -6,46 +6,48 @@ use std::io::BufRead;
 use super::*;
 
 #[test]
-fn nothing_of_a_task_outlives_its_end() {
+fn task_exit_or_cancel_kills_all_processes() {
     for confinement in all_confinements() {
         let name = format!("end-{}", confinement as u8);
         let world = World::confined(&name, confinement);
         let mut supervisor = world.supervisor(0);
         assert_eq!(supervisor.link.confinement, confinement);
-        let mark = mark(&name);
+        let mark = unique_marker(&name);
         let mut run = sh(
             "(setsid sh -c '(touch here; sleep 1000; :) &' &); while ! [ -e here ]; do :; done; exit 5",
         );
         run.environment.push(("MARK".into(), mark.clone()));
         assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(5));
-        assert!(marked(&mark).is_empty());
-        supervisor.start(&daemons(&mark));
-        until_daemons_live(&world.sandbox(0), &mark);
+        assert!(find_marked_processes(&mark).is_empty());
+        supervisor.start(&task_with_daemons(&mark));
+        wait_for_daemons(&world.sandbox(0), &mark);
         supervisor.send(&ToSupervisor::Cancel {
             run_id: 1,
             grace_max: Span::ZERO,
         });
-        assert_eq!(supervisor.finished().reason, ExitReason::Cancelled);
-        assert!(marked(&mark).is_empty());
+        assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
+        assert!(find_marked_processes(&mark).is_empty());
         assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
         world.close();
     }
 }
 
 #[test]
-fn nothing_of_a_task_outlives_its_supervisor_and_the_slot_goes_on() {
+fn supervisor_death_kills_task_and_slot_recovers() {
     for confinement in all_confinements() {
         let name = format!("supervisor-{}", confinement as u8);
         let world = World::confined(&name, confinement);
         let mut supervisor = world.supervisor(0);
-        let mark = mark(&name);
-        supervisor.start(&daemons(&mark));
-        until_daemons_live(&world.sandbox(0), &mark);
+        let mark = unique_marker(&name);
+        supervisor.start(&task_with_daemons(&mark));
+        wait_for_daemons(&world.sandbox(0), &mark);
         for supervisor in world.supervisors() {
             rustix::process::kill_process(supervisor, Signal::KILL).expect("killed");
         }
         assert_eq!(supervisor.receive(), None);
-        until("the daemons are dead", || marked(&mark).is_empty());
+        wait_until("the daemons are dead", || {
+            find_marked_processes(&mark).is_empty()
+        });
         assert_eq!(
             world.supervisor(0).sh("ls -A").reason,
             ExitReason::Exited(0)
@@ -55,26 +57,26 @@ fn nothing_of_a_task_outlives_its_supervisor_and_the_slot_goes_on() {
 }
 
 #[test]
-fn tasks_of_an_ordinary_user_leave_no_survivors_with_and_without_a_user_namespace() {
+fn unprivileged_tasks_leave_no_processes_with_or_without_user_namespace() {
     for (user_namespace, expected) in [
         (false, Confinement::Subreaper),
         (true, Confinement::UserNamespace),
     ] {
         let name = format!("nobody-{user_namespace}");
-        let root = scratch(&name);
-        let (world, user) = world_of_ordinary_user(&root, user_namespace);
+        let root = create_test_dir(&name);
+        let (world, user) = unprivileged_world(&root, user_namespace);
         let mut supervisor = world.supervisor(0);
         assert_eq!(supervisor.link.confinement, expected);
-        let mark = mark(&name);
-        supervisor.start(&daemons(&mark));
-        until_daemons_live(&world.sandbox(0), &mark);
+        let mark = unique_marker(&name);
+        supervisor.start(&task_with_daemons(&mark));
+        wait_for_daemons(&world.sandbox(0), &mark);
         supervisor.send(&ToSupervisor::Cancel {
             run_id: 1,
             grace_max: Span::ZERO,
         });
-        assert_eq!(supervisor.finished().reason, ExitReason::Cancelled);
-        assert!(marked(&mark).is_empty());
-        let finished = supervisor.run(&outputs(
+        assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
+        assert!(find_marked_processes(&mark).is_empty());
+        let finished = supervisor.run(&with_outputs(
             sh("id -u; mkdir d; echo 1 > d/f; chmod 0 d; echo 2 > g"),
             &["g"],
         ));
@@ -94,10 +96,10 @@ fn tasks_of_an_ordinary_user_leave_no_survivors_with_and_without_a_user_namespac
 }
 
 /// Returns a test `World` whose fork server runs as an unprivileged user, and that user's ID.
-fn world_of_ordinary_user(root: &Path, user_namespace: bool) -> (World, u32) {
+fn unprivileged_world(root: &Path, user_namespace: bool) -> (World, u32) {
     let state_dir = root.join("state");
     fs::create_dir(&state_dir).expect("a directory");
-    let server_command = again("tests::fork_server_process", &[FORK_SERVER]);
+    let server_command = test_binary_command("tests::fork_server_process", &[FORK_SERVER]);
     let confinement = Confinement::MountNamespace;
     let user = rustix::process::getuid();
     if !user.is_root() {
@@ -125,41 +127,45 @@ fn world_of_ordinary_user(root: &Path, user_namespace: bool) -> (World, u32) {
 }
 
 #[test]
-fn a_restarted_slot_has_no_process_of_the_earlier_one() {
+fn restarting_slot_kills_its_previous_task() {
     let world = World::new("again");
     let mut supervisor = world.supervisor(0);
-    let mark = mark("again");
-    supervisor.start(&daemons(&mark));
-    until_daemons_live(&world.sandbox(0), &mark);
+    let mark = unique_marker("again");
+    supervisor.start(&task_with_daemons(&mark));
+    wait_for_daemons(&world.sandbox(0), &mark);
     let mut new_supervisor = world.supervisor(0);
-    assert!(marked(&mark).is_empty());
+    assert!(find_marked_processes(&mark).is_empty());
     assert_eq!(supervisor.receive(), None);
     assert_eq!(new_supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
 }
 
 #[test]
-fn nothing_of_a_task_outlives_the_link() {
+fn closing_supervisor_link_kills_task() {
     let world = World::new("link");
     let mut supervisor = world.supervisor(0);
-    let mark = mark("link");
-    supervisor.start(&daemons(&mark));
-    until_daemons_live(&world.sandbox(0), &mark);
+    let mark = unique_marker("link");
+    supervisor.start(&task_with_daemons(&mark));
+    wait_for_daemons(&world.sandbox(0), &mark);
     drop(supervisor);
-    until("the daemons are dead", || marked(&mark).is_empty());
+    wait_until("the daemons are dead", || {
+        find_marked_processes(&mark).is_empty()
+    });
     world.close();
 }
 
 #[test]
-fn nothing_of_a_task_outlives_the_fork_server() {
+fn fork_server_death_kills_task() {
     let world = World::new("server");
     let mut supervisor = world.supervisor(0);
-    let mark = mark("server");
-    supervisor.start(&daemons(&mark));
-    until_daemons_live(&world.sandbox(0), &mark);
+    let mark = unique_marker("server");
+    supervisor.start(&task_with_daemons(&mark));
+    wait_for_daemons(&world.sandbox(0), &mark);
     send_signal(world.fork_server_pid(), Signal::KILL);
     assert_eq!(supervisor.receive(), None);
-    until("the daemons are dead", || marked(&mark).is_empty());
+    wait_until("the daemons are dead", || {
+        find_marked_processes(&mark).is_empty()
+    });
     let mut new_supervisor = world.supervisor(1);
     assert_eq!(
         new_supervisor.sh("true").reason,
@@ -174,7 +180,10 @@ fn nothing_of_a_task_outlives_the_fork_server() {
         "the task was not to blame"
     );
     assert!(
-        world.fork_server.check_host(new_supervisor.link.server).is_ok(),
+        world
+            .fork_server
+            .check_host(new_supervisor.link.server)
+            .is_ok(),
         "this host is fine again"
     );
     world.close();
@@ -201,7 +210,7 @@ fn a_removed_state_directory_is_created_again() {
 }
 
 #[test]
-fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
+fn worker_death_kills_task_in_any_kill_order() {
     let orders = [
         "worker",
         "worker server",
@@ -217,9 +226,9 @@ fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
         .flat_map(|kill_order| [(kill_order, "0"), (kill_order, "1")])
     {
         let name = kill_order.replace(' ', "-") + confinement;
-        let root = scratch(&name);
-        let mark = mark(&name);
-        let mut worker = again(
+        let root = create_test_dir(&name);
+        let mark = unique_marker(&name);
+        let mut worker = test_binary_command(
             "tests::worker_process",
             &[WORKER, &root.to_string_lossy(), &mark, confinement],
         )
@@ -227,11 +236,11 @@ fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
         .spawn()
         .expect("a worker");
         let fork_server = read_fork_server_pid(&mut worker);
-        until_daemons_live(&root.join("slots/0/box"), &mark);
+        wait_for_daemons(&root.join("slots/0/box"), &mark);
         let supervisor = children(fork_server)[0];
         let pid = |number: u32| Pid::from_raw(number as i32).expect("a pid");
         if kill_order.starts_with("supervisor server") {
-            until_groups_are_registered(supervisor, &mark);
+            wait_for_registered_groups(supervisor, &mark);
         }
         if kill_order.ends_with("stopped") {
             rustix::process::kill_process(pid(fork_server), Signal::STOP).expect("stopped");
@@ -248,8 +257,8 @@ fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
             let _ = rustix::process::kill_process(victim, Signal::KILL);
         }
         worker.wait().expect("dead");
-        until(kill_order, || marked(&mark).is_empty());
-        until("the server is dead", || is_dead(fork_server));
+        wait_until(kill_order, || find_marked_processes(&mark).is_empty());
+        wait_until("the server is dead", || is_dead(fork_server));
         super::super::remove_tree::remove_tree(&root).expect("removed");
     }
 }
@@ -269,7 +278,7 @@ fn tasks_that_fork_continuously_or_are_stopped_end_with_the_fork_server() {
         // Detect survivors through a lock that all processes inherit, because a listing of `/proc`
         // would miss short-lived processes.
         supervisor.start(&sh(&format!("exec 9> lock; flock 9; {script}")));
-        until_exists(&world.sandbox(0).join("ready"));
+        wait_for_file(&world.sandbox(0).join("ready"));
         let lock = fs::File::open(world.sandbox(0).join("lock")).expect("a file");
         assert!(lock.try_lock().is_err(), "{script}");
 
@@ -282,32 +291,36 @@ fn tasks_that_fork_continuously_or_are_stopped_end_with_the_fork_server() {
 }
 
 #[test]
-fn a_task_that_kills_its_supervisor_ends_and_its_neighbour_goes_on() {
+fn task_that_kills_its_supervisor_dies_without_affecting_other_slots() {
     let world = World::confined("kills-parent", Confinement::Subreaper);
     let [mut killer, mut neighbour] = [0, 1].map(|slot| world.supervisor(slot));
     neighbour.start(&sh("touch ready; until [ -e end ]; do sleep 0.01; done"));
-    until_exists(&world.sandbox(1).join("ready"));
-    let mark = mark("kills-parent");
+    wait_for_file(&world.sandbox(1).join("ready"));
+    let mark = unique_marker("kills-parent");
     let mut run = sh("setsid -f sleep 1000; kill -9 $PPID; sleep 1000");
     run.environment.push(("MARK".into(), mark.clone()));
 
     killer.start(&run);
 
     assert_eq!(killer.receive(), None);
-    until("the task is dead", || marked(&mark).is_empty());
+    wait_until("the task is dead", || {
+        find_marked_processes(&mark).is_empty()
+    });
     fs::write(world.sandbox(1).join("end"), "").expect("a file");
-    assert_eq!(neighbour.finished().reason, ExitReason::Exited(0));
+    assert_eq!(neighbour.receive_result().reason, ExitReason::Exited(0));
     world.close();
 }
 
 /// Waits until the supervisor's `OrphanGuard` has a kill-on-close pipe for each of the task's
 /// process groups.
-fn until_groups_are_registered(supervisor: Pid, mark: &str) {
-    let pids = marked(mark).into_iter().filter_map(Pid::from_raw);
+fn wait_for_registered_groups(supervisor: Pid, mark: &str) {
+    let pids = find_marked_processes(mark)
+        .into_iter()
+        .filter_map(Pid::from_raw);
     let groups =
         pids.filter_map(|pid| Some(rustix::process::getpgid(Some(pid)).ok()?.as_raw_pid()));
     let groups: std::collections::BTreeSet<i32> = groups.collect();
-    until("the groups are registered", || {
+    wait_until("the groups are registered", || {
         let files = fs::read_dir(format!("/proc/{}/fdinfo", supervisor.as_raw_pid()));
         let flags = files.expect("it lives").filter_map(|file| {
             let info = fs::read_to_string(file.ok()?.path()).ok()?;

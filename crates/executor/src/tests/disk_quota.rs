@@ -4,11 +4,11 @@ use muster_proto::outcome::Resource;
 
 use super::*;
 
-const LIMIT: u64 = 1 << 20;
+const QUOTA_BYTES: u64 = 1 << 20;
 
-fn limited(script: &str) -> RunSpec {
+fn sh_with_quota(script: &str) -> RunSpec {
     RunSpec {
-        disk_bytes_max: Some(LIMIT),
+        disk_bytes_max: Some(QUOTA_BYTES),
         ..sh(script)
     }
 }
@@ -27,16 +27,16 @@ fn a_task_over_its_disk_quota_is_killed() {
         // This script never exits by itself.
         "while :; do head -c 64K /dev/zero >> x; done",
     ] {
-        let finished = supervisor.run(&limited(script));
+        let finished = supervisor.run(&sh_with_quota(script));
         let ExitReason::Exhausted {
             resource: Resource::Disk,
             measured,
-            limit: LIMIT,
+            limit: QUOTA_BYTES,
         } = finished.reason
         else {
             panic!("{script}: {:?}", finished.reason)
         };
-        assert!(measured > LIMIT, "{script}: {measured}");
+        assert!(measured > QUOTA_BYTES, "{script}: {measured}");
         assert_eq!(
             supervisor.sh("ls -A").stdout,
             CapturedStream::default(),
@@ -47,7 +47,7 @@ fn a_task_over_its_disk_quota_is_killed() {
 }
 
 #[test]
-fn a_task_within_its_disk_quota_runs_to_its_end() {
+fn task_within_disk_quota_succeeds() {
     let world = World::new("quota-under");
     let mut supervisor = world.supervisor(0);
     for script in [
@@ -57,7 +57,7 @@ fn a_task_within_its_disk_quota_runs_to_its_end() {
         "head -c 2M /dev/zero > x; : > x",
         "ln -s /dev x; mkfifo y",
     ] {
-        let finished = supervisor.run(&limited(script));
+        let finished = supervisor.run(&sh_with_quota(script));
         assert_eq!(finished.reason, ExitReason::Exited(0), "{script}");
     }
     world.close();
@@ -70,7 +70,7 @@ fn inputs_do_not_count_towards_the_quota_but_copies_of_them_do() {
     let input = world.input("big", &"x".repeat(3 << 20));
     let with_input = |script| RunSpec {
         inputs: vec![input.clone()],
-        ..limited(script)
+        ..sh_with_quota(script)
     };
     let finished = supervisor.run(&with_input("head -c 500K big > part"));
     assert_eq!(finished.reason, ExitReason::Exited(0));
@@ -109,7 +109,7 @@ fn too_many_files_exceed_the_quota() {
 }
 
 #[test]
-fn a_task_that_takes_too_much_memory_is_ended_with_all_its_processes() {
+fn memory_limit_covers_all_task_processes_together() {
     let world = World::new("memory");
     let mut supervisor = world.supervisor(0);
     // Two processes of 40 MB each; neither alone exceeds the limit.

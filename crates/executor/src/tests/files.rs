@@ -5,13 +5,13 @@ use std::os::unix::fs::MetadataExt;
 use super::*;
 
 #[test]
-fn inputs_are_placed_and_declared_outputs_are_taken() {
+fn stages_inputs_and_collects_declared_outputs() {
     let world = World::new("files");
     let mut supervisor = world.supervisor(0);
     let script = "cat in/deep/one two > out; mkdir -p dir/sub; echo a > dir/a; echo b > dir/sub/b; \
         echo x > dir/sub.c; chmod 755 dir/a; mkdir runs; for i in 2 1 10; do echo $i > runs/r$i.dat; done; \
         echo no > runs/r3.txt; echo secret > .hidden.dat";
-    let mut run = outputs(
+    let mut run = with_outputs(
         sh(script),
         &["out", "dir", "runs/*.dat", "*.dat", "nothing"],
     );
@@ -55,11 +55,14 @@ fn inputs_are_placed_and_declared_outputs_are_taken() {
 }
 
 #[test]
-fn an_output_declared_twice_is_taken_once() {
+fn output_declared_twice_is_collected_once() {
     let world = World::new("twice");
     let mut supervisor = world.supervisor(0);
     let script = "mkdir d; echo 1 > d/a; echo 2 > x; ln x y";
-    let finished = supervisor.run(&outputs(sh(script), &["d", "d/a", "d/?", "x", "*", "x"]));
+    let finished = supervisor.run(&with_outputs(
+        sh(script),
+        &["d", "d/a", "d/?", "x", "*", "x"],
+    ));
     let actual: Vec<_> = finished
         .outputs
         .iter()
@@ -71,7 +74,7 @@ fn an_output_declared_twice_is_taken_once() {
 }
 
 #[test]
-fn an_input_that_the_store_lacks_fails_the_staging() {
+fn staging_fails_if_input_is_not_in_store() {
     let world = World::new("staging");
     let mut supervisor = world.supervisor(0);
     let mut run = sh("echo ran");
@@ -79,7 +82,7 @@ fn an_input_that_the_store_lacks_fails_the_staging() {
     run.inputs[1].file.digest = Digest([7; 32]);
     let finished = supervisor.run(&run);
     assert!(
-        matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel("lacking")),
+        matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel_path("lacking")),
         "{finished:?}"
     );
     assert_eq!(finished.stdout, CapturedStream::default());
@@ -92,7 +95,7 @@ fn an_input_that_the_store_lacks_fails_the_staging() {
 }
 
 #[test]
-fn a_sandbox_is_empty_and_open_at_every_start() {
+fn sandbox_contents_and_permissions_are_reset_between_tasks() {
     let world = World::new("empty");
     let mut supervisor = world.supervisor(0);
     for script in [
@@ -123,16 +126,16 @@ fn a_sandbox_is_empty_and_open_at_every_start() {
 }
 
 #[test]
-fn a_store_file_is_out_of_reach_of_the_task_that_reads_it() {
+fn replacing_or_moving_input_leaves_store_intact() {
     let world = World::new("reach");
     let mut supervisor = world.supervisor(0);
     let input = world.input("in", "kept");
-    let mut run = outputs(sh("rm -f in; echo other > in"), &["in"]);
+    let mut run = with_outputs(sh("rm -f in; echo other > in"), &["in"]);
     run.inputs = vec![input.clone()];
     let finished = supervisor.run(&run);
     assert_eq!(world.contents(finished.outputs[0].file.digest), b"other\n");
     assert_eq!(world.contents(input.file.digest), b"kept");
-    let mut run = outputs(sh("mv in out"), &["out"]);
+    let mut run = with_outputs(sh("mv in out"), &["out"]);
     run.inputs = vec![input.clone()];
     let finished = supervisor.run(&run);
     assert_eq!(finished.outputs[0].file, input.file);
@@ -141,7 +144,7 @@ fn a_store_file_is_out_of_reach_of_the_task_that_reads_it() {
 }
 
 #[test]
-fn what_a_task_writes_into_an_input_reaches_no_other_task() {
+fn modified_input_is_not_given_to_other_tasks() {
     let world = World::new("spoiled");
     let mut supervisor = world.supervisor(0);
     let small = world.input("small", "good");
@@ -190,7 +193,7 @@ fn what_a_task_writes_into_an_input_reaches_no_other_task() {
 
 #[test]
 fn slots_of_an_earlier_worker_are_removed() {
-    let root = scratch("leftover");
+    let root = create_test_dir("leftover");
     fs::create_dir_all(root.join("slots/5/box/deep")).expect("directories");
     fs::write(root.join("slots/5/box/deep/file"), "old").expect("a file");
     let world = World::at(root, Confinement::MountNamespace);
@@ -271,7 +274,7 @@ fn a_slot_keeps_only_the_private_copies_that_several_runs_have_used() {
 }
 
 #[test]
-fn tasks_of_root_get_the_file_of_the_store_one_at_a_time() {
+fn root_tasks_link_store_file_exclusively() {
     if !require_root("exclusive links") {
         return;
     }
@@ -284,13 +287,13 @@ fn tasks_of_root_get_the_file_of_the_store_one_at_a_time() {
     run.inputs = vec![large.clone()];
     first_slot.start(&run);
     let sandbox = world.root.join("slots/0/box");
-    until("the first has begun", || sandbox.join("started").exists());
+    wait_until("the first has begun", || sandbox.join("started").exists());
     let mut concurrent_run = sh("stat -c %i large; echo more >> large");
     concurrent_run.inputs = vec![large.clone()];
     let finished = second_slot.run(&concurrent_run);
     assert_ne!(text(&finished.stdout).trim(), stored, "the file is in use");
     fs::write(sandbox.join("end"), "").expect("a file");
-    let finished = first_slot.finished();
+    let finished = first_slot.receive_result();
     assert_eq!(text(&finished.stdout).trim(), stored);
     assert_eq!(finished.corrupted_inputs, []);
     let mut run = sh("chown 12345 large; chattr +i large || :");
@@ -305,11 +308,11 @@ fn tasks_of_root_get_the_file_of_the_store_one_at_a_time() {
 }
 
 #[test]
-fn outputs_are_collected_only_after_the_declared_kind_of_end() {
+fn outputs_are_collected_on_success_or_failure_as_declared() {
     let world = World::new("when");
     let mut supervisor = world.supervisor(0);
     let run = |script: &str| {
-        let mut run = outputs(sh(script), &["always", "result", "core*"]);
+        let mut run = with_outputs(sh(script), &["always", "result", "core*"]);
         run.outputs[1].when = ReturnWhen::Success;
         run.outputs[2].when = ReturnWhen::Failure;
         run.outputs[2].need = OutputNeed::Optional;

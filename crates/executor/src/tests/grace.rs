@@ -8,16 +8,20 @@ fn every_process_gets_sigterm_once_and_may_save_after_its_shell_has_died() {
 threading.Thread(target=subprocess.run, args=([\"setsid\", \"sh\", \"saver\"],)).start()'; :";
     let cancel = ToSupervisor::Cancel {
         run_id: 1,
-        grace_max: LONG,
+        grace_max: LONG_GRACE,
     };
     let requests = [
         (ToSupervisor::Stop { run_id: 1 }, ExitReason::Stopped),
         (cancel, ExitReason::Cancelled),
     ];
     for (confinement, (request, reason)) in CONFINEMENTS.into_iter().zip(requests) {
-        for script in ["sh saver; :", "setsid -f sh saver; sleep 1000", spawn_from_thread] {
+        for script in [
+            "sh saver; :",
+            "setsid -f sh saver; sleep 1000",
+            spawn_from_thread,
+        ] {
             let world = World::confined("grace", confinement);
-            let mut supervisor = start_saver(&world, script, LONG);
+            let mut supervisor = start_saver(&world, script, LONG_GRACE);
 
             supervisor.send(&request);
             let finished = finish_saving(&world, &mut supervisor);
@@ -30,9 +34,9 @@ threading.Thread(target=subprocess.run, args=([\"setsid\", \"sh\", \"saver\"],))
 }
 
 #[test]
-fn a_stopped_process_continues_to_save() {
+fn stopped_process_is_resumed_so_it_can_save() {
     let world = World::new("grace-stopped");
-    let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", LONG);
+    let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", LONG_GRACE);
     send_signal(read_pid(&world, "ready"), Signal::STOP);
 
     supervisor.send(&ToSupervisor::Stop { run_id: 1 });
@@ -47,11 +51,11 @@ fn a_stopped_process_continues_to_save() {
 #[test]
 fn a_signal_to_the_whole_batch_job_starts_the_grace_time() {
     let world = World::new("grace-job");
-    let mut supervisor = start_saver(&world, "sh saver; :", LONG);
+    let mut supervisor = start_saver(&world, "sh saver; :", LONG_GRACE);
 
     send_signal(world.supervisors()[0], Signal::TERM);
     rustix::process::kill_process_group(read_pid(&world, "shell"), Signal::TERM).expect("it lives");
-    until_shell_is_reaped(&world);
+    wait_for_shell_exit(&world);
     supervisor.send(&ToSupervisor::Stop { run_id: 1 });
     let finished = finish_saving(&world, &mut supervisor);
 
@@ -69,17 +73,17 @@ fn a_process_that_outlasts_the_grace_time_is_killed() {
 
     supervisor.send(&ToSupervisor::Stop { run_id: 1 });
 
-    assert!(supervisor.finished().wall >= grace);
+    assert!(supervisor.receive_result().wall >= grace);
     assert!(is_reaped(saver));
     world.close();
 }
 
 #[test]
-fn the_death_of_the_fork_server_ends_the_grace_time() {
+fn fork_server_death_ends_grace_period() {
     let world = World::confined("grace-death", Confinement::Subreaper);
-    let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", LONG);
+    let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", LONG_GRACE);
     supervisor.send(&ToSupervisor::Stop { run_id: 1 });
-    until_shell_is_reaped(&world);
+    wait_for_shell_exit(&world);
 
     send_signal(world.fork_server_pid(), Signal::KILL);
 
@@ -95,22 +99,22 @@ fn start_saver(world: &World, script: &str, grace: Span) -> Supervisor {
     run.grace = grace;
     let mut supervisor = world.supervisor(0);
     supervisor.start(&run);
-    until_exists(&world.sandbox(0).join("ready"));
+    wait_for_file(&world.sandbox(0).join("ready"));
     supervisor
 }
 
 /// Waits until the task's shell has died and [`SAVER`] has received SIGTERM. Then lets the script
 /// finish, and returns the result.
 fn finish_saving(world: &World, supervisor: &mut Supervisor) -> FinishedRun {
-    until_shell_is_reaped(world);
-    until_exists(&world.sandbox(0).join("told"));
+    wait_for_shell_exit(world);
+    wait_for_file(&world.sandbox(0).join("told"));
     fs::write(world.sandbox(0).join("finish"), "").expect("a file");
-    supervisor.finished()
+    supervisor.receive_result()
 }
 
-fn until_shell_is_reaped(world: &World) {
+fn wait_for_shell_exit(world: &World) {
     let shell = read_pid(world, "shell");
-    until("the shell is reaped", || is_reaped(shell));
+    wait_until("the shell is reaped", || is_reaped(shell));
 }
 
 fn is_reaped(process: Pid) -> bool {
@@ -127,4 +131,4 @@ fn read_pid(world: &World, name: &str) -> Pid {
 const SAVER: &str = "trap 'echo told; touch told' TERM; echo $$ > new; mv new ready
 until [ -e finish ]; do sleep 0.01; done; sleep 0.05 && echo saved";
 /// A grace period that never expires during a test.
-const LONG: Span = Span::secs(3_600);
+const LONG_GRACE: Span = Span::secs(3_600);

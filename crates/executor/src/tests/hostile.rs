@@ -26,10 +26,10 @@ struct Case {
     output_bytes_max: u64,
     reason: ExitReason,
     /// The names and contents of the expected outputs.
-    taken: Vec<(&'static str, &'static str)>,
+    collected: Vec<(&'static str, &'static str)>,
     missing: Vec<(String, MissingReason)>,
     /// Names that match a declaration but are dropped, because they are not regular sandbox files.
-    left_out: Vec<&'static str>,
+    dropped: Vec<&'static str>,
 }
 
 /// The privileges that a case needs in order to run.
@@ -52,9 +52,9 @@ fn case(name: &'static str, script: &'static str, outputs: &'static [&'static st
         outputs,
         output_bytes_max: muster_proto::limits::OUTPUT_BYTES_MAX,
         reason: ExitReason::Exited(0),
-        taken: Vec::new(),
+        collected: Vec::new(),
         missing: Vec::new(),
-        left_out: Vec::new(),
+        dropped: Vec::new(),
     }
 }
 
@@ -63,27 +63,27 @@ impl Case {
         Self { needs, ..self }
     }
 
-    fn takes(mut self, name: &'static str, contents: &'static str) -> Self {
-        self.taken.push((name, contents));
+    fn expect_output(mut self, name: &'static str, contents: &'static str) -> Self {
+        self.collected.push((name, contents));
         self
     }
 
-    fn misses(mut self, name: impl Into<String>, reason: MissingReason) -> Self {
+    fn expect_missing(mut self, name: impl Into<String>, reason: MissingReason) -> Self {
         self.missing.push((name.into(), reason));
         self
     }
 
     /// Expects that `name` is dropped, because it is not a regular sandbox file.
-    fn leaves_out(mut self, name: &'static str) -> Self {
-        self.left_out.push(name);
+    fn expect_dropped(mut self, name: &'static str) -> Self {
+        self.dropped.push(name);
         self
     }
 
-    fn ends(self, reason: ExitReason) -> Self {
+    fn expect_exit(self, reason: ExitReason) -> Self {
         Self { reason, ..self }
     }
 
-    fn within(self, output_bytes_max: u64) -> Self {
+    fn with_output_limit(self, output_bytes_max: u64) -> Self {
         Self {
             output_bytes_max,
             ..self
@@ -92,14 +92,14 @@ impl Case {
 }
 
 /// A test `World` with a protected tree and a running supervisor.
-struct Cage {
+struct Fixture {
     world: World,
     protected: ProtectedTree,
     supervisor: Supervisor,
     inputs: Vec<InputFile>,
 }
 
-impl Cage {
+impl Fixture {
     fn new(area: &str) -> Self {
         Self::confined(area, Confinement::MountNamespace)
     }
@@ -119,7 +119,7 @@ impl Cage {
 
     /// Builds a run with both inputs, the outputs `names`, and `PROTECTED` in its environment.
     fn run(&self, script: &str, names: &[&str]) -> RunSpec {
-        let mut run = outputs(sh(script), names);
+        let mut run = with_outputs(sh(script), names);
         run.inputs.clone_from(&self.inputs);
         let protected = self.protected.path().canonicalize().expect("a protected");
         let protected = protected.to_str().expect("text").to_owned();
@@ -128,7 +128,7 @@ impl Cage {
     }
 
     /// Runs one case, unless this machine does not support it.
-    fn attempt(&mut self, case: &Case) {
+    fn run_case(&mut self, case: &Case) {
         if !case.needs.are_met(case.name, &self.world.root) {
             return;
         }
@@ -139,12 +139,12 @@ impl Cage {
         if finished.reason == ExitReason::Exited(EXIT_UNSUPPORTED) {
             skip(case.name, text(&finished.stderr));
         } else {
-            self.judge(case, &finished);
+            self.assert_result(case, &finished);
         }
         self.assert_intact_after(case.name, &finished.corrupted_inputs);
     }
 
-    fn judge(&self, case: &Case, finished: &FinishedRun) {
+    fn assert_result(&self, case: &Case, finished: &FinishedRun) {
         let name = case.name;
         assert_eq!(
             finished.reason,
@@ -154,14 +154,14 @@ impl Cage {
         );
         let dropped = finished.dropped_files.iter();
         let dropped: Vec<_> = dropped.map(|file| file.name.as_str()).collect();
-        assert_eq!(dropped, case.left_out, "{name}");
+        assert_eq!(dropped, case.dropped, "{name}");
         let collected = finished.outputs.iter().map(|output| {
             let contents = self.world.contents(output.file.digest);
             assert_eq!(contents.len() as u64, output.file.bytes, "{name}");
             let contents = String::from_utf8(contents).expect("text");
             (output.name.as_str().to_owned(), contents)
         });
-        let expected = case.taken.iter();
+        let expected = case.collected.iter();
         let expected = expected.map(|&(name, contents)| (name.to_owned(), contents.to_owned()));
         assert_eq!(
             collected.collect::<Vec<_>>(),
@@ -177,7 +177,7 @@ impl Cage {
     /// runs normally.
     fn assert_intact_after(&mut self, name: &str, corrupted_inputs: &[Digest]) {
         self.protected.assert_untouched(name);
-        self.world.assert_store_is_sound(name);
+        self.world.assert_store_is_intact(name);
         let mounts = fs::read_to_string("/proc/self/mounts").expect("mounts");
         let root = self.world.root.to_str().expect("text");
         assert!(!mounts.contains(root), "{name}: nothing stays mounted");
@@ -191,7 +191,7 @@ impl Cage {
             );
         }
         self.inputs = self.world.hostile_inputs();
-        let run = self.run(NEXT, &["left"]);
+        let run = self.run(FOLLOW_UP_SCRIPT, &["left"]);
         let finished = self.supervisor.run(&run);
         assert_eq!(
             finished.reason,
@@ -203,7 +203,7 @@ impl Cage {
         let stdout = String::from_utf8(self.world.contents(stdout_digest)).expect("text");
         let slot = "box\nerr\nout\ntmp\n";
         let expected = format!(
-            "{SMALL}{}in\nlarge\n700\n{slot}{}",
+            "{SMALL_CONTENTS}{}in\nlarge\n700\n{slot}{}",
             large(),
             "0123456789abcdef\n".repeat(400)
         );
@@ -227,11 +227,14 @@ impl Cage {
 
 impl World {
     fn hostile_inputs(&self) -> Vec<InputFile> {
-        vec![self.input("in", SMALL), self.input("large", &large())]
+        vec![
+            self.input("in", SMALL_CONTENTS),
+            self.input("large", &large()),
+        ]
     }
 
     /// Checks that every object is a read-only file whose contents match its name.
-    fn assert_store_is_sound(&self, name: &str) {
+    fn assert_store_is_intact(&self, name: &str) {
         use std::os::unix::fs::MetadataExt;
         for usage in ["objects", "objects-x"] {
             for dir in fs::read_dir(self.root.join("store").join(usage)).expect("objects") {
@@ -283,20 +286,20 @@ fn may_mount(scratch: &Path) -> bool {
 }
 
 /// Runs `cases` in order in one slot, and checks that `hostile-cases.md` lists them under `area`.
-fn try_all(area: &str, cases: &[Case]) {
-    try_all_in(Cage::new(area), area, cases);
+fn run_cases(area: &str, cases: &[Case]) {
+    run_cases_in(Fixture::new(area), area, cases);
 }
 
-fn try_all_in(mut fixture: Cage, area: &str, cases: &[Case]) {
+fn run_cases_in(mut fixture: Fixture, area: &str, cases: &[Case]) {
     for case in cases {
-        fixture.attempt(case);
+        fixture.run_case(case);
     }
     fixture.close();
     assert_listed(area, cases.iter().map(|case| case.name));
 }
 
 /// The contents of an input that is small enough to be copied.
-const SMALL: &str = "small\n";
+const SMALL_CONTENTS: &str = "small\n";
 
 /// Returns the contents of an input that is large enough for a hard link or a private copy.
 fn large() -> String {
@@ -308,14 +311,14 @@ const EXIT_UNSUPPORTED: i32 = 77;
 
 /// The task that runs after each case. It prints its inputs and its slot's contents, writes a long
 /// stream, and creates an output.
-const NEXT: &str = "cat in large; ls -A; stat -c %a .; [ -z \"$(ls -A $TMPDIR)\" ] || exit 1; ls -A .. | grep -v copies; \
+const FOLLOW_UP_SCRIPT: &str = "cat in large; ls -A; stat -c %a .; [ -z \"$(ls -A $TMPDIR)\" ] || exit 1; ls -A .. | grep -v copies; \
     i=0; while [ $i -lt 400 ]; do i=$((i+1)); echo 0123456789abcdef; done; echo left > left";
 
 #[test]
 fn outputs_beyond_the_limit_fail_the_run() {
     let world = World::new("bytes");
     let mut supervisor = world.supervisor(0);
-    let mut run = outputs(sh("echo 12345 > a; echo 12345 > b"), &["a", "b"]);
+    let mut run = with_outputs(sh("echo 12345 > a; echo 12345 > b"), &["a", "b"]);
     run.output_bytes_max = 12;
     assert_eq!(supervisor.run(&run).outputs.len(), 2);
     run.output_bytes_max = 11;

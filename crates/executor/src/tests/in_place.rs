@@ -9,7 +9,7 @@ use super::*;
 
 /// Creates the user's directory, and the marker directory by which a worker recognises the user's
 /// file system. Tasks get umask 027 and at most 64 open files (resource 7).
-fn place(world: &World) -> InPlace {
+fn create_user_directory(world: &World) -> InPlace {
     let (directory, marker) = (world.root.join("user"), world.root.join("marker"));
     fs::create_dir(&directory).expect("a directory");
     fs::DirBuilder::new()
@@ -45,9 +45,9 @@ fn in_place(run: RunSpec, user_dir: &InPlace) -> RunSpec {
 fn a_task_runs_in_the_directory_with_its_limits() {
     let world = World::new("in-place");
     let mut supervisor = world.supervisor(0);
-    let user_dir = place(&world);
+    let user_dir = create_user_directory(&world);
     let run = in_place(
-        outputs(
+        with_outputs(
             sh("pwd; umask; ulimit -n; echo $MUSTER_SANDBOX; touch made"),
             &["made"],
         ),
@@ -62,7 +62,7 @@ fn a_task_runs_in_the_directory_with_its_limits() {
     assert_eq!((finished.missing, finished.outputs), (vec![], vec![]));
     let output_metadata = fs::metadata(world.root.join("user/made")).expect("it is there");
     assert_eq!(output_metadata.mode() & 0o777, 0o640);
-    let run_without_writes = in_place(outputs(sh("true"), &["made", "none"]), &user_dir);
+    let run_without_writes = in_place(with_outputs(sh("true"), &["made", "none"]), &user_dir);
     let missing = supervisor
         .run(&run_without_writes)
         .missing
@@ -86,7 +86,7 @@ fn a_task_runs_in_the_directory_with_its_limits() {
 fn a_worker_that_sees_another_directory_does_not_run_the_task() {
     let world = World::new("elsewhere");
     let mut supervisor = world.supervisor(0);
-    let user_dir = place(&world);
+    let user_dir = create_user_directory(&world);
     for wrong_dir in [
         InPlace {
             inode: user_dir.inode + 1,
@@ -112,7 +112,7 @@ fn a_worker_that_sees_another_directory_does_not_run_the_task() {
 fn a_task_runs_if_its_marker_inherited_the_setgid_bit() {
     let world = World::new("setgid");
     let mut supervisor = world.supervisor(0);
-    let place = place(&world);
+    let place = create_user_directory(&world);
     rustix::fs::chmod(&place.marker, 0o2700.into()).expect("the mode is set");
 
     let finished = supervisor.run(&in_place(sh("echo ran"), &place));
@@ -125,17 +125,17 @@ fn a_task_runs_if_its_marker_inherited_the_setgid_bit() {
 fn two_attempts_at_a_task_never_run_at_once() {
     let world = World::new("claims");
     let [mut first_slot, mut second_slot] = [world.supervisor(0), world.supervisor(1)];
-    let user_dir = place(&world);
+    let user_dir = create_user_directory(&world);
     first_slot.start(&in_place(
         sh("echo 1 >> log; until [ -e go ]; do sleep 0.01; done; echo 2 >> log"),
         &user_dir,
     ));
     let read_log = || fs::read_to_string(world.root.join("user/log")).unwrap_or_default();
-    until("the first runs", || read_log() == "1\n");
+    wait_until("the first runs", || read_log() == "1\n");
     second_slot.start(&in_place(sh("echo 3 >> log"), &user_dir));
     fs::write(world.root.join("user/go"), "").expect("a file");
-    assert_eq!(first_slot.finished().reason, ExitReason::Exited(0));
-    assert_eq!(second_slot.finished().reason, ExitReason::Exited(0));
+    assert_eq!(first_slot.receive_result().reason, ExitReason::Exited(0));
+    assert_eq!(second_slot.receive_result().reason, ExitReason::Exited(0));
     assert_eq!(read_log(), "1\n2\n3\n");
     world.close();
 }

@@ -11,7 +11,7 @@ const ATTRIBUTES: FileAttributes = FileAttributes {
 };
 
 /// Stores an input with the mode and modification time in `ATTRIBUTES`.
-fn attributed(world: &World, name: &[u8], contents: &str) -> InputFile {
+fn input_with_attributes(world: &World, name: &[u8], contents: &str) -> InputFile {
     InputFile {
         name: RelPath::of_bytes(name).expect("a name"),
         kind: InputKind::File(ATTRIBUTES),
@@ -20,7 +20,7 @@ fn attributed(world: &World, name: &[u8], contents: &str) -> InputFile {
 }
 
 #[test]
-fn inputs_have_their_places_permissions_and_times() {
+fn inputs_keep_paths_permissions_and_times() {
     let world = World::new("mirror");
     let mut supervisor = world.supervisor(0);
     let large = "0123456789abcdef".repeat(8 << 10);
@@ -29,11 +29,11 @@ fn inputs_have_their_places_permissions_and_times() {
         echo more >> d/large; tail -c 5 d/large; ls; [ \"$PWD\" = \"$MUSTER_SANDBOX\" ]",
     );
     run.inputs = vec![
-        attributed(&world, b"../../far", "far "),
-        attributed(&world, b"../near", "near "),
-        attributed(&world, b"caf\xe9", "coffee "),
-        attributed(&world, b"a\nb", "break\n"),
-        attributed(&world, b"d/large", &large),
+        input_with_attributes(&world, b"../../far", "far "),
+        input_with_attributes(&world, b"../near", "near "),
+        input_with_attributes(&world, b"caf\xe9", "coffee "),
+        input_with_attributes(&world, b"a\nb", "break\n"),
+        input_with_attributes(&world, b"d/large", &large),
     ];
     for _ in 0..2 {
         let finished = supervisor.run(&run);
@@ -65,10 +65,10 @@ fn only_what_a_task_wrote_is_returned() {
             .map(|missing| (missing.name.clone(), missing.reason));
         (names.collect::<Vec<_>>(), missing.collect::<Vec<_>>())
     };
-    let mut run = outputs(sh("echo new > new; echo more >> changed"), &["*", "same"]);
+    let mut run = with_outputs(sh("echo new > new; echo more >> changed"), &["*", "same"]);
     run.outputs[0].need = OutputNeed::Optional;
     run.inputs = ["same", "changed"]
-        .map(|name| attributed(&world, name.as_bytes(), "old"))
+        .map(|name| input_with_attributes(&world, name.as_bytes(), "old"))
         .into();
     let unchanged = vec![("same".to_owned(), MissingReason::Unchanged)];
     let finished = supervisor.run(&run);
@@ -97,13 +97,14 @@ fn internal_symlinks_are_returned_as_contents_or_as_links() {
     let mut supervisor = world.supervisor(0);
     let script = "echo 42 > run3; ln -s run3 result; mkdir empty; python3 -c '\
         import socket; socket.socket(socket.AF_UNIX).bind(\"s\")' || mkfifo s";
-    let finished = supervisor.run(&outputs(sh(script), &["result"]));
+    let finished = supervisor.run(&with_outputs(sh(script), &["result"]));
     assert_eq!(world.contents(finished.outputs[0].file.digest), b"42\n");
-    supervisor.start(&outputs(sh(script), &["*"]));
+    supervisor.start(&with_outputs(sh(script), &["*"]));
     let Some(FromSupervisor::Finished(finished)) = supervisor.receive() else {
         panic!("no result");
     };
-    let dropped_socket = muster_proto::outcome::DroppedFile::special(RelPath::new("s").expect("a name"));
+    let dropped_socket =
+        muster_proto::outcome::DroppedFile::special(RelPath::new("s").expect("a name"));
     assert_eq!(finished.dropped_files, [dropped_socket]);
     let archive = &finished.outputs[1];
     assert_eq!(archive.name.as_str(), "outputs.tar");
@@ -124,10 +125,10 @@ fn internal_symlinks_are_returned_as_contents_or_as_links() {
 }
 
 #[test]
-fn thousands_of_outputs_come_in_one_archive() {
+fn many_outputs_are_packed_into_one_archive() {
     let world = World::new("many");
     let mut supervisor = world.supervisor(0);
-    let finished = supervisor.run(&outputs(
+    let finished = supervisor.run(&with_outputs(
         sh("mkdir d; cd d; seq 10000 | split -l 1 -a 4"),
         &["d"],
     ));
@@ -147,11 +148,11 @@ fn thousands_of_outputs_come_in_one_archive() {
 fn undeclared_files_are_reported() {
     let world = World::new("unnamed");
     let mut supervisor = world.supervisor(0);
-    let mut run = outputs(
+    let mut run = with_outputs(
         sh("mkdir -p d/__pycache__; touch a.gz d/b .c d/__pycache__/e res.1 $TMPDIR/f"),
         &["res*"],
     );
-    run.inputs = vec![attributed(&world, b"in", "1")];
+    run.inputs = vec![input_with_attributes(&world, b"in", "1")];
     supervisor.start(&run);
     let Some(FromSupervisor::Finished(finished)) = supervisor.receive() else {
         panic!("no result");
@@ -166,10 +167,10 @@ fn undeclared_files_are_reported() {
 }
 
 #[test]
-fn a_program_is_told_to_exit_before_it_is_killed_and_what_it_saves_is_returned() {
+fn program_gets_sigterm_before_sigkill_and_saved_files_are_returned() {
     let world = World::new("grace");
     let mut supervisor = world.supervisor(0);
-    let mut run = outputs(
+    let mut run = with_outputs(
         sh("trap 'echo saved > state; exit 0' TERM; echo 1 > begun; while :; do sleep 0.01; done"),
         &["state"],
     );
@@ -188,7 +189,7 @@ fn a_program_is_told_to_exit_before_it_is_killed_and_what_it_saves_is_returned()
     run.wall_max = None;
     run.grace = Span::secs(60);
     supervisor.start(&run);
-    until("it runs", || !world.supervisors().is_empty());
+    wait_until("it runs", || !world.supervisors().is_empty());
     for grace_max in [Span::secs(60), Span::ZERO] {
         supervisor.send(&ToSupervisor::Cancel {
             run_id: 1,
@@ -196,7 +197,7 @@ fn a_program_is_told_to_exit_before_it_is_killed_and_what_it_saves_is_returned()
         });
     }
     assert_eq!(
-        supervisor.finished().reason,
+        supervisor.receive_result().reason,
         ExitReason::Cancelled,
         "a shorter time counts"
     );
@@ -240,11 +241,11 @@ fn programs_are_started_as_a_shell_does() {
     let mut run = exec(&["job"]);
     run.inputs = vec![
         InputFile {
-            name: rel("a/job/file"),
+            name: rel_path("a/job/file"),
             ..program("")
         },
         InputFile {
-            name: rel("b/job"),
+            name: rel_path("b/job"),
             ..program("echo found")
         },
     ];
@@ -287,13 +288,13 @@ fn non_utf8_arguments_and_variables_are_preserved() {
 }
 
 #[test]
-fn a_large_input_is_the_stores_own_file_until_a_task_writes_to_it() {
+fn large_input_is_copied_on_write() {
     let world = World::new("layer");
     let contents = "0123456789abcdef".repeat((20 << 20) / 16);
-    let input = |name: &str| attributed(&world, name.as_bytes(), &contents);
+    let input = |name: &str| input_with_attributes(&world, name.as_bytes(), &contents);
     let large = input("large").file;
     let mut supervisor = world.supervisor(0);
-    let mut run = outputs(
+    let mut run = with_outputs(
         sh(
             "stat -c '%a %Y %s' data/large; echo more >> data/large; mv data/large new; tail -c 5 new; \
             grep -c '^muster .* overlay ' /proc/self/mounts",
@@ -317,7 +318,7 @@ fn a_large_input_is_the_stores_own_file_until_a_task_writes_to_it() {
         assert!(world.store.verify(large.digest).expect("it is there"));
     }
     // Unchanged inputs are not returned, even if they are above the working directory.
-    let mut run = outputs(sh("cat ../large | wc -c"), &["*"]);
+    let mut run = with_outputs(sh("cat ../large | wc -c"), &["*"]);
     run.outputs[0].need = OutputNeed::Optional;
     run.inputs = vec![input("../large")];
     let finished = supervisor.run(&run);

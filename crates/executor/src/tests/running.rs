@@ -26,7 +26,7 @@ fn the_result_of_a_program_is_its_exit_code_or_signal() {
 }
 
 #[test]
-fn what_all_processes_of_a_task_read_and_write_is_counted_for_it_alone() {
+fn io_is_counted_per_task_across_its_processes() {
     let world = World::new("bytes");
     let mut supervisor = world.supervisor(0);
     let finished = supervisor.sh("head -c 300000 /dev/zero > a; cat a > b");
@@ -40,7 +40,7 @@ fn what_all_processes_of_a_task_read_and_write_is_counted_for_it_alone() {
 }
 
 #[test]
-fn a_task_runs_on_the_processors_that_it_is_given() {
+fn task_is_pinned_to_assigned_cpus() {
     let world = World::new("processors");
     let mut supervisor = world.supervisor(0);
     let print_allowed_cpus = "sed -n 's/^Cpus_allowed_list:.//p' /proc/self/status";
@@ -78,7 +78,7 @@ fn a_program_that_cannot_be_started_reports_why() {
 }
 
 #[test]
-fn a_program_is_first_looked_for_in_the_sandbox_if_it_has_a_slash() {
+fn relative_program_path_is_resolved_in_sandbox() {
     let world = World::new("slash");
     let mut supervisor = world.supervisor(0);
     let mut script = world.input("bin/script", "#!/bin/sh\necho from $0 $1\n");
@@ -94,7 +94,7 @@ fn a_program_is_first_looked_for_in_the_sandbox_if_it_has_a_slash() {
 }
 
 #[test]
-fn a_program_finds_itself_in_proc() {
+fn task_pid_matches_its_proc_entry() {
     let world = World::new("proc");
     let mut supervisor = world.supervisor(3);
     let finished = supervisor.sh("echo $$; sed 's/ .*//' /proc/$$/stat; cat /proc/$$/comm");
@@ -116,7 +116,7 @@ fn concurrent_tasks_of_different_workers_have_different_pids() {
         ));
         supervisors.push(supervisor);
         let file = world.sandbox(slot).join("pids");
-        until_exists(&file);
+        wait_for_file(&file);
         let written = fs::read_to_string(file).expect("a file");
         pids.extend(written.split_whitespace().map(str::to_owned));
     }
@@ -125,7 +125,7 @@ fn concurrent_tasks_of_different_workers_have_different_pids() {
 }
 
 #[test]
-fn the_environment_is_what_was_given_and_the_sandbox() {
+fn environment_has_only_requested_and_sandbox_variables() {
     let world = World::new("environment");
     let mut supervisor = world.supervisor(3);
     let mut run = exec(&["env"]);
@@ -153,7 +153,7 @@ fn the_environment_is_what_was_given_and_the_sandbox() {
 }
 
 #[test]
-fn the_end_of_a_stream_is_returned_and_a_long_one_is_stored_whole() {
+fn stream_tail_is_returned_and_long_stream_is_stored() {
     let world = World::new("streams");
     let mut supervisor = world.supervisor(0);
     let finished = supervisor.sh("echo out; echo err >&2");
@@ -207,7 +207,7 @@ fn a_task_over_a_limit_is_killed_at_once() {
 }
 
 #[test]
-fn a_recalled_run_comes_back_unless_it_has_begun() {
+fn recall_affects_only_queued_runs() {
     let world = World::new("recall");
     let mut supervisor = world.supervisor(0);
     for (number, script) in [(1, "touch here; sleep 1000"), (2, "exit 2"), (3, "exit 3")] {
@@ -215,25 +215,28 @@ fn a_recalled_run_comes_back_unless_it_has_begun() {
         run.run_id = number;
         supervisor.start(&run);
     }
-    until("the first one runs", || {
+    wait_until("the first one runs", || {
         world.sandbox(0).join("here").exists()
     });
     for run in [1, 2, 9] {
         supervisor.send(&ToSupervisor::Recall { run_id: run });
     }
-    let recalled = supervisor.finished();
-    assert_eq!((recalled.run_id, recalled.reason), (2, ExitReason::Recalled));
+    let recalled = supervisor.receive_result();
+    assert_eq!(
+        (recalled.run_id, recalled.reason),
+        (2, ExitReason::Recalled)
+    );
     supervisor.send(&ToSupervisor::Cancel {
         run_id: 1,
         grace_max: Span::ZERO,
     });
-    let remaining_ids: Vec<_> = (0..2).map(|_| supervisor.finished().run_id).collect();
+    let remaining_ids: Vec<_> = (0..2).map(|_| supervisor.receive_result().run_id).collect();
     assert_eq!(remaining_ids, [1, 3]);
     world.close();
 }
 
 #[test]
-fn the_end_of_a_short_run_is_reported_although_a_long_one_follows() {
+fn result_is_not_delayed_by_following_long_run() {
     let world = World::new("untold");
     let mut supervisor = world.supervisor(0);
     for (number, script) in [(1, "exit 1"), (2, "sleep 1000")] {
@@ -241,17 +244,17 @@ fn the_end_of_a_short_run_is_reported_although_a_long_one_follows() {
         run.run_id = number;
         supervisor.start(&run);
     }
-    assert_eq!(supervisor.finished().reason, ExitReason::Exited(1));
+    assert_eq!(supervisor.receive_result().reason, ExitReason::Exited(1));
     supervisor.send(&ToSupervisor::Cancel {
         run_id: 2,
         grace_max: Span::ZERO,
     });
-    assert_eq!(supervisor.finished().reason, ExitReason::Cancelled);
+    assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
     world.close();
 }
 
 #[test]
-fn a_cancelled_run_ends_whether_it_runs_or_waits() {
+fn cancel_affects_running_and_queued_runs() {
     let world = World::new("cancel");
     let mut supervisor = world.supervisor(0);
     for (number, script) in [(1, "touch here; sleep 1000"), (2, "exit 2"), (3, "exit 3")] {
@@ -259,7 +262,7 @@ fn a_cancelled_run_ends_whether_it_runs_or_waits() {
         run.run_id = number;
         supervisor.start(&run);
     }
-    until("the first one runs", || {
+    wait_until("the first one runs", || {
         world.sandbox(0).join("here").exists()
     });
     for run in [9, 2, 1] {
@@ -269,7 +272,7 @@ fn a_cancelled_run_ends_whether_it_runs_or_waits() {
         });
     }
     let results: Vec<_> = (0..3)
-        .map(|_| supervisor.finished())
+        .map(|_| supervisor.receive_result())
         .map(|finished| (finished.run_id, finished.reason))
         .collect();
     assert_eq!(
@@ -294,7 +297,7 @@ fn two_hundred_runs_on_two_supervisors_keep_their_order() {
         supervisors[number as usize % 2].start(&run);
     }
     for number in 0..200 {
-        let finished = supervisors[number as usize % 2].finished();
+        let finished = supervisors[number as usize % 2].receive_result();
         assert_eq!(
             (finished.run_id, finished.reason),
             (number, ExitReason::Exited(number as i32 % 7))
@@ -305,7 +308,7 @@ fn two_hundred_runs_on_two_supervisors_keep_their_order() {
 }
 
 #[test]
-fn a_program_that_fails_while_the_disk_is_full_has_lacked_space() {
+fn failure_on_full_disk_is_reported_as_no_space() {
     let world = World::new("full-disk");
     let mut supervisor = world.supervisor(0);
     assert_eq!(supervisor.sh("exit 1").reason, ExitReason::Exited(1));

@@ -57,7 +57,7 @@ fn server_is_reused_with_a_fresh_sandbox_for_each_call() {
         (pid, ""),
         "what the first call left is gone"
     );
-    let mut third = outputs(
+    let mut third = with_outputs(
         call(&["open('out', 'w').write(words[1]); code = 5", "text"]),
         &["out"],
     );
@@ -86,17 +86,20 @@ fn each_call_reports_its_own_exit_code_and_cpu_time() {
 }
 
 #[test]
-fn a_long_call_arrives_whole() {
+fn long_call_is_not_truncated() {
     let world = World::new("long");
     let mut supervisor = world.supervisor(0);
     let long_argument = "x".repeat(120_000);
-    let finished = supervisor.run(&call(&["os.write(1, str(len(words[1])).encode())", &long_argument]));
+    let finished = supervisor.run(&call(&[
+        "os.write(1, str(len(words[1])).encode())",
+        &long_argument,
+    ]));
     assert_eq!(pid_and_output(&finished).1, "120000");
     world.close();
 }
 
 #[test]
-fn a_server_that_ends_without_an_answer_has_failed_and_is_followed_by_another() {
+fn server_without_valid_answer_fails_call_and_is_replaced() {
     let world = World::new("crash");
     let mut supervisor = world.supervisor(0);
     for (crash, reason) in [
@@ -124,9 +127,9 @@ fn a_server_that_ends_without_an_answer_has_failed_and_is_followed_by_another() 
 }
 
 #[test]
-fn a_server_that_wants_to_leave_or_leaves_processes_behind_is_ended_with_them() {
+fn server_is_killed_if_not_reusable_or_it_leaks_processes() {
     let world = World::new("leaves");
-    let mark = mark("leaves");
+    let mark = unique_marker("leaves");
     let mut supervisor = world.supervisor(0);
     let orphan = "if os.fork() == 0:\n  if os.fork() == 0:\n    os.setsid(); time.sleep(1000)\n  os._exit(0)\nos.wait()";
     for script in ["stays = 0", orphan] {
@@ -134,7 +137,7 @@ fn a_server_that_wants_to_leave_or_leaves_processes_behind_is_ended_with_them() 
         run.environment.push(("MARK".into(), mark.clone()));
         let first = supervisor.run(&run);
         assert_eq!(first.reason, ExitReason::Exited(0), "{script}");
-        assert_eq!(marked(&mark), [0; 0], "{script}");
+        assert_eq!(find_marked_processes(&mark), [0; 0], "{script}");
         let next = supervisor.run(&run);
         assert_eq!(next.reason, ExitReason::Exited(0));
         assert_ne!(
@@ -149,40 +152,40 @@ fn a_server_that_wants_to_leave_or_leaves_processes_behind_is_ended_with_them() 
 #[test]
 fn a_server_ends_before_another_program_runs() {
     let world = World::new("beside");
-    let mark = mark("beside");
+    let mark = unique_marker("beside");
     let mut supervisor = world.supervisor(0);
     let mut run = call(&["pass"]);
     run.environment.push(("MARK".into(), mark.clone()));
     supervisor.run(&run);
-    assert_eq!(marked(&mark).len(), 1, "it waits for more");
+    assert_eq!(find_marked_processes(&mark).len(), 1, "it waits for more");
     assert_eq!(supervisor.sh("exit 4").reason, ExitReason::Exited(4));
-    assert_eq!(marked(&mark), [0; 0]);
+    assert_eq!(find_marked_processes(&mark), [0; 0]);
     supervisor.run(&run);
     // A run with a different environment gets a new server.
     let other = supervisor.run(&call(&[
         "os.write(1, os.environ.get('MARK', 'none').encode())",
     ]));
     assert_eq!(pid_and_output(&other).1, "none");
-    assert_eq!(marked(&mark), [0; 0]);
+    assert_eq!(find_marked_processes(&mark), [0; 0]);
     world.close();
 }
 
 #[test]
-fn a_call_can_be_cancelled_and_has_its_limits() {
+fn cancellation_and_limits_apply_to_calls() {
     let world = World::new("limits");
-    let mark = mark("limits");
+    let mark = unique_marker("limits");
     let mut supervisor = world.supervisor(0);
     let mut run = call(&["open('begun', 'w').close(); time.sleep(1000)"]);
     run.environment.push(("MARK".into(), mark.clone()));
     supervisor.start(&run);
     let started_file = world.sandbox(0).join("begun");
-    until("it has begun", || started_file.exists());
+    wait_until("it has begun", || started_file.exists());
     supervisor.send(&ToSupervisor::Cancel {
         run_id: 1,
         grace_max: Span::ZERO,
     });
-    assert_eq!(supervisor.finished().reason, ExitReason::Cancelled);
-    assert_eq!(marked(&mark), [0; 0]);
+    assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
+    assert_eq!(find_marked_processes(&mark), [0; 0]);
     run.wall_max = Some(Span::millis(300));
     assert_eq!(supervisor.run(&run).reason, ExitReason::TimedOut);
     let mut run = call(&["os.write(1, b'x' * 5000)"]);
@@ -210,11 +213,11 @@ fn a_call_can_be_cancelled_and_has_its_limits() {
 fn a_server_that_dies_between_calls_is_replaced() {
     let world = World::new("between");
     let mut supervisor = world.supervisor(0);
-    let mark = mark("between");
+    let mark = unique_marker("between");
     let mut run = call(&["pass"]);
     run.environment.push(("MARK".into(), mark.clone()));
     let first = pid_and_output(&supervisor.run(&run)).0;
-    let servers = marked(&mark);
+    let servers = find_marked_processes(&mark);
     for pid in &servers {
         let pid = Pid::from_raw(*pid).expect("a process");
         rustix::process::kill_process(pid, Signal::KILL).expect("killed");
@@ -222,7 +225,7 @@ fn a_server_that_dies_between_calls_is_replaced() {
     // Wait until the server is reaped. Waiting for its environment marker to disappear is not
     // enough, because that happens before the supervisor notices the exit.
     let is_reaped = |pid: &i32| !Path::new(&format!("/proc/{pid}")).exists();
-    until("its supervisor knows", || servers.iter().all(is_reaped));
+    wait_until("its supervisor knows", || servers.iter().all(is_reaped));
     let second = supervisor.run(&run);
     assert_eq!(second.reason, ExitReason::Exited(0));
     assert_ne!(pid_and_output(&second).0, first);
@@ -248,15 +251,15 @@ fn missing_server_program_is_reported_as_not_found() {
 fn an_idle_server_and_its_child_end_with_the_fork_server() {
     let world = World::confined("server-orphan", Confinement::Subreaper);
     let mut supervisor = world.supervisor(0);
-    let mark = mark("server-orphan");
+    let mark = unique_marker("server-orphan");
     let mut run = call(&["os.fork() or (os.setsid(), time.sleep(1000))"]);
     run.environment.push(("MARK".into(), mark.clone()));
     assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(0));
-    assert_eq!(marked(&mark).len(), 2);
+    assert_eq!(find_marked_processes(&mark).len(), 2);
 
     send_signal(world.fork_server_pid(), Signal::KILL);
 
     assert_eq!(supervisor.receive(), None);
-    assert!(marked(&mark).is_empty());
+    assert!(find_marked_processes(&mark).is_empty());
     world.close();
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Packs an environment whose `bin` directory contains `scripts`, and returns it as an input.
-fn environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
+fn pack_environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
     let root = world.root.join("packed");
     crate::remove_tree::remove_tree(&root).expect("removed");
     fs::create_dir_all(root.join("bin")).expect("a directory");
@@ -18,13 +18,13 @@ fn environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(&archive).arg("-C").arg(&root).arg(".");
     assert!(tar.status().expect("tar is there").success());
-    software(world, &archive)
+    import_software(world, &archive)
 }
 
-fn software(world: &World, path: &Path) -> InputFile {
+fn import_software(world: &World, path: &Path) -> InputFile {
     let (digest, bytes) = world.store.import(path).expect("stored");
     InputFile {
-        name: rel(".software"),
+        name: rel_path(".software"),
         file: FileRef { digest, bytes },
         kind: InputKind::Data,
     }
@@ -33,7 +33,7 @@ fn software(world: &World, path: &Path) -> InputFile {
 #[test]
 fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
     let world = World::new("software");
-    let input = environment(
+    let input = pack_environment(
         &world,
         &[
             ("activate", "PATH=$0/bin:$PATH; ACTIVE=yes; export ACTIVE"),
@@ -67,7 +67,7 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
 }
 
 #[test]
-fn a_task_runs_in_an_image_by_apptainer() {
+fn image_is_run_with_apptainer() {
     let world = World::new("image");
     let path = world.root.join("image.sif");
     fs::write(&path, b"#!/usr/bin/env run-singularity\n\0SIF_MAGIC\0").expect("a file");
@@ -76,7 +76,7 @@ fn a_task_runs_in_an_image_by_apptainer() {
     fs::write(&apptainer, script).expect("a script");
     fs::set_permissions(&apptainer, fs::Permissions::from_mode(0o755)).expect("ours");
     let mut run = exec(&["echo", "in the image"]);
-    run.software = Some(software(&world, &path));
+    run.software = Some(import_software(&world, &path));
     let mut supervisor = world.supervisor(0);
     let without_apptainer = supervisor.run(&run);
     assert_eq!(without_apptainer.reason, ExitReason::Exited(127));
@@ -94,10 +94,10 @@ fn invalid_software_archive_is_reported_by_name() {
     let path = world.root.join("text");
     fs::write(&path, "no archive").expect("a file");
     let mut run = exec(&["true"]);
-    run.software = Some(software(&world, &path));
+    run.software = Some(import_software(&world, &path));
     let finished = world.supervisor(0).run(&run);
     assert!(
-        matches!(&finished.reason, ExitReason::BadArchive { name, .. } if *name == rel(".software")),
+        matches!(&finished.reason, ExitReason::BadArchive { name, .. } if *name == rel_path(".software")),
         "{finished:?}"
     );
     world.close();
@@ -108,7 +108,7 @@ fn a_virtual_environment_is_activated_where_it_is_unpacked() {
     let world = World::new("software-venv");
     let activate = "export VIRTUAL_ENV=/elsewhere; PATH=$VIRTUAL_ENV/bin:$PATH";
     let mut run = exec(&["outer", "-c", "echo ${PATH#$VIRTUAL_ENV}"]);
-    run.software = Some(environment(
+    run.software = Some(pack_environment(
         &world,
         &[("activate", activate), ("../pyvenv.cfg", "")],
     ));
@@ -122,14 +122,17 @@ fn a_virtual_environment_is_activated_where_it_is_unpacked() {
 }
 
 #[test]
-fn slots_that_need_new_environments_at_once_all_run() {
+fn concurrent_slots_share_new_environments() {
     let world = World::new("software-at-once");
     let mut supervisors: Vec<_> = (0..8).map(|slot| world.supervisor(slot)).collect();
     // Use more environments than the worker keeps, so that they are also evicted and unpacked
     // again.
     let runs = (0..7).map(|version| {
         let mut run = exec(&["tool"]);
-        run.software = Some(environment(&world, &[("tool", &format!("exit {version}"))]));
+        run.software = Some(pack_environment(
+            &world,
+            &[("tool", &format!("exit {version}"))],
+        ));
         (version, run)
     });
     let runs: Vec<_> = runs.collect();
@@ -138,7 +141,10 @@ fn slots_that_need_new_environments_at_once_all_run() {
             .iter_mut()
             .for_each(|supervisor| supervisor.start(run));
         for supervisor in &mut supervisors {
-            assert_eq!(supervisor.finished().reason, ExitReason::Exited(*version));
+            assert_eq!(
+                supervisor.receive_result().reason,
+                ExitReason::Exited(*version)
+            );
         }
     }
     world.close();
@@ -148,7 +154,11 @@ fn slots_that_need_new_environments_at_once_all_run() {
 fn a_shared_lock_of_another_slot_does_not_delay_unpacking() {
     let world = World::new("software-shared");
     let mut run = exec(&["true"]);
-    let digest = run.software.insert(environment(&world, &[])).file.digest;
+    let digest = run
+        .software
+        .insert(pack_environment(&world, &[]))
+        .file
+        .digest;
     fs::create_dir(world.root.join("software")).expect("a directory");
     let lock = world.root.join(format!("software/{digest}.lock"));
     let lock = fs::File::create(lock).expect("a file");
@@ -165,7 +175,7 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
     };
     for interruption in ["cancel", "supervisor", "fork server"] {
         let world = World::confined("software-death", Confinement::Subreaper);
-        let mark = mark("software-death");
+        let mark = unique_marker("software-death");
         // The first `conda-unpack` damages the environment and then hangs.
         let unpack_script = format!(
             "cd ${{0%/*}}; mkdir ../../once || exit 0; rm tool; MARK={mark} setsid -w sleep 1000"
@@ -176,18 +186,20 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
             ("tool", "exit 3"),
         ];
         let mut run = exec(&["tool"]);
-        run.software = Some(environment(&world, &scripts));
+        run.software = Some(pack_environment(&world, &scripts));
         let mut unpacker = world.supervisor(0);
         let unpacker_pid = world.supervisors()[0];
         unpacker.start(&run);
-        until("conda-unpack runs", || !marked(&mark).is_empty());
+        wait_until("conda-unpack runs", || {
+            !find_marked_processes(&mark).is_empty()
+        });
         let mut waiter = world.supervisor(1);
         // Add an input, whose appearance in the sandbox shows that the run has started to wait.
         run.inputs.push(world.input("staged", ""));
         waiter.start(&run);
-        until_exists(&world.sandbox(1).join("staged"));
+        wait_for_file(&world.sandbox(1).join("staged"));
         waiter.send(&cancel);
-        assert_eq!(waiter.finished().reason, ExitReason::Cancelled);
+        assert_eq!(waiter.receive_result().reason, ExitReason::Cancelled);
         waiter.start(&run);
 
         match interruption {
@@ -200,8 +212,14 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
             }
         }
 
-        assert_eq!(waiter.finished().reason, ExitReason::Exited(3), "{interruption}");
-        until("conda-unpack is dead", || marked(&mark).is_empty());
+        assert_eq!(
+            waiter.receive_result().reason,
+            ExitReason::Exited(3),
+            "{interruption}"
+        );
+        wait_until("conda-unpack is dead", || {
+            find_marked_processes(&mark).is_empty()
+        });
         world.close();
     }
 }

@@ -32,7 +32,7 @@ const LISTING: &str = "find data -printf '%p %y %m %T@ %l\\n' | sort | cksum; \
     find data -type f | sort | xargs cat | cksum";
 
 #[test]
-fn each_run_sees_and_returns_what_it_would_with_a_directory_that_is_unpacked_anew() {
+fn cached_tree_behaves_like_freshly_unpacked_directory() {
     for confinement in all_confinements() {
         let world = World::confined(&format!("trees-{confinement:?}"), confinement);
         let mut supervisors = [0, 1].map(|slot| world.supervisor(slot));
@@ -40,14 +40,14 @@ fn each_run_sees_and_returns_what_it_would_with_a_directory_that_is_unpacked_ane
         let mut rng = Rng::new(7);
         for _ in 0..60 {
             let change = *rng.pick(&CHANGES);
-            let mut run = outputs(
+            let mut run = with_outputs(
                 sh(&format!("{LISTING}; {change}")),
                 &["data/*/*", "data/l*e"],
             );
             (run.outputs.iter_mut()).for_each(|output| output.need = OutputNeed::Optional);
             run.outputs.truncate(rng.below(2) as usize * 2);
             let with_padding = |padding| RunSpec {
-                inputs: directory(&world, padding),
+                inputs: directory_inputs(&world, padding),
                 ..run.clone()
             };
 
@@ -66,20 +66,24 @@ fn each_run_sees_and_returns_what_it_would_with_a_directory_that_is_unpacked_ane
                     files,
                 )
             };
-            assert_eq!(summarize(&actual), summarize(&expected), "{confinement:?}: {change}");
+            assert_eq!(
+                summarize(&actual),
+                summarize(&expected),
+                "{confinement:?}: {change}"
+            );
         }
         world.close();
     }
 }
 
 #[test]
-fn a_directory_is_unpacked_once_for_a_worker_with_an_overlay_and_once_for_a_slot_without() {
+fn tree_is_unpacked_per_worker_with_overlay_and_per_slot_without() {
     for confinement in all_confinements() {
         let world = World::confined(&format!("trees-once-{confinement:?}"), confinement);
         let mut supervisors = [0, 1].map(|slot| world.supervisor(slot));
         let mut run =
             sh("stat -c '%i %.Z' data/a/f1; grep -c '^muster .* overlay ' /proc/self/mounts");
-        run.inputs = directory(&world, TREE_PADDING);
+        run.inputs = directory_inputs(&world, TREE_PADDING);
 
         let stdout = [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&run).stdout).to_owned());
 
@@ -92,7 +96,11 @@ fn a_directory_is_unpacked_once_for_a_worker_with_an_overlay_and_once_for_a_slot
             [&stdout[2], &stdout[3]],
             "{confinement:?}"
         );
-        assert_eq!(stdout[0] == stdout[1], has_overlay, "{confinement:?}: {stdout:?}");
+        assert_eq!(
+            stdout[0] == stdout[1],
+            has_overlay,
+            "{confinement:?}: {stdout:?}"
+        );
         for supervisor in &mut supervisors {
             supervisor.send(&ToSupervisor::DropIdleCopies);
             // Run a task, to make sure that the supervisor has processed the request.
@@ -107,17 +115,19 @@ fn a_directory_is_unpacked_once_for_a_worker_with_an_overlay_and_once_for_a_slot
 }
 
 #[test]
-fn only_what_a_task_adds_to_a_directory_counts_against_its_disk() {
+fn only_added_data_counts_towards_disk_quota() {
     for confinement in all_confinements() {
         let world = World::confined(&format!("trees-disk-{confinement:?}"), confinement);
         let mut supervisor = world.supervisor(0);
         let mut run_script = |script: &str| {
             let mut run = sh(script);
-            (run.inputs, run.disk_bytes_max) = (directory(&world, TREE_PADDING), Some(32 << 10));
+            (run.inputs, run.disk_bytes_max) =
+                (directory_inputs(&world, TREE_PADDING), Some(32 << 10));
             supervisor.run(&run).reason
         };
 
-        let after_small_writes = run_script("for file in data/*/f* data/large; do echo >> $file; done");
+        let after_small_writes =
+            run_script("for file in data/*/f* data/large; do echo >> $file; done");
         let after_move = run_script("mv data/large large; mv data moved");
         let after_large_write = run_script("head -c 100000 /dev/urandom >> data/a/f0");
 
@@ -139,7 +149,7 @@ fn only_what_a_task_adds_to_a_directory_counts_against_its_disk() {
 }
 
 #[test]
-fn known_contents_with_another_time_are_placed_beside_a_directory() {
+fn large_input_next_to_tree_gets_its_new_mtime() {
     for confinement in all_confinements() {
         let world = World::confined(&format!("trees-touched-{confinement:?}"), confinement);
         let mut supervisor = world.supervisor(0);
@@ -149,7 +159,7 @@ fn known_contents_with_another_time_are_placed_beside_a_directory() {
                 modified_ns: seconds * 1_000_000_000,
             };
             let mut run = sh("stat -c '%s %Y' sample");
-            run.inputs = directory(&world, TREE_PADDING);
+            run.inputs = directory_inputs(&world, TREE_PADDING);
             run.inputs.push(InputFile {
                 kind: InputKind::File(attributes),
                 ..world.input("sample", &"ACGT".repeat(500_000))
@@ -164,7 +174,7 @@ fn known_contents_with_another_time_are_placed_beside_a_directory() {
 }
 
 /// Returns the inputs of the directory `data`, with `padding` zero bytes appended to its archive.
-fn directory(world: &World, padding: usize) -> Vec<InputFile> {
+fn directory_inputs(world: &World, padding: usize) -> Vec<InputFile> {
     let attributes = |mode| FileAttributes {
         mode,
         modified_ns: 1_500_000_000_123_456_789,

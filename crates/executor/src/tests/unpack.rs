@@ -9,14 +9,14 @@ use tar::{Builder, EntryType, Header};
 use super::*;
 
 /// Builds a tar archive without validating its entries.
-struct Pack(Builder<Vec<u8>>);
+struct RawArchive(Builder<Vec<u8>>);
 
-impl Pack {
+impl RawArchive {
     fn new() -> Self {
-        Pack(Builder::new(Vec::new()))
+        RawArchive(Builder::new(Vec::new()))
     }
 
-    fn raw(mut self, name: &str, kind: EntryType, link: &str, contents: &[u8]) -> Self {
+    fn entry(mut self, name: &str, kind: EntryType, link: &str, contents: &[u8]) -> Self {
         let mut header = Header::new_gnu();
         header.as_mut_bytes()[..name.len()].copy_from_slice(name.as_bytes());
         header.as_mut_bytes()[157..157 + link.len()].copy_from_slice(link.as_bytes());
@@ -29,14 +29,14 @@ impl Pack {
     }
 
     fn file(self, name: &str, contents: &str) -> Self {
-        self.raw(name, EntryType::Regular, "", contents.as_bytes())
+        self.entry(name, EntryType::Regular, "", contents.as_bytes())
     }
 
     fn symlink(self, name: &str, target: &str) -> Self {
-        self.raw(name, EntryType::Symlink, target, b"")
+        self.entry(name, EntryType::Symlink, target, b"")
     }
 
-    fn done(self) -> Vec<u8> {
+    fn finish(self) -> Vec<u8> {
         self.0.into_inner().expect("memory")
     }
 }
@@ -53,7 +53,7 @@ pub(super) fn archive(world: &World, name: &str, contents: &[u8]) -> InputFile {
     writer.write_all(contents).expect("space");
     let (digest, bytes) = writer.finish(None).expect("space");
     InputFile {
-        name: rel(name),
+        name: rel_path(name),
         file: FileRef { digest, bytes },
         kind: InputKind::Archive,
     }
@@ -63,10 +63,10 @@ pub(super) fn archive(world: &World, name: &str, contents: &[u8]) -> InputFile {
 fn an_archive_is_unpacked_into_its_directory() {
     let world = World::new("unpack");
     let mut supervisor = world.supervisor(0);
-    let contents = Pack::new()
-        .raw("./", EntryType::Directory, "", b"")
-        .raw("bin/", EntryType::Directory, "", b"")
-        .raw(
+    let contents = RawArchive::new()
+        .entry("./", EntryType::Directory, "", b"")
+        .entry("bin/", EntryType::Directory, "", b"")
+        .entry(
             "bin/tool",
             EntryType::Regular,
             "",
@@ -75,9 +75,9 @@ fn an_archive_is_unpacked_into_its_directory() {
         .file("deep/er/data", "data")
         .symlink("bin/also", "tool")
         .symlink("deep/up", "../bin/tool")
-        .raw("twin", EntryType::Link, "deep/er/data", b"")
+        .entry("twin", EntryType::Link, "deep/er/data", b"")
         .file("deep/er/data", "newer")
-        .done();
+        .finish();
     let script =
         "dir/bin/tool; dir/bin/also; dir/deep/up; cat dir/deep/er/data dir/twin; cat dir/own";
     let expected = "tool\ntool\ntool\nnewerdataown";
@@ -106,10 +106,10 @@ fn a_hostile_archive_is_refused_and_changes_nothing_outside() {
     let mut supervisor = world.supervisor(0);
     fs::write(world.root.join("protected"), "protected").expect("a file");
     let cases = [
-        (ArchiveFault::LeadsOut, names_out()),
-        (ArchiveFault::LeadsOut, links_out()),
-        (ArchiveFault::Irregular, irregular()),
-        (ArchiveFault::Malformed, malformed()),
+        (ArchiveFault::LeadsOut, escaping_name_cases()),
+        (ArchiveFault::LeadsOut, escaping_link_cases()),
+        (ArchiveFault::Irregular, unsupported_entry_cases()),
+        (ArchiveFault::Malformed, malformed_cases()),
     ];
     let cases = cases
         .into_iter()
@@ -118,21 +118,29 @@ fn a_hostile_archive_is_refused_and_changes_nothing_outside() {
         let mut run = sh("true");
         run.inputs = vec![archive(&world, "dir", &contents)];
         let reason = supervisor.run(&run).reason;
-        let name = rel("dir");
-        assert_eq!(reason, ExitReason::BadArchive { name, fault }, "{description}");
+        let name = rel_path("dir");
+        assert_eq!(
+            reason,
+            ExitReason::BadArchive { name, fault },
+            "{description}"
+        );
         assert_eq!(
             supervisor.sh("ls -A").stdout,
             CapturedStream::default(),
             "{description}"
         );
         let protected = fs::read_to_string(world.root.join("protected"));
-        assert_eq!(protected.expect("it is there"), "protected", "{description}");
+        assert_eq!(
+            protected.expect("it is there"),
+            "protected",
+            "{description}"
+        );
     }
     world.close();
 }
 
 #[test]
-fn links_may_lead_out_and_nothing_is_written_through_them() {
+fn symlinks_may_point_outside_but_are_never_written_through() {
     let world = World::new("unpack-links");
     let mut supervisor = world.supervisor(0);
     let outside = world.root.join("o");
@@ -148,13 +156,13 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
     for (is_software, path_to_root) in [(false, "../../../.."), (true, "../..")] {
         let target = format!("{path_to_root}/o");
         let links = || {
-            Pack::new()
+            RawArchive::new()
                 .symlink("sh", "/bin/sh")
                 .symlink("d", &target)
                 .symlink("f", &format!("{target}/file"))
         };
-        let directory = |pack: Pack, name| pack.raw(name, EntryType::Directory, "", b"");
-        let hard_link = |target| links().raw("h", EntryType::Link, target, b"");
+        let directory = |pack: RawArchive, name| pack.entry(name, EntryType::Directory, "", b"");
+        let hard_link = |target| links().entry("h", EntryType::Link, target, b"");
         let escape_fault = Some(ArchiveFault::LeadsOut);
         let cases = [
             (links(), None),
@@ -172,11 +180,11 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
         ];
         for (number, (pack, fault)) in cases.into_iter().enumerate() {
             let script = "cd e || cd ${PATH%%/bin:*}; ./sh -c 'grep protected d/file'";
-            let mut run = outputs(
+            let mut run = with_outputs(
                 sh(script),
                 &["e/d/new/out", "e/d/sub/new/out", "e/d/file", "e/d/*", "e"],
             );
-            let packed = archive(&world, "e", &pack.done());
+            let packed = archive(&world, "e", &pack.finish());
             if is_software {
                 run.outputs.clear();
                 run.software = Some(packed);
@@ -184,7 +192,7 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
                 run.inputs.push(packed);
             }
             let expected = fault.map_or(ExitReason::Exited(0), |fault| ExitReason::BadArchive {
-                name: rel("e"),
+                name: rel_path("e"),
                 fault,
             });
             assert_eq!(
@@ -198,10 +206,13 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
     let link = archive(
         &world,
         "e",
-        &Pack::new().symlink("d", "../../../../o").done(),
+        &RawArchive::new().symlink("d", "../../../../o").finish(),
     );
-    let second_archive = Pack::new().file("file", "x").done();
-    for input in [archive(&world, "e/d", &second_archive), world.input("e/d/file", "x")] {
+    let second_archive = RawArchive::new().file("file", "x").finish();
+    for input in [
+        archive(&world, "e/d", &second_archive),
+        world.input("e/d/file", "x"),
+    ] {
         let mut run = sh("true");
         run.inputs = vec![link.clone(), input];
         assert!(matches!(
@@ -214,81 +225,87 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
 }
 
 /// Archives whose entry names escape from the target directory or cannot be resolved in it.
-fn names_out() -> Vec<(&'static str, Vec<u8>)> {
+fn escaping_name_cases() -> Vec<(&'static str, Vec<u8>)> {
     let long = "x/".repeat(3_000);
     vec![
-        ("climbs", Pack::new().file("../protected", "x").done()),
+        (
+            "climbs",
+            RawArchive::new().file("../protected", "x").finish(),
+        ),
         (
             "climbs late",
-            Pack::new().file("a/../../protected", "x").done(),
+            RawArchive::new().file("a/../../protected", "x").finish(),
         ),
-        ("is absolute", Pack::new().file("/etc/x", "x").done()),
+        (
+            "is absolute",
+            RawArchive::new().file("/etc/x", "x").finish(),
+        ),
         (
             "a name of no end",
-            Pack::new()
-                .raw("././@LongLink", EntryType::GNULongName, "", long.as_bytes())
+            RawArchive::new()
+                .entry("././@LongLink", EntryType::GNULongName, "", long.as_bytes())
                 .file("a", "x")
-                .done(),
+                .finish(),
         ),
         (
             "an extension that says another name",
-            Pack::new()
-                .raw("pax", EntryType::XHeader, "", b"21 path=../protected\n")
+            RawArchive::new()
+                .entry("pax", EntryType::XHeader, "", b"21 path=../protected\n")
                 .file("a", "x")
-                .done(),
+                .finish(),
         ),
         (
             "a directory where a file is",
-            Pack::new().file("d", "x").file("d/f", "x").done(),
+            RawArchive::new().file("d", "x").file("d/f", "x").finish(),
         ),
     ]
 }
 
 /// Archives with hard links out of the target directory, or with paths through symbolic links.
-fn links_out() -> Vec<(&'static str, Vec<u8>)> {
+fn escaping_link_cases() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         (
             "writes through a link",
-            Pack::new()
+            RawArchive::new()
                 .symlink("l", ".")
                 .symlink("m", "l")
                 .file("m/a", "x")
-                .done(),
+                .finish(),
         ),
         (
             "makes a directory through a link",
-            Pack::new()
+            RawArchive::new()
                 .symlink("l", "d")
-                .raw("l/e/", EntryType::Directory, "", b"")
-                .done(),
+                .entry("l/e/", EntryType::Directory, "", b"")
+                .finish(),
         ),
         (
             "hard-links outside",
-            Pack::new()
-                .raw("h", EntryType::Link, "../../../protected", b"")
-                .done(),
+            RawArchive::new()
+                .entry("h", EntryType::Link, "../../../protected", b"")
+                .finish(),
         ),
         (
             "hard-links through a link",
-            Pack::new()
+            RawArchive::new()
                 .file("d/f", "x")
                 .symlink("l", "d")
-                .raw("h", EntryType::Link, "l/f", b"")
-                .done(),
+                .entry("h", EntryType::Link, "l/f", b"")
+                .finish(),
         ),
     ]
 }
 
 /// Archives with unsupported entries, such as devices and sparse files.
-fn irregular() -> Vec<(&'static str, Vec<u8>)> {
-    let device = |kind| Pack::new().raw("dev", kind, "", b"").done();
+fn unsupported_entry_cases() -> Vec<(&'static str, Vec<u8>)> {
+    let device = |kind| RawArchive::new().entry("dev", kind, "", b"").finish();
     vec![
         (
             "an extension that says another length",
-            Pack::new()
-                .raw("pax", EntryType::XHeader, "", b"19 size=9999999999\n")
+            RawArchive::new()
+                .entry("pax", EntryType::XHeader, "", b"19 size=9999999999\n")
                 .file("a", "x")
-                .done(),
+                .finish(),
         ),
         ("a pipe", device(EntryType::Fifo)),
         ("a device", device(EntryType::Char)),
@@ -298,19 +315,21 @@ fn irregular() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// Data that is not an archive, or is inconsistent.
-fn malformed() -> Vec<(&'static str, Vec<u8>)> {
-    let valid_archive = Pack::new().file("a", "a").done();
+fn malformed_cases() -> Vec<(&'static str, Vec<u8>)> {
+    let valid_archive = RawArchive::new().file("a", "a").finish();
     vec![
         (
             "hard-links nothing",
-            Pack::new().raw("h", EntryType::Link, "none", b"").done(),
+            RawArchive::new()
+                .entry("h", EntryType::Link, "none", b"")
+                .finish(),
         ),
         (
             "an extension of no end",
-            Pack::new()
-                .raw("pax", EntryType::XHeader, "", &vec![b'x'; 100_000])
+            RawArchive::new()
+                .entry("pax", EntryType::XHeader, "", &vec![b'x'; 100_000])
                 .file("a", "x")
-                .done(),
+                .finish(),
         ),
         ("cut short", valid_archive[..600].to_vec()),
         ("cut within", valid_archive[..513].to_vec()),
@@ -319,19 +338,19 @@ fn malformed() -> Vec<(&'static str, Vec<u8>)> {
         ("gzip cut short", gzipped(&valid_archive)[..20].to_vec()),
         (
             "a file where a directory is",
-            Pack::new().file("d/f", "x").file("d", "x").done(),
+            RawArchive::new().file("d/f", "x").file("d", "x").finish(),
         ),
     ]
 }
 
 #[test]
-fn an_archive_counts_against_the_limit_of_files_and_not_against_that_of_the_disk() {
+fn archive_counts_towards_file_limit_but_not_disk_quota() {
     let world = World::new("unpack-bombs");
     let mut supervisor = world.supervisor(0);
-    let large = Pack::new()
-        .raw("zeros", EntryType::Regular, "", &vec![0; 8 << 20])
-        .done();
-    let many = (0..600).fold(Pack::new(), |pack, n| pack.file(&format!("f{n}"), ""));
+    let large = RawArchive::new()
+        .entry("zeros", EntryType::Regular, "", &vec![0; 8 << 20])
+        .finish();
+    let many = (0..600).fold(RawArchive::new(), |pack, n| pack.file(&format!("f{n}"), ""));
     let mut false_size = Header::new_gnu();
     false_size.as_mut_bytes()[..3].copy_from_slice(b"lie");
     false_size.set_entry_type(EntryType::Regular);
@@ -346,10 +365,16 @@ fn an_archive_counts_against_the_limit_of_files_and_not_against_that_of_the_disk
         supervisor.run(&run).reason
     };
     assert_eq!(run_with_archive(&gzipped(&large)), ExitReason::Exited(0));
-    let (many, false_size) = (run_with_archive(&many.done()), run_with_archive(false_size.as_bytes()));
+    let (many, false_size) = (
+        run_with_archive(&many.finish()),
+        run_with_archive(false_size.as_bytes()),
+    );
     let resource = Resource::Files;
     assert!(matches!(many, ExitReason::Exhausted { resource: found, .. } if found == resource));
-    assert!(matches!(false_size, ExitReason::BadArchive { .. }), "{false_size:?}");
+    assert!(
+        matches!(false_size, ExitReason::BadArchive { .. }),
+        "{false_size:?}"
+    );
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
 }
@@ -360,7 +385,11 @@ fn an_archive_counts_against_the_limit_of_files_and_not_against_that_of_the_disk
 fn a_corrupt_archive_is_detected() {
     let world = World::new("unpack-rot");
     let mut supervisor = world.supervisor(0);
-    let input = archive(&world, "dir", &Pack::new().file("a", "right").done());
+    let input = archive(
+        &world,
+        "dir",
+        &RawArchive::new().file("a", "right").finish(),
+    );
     let path = world.store.path(input.file.digest);
     let mut bytes = fs::read(&path).expect("it is there");
     bytes[512] = b'w';

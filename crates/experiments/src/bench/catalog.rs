@@ -47,7 +47,7 @@ pub struct CatalogArgs {
 
 /// The results, with the JSON schema `muster.bench.catalog/1`.
 #[derive(Debug, Serialize)]
-struct Measured {
+struct CatalogResults {
     schema: &'static str,
     replicas: u32,
     clients: u32,
@@ -74,16 +74,12 @@ pub fn run(args: &CatalogArgs) -> Result<(), CommandError> {
     );
     println!(
         "lookups: {:.0}/s, one alone {:.2} ms\na list of {} of {} projects: {:.1} ms",
-        results.lookups_per_s,
-        results.lookup_ms,
-        results.listed,
-        args.projects,
-        results.list_ms
+        results.lookups_per_s, results.lookup_ms, results.listed, args.projects, results.list_ms
     );
     Ok(())
 }
 
-async fn measure(args: &CatalogArgs) -> Result<Measured, CommandError> {
+async fn measure(args: &CatalogArgs) -> Result<CatalogResults, CommandError> {
     let scratch = command_scratch(Cleanup::Remove)?;
     let replicas = EmbeddedCatalog::start(&scratch.path().join("catalog"), args.replicas).await?;
     let clients: Vec<CatalogClient> = (0..args.clients)
@@ -100,11 +96,20 @@ async fn measure(args: &CatalogArgs) -> Result<Measured, CommandError> {
         measure_throughput(clock, &clients, args.depth, args.projects, register).await?;
     let projects = args.projects;
     let look_up_registered = move |client, n: u32| look_up(client, n % projects);
-    let lookups_per_s =
-        measure_throughput(clock, &clients, args.depth, args.lookups, look_up_registered).await?;
-    let registration_ms =
-        measure_latency(clock, async |n| register(first_client.clone(), projects + n).await).await?;
-    let lookup_ms = measure_latency(clock, async |n| look_up(first_client.clone(), n).await).await?;
+    let lookups_per_s = measure_throughput(
+        clock,
+        &clients,
+        args.depth,
+        args.lookups,
+        look_up_registered,
+    )
+    .await?;
+    let registration_ms = measure_latency(clock, async |n| {
+        register(first_client.clone(), projects + n).await
+    })
+    .await?;
+    let lookup_ms =
+        measure_latency(clock, async |n| look_up(first_client.clone(), n).await).await?;
     let mut listed = 0;
     let list_ms = measure_latency(clock, async |_| {
         let filter = Filter {
@@ -120,7 +125,7 @@ async fn measure(args: &CatalogArgs) -> Result<Measured, CommandError> {
         client.close().await;
     }
     replicas.stop().await;
-    Ok(Measured {
+    Ok(CatalogResults {
         schema: "muster.bench.catalog/1",
         replicas: args.replicas,
         clients: args.clients,

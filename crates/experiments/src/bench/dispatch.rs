@@ -57,7 +57,7 @@ pub struct DispatchArgs {
 
 /// The results, with the JSON schema `muster.bench.dispatch/1`.
 #[derive(Debug, Serialize)]
-struct Measured {
+struct DispatchResults {
     schema: &'static str,
     tasks: u32,
     seconds: f64,
@@ -67,7 +67,7 @@ struct Measured {
     spawn_limit_per_s: Option<f64>,
     ratio: Option<f64>,
     /// Time from submit to outcome of one no-op task without other load, in milliseconds.
-    idle_ms: Idle,
+    idle_ms: IdleLatency,
     master_rss_bytes: u64,
     /// CPU time per task in microseconds, by the role of the process: `master`, `foreman`,
     /// `worker`.
@@ -76,7 +76,7 @@ struct Measured {
 }
 
 #[derive(Debug, Serialize)]
-struct Idle {
+struct IdleLatency {
     median: f64,
     p99: f64,
 }
@@ -84,7 +84,7 @@ struct Idle {
 /// Number of sequential tasks in the latency measurement.
 const IDLE_TASKS: usize = 101;
 /// Number of threads that start processes in the baseline loop.
-const BARE_THREADS: u32 = 2;
+const BASELINE_THREADS: u32 = 2;
 
 /// Runs the benchmark and prints the results.
 pub fn run(args: &DispatchArgs) -> Result<(), CommandError> {
@@ -93,7 +93,7 @@ pub fn run(args: &DispatchArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-async fn dispatch(args: &DispatchArgs) -> Result<Measured, CommandError> {
+async fn dispatch(args: &DispatchArgs) -> Result<DispatchResults, CommandError> {
     let host_cores =
         thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
     let cores = args
@@ -119,14 +119,14 @@ async fn dispatch(args: &DispatchArgs) -> Result<Measured, CommandError> {
     };
     let federation = EmbeddedFederation::start(plan).await?;
     let client = federation.client();
-    let idle_ms = idle(clock, client).await?;
+    let idle_ms = measure_idle_latency(clock, client).await?;
     let command = if args.null {
         Command::Noop
     } else {
-        Command::Exec(words(&args.program)?)
+        Command::Exec(program_argv(&args.program)?)
     };
     let before = cpu_time::by_role();
-    let (seconds, failed) = burst(clock, client, &template(command), args.tasks).await?;
+    let (seconds, failed) = run_burst(clock, client, &template(command), args.tasks).await?;
     let mut processor_us = cpu_time::by_role();
     for (role, seconds) in &mut processor_us {
         let used = *seconds - before.get(role).copied().unwrap_or(0.0);
@@ -137,7 +137,7 @@ async fn dispatch(args: &DispatchArgs) -> Result<Measured, CommandError> {
     let bare_seconds = bare_before + bare_loop()?;
     let spawn_limit_per_s = (!args.null).then(|| f64::from(bare_runs / 2 * 2) / bare_seconds);
     let tasks_per_s = f64::from(args.tasks) / seconds;
-    Ok(Measured {
+    Ok(DispatchResults {
         schema: "muster.bench.dispatch/1",
         tasks: args.tasks,
         seconds,
@@ -151,11 +151,11 @@ async fn dispatch(args: &DispatchArgs) -> Result<Measured, CommandError> {
     })
 }
 
-fn print(results: &Measured, json: bool) {
+fn print(results: &DispatchResults, json: bool) {
     if json {
         return println!("{}", serde_json::json!(results));
     }
-    let Measured {
+    let DispatchResults {
         tasks,
         seconds,
         tasks_per_s,
@@ -182,7 +182,7 @@ fn print(results: &Measured, json: bool) {
 }
 
 /// Runs all tasks at once; returns the seconds from submit to last outcome, and the number of failures.
-async fn burst(
+async fn run_burst(
     clock: Clock,
     client: &Client,
     template: &Template,
@@ -216,17 +216,17 @@ async fn burst(
 }
 
 /// Measures latency by running no-op tasks one at a time.
-async fn idle(clock: Clock, client: &Client) -> Result<Idle, CommandError> {
+async fn measure_idle_latency(clock: Clock, client: &Client) -> Result<IdleLatency, CommandError> {
     let noop = template(Command::Noop);
     let mut times = Vec::with_capacity(IDLE_TASKS);
     for _ in 0..IDLE_TASKS {
         let start = clock.now();
-        burst(clock, client, &noop, 1).await?;
+        run_burst(clock, client, &noop, 1).await?;
         times.push(clock.now().since(start).0);
     }
     times.sort_unstable();
     let percentile_ms = |percent: usize| times[times.len() * percent / 100] as f64 / 1e3;
-    Ok(Idle {
+    Ok(IdleLatency {
         median: percentile_ms(50),
         p99: percentile_ms(99),
     })
@@ -253,7 +253,9 @@ fn bare_loop(clock: Clock, program: &Path, runs: u32) -> Result<f64, CommandErro
         Ok::<(), io::Error>(())
     };
     let all_succeeded = thread::scope(|scope| {
-        let threads: Vec<_> = (0..BARE_THREADS).map(|_| scope.spawn(spawn_loop)).collect();
+        let threads: Vec<_> = (0..BASELINE_THREADS)
+            .map(|_| scope.spawn(spawn_loop))
+            .collect();
         threads
             .into_iter()
             .all(|thread| matches!(thread.join(), Ok(Ok(()))))
@@ -264,7 +266,7 @@ fn bare_loop(clock: Clock, program: &Path, runs: u32) -> Result<f64, CommandErro
     Ok(clock.now().since(start).as_secs_f64())
 }
 
-fn words(program: &Path) -> Result<Argv, FileError> {
+fn program_argv(program: &Path) -> Result<Argv, FileError> {
     let absolute = env::current_dir()
         .map(|dir| dir.join(program))
         .unwrap_or_else(|_| program.to_owned());

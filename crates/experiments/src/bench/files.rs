@@ -95,8 +95,8 @@ fn measure(dir: &Path, percent: u32) -> io::Result<FileCosts> {
         large_ratio,
         disk_ratio,
         directory_files,
-        overlay_s: further_task_s(&commands, &address, "always")?,
-        slot_copy_s: further_task_s(&commands, &address, "never")?,
+        overlay_s: seconds_per_extra_task(&commands, &address, "always")?,
+        slot_copy_s: seconds_per_extra_task(&commands, &address, "never")?,
     })
 }
 
@@ -138,8 +138,13 @@ fn disk_ratio(commands: &BenchCommands, address: &str) -> io::Result<f64> {
     let state = commands.work().join("worker");
     let options = format!("--cores {SLOTS} --cache 100M --share none --state-dir worker");
     let worker = commands.start(&format!("worker {address} {options}"))?;
-    let command_line = format!("run -q --master {address} --input database --array 1-{SLOTS} -- sh -c");
-    timed(commands.command(&command_line).arg("sleep 3; head -c {} database"))?;
+    let command_line =
+        format!("run -q --master {address} --input database --array 1-{SLOTS} -- sh -c");
+    timed(
+        commands
+            .command(&command_line)
+            .arg("sleep 3; head -c {} database"),
+    )?;
     let bytes = disk_bytes(&state)?;
     drop(worker);
     fs::remove_dir_all(&state)?;
@@ -148,14 +153,19 @@ fn disk_ratio(commands: &BenchCommands, address: &str) -> io::Result<f64> {
 
 /// Returns the seconds that each additional task takes when all tasks read a directory that the
 /// worker has already cached.
-fn further_task_s(commands: &BenchCommands, address: &str, overlay: &str) -> io::Result<f64> {
+fn seconds_per_extra_task(
+    commands: &BenchCommands,
+    address: &str,
+    overlay: &str,
+) -> io::Result<f64> {
     let _worker = commands.start(&format!("worker {address} --cores 1 --overlay {overlay}"))?;
     let time = |tasks: u32| {
-        let command_line = format!("run -q --master {address} --input tree --array 1-{tasks} -- sh -c");
+        let command_line =
+            format!("run -q --master {address} --input tree --array 1-{tasks} -- sh -c");
         timed(commands.command(&command_line).arg("head -c {} tree/0/0"))
     };
     time(1)?;
-    median_of_runs(|| Ok((time(1 + FURTHER_TASKS)? - time(1)?).max(0.0) / f64::from(FURTHER_TASKS)))
+    median_of_runs(|| Ok((time(1 + EXTRA_TASKS)? - time(1)?).max(0.0) / f64::from(EXTRA_TASKS)))
 }
 
 fn median_of_runs(mut run: impl FnMut() -> io::Result<f64>) -> io::Result<f64> {
@@ -204,4 +214,4 @@ const RUNS: usize = 3;
 const SLOTS: u32 = 32;
 const DATABASE_BYTES: usize = 50_000_000;
 /// Number of additional tasks over which the time per task is averaged.
-const FURTHER_TASKS: u32 = 40;
+const EXTRA_TASKS: u32 = 40;

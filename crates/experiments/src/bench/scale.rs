@@ -34,7 +34,7 @@ pub struct ScaleArgs {
 
 /// The results of a run, with the JSON schema `muster.bench.scale/1`.
 #[derive(Debug, Serialize)]
-struct Measured {
+struct ScaleResults {
     schema: &'static str,
     workers: u32,
     foremen: u32,
@@ -60,13 +60,13 @@ pub fn run(args: &ScaleArgs) -> Result<(), CommandError> {
         print(&if args.json {
             format!("{}\n", serde_json::json!(results))
         } else {
-            describe(&results)
+            format_results(&results)
         })?;
     }
     Ok(())
 }
 
-async fn measure(dir: &Path, args: &ScaleArgs, foremen: u32) -> Result<Measured, CommandError> {
+async fn measure(dir: &Path, args: &ScaleArgs, foremen: u32) -> Result<ScaleResults, CommandError> {
     eprintln!(
         "muster: connecting {} workers below {foremen} foremen",
         args.workers
@@ -82,7 +82,7 @@ async fn measure(dir: &Path, args: &ScaleArgs, foremen: u32) -> Result<Measured,
     meter.occupy_workers().await?;
     eprintln!("muster: killing and starting parents");
     let [master, foreman, worker] = meter.roles;
-    Ok(Measured {
+    Ok(ScaleResults {
         schema: "muster.bench.scale/1",
         workers: args.workers,
         foremen,
@@ -102,7 +102,7 @@ async fn measure(dir: &Path, args: &ScaleArgs, foremen: u32) -> Result<Measured,
     })
 }
 
-fn describe(results: &Measured) -> String {
+fn format_results(results: &ScaleResults) -> String {
     let caption = format!(
         "{} workers below {} foremen, tasks of {} s: {:.3} of the slots busy",
         results.workers, results.foremen, results.task_s, results.slots_busy

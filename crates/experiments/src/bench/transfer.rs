@@ -58,7 +58,7 @@ pub struct TransferArgs {
 
 /// The results, with the JSON schema `muster.bench.transfer/1`.
 #[derive(Debug, Serialize)]
-struct Measured {
+struct TransferResults {
     schema: &'static str,
     files: u32,
     bytes: u64,
@@ -106,7 +106,7 @@ pub fn run(args: &TransferArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn measure(args: &TransferArgs) -> Result<Measured, CommandError> {
+fn measure(args: &TransferArgs) -> Result<TransferResults, CommandError> {
     // Use the same allocator settings as a daemon.
     muster_transport::memory::return_large_buffers();
     let conditions = args.conditions();
@@ -117,15 +117,23 @@ fn measure(args: &TransferArgs) -> Result<Measured, CommandError> {
     let (mut contents, mut bare) = (Vec::new(), Vec::new());
     let (mut alone, mut one_host, mut tcp) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..args.rounds {
-        let new_temp_dir = || tempfile::tempdir_in(base).map_err(|error| FileError::new(base, error));
+        let new_temp_dir =
+            || tempfile::tempdir_in(base).map_err(|error| FileError::new(base, error));
         contents.push(
-            netbench::measure_transfer(new_temp_dir()?.path(), conditions, &lengths).map_err(failed)?,
+            netbench::measure_transfer(new_temp_dir()?.path(), conditions, &lengths)
+                .map_err(to_system_error)?,
         );
-        bare.push(netbench::measure_quic(conditions, bytes).map_err(failed)?);
+        bare.push(netbench::measure_quic(conditions, bytes).map_err(to_system_error)?);
         if conditions.is_none() {
-            alone.push(netbench::measure_copy(new_temp_dir()?.path(), &lengths).map_err(failed)?);
-            one_host.push(netbench::measure_host_share(new_temp_dir()?.path(), &lengths).map_err(failed)?);
-            tcp.push(netbench::measure_tls(bytes).map_err(failed)?);
+            alone.push(
+                netbench::measure_copy(new_temp_dir()?.path(), &lengths)
+                    .map_err(to_system_error)?,
+            );
+            one_host.push(
+                netbench::measure_host_share(new_temp_dir()?.path(), &lengths)
+                    .map_err(to_system_error)?,
+            );
+            tcp.push(netbench::measure_tls(bytes).map_err(to_system_error)?);
         }
     }
     let ratios = contents.iter().zip(&bare);
@@ -144,7 +152,7 @@ fn measure(args: &TransferArgs) -> Result<Measured, CommandError> {
         .max()
         .unwrap_or(0);
     let contents = speed(&contents, bytes);
-    Ok(Measured {
+    Ok(TransferResults {
         schema: "muster.bench.transfer/1",
         files: args.files,
         dropped,
@@ -189,19 +197,34 @@ fn parse_percent(text: &str) -> Result<f64, String> {
 }
 
 fn speed(measurements: &[Measurement], bytes: u64) -> Speed {
-    let seconds = median(measurements.iter().map(|measurements| measurements.seconds).collect());
-    let cpu_seconds = median(measurements.iter().map(|measurements| measurements.cpu_seconds).collect());
+    let seconds = median(
+        measurements
+            .iter()
+            .map(|measurements| measurements.seconds)
+            .collect(),
+    );
+    let cpu_seconds = median(
+        measurements
+            .iter()
+            .map(|measurements| measurements.cpu_seconds)
+            .collect(),
+    );
     Speed {
         seconds,
         bytes_per_s: bytes as f64 / seconds,
         second_half_bytes_per_s: bytes as f64
             / 2.0
-            / median(measurements.iter().map(|round| round.second_half_seconds).collect()),
+            / median(
+                measurements
+                    .iter()
+                    .map(|round| round.second_half_seconds)
+                    .collect(),
+            ),
         processor_s_per_gb: cpu_seconds * 1e9 / bytes.max(1) as f64,
     }
 }
 
-fn print(results: &Measured) {
+fn print(results: &TransferResults) {
     let print_speed = |name: &str, speed: Speed| {
         let megabytes = speed.bytes_per_s / 1e6;
         let cpu_s_per_gb = speed.processor_s_per_gb;
@@ -244,6 +267,6 @@ fn print(results: &Measured) {
     }
 }
 
-fn failed(error: BenchError) -> SystemError {
+fn to_system_error(error: BenchError) -> SystemError {
     SystemError(std::io::Error::other(error))
 }

@@ -45,7 +45,7 @@ pub struct WideAreaArgs {
 
 /// The results for one workload, with the JSON schema `muster.bench.wide-area/1`.
 #[derive(Debug, Serialize)]
-struct Measured {
+struct WideAreaResults {
     schema: &'static str,
     shape: &'static str,
     /// From the first submit to the last outcome, median of the rounds.
@@ -105,7 +105,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         let (seconds, least_seconds) = (median(times), shape.least_time(link).as_secs_f64());
         let path = shape.name().to_owned();
         let simulated = predict_seconds(&work, &host, link);
-        let results = Measured {
+        let results = WideAreaResults {
             schema: "muster.bench.wide-area/1",
             shape: shape.name(),
             seconds,
@@ -119,7 +119,13 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         let [time, lower_bound, simulated] = [seconds, least_seconds, results.simulated_seconds]
             .map(|seconds| format!("{seconds:.2} s"));
         let ratio = format!("{:.2}", results.ratio);
-        table.row([&shape.description(), &time, &lower_bound, &ratio, &simulated]);
+        table.row([
+            &shape.description(),
+            &time,
+            &lower_bound,
+            &ratio,
+            &simulated,
+        ]);
     }
     if !args.json {
         print(&table.to_string())?;
@@ -142,7 +148,7 @@ async fn measure_host(dir: &Path, rounds: u32) -> Result<HostParameters, Command
     Ok(best)
 }
 
-fn shape_named(name: String) -> Result<WorkShape, String> {
+fn parse_shape(name: String) -> Result<WorkShape, String> {
     let mut shapes = WorkShape::ALL.into_iter();
     shapes.find(|shape| shape.name() == name).ok_or(name)
 }

@@ -108,7 +108,8 @@ impl SiteArrivals {
         let delay = (run_time / 8).min(SITE_LINGER_MAX.0);
         let is_delay_useful = counts.ready > 0 && counts.leased.saturating_mul(delay) > run_time;
         let min_delay = Span(if is_delay_useful { delay } else { 0 });
-        self.linger.is_over_after(now, self.complete.len(), min_delay)
+        self.linger
+            .is_over_after(now, self.complete.len(), min_delay)
             || self.complete.len() >= SPOOL_BATCH
     }
 

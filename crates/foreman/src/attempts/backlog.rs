@@ -45,7 +45,7 @@ impl BacklogReports {
         if self.due.take_if(|due| *due <= now).is_some() {
             self.report(leases, parents, out);
         } else if self.due.is_none() && self.may_have_changed(leases, parents) {
-            self.due = Some(now + DELAY);
+            self.due = Some(now + REPORT_DELAY);
         }
     }
 
@@ -80,7 +80,7 @@ impl BacklogReports {
         let free_cores =
             u32::try_from(cores.fold(0, u64::saturating_add).div_ceil(1_000)).unwrap_or(u32::MAX);
         let mut waiting = leases.sched.backlog(RECALLED_MAX);
-        for key in parked(leases) {
+        for key in parked_tasks(leases) {
             waiting.entry(key.master).or_default().push(key);
         }
         let mut previous_reports = std::mem::take(&mut self.sent);
@@ -122,7 +122,7 @@ impl SiteLeases {
 }
 
 /// Returns the tasks whose leases are waiting for disk space, sorted.
-fn parked(leases: &SiteLeases) -> Vec<TaskKey> {
+fn parked_tasks(leases: &SiteLeases) -> Vec<TaskKey> {
     if leases.admission.first().is_none() {
         return Vec::new();
     }
@@ -152,4 +152,4 @@ fn subtract_staging(leases: &SiteLeases, free: &mut FreeShapes) {
 
 /// The delay between a change and its report. It filters out short waits, which are mostly those of
 /// prefetched tasks.
-const DELAY: Span = Span::millis(500);
+const REPORT_DELAY: Span = Span::millis(500);

@@ -26,7 +26,10 @@ pub(crate) fn move_if_host_fails(
     policy: &SitePolicy,
     run: LeasedRun<'_>,
 ) -> bool {
-    let LeasedRun { attempt, ran: run_result } = run;
+    let LeasedRun {
+        attempt,
+        ran: run_result,
+    } = run;
     let key = attempt.key;
     let Some(lease) = leases.by_task.get(&key) else {
         return false;
@@ -35,7 +38,8 @@ pub(crate) fn move_if_host_fails(
         return false;
     };
     // Do not move a task submitted with `--delay`, because only the master may schedule its starts.
-    let may_move = run_result.result.is_err() && !lease.is_paced() && leases.may_place_again(policy, key);
+    let may_move =
+        run_result.result.is_err() && !lease.is_paced() && leases.may_place_again(policy, key);
     let host_run = HostRun {
         ran: run_result,
         template: &task.template,

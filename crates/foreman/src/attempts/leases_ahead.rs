@@ -28,7 +28,7 @@ pub(crate) struct Successors {
     waiting: BTreeSet<(TaskKey, TaskId)>,
     /// The successors that have used each spooled result. A recall that arrives too late for the
     /// predecessor applies to these successors.
-    followed: BTreeMap<TaskKey, Vec<AttemptId>>,
+    result_consumers: BTreeMap<TaskKey, Vec<AttemptId>>,
     /// Attempts that still wait for a predecessor whose lease has ended.
     orphaned: Vec<AttemptId>,
     /// Waiting leases that may be forwarded to a child foreman.
@@ -39,7 +39,7 @@ pub(crate) struct Successors {
 
 impl Successors {
     /// Returns the tasks that wait for `key`.
-    fn of(&self, key: TaskKey) -> impl Iterator<Item = TaskKey> {
+    fn successors_of(&self, key: TaskKey) -> impl Iterator<Item = TaskKey> {
         let range = (key, TaskId(0))..=(key, TaskId(u64::MAX));
         let waiting = self.waiting.range(range);
         waiting.map(move |&(_, task)| TaskKey { task, ..key })
@@ -47,7 +47,7 @@ impl Successors {
 
     /// Returns whether any task waits for `key`.
     pub fn is_awaited(&self, key: TaskKey) -> bool {
-        !self.waiting.is_empty() && self.of(key).next().is_some()
+        !self.waiting.is_empty() && self.successors_of(key).next().is_some()
     }
 
     /// Returns whether a successor has used a result since the last call.
@@ -57,7 +57,7 @@ impl Successors {
 
     /// Removes and returns the successors that have used the result of a task.
     pub fn take_followers(&mut self, key: TaskKey) -> Vec<AttemptId> {
-        self.followed.remove(&key).unwrap_or_default()
+        self.result_consumers.remove(&key).unwrap_or_default()
     }
 
     /// Records that a lease has its own inputs and waits only for its predecessors.
@@ -68,7 +68,7 @@ impl Successors {
     /// Records that a lease was assigned to a child, so that its successors may be forwarded.
     pub fn note_placed(&mut self, key: TaskKey) {
         if !self.waiting.is_empty() {
-            let successors: Vec<TaskKey> = self.of(key).collect();
+            let successors: Vec<TaskKey> = self.successors_of(key).collect();
             self.forwardable.extend(successors);
         }
     }
@@ -88,7 +88,7 @@ impl Successors {
             let attempt_no = by_task.get(&key)?.attempt_no;
             Some(AttemptId { key, attempt_no })
         };
-        let orphaned: Vec<AttemptId> = self.of(key).filter_map(attempt).collect();
+        let orphaned: Vec<AttemptId> = self.successors_of(key).filter_map(attempt).collect();
         self.orphaned.extend(orphaned);
     }
 
@@ -137,7 +137,7 @@ pub(crate) fn await_predecessors(
     let is_known = |predecessor: &TaskKey| {
         predecessor.task < key.task
             && (leases.by_task.contains_key(predecessor)
-                || spooled(journal.spool(), *predecessor).is_some())
+                || last_spooled_success(journal.spool(), *predecessor).is_some())
     };
     // Give the lease back if a predecessor is unknown or disk space is short. Its inputs could take
     // the space that a predecessor needs, causing a deadlock (guarantee X7).
@@ -149,7 +149,7 @@ pub(crate) fn await_predecessors(
     staging::stage(leases, cache, &links.parents, key, out);
     for predecessor in awaited {
         if !leases.by_task.contains_key(&predecessor)
-            && let Some(attempt) = spooled(journal.spool(), predecessor)
+            && let Some(attempt) = last_spooled_success(journal.spool(), predecessor)
         {
             let run_result = journal.spool().results[&attempt].clone();
             let result = PredecessorResult {
@@ -157,7 +157,7 @@ pub(crate) fn await_predecessors(
                 ran: &run_result,
                 source: None,
             };
-            follow(now, leases, cache, links, key, result, out);
+            apply_predecessor_result(now, leases, cache, links, key, result, out);
             // Hold assignments until the journal syncs, because the result may not be durable yet.
             journal.hold_assignments();
         }
@@ -165,7 +165,7 @@ pub(crate) fn await_predecessors(
 }
 
 /// Gives a result that is about to be spooled to the leases that wait for it.
-pub(crate) fn follow_result(
+pub(crate) fn pass_result_to_successors(
     now: Time,
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -175,15 +175,15 @@ pub(crate) fn follow_result(
 ) {
     let predecessor = result.attempt.key;
     if result.ran.result.is_ok() && leases.successors.is_awaited(predecessor) {
-        for key in Vec::from_iter(leases.successors.of(predecessor)) {
-            follow(now, leases, cache, links, key, result, out);
+        for key in Vec::from_iter(leases.successors.successors_of(predecessor)) {
+            apply_predecessor_result(now, leases, cache, links, key, result, out);
         }
     }
 }
 
 /// Applies a successful predecessor's result to the lease `key`: removes the dependency and adds
 /// the outputs as inputs.
-fn follow(
+fn apply_predecessor_result(
     now: Time,
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -225,7 +225,7 @@ fn follow(
         .successors
         .waiting
         .remove(&(predecessor.key, key.task));
-    let followers = leases.successors.followed.entry(predecessor.key);
+    let followers = leases.successors.result_consumers.entry(predecessor.key);
     followers.or_default().push(AttemptId { key, attempt_no });
     leases.successors.has_followed = true;
     if let Some(child) = holder {
@@ -343,7 +343,7 @@ fn predecessors(by_task: &LeaseMap, key: TaskKey) -> BTreeSet<TaskKey> {
 }
 
 /// Returns the task's latest successful attempt in the spool.
-fn spooled(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
+fn last_spooled_success(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
     let attempt = |epoch, n| AttemptId {
         key,
         attempt_no: AttemptNo { epoch, n },
@@ -356,7 +356,11 @@ fn spooled(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
 
 /// Returns the inputs that a task takes from a predecessor's result. Returns `None` if an output is
 /// missing or the inputs would make the task too large.
-fn made_inputs(task: &AssignedTask, producer: TaskId, run_result: &RunResult) -> Option<Vec<MadeInput>> {
+fn made_inputs(
+    task: &AssignedTask,
+    producer: TaskId,
+    run_result: &RunResult,
+) -> Option<Vec<MadeInput>> {
     let is_satisfied = |dependency: &&Dependency| dependency.last == producer;
     let satisfied = task.body.dependencies.iter().filter(is_satisfied);
     let mut new_inputs = Vec::new();
@@ -364,5 +368,6 @@ fn made_inputs(task: &AssignedTask, producer: TaskId, run_result: &RunResult) ->
         new_inputs.extend(MadeInput::from_outputs(producer, &run_result.outputs, dependency).ok()?);
     }
     let weight: usize = new_inputs.iter().map(MadeInput::weight).sum();
-    (task.template.weight() + task.body.weight() + weight < BODY_BYTES_MAX / 2).then_some(new_inputs)
+    (task.template.weight() + task.body.weight() + weight < BODY_BYTES_MAX / 2)
+        .then_some(new_inputs)
 }

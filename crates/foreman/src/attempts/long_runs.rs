@@ -78,8 +78,8 @@ pub(crate) fn vacate(
 }
 
 /// Returns whether an attempt without a lease is worth adopting: it must have run for at least
-/// `KEPT_RUN_TIME_MIN`, and for longer than the task's currently leased attempt.
-pub(crate) fn has_come_further(
+/// `ADOPTION_RUN_TIME_MIN`, and for longer than the task's currently leased attempt.
+pub(crate) fn is_worth_adopting(
     now: Time,
     leases: &SiteLeases,
     spool: &Spool,
@@ -95,7 +95,7 @@ pub(crate) fn has_come_further(
             && lease.run_time(now) < run_time
             && may_prefer_earlier(lease)
     };
-    run_time >= KEPT_RUN_TIME_MIN
+    run_time >= ADOPTION_RUN_TIME_MIN
         && policy.rules.state != SiteState::Stopped
         && spool.masters.contains_key(&attempt.key.master)
         && leases.by_task.get(&attempt.key).is_none_or(is_behind)
@@ -106,7 +106,7 @@ pub(crate) fn has_come_further(
 /// Either ends the lease of an earlier attempt in favor of `new`, or rejects `new`. `saved` is the
 /// run time in the new attempt's checkpoint. The losing attempt is always reported, because the
 /// parent may be adopting the earlier attempt at this moment.
-pub(crate) fn make_way(
+pub(crate) fn resolve_precedence(
     now: Time,
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -123,7 +123,9 @@ pub(crate) fn make_way(
         return Precedence::Stale;
     }
     let evicted = AttemptEnd::Lost(Loss::Evicted);
-    if !lease.is_revoked && may_prefer_earlier(lease) && held.run_time >= saved + KEPT_RUN_TIME_MIN
+    if !lease.is_revoked
+        && may_prefer_earlier(lease)
+        && held.run_time >= saved + ADOPTION_RUN_TIME_MIN
     {
         links.report(key, new.attempt_no, evicted);
         Precedence::Earlier(held)
@@ -167,4 +169,4 @@ pub(crate) fn list_for_parent(
 
 /// The minimum run time at which an abandoned attempt is adopted again. A shorter attempt is cheap
 /// to repeat, and may have been cancelled deliberately.
-const KEPT_RUN_TIME_MIN: Span = Span::secs(10);
+const ADOPTION_RUN_TIME_MIN: Span = Span::secs(10);

@@ -102,7 +102,9 @@ pub(crate) fn assign(
         usage_elsewhere: leases.sched.usage_elsewhere(master, child),
         scarce: keys.iter().filter(is_scarce).map(|key| key.task).collect(),
         master,
-        epoch: master_state.map(|master_state| master_state.epoch).unwrap_or_default(),
+        epoch: master_state
+            .map(|master_state| master_state.epoch)
+            .unwrap_or_default(),
         tasks: keys.iter().filter_map(to_assigned).collect(),
     };
     let template_of = |task: &Assigned| {

@@ -60,7 +60,14 @@ impl Foreman {
                 continue;
             }
             if let AttemptEnd::Ran(run_result) = &mut report.end
-                && self.is_moved(now, child, LeasedRun { attempt, ran: run_result })
+                && self.requeue_on_host_fault(
+                    now,
+                    child,
+                    LeasedRun {
+                        attempt,
+                        ran: run_result,
+                    },
+                )
             {
                 // Flush the cancellation now, because the next tick may assign the same attempt
                 // again, to this child or to the child that ran its speculative copy.
@@ -97,7 +104,10 @@ impl Foreman {
                             &run_result,
                         ) =>
                 {
-                    let result = SpooledResult { attempt, ran: run_result };
+                    let result = SpooledResult {
+                        attempt,
+                        ran: run_result,
+                    };
                     self.accept_complete(now, link, child, &result, out);
                     results.push(result);
                 }
@@ -140,7 +150,7 @@ impl Foreman {
     /// Cancels any duplicate (speculative) run of the attempt, and requeues the task if the host is
     /// suspected of causing a failure. Returns `true` if it was requeued, in which case the result
     /// must be dropped.
-    fn is_moved(&mut self, now: Time, child: ChildId, run: LeasedRun<'_>) -> bool {
+    fn requeue_on_host_fault(&mut self, now: Time, child: ChildId, run: LeasedRun<'_>) -> bool {
         let Self {
             leases,
             cache,
@@ -185,7 +195,7 @@ impl Foreman {
             ran: run_result,
             source: Some(child),
         };
-        leases_ahead::follow_result(now, leases, cache, links, predecessor, out);
+        leases_ahead::pass_result_to_successors(now, leases, cache, links, predecessor, out);
     }
 
     /// Handles a loss that a child reports.
@@ -260,8 +270,10 @@ impl Foreman {
                 lease.stage = LeaseStage::Arriving;
             }
         }
-        let files: BTreeMap<Digest, u64> =
-            run_result.files().map(|file| (file.digest, file.bytes)).collect();
+        let files: BTreeMap<Digest, u64> = run_result
+            .files()
+            .map(|file| (file.digest, file.bytes))
+            .collect();
         let result = ArrivingResult {
             child,
             link,
@@ -320,7 +332,9 @@ impl Foreman {
             let run_result = result.ran;
             let files: BTreeSet<FileRef> = run_result.files().collect();
             // Swap the download's pins (one per distinct file) for the spool's (one per reference).
-            run_result.files().for_each(|file| cache.insert_pinned(file));
+            run_result
+                .files()
+                .for_each(|file| cache.insert_pinned(file));
             files.iter().for_each(|file| cache.unpin(file.digest));
             links.outbox.acknowledge(result.link, attempt);
             let predecessor = PredecessorResult {
@@ -328,8 +342,11 @@ impl Foreman {
                 ran: &run_result,
                 source: Some(result.child),
             };
-            leases_ahead::follow_result(now, leases, cache, links, predecessor, out);
-            results.push(SpooledResult { attempt, ran: run_result });
+            leases_ahead::pass_result_to_successors(now, leases, cache, links, predecessor, out);
+            results.push(SpooledResult {
+                attempt,
+                ran: run_result,
+            });
         }
         self.spool_results(results, out);
     }
@@ -337,7 +354,7 @@ impl Foreman {
     /// Spools results, except for interrupted runs that the site resumes without the master.
     fn spool_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
         let count = results.len();
-        let results = self.settle_reserved(results, out);
+        let results = self.resume_interrupted_runs(results, out);
         let has_resumed_any = results.len() < count;
         self.remove_finished_entries(&results, out);
         self.record_results(results, out);
@@ -359,7 +376,11 @@ impl Foreman {
     /// Records results in the spool, and reports them to parents.
     pub(crate) fn record_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
         for results in cut(results, SpooledResult::weight) {
-            for SpooledResult { attempt, ran: run_result } in &results {
+            for SpooledResult {
+                attempt,
+                ran: run_result,
+            } in &results
+            {
                 let lease = self.end_finished_lease(*attempt, run_result, out);
                 if run_result.interruption.is_some()
                     && let Some(lease) = lease

@@ -54,7 +54,7 @@ pub(crate) fn handle_stragglers(
 
 /// Relays a `Speculate` frame. From a child it asks for permission to start speculative runs, and
 /// is forwarded towards the master. From a parent it grants that permission.
-pub(crate) fn pass_speculation(
+pub(crate) fn relay_speculation(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
     journal: &mut SpoolJournal,
@@ -90,7 +90,9 @@ fn use_permit(
     child_link: Option<LinkId>,
     out: &mut Vec<Effect>,
 ) {
-    if let Some(child_link) = child_link.filter(|link| links.children.foreman_links().contains(link)) {
+    if let Some(child_link) =
+        child_link.filter(|link| links.children.foreman_links().contains(link))
+    {
         links.outbox.speculate(child_link, attempt);
     } else if leases.may_place_again(policy, attempt.key)
         && let Some(speculative_run) = leases.sched.speculate(attempt.key)

@@ -131,11 +131,15 @@ impl RecordedState for Spool {
 
     fn to_records(&self) -> Vec<SpoolEvent> {
         let masters = self.masters.iter();
-        let master_records = masters.map(|(master, parent)| SpoolEvent::Met(*master, parent.clone()));
-        let results = self.results.iter().map(|(attempt, run_result)| SpooledResult {
-            attempt: *attempt,
-            ran: Arc::clone(run_result),
-        });
+        let master_records =
+            masters.map(|(master, parent)| SpoolEvent::Met(*master, parent.clone()));
+        let results = self
+            .results
+            .iter()
+            .map(|(attempt, run_result)| SpooledResult {
+                attempt: *attempt,
+                ran: Arc::clone(run_result),
+            });
         let results = cut(results, SpooledResult::weight).into_iter();
         let lessees: BTreeSet<&Peer> = self.lessees.iter().collect();
         let mut retained: BTreeMap<MasterId, Vec<FileRef>> = BTreeMap::new();
@@ -151,7 +155,8 @@ impl RecordedState for Spool {
         let processes = self.processes.iter();
         let processes = processes
             .map(|(master, (epoch, process))| SpoolEvent::Process(*master, *epoch, *process));
-        master_records.chain(processes)
+        master_records
+            .chain(processes)
             .chain(self.projects.values().cloned().map(SpoolEvent::Project))
             .chain(results.map(SpoolEvent::Spooled))
             .chain(lessees.into_iter().cloned().map(SpoolEvent::Leased))

@@ -30,16 +30,16 @@ pub struct WriteRequest {
 #[derive(Debug, Default)]
 pub(crate) struct SiteWrites {
     count: u64,
-    open: BTreeMap<u64, OpenWrite>,
+    pending: BTreeMap<u64, PendingWrite>,
     /// The requests whose files are still being fetched from the parent.
     fetching: BTreeMap<u64, FileRef>,
 }
 
 #[derive(Debug)]
-struct OpenWrite {
+struct PendingWrite {
     parent: LinkId,
     /// The request number that the parent chose.
-    ask: u64,
+    parent_number: u64,
     /// The link to the child site, or `None` if the destination is this site.
     child: Option<LinkId>,
     request: WriteRequest,
@@ -88,13 +88,16 @@ impl SiteWrites {
             let local = FIRST_REQUEST + self.count;
             let request = WriteRequest {
                 project: project.to_owned(),
-                frame: WriteData { ask: local, ..frame },
+                frame: WriteData {
+                    ask: local,
+                    ..frame
+                },
             };
-            self.open.insert(
+            self.pending.insert(
                 local,
-                OpenWrite {
+                PendingWrite {
                     parent,
-                    ask: parent_number,
+                    parent_number,
                     child,
                     request,
                     pinned: None,
@@ -115,7 +118,7 @@ impl SiteWrites {
     /// Fetches the file of a new request if the parent has the file. Otherwise, forwards the
     /// request.
     pub fn begin(&mut self, cache: &mut Cache, number: u64, out: &mut Vec<Effect>) {
-        let Some(pending) = self.open.get_mut(&number) else {
+        let Some(pending) = self.pending.get_mut(&number) else {
             return;
         };
         let write = pending.request.frame.write.as_deref();
@@ -126,7 +129,7 @@ impl SiteWrites {
             let stored = write
                 .map(|write| write.version.file)
                 .filter(|file| cache.is_stored(file.digest));
-            return pending.pass_on(cache, stored, out);
+            return pending.dispatch(cache, stored, out);
         };
         pending.pinned = Some(file.digest);
         if cache.request_pinned(file, pending.parent) {
@@ -138,12 +141,14 @@ impl SiteWrites {
     /// Dispatches the requests whose files have arrived, and fails those whose fetches have failed.
     pub fn follow_fetches(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
         for (number, file) in std::mem::take(&mut self.fetching) {
-            match self.open.get_mut(&number) {
-                Some(pending) if cache.is_stored(file.digest) => pending.pass_on(cache, Some(file), out),
+            match self.pending.get_mut(&number) {
+                Some(pending) if cache.is_stored(file.digest) => {
+                    pending.dispatch(cache, Some(file), out)
+                }
                 Some(_) if cache.is_being_fetched(file.digest) => {
                     self.fetching.insert(number, file);
                 }
-                Some(_) | None => self.end(cache, number, WriteFailure::NoContents, out),
+                Some(_) | None => self.fail(cache, number, WriteFailure::NoContents, out),
             }
         }
     }
@@ -151,13 +156,13 @@ impl SiteWrites {
     /// Fails all requests that are still fetching their files. Called when the disk stays full.
     pub fn refuse_fetching(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
         for number in std::mem::take(&mut self.fetching).into_keys() {
-            self.end(cache, number, WriteFailure::CacheFull, out);
+            self.fail(cache, number, WriteFailure::CacheFull, out);
         }
     }
 
     /// Returns the file that the driver did not find in the store, although the cache lists it.
     pub fn missed_file(&self, answer: &DataWritten) -> Option<Digest> {
-        let pinned = self.open.get(&answer.ask)?.pinned;
+        let pinned = self.pending.get(&answer.ask)?.pinned;
         pinned.filter(|_| answer.result == Err(WriteFailure::NoContents))
     }
 
@@ -171,7 +176,7 @@ impl SiteWrites {
         out: &mut Vec<Effect>,
     ) {
         if self
-            .open
+            .pending
             .get(&answer.ask)
             .is_some_and(|pending| pending.child == child)
             && let Some(pending) = self.take(cache, answer.ask)
@@ -179,7 +184,7 @@ impl SiteWrites {
             out.push(send_now(
                 pending.parent,
                 DataWritten {
-                    ask: pending.ask,
+                    ask: pending.parent_number,
                     ..answer
                 },
             ));
@@ -190,7 +195,7 @@ impl SiteWrites {
     /// may decide to write a different result.
     pub fn disconnect(&mut self, cache: &mut Cache, link: LinkId, out: &mut Vec<Effect>) {
         let links = Vec::from_iter(
-            self.open
+            self.pending
                 .iter()
                 .map(|(number, pending)| (*number, pending.parent, pending.child)),
         );
@@ -199,13 +204,24 @@ impl SiteWrites {
                 self.take(cache, number);
                 out.push(Output::Local(LocalRequest::AbortWrite(number)));
             } else if child == Some(link) {
-                self.end(cache, number, WriteFailure::NoSite, out);
+                self.fail(cache, number, WriteFailure::NoSite, out);
             }
         }
     }
 
-    fn end(&mut self, cache: &mut Cache, number: u64, failure: WriteFailure, out: &mut Vec<Effect>) {
-        if let Some(OpenWrite { parent, ask: parent_number, .. }) = self.take(cache, number) {
+    fn fail(
+        &mut self,
+        cache: &mut Cache,
+        number: u64,
+        failure: WriteFailure,
+        out: &mut Vec<Effect>,
+    ) {
+        if let Some(PendingWrite {
+            parent,
+            parent_number,
+            ..
+        }) = self.take(cache, number)
+        {
             out.push(send_now(
                 parent,
                 DataWritten {
@@ -216,8 +232,8 @@ impl SiteWrites {
         }
     }
 
-    fn take(&mut self, cache: &mut Cache, number: u64) -> Option<OpenWrite> {
-        let pending = self.open.remove(&number)?;
+    fn take(&mut self, cache: &mut Cache, number: u64) -> Option<PendingWrite> {
+        let pending = self.pending.remove(&number)?;
         if let Some(digest) = pending.pinned {
             cache.unpin(digest);
         }
@@ -225,10 +241,10 @@ impl SiteWrites {
     }
 }
 
-impl OpenWrite {
+impl PendingWrite {
     /// Hands the request to the driver or to the child site. `stored` is the request's file, if the
     /// store has it.
-    fn pass_on(&mut self, cache: &mut Cache, stored: Option<FileRef>, out: &mut Vec<Effect>) {
+    fn dispatch(&mut self, cache: &mut Cache, stored: Option<FileRef>, out: &mut Vec<Effect>) {
         if let Some(file) = stored
             && self.pinned.replace(file.digest).is_none()
         {

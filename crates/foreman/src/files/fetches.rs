@@ -35,7 +35,7 @@ impl Foreman {
             );
             if self.disk.take_stall(now) {
                 self.writes.refuse_fetching(&mut self.cache, out);
-                retention::free_outputs_of_absent(
+                retention::free_outputs_of_absent_masters(
                     now,
                     &mut self.cache,
                     &self.links,

@@ -96,7 +96,7 @@ impl DiskPressure {
             }
         }
         if leases.arrivals.fetches.is_stuck() && !is_uploading_results(&links.parents, spool) {
-            make_room_for_result(leases, cache, links);
+            free_space_for_result(leases, cache, links);
         }
     }
 
@@ -193,7 +193,7 @@ fn is_uploading_results(parents: &ParentLinks, spool: &Spool) -> bool {
 }
 
 /// Performs step 2: abandons results that can never fit, and frees the disk for one of the others.
-fn make_room_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
+fn free_space_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
     let space = cache.space();
     let sizes = leases
         .arrivals

@@ -62,7 +62,8 @@ pub(crate) fn replace_missing_input(
         task.is_some_and(|task| task.input_name(digest).is_some())
     };
     let dependent_leases = by_task.iter().filter(|(_, lease)| needs_file(lease));
-    let parent_links = dependent_leases.filter_map(|(key, _)| Some((*key, parents.link_to(key.master)?)));
+    let parent_links =
+        dependent_leases.filter_map(|(key, _)| Some((*key, parents.link_to(key.master)?)));
     let link = parent_links.min().map(|(_, link)| link);
     cache.replace_missing(digest, link, out);
 }

@@ -65,8 +65,13 @@ pub(crate) fn send_retained(
         peer.role == Role::Master && parents.brings(link, *master)
     };
     for retained in cut(
-        journal.spool().retained.keys().copied().filter(belongs_to_peer),
-        |_| RETAINED_BYTES,
+        journal
+            .spool()
+            .retained
+            .keys()
+            .copied()
+            .filter(belongs_to_peer),
+        |_| RETAINED_ENTRY_BYTES,
     ) {
         let frame = Inventory {
             held: Vec::new(),
@@ -82,7 +87,7 @@ pub(crate) fn send_retained(
 /// Frees the outputs of masters that have been disconnected for a long time. A master that
 /// reconnects recomputes them. A master that has never connected counts as disconnected since
 /// `started`, the foreman's start time.
-pub(crate) fn free_outputs_of_absent(
+pub(crate) fn free_outputs_of_absent_masters(
     now: Time,
     cache: &mut Cache,
     links: &SiteLinks,
@@ -114,7 +119,9 @@ pub(crate) fn free_outputs_of(
         .retained
         .keys()
         .filter(|(owner, _)| *owner == master);
-    for freed in cut(retained_keys.map(|(_, digest)| *digest), |_| RETAINED_BYTES) {
+    for freed in cut(retained_keys.map(|(_, digest)| *digest), |_| {
+        RETAINED_ENTRY_BYTES
+    }) {
         free_retained(cache, journal, master, freed, out);
     }
 }
@@ -134,4 +141,4 @@ fn free_retained(
 }
 
 /// The maximum encoded size of a retained file's entry in a frame or record.
-const RETAINED_BYTES: usize = 48;
+const RETAINED_ENTRY_BYTES: usize = 48;

@@ -41,7 +41,7 @@ pub struct DataRequest {
     /// The link to the requesting parent.
     link: LinkId,
     /// The request number that the parent chose.
-    ask: u64,
+    request_number: u64,
     /// The master whose tasks need the file.
     master: MasterId,
     /// The name of the directory, and the path below it.
@@ -53,11 +53,11 @@ pub struct DataRequest {
 #[derive(Debug, Default)]
 pub(crate) struct ForwardedData {
     count: u64,
-    open: BTreeMap<u64, Forwarded>,
+    pending: BTreeMap<u64, ForwardedRequest>,
 }
 
 #[derive(Debug)]
-struct Forwarded {
+struct ForwardedRequest {
     request: DataRequest,
     /// The link to the child foreman.
     child: LinkId,
@@ -94,19 +94,30 @@ fn send_found(
     found: Result<FileRef, DataUnavailable>,
     out: &mut Vec<Effect>,
 ) {
-    let request_number = request.ask;
+    let request_number = request.request_number;
     out.push(send_after(
         journal.last(),
         request.link,
-        FoundData { ask: request_number, found },
+        FoundData {
+            ask: request_number,
+            found,
+        },
     ));
 }
 
 impl ForwardedData {
-    fn take(&mut self, predicate: impl Fn(&Forwarded) -> bool) -> Vec<DataRequest> {
-        let matching = self.open.values().filter(|forwarded| predicate(forwarded));
-        let matching = matching.map(|forwarded| forwarded.request.clone()).collect();
-        self.open.retain(|_, forwarded| !predicate(forwarded));
+    fn remove_matching(
+        &mut self,
+        predicate: impl Fn(&ForwardedRequest) -> bool,
+    ) -> Vec<DataRequest> {
+        let matching = self
+            .pending
+            .values()
+            .filter(|forwarded| predicate(forwarded));
+        let matching = matching
+            .map(|forwarded| forwarded.request.clone())
+            .collect();
+        self.pending.retain(|_, forwarded| !predicate(forwarded));
         matching
     }
 
@@ -126,11 +137,14 @@ impl ForwardedData {
         };
         let request = DataRequest {
             link,
-            ask: find.ask,
+            request_number: find.ask,
             master,
             path: find.path.clone(),
         };
-        let is_local = links.site.as_ref().is_none_or(|own_site| *own_site == find.site);
+        let is_local = links
+            .site
+            .as_ref()
+            .is_none_or(|own_site| *own_site == find.site);
         let access = match &find.person {
             Some(person) if is_local => Access::Read(Some(person)),
             Some(_) | None => Access::ProjectOnly,
@@ -146,15 +160,21 @@ impl ForwardedData {
         };
         self.count += 1;
         let request_number = FIRST_REQUEST + self.count;
-        self.open.insert(
+        self.pending.insert(
             request_number,
-            Forwarded {
+            ForwardedRequest {
                 request,
                 child,
                 digest: None,
             },
         );
-        out.push(send_now(child, FindData { ask: request_number, ..find }));
+        out.push(send_now(
+            child,
+            FindData {
+                ask: request_number,
+                ..find
+            },
+        ));
     }
 
     /// Handles a child foreman's reply: fetches the file if it was found, and relays the error
@@ -167,14 +187,14 @@ impl ForwardedData {
         reply: FoundData,
         out: &mut Vec<Effect>,
     ) {
-        let open = self.open.get_mut(&reply.ask);
+        let open = self.pending.get_mut(&reply.ask);
         let Some(forwarded) = open.filter(|forwarded| forwarded.child == link) else {
             return;
         };
         if let Ok(file) = reply.found {
             forwarded.digest = Some(file.digest);
             arrivals.fetch(link, file, out);
-        } else if let Some(forwarded) = self.open.remove(&reply.ask) {
+        } else if let Some(forwarded) = self.pending.remove(&reply.ask) {
             send_found(journal, &forwarded.request, reply.found, out);
         }
     }
@@ -190,9 +210,9 @@ impl ForwardedData {
         found: Result<FileRef, DataUnavailable>,
         out: &mut Vec<Effect>,
     ) {
-        for request in
-            self.take(|forwarded| forwarded.child == link && forwarded.digest == Some(digest))
-        {
+        for request in self.remove_matching(|forwarded| {
+            forwarded.child == link && forwarded.digest == Some(digest)
+        }) {
             answer_data(cache, journal, &request, found, out);
             let files = vec![(digest, Retention::Freed)];
             out.push(send_after(
@@ -208,7 +228,7 @@ impl ForwardedData {
 
     /// Fails the requests that were forwarded over a lost link.
     pub fn disconnect(&mut self, journal: &SpoolJournal, link: LinkId, out: &mut Vec<Effect>) {
-        for request in self.take(|forwarded| forwarded.child == link) {
+        for request in self.remove_matching(|forwarded| forwarded.child == link) {
             send_found(journal, &request, Err(DataUnavailable::NoSite), out);
         }
     }

@@ -29,8 +29,8 @@ impl Foreman {
         self.note_activity(|table| table.connect(link, child, peer));
         self.offers.set_connected(child, true);
         if is_foreman {
-            projects::tell_projects(self.journal.spool(), link, out);
-            masters::tell_drains(&self.links, link, out);
+            projects::send_projects(self.journal.spool(), link, out);
+            masters::send_drains(&self.links, link, out);
         }
     }
 
@@ -106,7 +106,7 @@ impl Foreman {
                 // The foreman has just restarted and may have leased this attempt before, so adopt
                 // it.
                 placement::adopt_run(now, leases, links, journal, child, held, out);
-            } else if long_runs::has_come_further(now, leases, journal.spool(), policy, held) {
+            } else if long_runs::is_worth_adopting(now, leases, journal.spool(), policy, held) {
                 if leases.by_task.contains_key(&attempt.key) {
                     leases.evict(cache, links, attempt.key);
                 }

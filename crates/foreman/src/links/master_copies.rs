@@ -20,7 +20,7 @@ pub(crate) struct MasterCopies {
     /// When the latest process of each master became known. Without an entry, `started` applies.
     known_since: BTreeMap<MasterId, Time>,
     /// Links whose master was told to raise its epoch. The master closes the link after doing so.
-    raising: BTreeSet<LinkId>,
+    raising_epoch: BTreeSet<LinkId>,
 }
 
 impl MasterCopies {
@@ -28,12 +28,12 @@ impl MasterCopies {
         Self {
             started: now,
             known_since: BTreeMap::new(),
-            raising: BTreeSet::new(),
+            raising_epoch: BTreeSet::new(),
         }
     }
 
     pub fn disconnect(&mut self, link: LinkId) {
-        self.raising.remove(&link);
+        self.raising_epoch.remove(&link);
     }
 
     /// Handles a master that has started from a copy of its state. Tells it to raise its epoch,
@@ -50,7 +50,7 @@ impl MasterCopies {
         let known_for = now.since(since.copied().unwrap_or(self.started));
         let recorded = spool.processes.get(&copy.master);
         if let Some(raise_frame) = recorded.and_then(|(epoch, _)| copy.reply(*epoch, known_for)) {
-            self.raising.insert(link);
+            self.raising_epoch.insert(link);
             out.push(send_now(link, raise_frame));
         }
     }
@@ -66,7 +66,9 @@ impl MasterCopies {
         out: &mut Vec<Effect>,
     ) {
         let recorded = journal.spool().processes.get(&announced.master).copied();
-        if self.raising.contains(&link) || recorded == Some((announced.epoch, announced.process)) {
+        if self.raising_epoch.contains(&link)
+            || recorded == Some((announced.epoch, announced.process))
+        {
             return;
         }
         if recorded.is_some_and(|(epoch, _)| epoch >= announced.epoch) {

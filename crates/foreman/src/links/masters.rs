@@ -39,7 +39,9 @@ pub(crate) fn add_template(
     template: Arc<Template>,
 ) {
     let master_state = links.masters.entry(master).or_default();
-    let previous = master_state.templates.insert(template_id, Arc::clone(&template));
+    let previous = master_state
+        .templates
+        .insert(template_id, Arc::clone(&template));
     if previous.is_none_or(|previous| previous == template) {
         return;
     }
@@ -104,7 +106,7 @@ pub(crate) fn note_changed_drains(leases: &mut SiteLeases, parents: &mut ParentL
 }
 
 /// Sends the drains of all masters to a child foreman that has just connected.
-pub(crate) fn tell_drains(links: &SiteLinks, link: LinkId, out: &mut Vec<Effect>) {
+pub(crate) fn send_drains(links: &SiteLinks, link: LinkId, out: &mut Vec<Effect>) {
     let drains = links
         .masters
         .values()

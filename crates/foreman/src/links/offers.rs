@@ -54,7 +54,7 @@ struct ChildOffer {
 impl ChildOffers {
     /// Replaces what a child offers.
     pub fn set_offer(&mut self, child: ChildId, offered: Offer) {
-        self.change(child, |offer| {
+        self.update_child(child, |offer| {
             (offer.shapes, offer.processor_level) = (offered.shapes, offered.processor_level);
             (offer.capabilities, offer.featured) = (offered.capabilities, offered.featured);
             offer.counted = offered.counted;
@@ -93,7 +93,7 @@ impl ChildOffers {
         for child in self.stalled_children.clone() {
             let is_withheld = sched.lease_count(child) == 0;
             if self.children[&child].is_withheld != is_withheld {
-                self.change(child, |offer| offer.is_withheld = is_withheld);
+                self.update_child(child, |offer| offer.is_withheld = is_withheld);
             }
         }
     }
@@ -138,7 +138,9 @@ impl ChildOffers {
             .filter(|child| child.is_connected && !child.is_quarantined && !child.is_withheld);
         for (worker, extra_count) in offering.flat_map(|child| &child.counted) {
             let count = sum.entry(worker).or_default();
-            *count = count.saturating_add(*extra_count).min(WORKERS_PER_SHAPE_MAX);
+            *count = count
+                .saturating_add(*extra_count)
+                .min(WORKERS_PER_SHAPE_MAX);
         }
         // Reverse the order, so that truncation keeps the largest workers.
         sum.into_iter()
@@ -181,11 +183,11 @@ impl ChildOffers {
     }
 
     pub fn set_connected(&mut self, child: ChildId, is_connected: bool) {
-        self.change(child, |offer| offer.is_connected = is_connected);
+        self.update_child(child, |offer| offer.is_connected = is_connected);
     }
 
     pub fn set_quarantined(&mut self, child: ChildId, is_quarantined: bool) {
-        self.change(child, |offer| offer.is_quarantined = is_quarantined);
+        self.update_child(child, |offer| offer.is_quarantined = is_quarantined);
     }
 
     /// Removes a child whose grace period has ended.
@@ -195,7 +197,7 @@ impl ChildOffers {
         self.full.remove(&child);
     }
 
-    fn change(&mut self, child: ChildId, change: impl FnOnce(&mut ChildOffer)) {
+    fn update_child(&mut self, child: ChildId, change: impl FnOnce(&mut ChildOffer)) {
         let offer = self.children.entry(child).or_default();
         update_sum(&mut self.sum, offer, |sum, workers| sum - workers);
         change(offer);

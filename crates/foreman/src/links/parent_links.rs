@@ -26,9 +26,9 @@ pub(crate) struct ParentLinks {
     /// kind until it gets a later offer.
     refusal_gate: Lsn,
     /// Whether the next batch of reports includes a refusal.
-    has_refusal: bool,
+    has_unsent_refusal: bool,
     /// Whether a task was refused since the last call to `withdraw_refusals`.
-    has_refused: bool,
+    has_refusals_to_withdraw: bool,
 }
 
 #[derive(Debug)]
@@ -146,7 +146,7 @@ impl ParentLinks {
     /// Makes parents retry the tasks that this site has refused. Parents retry after the next
     /// offer, so that offer is sent even if it has not changed.
     pub fn withdraw_refusals(&mut self) {
-        if std::mem::take(&mut self.has_refused) {
+        if std::mem::take(&mut self.has_refusals_to_withdraw) {
             for parent in self.connected.values_mut() {
                 parent.offered = None;
             }
@@ -156,14 +156,14 @@ impl ParentLinks {
 
     /// Records that the site has refused one of `master`'s tasks.
     pub fn note_refusal(&mut self, master: MasterId) {
-        self.has_refused = true;
+        self.has_refusals_to_withdraw = true;
         // The refusal is only reported if the parent is connected.
-        self.has_refusal |= self.link_to(master).is_some();
+        self.has_unsent_refusal |= self.link_to(master).is_some();
     }
 
     /// Updates `refusal_gate` if the reports that wait for `reports_gate` include a refusal.
     pub fn end_turn(&mut self, reports_gate: Lsn) {
-        if std::mem::take(&mut self.has_refusal) {
+        if std::mem::take(&mut self.has_unsent_refusal) {
             self.refusal_gate = reports_gate;
         }
     }

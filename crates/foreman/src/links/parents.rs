@@ -178,7 +178,7 @@ impl Foreman {
                 .record(SpoolEvent::Met(master, peer.clone()), out);
             self.policy
                 .set_weight(&mut self.leases.sched, self.journal.spool(), master);
-            projects::pass_on_project(&self.links.children, self.journal.spool(), master, out);
+            projects::forward_project(&self.links.children, self.journal.spool(), master, out);
             // Hold assignments until the `Met` record is durable. Otherwise the foreman would not
             // know this master after a crash, and would refuse its results.
             self.journal.hold_assignments();
@@ -214,7 +214,7 @@ impl Foreman {
             body,
         } = task;
         let key = TaskKey { master, task };
-        match long_runs::make_way(
+        match long_runs::resolve_precedence(
             now,
             leases,
             cache,
@@ -229,10 +229,17 @@ impl Foreman {
             }
         }
         let master_state = links.masters.get(&master);
-        let template = master_state.and_then(|master_state| master_state.templates.get(&template_id).cloned());
+        let template =
+            master_state.and_then(|master_state| master_state.templates.get(&template_id).cloned());
         let has_predecessors = !body.dependencies.is_empty();
         // A refused task that still has unfinished predecessors is reported as returned, not lost.
-        let refusal = |loss| AttemptEnd::Lost(if has_predecessors { Loss::Returned } else { loss });
+        let refusal = |loss| {
+            AttemptEnd::Lost(if has_predecessors {
+                Loss::Returned
+            } else {
+                loss
+            })
+        };
         let Some(template) = template else {
             return links.report(key, attempt_no, refusal(Loss::Forgotten));
         };
@@ -285,7 +292,7 @@ impl Foreman {
                 journal.record(SpoolEvent::Project(project), out);
                 self.policy
                     .set_weight(&mut leases.sched, journal.spool(), master);
-                projects::pass_on_project(&links.children, journal.spool(), master, out);
+                projects::forward_project(&links.children, journal.spool(), master, out);
             }
         }
     }

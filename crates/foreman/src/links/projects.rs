@@ -34,7 +34,7 @@ pub(crate) fn replaced_projects(
 }
 
 /// Sends a master's project information to the child foremen.
-pub(crate) fn pass_on_project(
+pub(crate) fn forward_project(
     children: &ChildRegistry,
     spool: &Spool,
     master: MasterId,
@@ -47,7 +47,7 @@ pub(crate) fn pass_on_project(
 }
 
 /// Sends all known projects to a child foreman that has just connected.
-pub(crate) fn tell_projects(spool: &Spool, link: LinkId, out: &mut Vec<Effect>) {
+pub(crate) fn send_projects(spool: &Spool, link: LinkId, out: &mut Vec<Effect>) {
     out.extend(
         known_projects(spool)
             .into_iter()
@@ -63,7 +63,9 @@ pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
         .masters
         .get(&master)
         .filter(|peer| peer.role == Role::Master);
-    announced_name.or(parent.map(|peer| &peer.name)).map(String::as_str)
+    announced_name
+        .or(parent.map(|peer| &peer.name))
+        .map(String::as_str)
 }
 
 /// Returns the project to which a master's attempts are charged. Falls back to the parent's name if
@@ -98,7 +100,7 @@ fn known_projects(spool: &Spool) -> Vec<ProjectInfo> {
 
 /// Drops the leases of replaced projects: waiting leases immediately, and running leases when their
 /// slots are needed.
-pub(crate) fn yield_replaced(
+pub(crate) fn evict_replaced_projects(
     now: Time,
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -270,7 +270,7 @@ pub(crate) fn limit_offers(
 ) {
     let mut millicores_left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
     for (child, link, mut offer) in offers.full_offers() {
-        offer.shapes = cut(&offer.shapes, &mut millicores_left);
+        offer.shapes = trim_shapes(&offer.shapes, &mut millicores_left);
         let largest = offer
             .shapes
             .iter()
@@ -302,7 +302,7 @@ pub(crate) fn set_offer(
 
 /// Trims a list of `(worker resources, worker count)` to at most `millicores_left`, and subtracts
 /// the cores that it keeps from `millicores_left`.
-fn cut(shapes: &[(Resources, u32)], millicores_left: &mut u64) -> Vec<(Resources, u32)> {
+fn trim_shapes(shapes: &[(Resources, u32)], millicores_left: &mut u64) -> Vec<(Resources, u32)> {
     let mut trimmed: BTreeMap<Resources, u32> = BTreeMap::new();
     for (shape, workers) in shapes {
         let cores = u64::from(shape.cores_milli).max(1);
@@ -339,12 +339,15 @@ mod tests {
             disk_bytes: 1 << 30,
         };
         let mut millicores_left = 10_000;
-        assert_eq!(cut(&[(shape(4), 1)], &mut millicores_left), [(shape(4), 1)]);
         assert_eq!(
-            cut(&[(shape(4), 3)], &mut millicores_left),
+            trim_shapes(&[(shape(4), 1)], &mut millicores_left),
+            [(shape(4), 1)]
+        );
+        assert_eq!(
+            trim_shapes(&[(shape(4), 3)], &mut millicores_left),
             [(shape(2), 1), (shape(4), 1)]
         );
         assert_eq!(millicores_left, 0);
-        assert_eq!(cut(&[(shape(4), 3)], &mut millicores_left), []);
+        assert_eq!(trim_shapes(&[(shape(4), 3)], &mut millicores_left), []);
     }
 }

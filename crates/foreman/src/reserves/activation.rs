@@ -9,7 +9,7 @@ use std::sync::Arc;
 use muster_proto::limits::{PLACEMENTS_PER_CALL_MAX, RESERVE_LIFETIME, SITE_RESTARTS_MAX};
 use muster_proto::{AttemptId, MasterId, Span, TaskId, TaskKey, Time};
 
-use super::inputs::with_inputs;
+use super::inputs::entries_with_inputs;
 use crate::attempts::leases::{AssignedTask, Lease, LeaseStage};
 use crate::files::staging;
 use crate::{Effect, Foreman};
@@ -34,7 +34,8 @@ impl Foreman {
     fn has_expired(&mut self, now: Time, master: MasterId, out: &mut Vec<Effect>) -> bool {
         let is_connected = self.links.parents.link_to(master).is_some();
         let live = self.reserves.by_master.entry(master).or_default();
-        let has_just_disconnected = std::mem::replace(&mut live.was_connected, is_connected) && !is_connected;
+        let has_just_disconnected =
+            std::mem::replace(&mut live.was_connected, is_connected) && !is_connected;
         let (spool, wall) = (self.journal.spool(), self.config.wall);
         let Some(stored) = spool.reserves.by_master.get(&master) else {
             return true;
@@ -133,7 +134,7 @@ impl Foreman {
     /// Turns an entry into a lease, if the site may start the task and has all its inputs.
     fn lease_entry(&mut self, master: MasterId, task: TaskId, out: &mut Vec<Effect>) {
         let (key, spool) = (TaskKey { master, task }, self.journal.spool());
-        let Some(entry) = with_inputs(&self.cache, spool.reserves.entry(key)).next() else {
+        let Some(entry) = entries_with_inputs(&self.cache, spool.reserves.entry(key)).next() else {
             return;
         };
         let attempt = AttemptId {

@@ -28,7 +28,12 @@ impl Foreman {
     /// While the master is connected, a failure that it will retry is not counted. While it is
     /// disconnected, every failure counts, because nothing is retried and a broken program would
     /// otherwise use up the whole reserve.
-    pub(crate) fn count_failure(&mut self, key: TaskKey, run_result: &RunResult, out: &mut Vec<Effect>) {
+    pub(crate) fn count_failure(
+        &mut self,
+        key: TaskKey,
+        run_result: &RunResult,
+        out: &mut Vec<Effect>,
+    ) {
         if run_result.result.is_ok() || run_result.is_interrupted() {
             return;
         }

@@ -68,7 +68,7 @@ impl Foreman {
                 None => is_disk_short && !reserve.is_active && now >= inputs.kept_until,
             };
             if must_shrink {
-                self.leases.needs_turn |= inputs.give_up_half(now, cache);
+                self.leases.needs_turn |= inputs.unpin_half(now, cache);
             } else if let Some(link) = link
                 && now >= inputs.paused_until
                 && !cache.is_fetching_for_tasks()
@@ -79,12 +79,14 @@ impl Foreman {
                 check_times.extend([inputs.paused_until, inputs.kept_until]);
             }
         }
-        check_times.into_iter().for_each(|at| reserves.check_at(now, at));
+        check_times
+            .into_iter()
+            .for_each(|at| reserves.check_at(now, at));
     }
 }
 
 /// Returns the entries whose inputs are all in the cache.
-pub(super) fn with_inputs<'a>(
+pub(super) fn entries_with_inputs<'a>(
     cache: &Cache,
     entries: impl IntoIterator<Item = &'a ReserveEntry>,
 ) -> impl Iterator<Item = &'a ReserveEntry> {
@@ -116,7 +118,10 @@ impl ReserveInputs {
             .then_some(template)
             .into_iter()
             .flat_map(Template::files);
-        for file in template_files.chain(task.body.files()).map(|input| input.file) {
+        for file in template_files
+            .chain(task.body.files())
+            .map(|input| input.file)
+        {
             let (_, ref_count) = self.files.entry(file.digest).or_insert_with(|| {
                 self.last_number += 1;
                 let queued = QueuedFile {
@@ -180,7 +185,7 @@ impl ReserveInputs {
 
     fn fetch_next(&mut self, cache: &mut Cache, link: LinkId, out: &mut Vec<Effect>) {
         let mut bytes: u64 = self.fetching.iter().map(|queued| queued.file.bytes).sum();
-        while bytes < FETCHING_BYTES
+        while bytes < FETCHING_BYTES_MAX
             && self.fetching.len() < FETCHING_FILES_MAX
             && let Some(&next @ QueuedFile { file, .. }) = self.missing.first()
             && (cache.is_pinned(file.digest) || cache.can_spare(file.bytes))
@@ -209,7 +214,7 @@ impl ReserveInputs {
             {
                 cache.unpin(digest);
                 if std::mem::replace(&mut tracked.has_failed, true) {
-                    self.paused_until = now + PAUSE;
+                    self.paused_until = now + DOWNLOAD_PAUSE;
                 }
                 self.missing.insert(*tracked);
             }
@@ -218,12 +223,12 @@ impl ReserveInputs {
 
     /// Unpins the half of the files that comes last in download order. Returns whether any were
     /// pinned.
-    fn give_up_half(&mut self, now: Time, cache: &mut Cache) -> bool {
+    fn unpin_half(&mut self, now: Time, cache: &mut Cache) -> bool {
         let count = self.pinned.len().div_ceil(2);
         for queued in std::iter::from_fn(|| self.pinned.pop_last()).take(count) {
             cache.unpin_as_oldest(queued.file.digest);
             self.missing.insert(queued);
-            (self.paused_until, self.kept_until) = (now + PAUSE, now + FULL_DISK_RETRY);
+            (self.paused_until, self.kept_until) = (now + DOWNLOAD_PAUSE, now + FULL_DISK_RETRY);
         }
         count > 0
     }
@@ -231,10 +236,10 @@ impl ReserveInputs {
 
 /// No new download starts while this many bytes are in flight. This bounds how much prefetching can
 /// delay a leased task's inputs.
-const FETCHING_BYTES: u64 = 8 << 20;
+const FETCHING_BYTES_MAX: u64 = 8 << 20;
 const FETCHING_FILES_MAX: usize = 64;
 /// How long downloads pause after a repeated failure, or after the cache was full.
-const PAUSE: Span = Span::secs(60);
+const DOWNLOAD_PAUSE: Span = Span::secs(60);
 /// The delay between releases of files, long enough for a download that found the disk full to be
 /// retried.
 const FULL_DISK_RETRY: Span = Span::secs(3);

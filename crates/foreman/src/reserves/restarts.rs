@@ -72,7 +72,14 @@ impl Foreman {
                 if let EarlyEnd::Lost(loss) = end {
                     self.restart(key.master, entry, Some(loss), out);
                 } else if let Some(run_result) = spooled
-                    && self.continue_interrupted(&SpooledResult { attempt, ran: run_result }, entry, out)
+                    && self.continue_interrupted(
+                        &SpooledResult {
+                            attempt,
+                            ran: run_result,
+                        },
+                        entry,
+                        out,
+                    )
                 {
                     self.journal
                         .record(SpoolEvent::Released(vec![attempt]), out);
@@ -90,7 +97,7 @@ impl Foreman {
 
     /// Resumes the interrupted tasks whose masters are disconnected. Returns the remaining results,
     /// for the caller to spool.
-    pub(crate) fn settle_reserved(
+    pub(crate) fn resume_interrupted_runs(
         &mut self,
         mut results: Vec<SpooledResult>,
         out: &mut Vec<Effect>,
@@ -119,7 +126,11 @@ impl Foreman {
             let finished = attempts.filter(|attempt| {
                 attempt.key.master == master && self.entry_of(*attempt).is_some()
             });
-            self.remove_entries(master, finished.map(|attempt| attempt.key.task).collect(), out);
+            self.remove_entries(
+                master,
+                finished.map(|attempt| attempt.key.task).collect(),
+                out,
+            );
         }
     }
 
@@ -174,7 +185,10 @@ impl Foreman {
         out: &mut Vec<Effect>,
     ) -> bool {
         let (attempt, key, run_result) = (result.attempt, result.attempt.key, &result.ran);
-        if !run_result.is_interrupted() || run_result.interruption.is_none() || !entry.template.checkpoint {
+        if !run_result.is_interrupted()
+            || run_result.interruption.is_none()
+            || !entry.template.checkpoint
+        {
             return false;
         }
         let previous = entry
@@ -188,7 +202,8 @@ impl Foreman {
             entry.template.checkpoint_interval,
         );
         let is_planned = previous.is_periodic_stop(interval, run_result)
-            || gained_time > Span::ZERO && run_result.result == Err(Failure::Exit(EXIT_CODE_RESTART));
+            || gained_time > Span::ZERO
+                && run_result.result == Err(Failure::Exit(EXIT_CODE_RESTART));
         entry
             .assigned
             .body
@@ -304,6 +319,7 @@ impl Foreman {
 
 /// Returns the run time saved in a run's checkpoint, or zero if it has none.
 fn saved_time(run_result: &RunResult) -> Span {
-    run_result.checkpoint()
+    run_result
+        .checkpoint()
         .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
 }

@@ -114,8 +114,9 @@ impl SiteReports {
                 .by_task
                 .iter()
                 .filter(|(key, _)| Some(key.master) == master);
-            let phases = master_leases
-                .filter_map(|(key, lease)| Some((key.task, phase_here(&links.children, lease)?)));
+            let phases = master_leases.filter_map(|(key, lease)| {
+                Some((key.task, phase_at_foreman(&links.children, lease)?))
+            });
             workers.page.tasks_at_sites = phases.collect();
             workers
                 .page
@@ -128,7 +129,7 @@ impl SiteReports {
 
 /// Returns a phase that only the foreman knows: `Unreachable` if the lease's child is disconnected,
 /// or `Staging` while its files are transferred.
-fn phase_here(children: &ChildRegistry, lease: &Lease) -> Option<Phase> {
+fn phase_at_foreman(children: &ChildRegistry, lease: &Lease) -> Option<Phase> {
     if let LeaseStage::Leased { child } = lease.stage {
         children
             .link_of(child)

@@ -26,7 +26,7 @@ pub struct SiteAnswer {
 
 /// Notes how many workers the pools at `link` can still start, and tells the parents, which
 /// answer with their demand.
-pub(crate) fn set_room(
+pub(crate) fn set_pool_capacity(
     pools: &mut PoolTracker,
     parents: &ParentLinks,
     policy: &SitePolicy,
@@ -35,7 +35,7 @@ pub(crate) fn set_room(
     out: &mut Vec<Effect>,
 ) {
     pools.set_room(link, if policy.is_open() { workers } else { 0 });
-    send_room(pools, parents, out);
+    send_pool_capacity(pools, parents, out);
 }
 
 /// Returns the tasks that wait here, and the waiting tasks that the parents have last reported.
@@ -103,7 +103,11 @@ pub(crate) fn set_demand(
 }
 
 /// Tells the parents how many more workers the pools at this site and its descendants can start.
-pub(crate) fn send_room(pools: &PoolTracker, parents: &ParentLinks, out: &mut Vec<Effect>) {
+pub(crate) fn send_pool_capacity(
+    pools: &PoolTracker,
+    parents: &ParentLinks,
+    out: &mut Vec<Effect>,
+) {
     let workers = pools.total_room();
     let connected = parents.connected().map(|(_, link)| link);
     out.extend(connected.map(|link| send_now(link, PoolCapacity { workers })));

@@ -150,16 +150,26 @@ impl Foreman {
             (inspect.question, &self.activity)
         else {
             let answer = Answer::Unavailable;
-            return out.push(send_now(link, InspectReply { ask: request_id, answer }));
+            return out.push(send_now(
+                link,
+                InspectReply {
+                    ask: request_id,
+                    answer,
+                },
+            ));
         };
         // A parent may see only the tasks that it has assigned.
         let master = master.filter(|master| self.links.parents.brings(link, *master));
-        let known_workers = activity.known_workers(now, &self.leases, &self.links, master, after.as_ref());
+        let known_workers =
+            activity.known_workers(now, &self.leases, &self.links, master, after.as_ref());
         let question = Question::Workers { master, after };
         self.queries.ask_workers(
             now,
             link,
-            Inspect { ask: request_id, question },
+            Inspect {
+                ask: request_id,
+                question,
+            },
             known_workers,
             &self.links.children,
             out,

@@ -59,7 +59,7 @@ pub(crate) fn log_task(
         project: projects::charged_project(spool, attempt.key.master).to_owned(),
         task: attempt.key.task,
         host: run_result.worker.clone(),
-        command: begin_of(attempt.key.task, &argv),
+        command: truncated_command(attempt.key.task, &argv),
         is_done: run_result.result.is_ok(),
         is_interrupted: task.template.checkpoint && run_result.is_interrupted(),
         wall: run_result.measured.wall,
@@ -74,6 +74,6 @@ pub(crate) fn log_task(
 }
 
 /// Returns a command line, truncated in the same way as in a master's task records.
-pub(crate) fn begin_of(task: TaskId, argv: &Argv) -> Vec<String> {
+pub(crate) fn truncated_command(task: TaskId, argv: &Argv) -> Vec<String> {
     TaskRecord::waiting(task, argv).command
 }

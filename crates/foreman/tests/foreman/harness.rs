@@ -44,7 +44,7 @@ pub struct Harness {
 
 impl Harness {
     pub fn new() -> Harness {
-        Harness::on(Time(0), Vec::new())
+        Harness::from_journal(Time(0), Vec::new())
     }
 
     /// Makes the foreman count its workers by pool.
@@ -53,7 +53,7 @@ impl Harness {
         self
     }
 
-    fn on(now: Time, journal: Vec<SpoolEvent>) -> Harness {
+    fn from_journal(now: Time, journal: Vec<SpoolEvent>) -> Harness {
         let config = ForemanConfig {
             name: "f1".to_owned(),
             seed: 1,
@@ -85,7 +85,8 @@ impl Harness {
             event.encode(&mut bytes);
             SpoolEvent::decode(&bytes).expect("its own record")
         };
-        let harness = Harness::on(self.now, self.journal.iter().map(&round_trip).collect());
+        let harness =
+            Harness::from_journal(self.now, self.journal.iter().map(&round_trip).collect());
         let mut spool = muster_foreman::Spool::default();
         harness.journal.iter().for_each(|event| spool.apply(event));
         assert_eq!(
@@ -177,7 +178,8 @@ impl Harness {
             Gate::Now => Lsn(0),
             Gate::Durable(lsn) => lsn,
         };
-        on_link.into_iter()
+        on_link
+            .into_iter()
             .map(|(_, frame, gate)| (frame, gate_lsn(gate)))
             .collect()
     }

@@ -10,7 +10,7 @@ use muster_proto::{Resources, Role, Span};
 use crate::harness::{Harness, MASTER, first, peer, summarize};
 
 /// Returns the cores in the last offer among `frames`, if there is an offer.
-fn offered(frames: &[Frame]) -> Option<u32> {
+fn last_offered_cores(frames: &[Frame]) -> Option<u32> {
     let cores = |offer: &Offer| {
         let shapes = offer.shapes.iter();
         let millicores: u32 = shapes.map(|(shape, count)| shape.cores_milli * count).sum();
@@ -32,16 +32,26 @@ fn task_lost_by_a_faulty_worker_runs_on_another_worker() {
     harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.tick();
     assert_eq!(summarize(&harness.take_frames(faulty)).assigned, [first(1)]);
-    assert_eq!(summarize(&harness.take_frames(healthy)).assigned, [first(2)]);
+    assert_eq!(
+        summarize(&harness.take_frames(healthy)).assigned,
+        [first(2)]
+    );
     harness.take_frames(master);
     harness.lose(faulty, first(1), Loss::HostFault);
     let frames = harness.take_frames(master);
     assert_eq!(summarize(&frames).lost, [], "the master need not know");
-    assert_eq!(offered(&frames), Some(1), "the hurt worker is not offered");
+    assert_eq!(
+        last_offered_cores(&frames),
+        Some(1),
+        "the hurt worker is not offered"
+    );
     harness.finish(healthy, first(2), &[]);
-    assert_eq!(summarize(&harness.take_frames(healthy)).assigned, [first(1)]);
+    assert_eq!(
+        summarize(&harness.take_frames(healthy)).assigned,
+        [first(1)]
+    );
     harness.advance(Span::secs(1));
-    assert_eq!(offered(&harness.take_frames(master)), Some(2));
+    assert_eq!(last_offered_cores(&harness.take_frames(master)), Some(2));
     assert_eq!(summarize(&harness.take_frames(faulty)).assigned, []);
 }
 
@@ -60,7 +70,7 @@ fn a_site_without_another_worker_returns_its_tasks() {
             summarize(&frames).lost,
             [(first(1), loss), (first(2), Loss::Evicted)]
         );
-        assert_eq!(offered(&frames), Some(0));
+        assert_eq!(last_offered_cores(&frames), Some(0));
         let user = harness.connect(&peer(Role::User, "u1"), Relation::User);
         harness.receive(user, Status {});
         harness.tick();

@@ -13,7 +13,7 @@ use muster_testkit::samples::{MASTER, attempt_no, first, template};
 use crate::harness::Harness;
 
 #[test]
-fn workers_get_a_template_again_whose_number_an_older_master_has_reused() {
+fn template_is_resent_to_workers_when_its_id_is_reused() {
     let mut harness = Harness::new();
     let (parent, worker) = (harness.connect_parent("m"), harness.add_worker("w1", 1));
     for (epoch, category, tasks) in [(1, "first", 1..=2), (2, "second", 3..=3)] {
@@ -63,7 +63,7 @@ fn workers_get_a_template_again_whose_number_an_older_master_has_reused() {
 }
 
 #[test]
-fn only_a_take_over_that_began_after_the_known_one_is_told_to_raise_its_epoch() {
+fn only_a_more_recent_takeover_is_asked_to_raise_its_epoch() {
     for (age_s, is_later) in [(Some(5), true), (Some(20), false), (None, false)] {
         let mut harness = Harness::new();
         let process = |epoch, process| MasterProcess {

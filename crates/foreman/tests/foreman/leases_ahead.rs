@@ -65,7 +65,7 @@ fn site_with_chain() -> (Harness, LinkId, LinkId) {
 }
 
 #[test]
-fn a_successor_starts_without_the_master_when_the_result_before_it_is_durable() {
+fn successor_starts_without_the_master_once_its_predecessor_is_durable() {
     let (mut harness, master, worker) = site_with_chain();
     harness.disconnect(master);
 
@@ -110,7 +110,10 @@ fn a_successor_goes_to_the_worker_that_has_made_its_input() {
         harness.finish(workers[producer], held[producer], &[9]);
         harness.finish_fetch(workers[producer], 9, FetchResult::Stored);
 
-        assert_eq!(harness.take_summary(workers[producer]).assigned, [first(successor_id)]);
+        assert_eq!(
+            harness.take_summary(workers[producer]).assigned,
+            [first(successor_id)]
+        );
     }
 }
 
@@ -175,7 +178,7 @@ fn a_recalled_or_cancelled_lease_never_starts() {
 }
 
 #[test]
-fn a_foreman_below_gets_the_successors_of_its_tasks() {
+fn child_foreman_gets_the_successors_of_its_tasks() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let child_foreman = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
@@ -185,14 +188,21 @@ fn a_foreman_below_gets_the_successors_of_its_tasks() {
 
     lease_ahead(&mut harness, master, &[2, 3]);
 
-    assert_eq!(harness.take_summary(child_foreman).assigned, [1, 2, 3].map(first));
+    assert_eq!(
+        harness.take_summary(child_foreman).assigned,
+        [1, 2, 3].map(first)
+    );
     harness.finish(child_foreman, first(1), &[9]);
     harness.finish_fetch(child_foreman, 9, FetchResult::Stored);
-    assert_eq!(harness.take_summary(child_foreman).assigned, [], "it has them");
+    assert_eq!(
+        harness.take_summary(child_foreman).assigned,
+        [],
+        "it has them"
+    );
 }
 
 #[test]
-fn a_site_with_a_worker_of_an_earlier_release_takes_no_leases_ahead() {
+fn site_with_an_old_worker_does_not_offer_leases_ahead() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let offers_leases_ahead = |harness: &mut Harness| {

@@ -12,20 +12,20 @@ use muster_testkit::samples::inventory;
 use crate::harness::{Harness, MASTER, attempt_no, first, peer};
 
 #[test]
-fn a_stopped_site_lets_a_task_with_checkpoints_save() {
-    let (mut harness, master, worker) = with_run();
+fn stopping_a_site_lets_tasks_save_a_checkpoint() {
+    let (mut harness, master, worker) = site_with_running_task();
 
     harness.set_state(SiteState::Stopped);
 
-    assert_eq!(harness.take_frames(worker), [Frame::from(vacate())]);
+    assert_eq!(harness.take_frames(worker), [Frame::from(vacate_frame())]);
     assert_eq!(harness.take_summary(master).lost, []);
 }
 
 #[test]
 fn a_vacated_attempt_goes_to_no_other_worker() {
-    let (mut harness, master, worker) = with_run();
+    let (mut harness, master, worker) = site_with_running_task();
     let other = harness.add_worker("w2", 1);
-    harness.receive(master, vacate());
+    harness.receive(master, vacate_frame());
 
     harness.lose(worker, first(1), Loss::HostFault);
 
@@ -37,9 +37,9 @@ fn a_vacated_attempt_goes_to_no_other_worker() {
 }
 
 #[test]
-fn a_long_run_that_was_given_up_is_listed_for_the_master_when_it_returns() {
+fn abandoned_long_run_is_adopted_when_its_worker_reconnects() {
     for (seconds, is_kept) in [(80, true), (5, false)] {
-        let (mut harness, master, worker) = with_run();
+        let (mut harness, master, worker) = site_with_running_task();
         harness.disconnect(worker);
         harness.advance(WORKER_GRACE);
         let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
@@ -55,10 +55,10 @@ fn a_long_run_that_was_given_up_is_listed_for_the_master_when_it_returns() {
 }
 
 #[test]
-fn a_new_attempt_replaces_only_a_short_run_and_the_master_learns_which_has_ended() {
+fn new_attempt_replaces_a_short_run_but_not_a_long_run() {
     let second = (TaskId(1), attempt_no(1, 2));
     for (seconds, ended) in [(80, second), (5, first(1))] {
-        let (mut harness, master, worker) = with_run();
+        let (mut harness, master, worker) = site_with_running_task();
         harness.advance(Span::secs(seconds));
 
         harness.assign(master, MASTER, 1, &[second], &[]);
@@ -75,7 +75,7 @@ fn a_new_attempt_replaces_only_a_short_run_and_the_master_learns_which_has_ended
 
 /// Returns a foreman whose worker runs a checkpointing task, and the links to its master and that
 /// worker.
-fn with_run() -> (Harness, LinkId, LinkId) {
+fn site_with_running_task() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     harness.template.checkpoint = true;
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
@@ -85,7 +85,7 @@ fn with_run() -> (Harness, LinkId, LinkId) {
     (harness, master, worker)
 }
 
-fn vacate() -> Vacate {
+fn vacate_frame() -> Vacate {
     Vacate {
         master: MASTER,
         attempts: vec![first(1)],

@@ -41,7 +41,7 @@ fn each_master_learns_of_its_own_tasks_only() {
 }
 
 #[test]
-fn an_input_of_two_masters_comes_from_the_other_when_one_leaves() {
+fn shared_input_is_fetched_from_the_remaining_master() {
     let mut harness = Harness::new();
     let (master_a, master_b) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
     let worker = harness.add_worker("w1", 2);
@@ -226,7 +226,10 @@ fn reports_about_the_lease_of_another_child_change_nothing() {
         attempts: vec![first(1)],
     };
     harness.receive(other_worker, started);
-    harness.receive(other_worker, reports(first(1), AttemptEnd::Lost(Loss::Evicted)));
+    harness.receive(
+        other_worker,
+        reports(first(1), AttemptEnd::Lost(Loss::Evicted)),
+    );
     harness.tick();
     assert_eq!(summarize(&harness.take_frames(master)).lost, []);
     harness.finish(worker, first(1), &[]);

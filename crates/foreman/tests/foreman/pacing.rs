@@ -9,27 +9,27 @@ use crate::harness::{Harness, MASTER, first};
 
 #[test]
 fn the_start_of_a_permitted_speculative_run_is_reported() {
-    let (mut harness, master, _) = with_started();
+    let (mut harness, master, _) = site_with_started_task();
     let other = harness.add_worker("w2", 1);
-    permit(&mut harness, master);
+    permit_speculative_run(&mut harness, master);
     assert_eq!(harness.take_summary(other).assigned, [first(1)]);
-    assert!(!is_told(&mut harness, master));
+    assert!(!was_start_reported(&mut harness, master));
 
-    harness.receive(other, started());
+    harness.receive(other, started_frame());
 
-    assert!(is_told(&mut harness, master));
+    assert!(was_start_reported(&mut harness, master));
 }
 
 #[test]
 fn a_permit_that_finds_no_slot_does_not_keep_the_master_waiting() {
-    let (mut harness, master, _) = with_started();
-    permit(&mut harness, master);
-    assert!(is_told(&mut harness, master));
+    let (mut harness, master, _) = site_with_started_task();
+    permit_speculative_run(&mut harness, master);
+    assert!(was_start_reported(&mut harness, master));
 }
 
 #[test]
-fn a_task_that_a_host_has_lost_goes_back_to_the_master() {
-    let (mut harness, master, worker) = with_started();
+fn task_goes_back_to_the_master_after_a_host_fault() {
+    let (mut harness, master, worker) = site_with_started_task();
     harness.add_worker("w2", 1);
 
     harness.lose(worker, first(1), Loss::HostFault);
@@ -42,7 +42,7 @@ fn a_task_that_a_host_has_lost_goes_back_to_the_master() {
 
 #[test]
 fn a_started_task_that_a_child_refuses_later_goes_back_to_the_master() {
-    let (mut harness, master, child) = with_started();
+    let (mut harness, master, child) = site_with_started_task();
     let other = harness.add_worker("w2", 1);
 
     harness.lose(child, first(1), Loss::NotServed);
@@ -56,7 +56,7 @@ fn a_started_task_that_a_child_refuses_later_goes_back_to_the_master() {
 
 /// Returns a foreman whose worker has started a `--delay` task, and the links to its master and
 /// that worker.
-fn with_started() -> (Harness, LinkId, LinkId) {
+fn site_with_started_task() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     (
         harness.template.start_interval,
@@ -64,12 +64,12 @@ fn with_started() -> (Harness, LinkId, LinkId) {
     ) = (Some(Span::secs(2)), true);
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
-    harness.receive(worker, started());
-    assert!(is_told(&mut harness, master));
+    harness.receive(worker, started_frame());
+    assert!(was_start_reported(&mut harness, master));
     (harness, master, worker)
 }
 
-fn permit(harness: &mut Harness, master: LinkId) {
+fn permit_speculative_run(harness: &mut Harness, master: LinkId) {
     harness.receive(
         master,
         Speculate {
@@ -80,14 +80,14 @@ fn permit(harness: &mut Harness, master: LinkId) {
     harness.tick();
 }
 
-fn is_told(harness: &mut Harness, master: LinkId) -> bool {
+fn was_start_reported(harness: &mut Harness, master: LinkId) -> bool {
     harness.tick();
     harness
         .take_frames(master)
-        .contains(&Frame::from(started()))
+        .contains(&Frame::from(started_frame()))
 }
 
-fn started() -> Started {
+fn started_frame() -> Started {
     Started {
         master: MASTER,
         attempts: vec![first(1)],

@@ -14,8 +14,8 @@ use crate::harness::{Harness, MASTER, first, peer};
 const NEW_MASTER: MasterId = MasterId(MASTER.0 + 1);
 
 #[test]
-fn a_replaced_project_yields_only_the_slots_that_are_needed_and_its_results_stay() {
-    let (mut harness, worker) = with_earlier_project();
+fn replaced_project_yields_only_needed_slots_and_keeps_its_results() {
+    let (mut harness, worker) = site_with_old_project();
 
     let new_link = connect_project(&mut harness, NEW_MASTER, "ada");
     assert_eq!(harness.take_summary(worker).cancelled, []);
@@ -34,7 +34,7 @@ fn a_replaced_project_yields_only_the_slots_that_are_needed_and_its_results_stay
 
 #[test]
 fn another_persons_project_of_the_same_name_takes_no_slot() {
-    let (mut harness, worker) = with_earlier_project();
+    let (mut harness, worker) = site_with_old_project();
 
     let new_link = connect_project(&mut harness, NEW_MASTER, "eve");
     harness.assign(new_link, NEW_MASTER, 1, &[first(9)], &[]);
@@ -66,7 +66,7 @@ fn a_site_below_a_foreman_refuses_a_banned_project() {
 }
 
 #[test]
-fn a_foreman_below_is_told_the_projects_also_after_a_restart() {
+fn projects_are_sent_to_a_child_foreman_after_a_restart() {
     let mut harness = Harness::new();
     connect_project(&mut harness, MASTER, "ada");
     let mut harness = harness.restart();
@@ -82,7 +82,7 @@ fn a_foreman_below_is_told_the_projects_also_after_a_restart() {
 
 /// Returns a two-slot site whose master has disconnected, and the link to its worker. Task 1 has
 /// finished, and tasks 2 and 3 are running.
-fn with_earlier_project() -> (Harness, LinkId) {
+fn site_with_old_project() -> (Harness, LinkId) {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 2);
     let old_link = connect_project(&mut harness, MASTER, "ada");

@@ -11,8 +11,8 @@ use muster_testkit::samples::offer;
 use crate::harness::{Harness, MASTER, first};
 
 #[test]
-fn m14_waiting_tasks_are_not_served_once_the_last_worker_has_refused_their_kind() {
-    let (mut harness, master, worker) = with_tasks(2);
+fn m14_queued_tasks_are_refused_once_every_worker_refuses_them() {
+    let (mut harness, master, worker) = site_with_tasks(2);
 
     harness.lose(worker, first(1), Loss::NotServed);
 
@@ -23,8 +23,8 @@ fn m14_waiting_tasks_are_not_served_once_the_last_worker_has_refused_their_kind(
 }
 
 #[test]
-fn the_master_gets_an_offer_when_a_child_may_take_what_it_has_refused() {
-    let (mut harness, master, worker) = with_tasks(1);
+fn new_child_offer_withdraws_a_refusal() {
+    let (mut harness, master, worker) = site_with_tasks(1);
     harness.lose(worker, first(1), Loss::NotServed);
     harness.take_frames(master);
 
@@ -36,7 +36,7 @@ fn the_master_gets_an_offer_when_a_child_may_take_what_it_has_refused() {
 
 #[test]
 fn a_later_offer_does_not_overtake_a_refusal() {
-    let (mut harness, master, worker) = with_tasks(1);
+    let (mut harness, master, worker) = site_with_tasks(1);
     harness.lose(worker, first(1), Loss::NotServed);
 
     harness.add_worker("w2", 1);
@@ -49,7 +49,7 @@ fn a_later_offer_does_not_overtake_a_refusal() {
 
 #[test]
 fn m14_a_recall_returns_no_task_that_can_start_in_the_same_turn() {
-    let (mut harness, master, worker) = with_tasks(3);
+    let (mut harness, master, worker) = site_with_tasks(3);
     harness.receive(worker, offer(2));
 
     harness.receive(
@@ -68,8 +68,8 @@ fn m14_a_recall_returns_no_task_that_can_start_in_the_same_turn() {
 }
 
 #[test]
-fn a_closed_site_returns_a_task_that_was_on_its_way() {
-    let (mut harness, master, _) = with_tasks(1);
+fn closed_site_returns_a_late_assignment() {
+    let (mut harness, master, _) = site_with_tasks(1);
     harness.set_state(SiteState::Closed);
 
     harness.assign(master, MASTER, 1, &[first(2)], &[]);
@@ -103,7 +103,7 @@ fn closed_site_ignores_straggler_deadlines() {
 
 #[test]
 fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
-    let (mut harness, master, worker) = with_tasks(1);
+    let (mut harness, master, worker) = site_with_tasks(1);
     harness.add_worker("w2", 1);
     let windows = vec![DrainWindow {
         name: "w2".to_owned(),
@@ -146,7 +146,7 @@ fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
 }
 
 /// Returns a foreman with `count` tasks, and the links to its master and its one-core worker.
-fn with_tasks(count: u64) -> (Harness, LinkId, LinkId) {
+fn site_with_tasks(count: u64) -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
     harness.assign(

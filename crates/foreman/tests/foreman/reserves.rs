@@ -19,14 +19,14 @@ use muster_testkit::samples::{attempt, input, offer};
 use crate::harness::{Harness, MASTER, digest, first, peer, ran, reports, summarize};
 
 #[test]
-fn a_reserve_runs_only_from_the_loss_of_the_link_until_its_return() {
+fn reserve_runs_only_while_the_master_is_disconnected() {
     let (mut harness, master, worker) = site();
-    reserve(&mut harness, master, &[1, 2, 3, 4], &[]);
+    add_to_reserve(&mut harness, master, &[1, 2, 3, 4], &[]);
     harness.receive(
         master,
         Reserve {
             withdrawn: vec![TaskId(1)],
-            ..enabled()
+            ..empty_reserve_frame()
         },
     );
     harness.advance(Span::secs(60));
@@ -50,8 +50,8 @@ fn a_reserve_runs_only_from_the_loss_of_the_link_until_its_return() {
 fn inputs_wait_for_an_idle_link_and_a_task_without_its_inputs_does_not_start() {
     let (mut harness, master, worker) = site();
     harness.assign(master, MASTER, 1, &[first(1)], &[1]);
-    reserve(&mut harness, master, &[2], &[2]);
-    reserve(&mut harness, master, &[3], &[3]);
+    add_to_reserve(&mut harness, master, &[2], &[2]);
+    add_to_reserve(&mut harness, master, &[3], &[3]);
     assert_eq!(harness.fetches, [(master, digest(1))]);
 
     harness.finish_fetch(master, 1, FetchResult::Stored);
@@ -66,7 +66,7 @@ fn inputs_wait_for_an_idle_link_and_a_task_without_its_inputs_does_not_start() {
 #[test]
 fn full_disk_evicts_reserve_inputs() {
     let (mut harness, master, _) = site();
-    reserve(&mut harness, master, &[2], &[2]);
+    add_to_reserve(&mut harness, master, &[2], &[2]);
     harness.finish_fetch(master, 2, FetchResult::Stored);
 
     harness.assign(master, MASTER, 1, &[first(1)], &[1]);
@@ -104,7 +104,7 @@ fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_res
     ] {
         let (mut harness, master, worker) = site();
         harness.template.checkpoint = true;
-        reserve(&mut harness, master, &[1], &[]);
+        add_to_reserve(&mut harness, master, &[1], &[]);
         harness.disconnect(master);
 
         for seconds in [30, 70] {
@@ -132,7 +132,7 @@ fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_res
 }
 
 #[test]
-fn a_run_that_ends_before_the_absence_is_noticed_is_restarted_unless_the_master_has_answered() {
+fn unconfirmed_loss_is_restarted_when_the_master_disconnects() {
     for end in [AttemptEnd::Lost(Loss::Evicted), interrupted(30)] {
         for has_answered in [false, true] {
             let (mut harness, master, worker) = site();
@@ -142,7 +142,7 @@ fn a_run_that_ends_before_the_absence_is_noticed_is_restarted_unless_the_master_
             harness.advance(Span::secs(10));
             harness.take_frames(worker);
             if has_answered {
-                harness.receive(master, enabled());
+                harness.receive(master, empty_reserve_frame());
                 harness.receive(
                     master,
                     muster_proto::wire::Ack {
@@ -163,7 +163,7 @@ fn a_run_that_ends_before_the_absence_is_noticed_is_restarted_unless_the_master_
 #[test]
 fn a_restarted_foreman_waits_for_its_workers_and_keeps_the_drains() {
     let (mut harness, master, _) = site();
-    reserve(&mut harness, master, &[1, 2, 3], &[]);
+    add_to_reserve(&mut harness, master, &[1, 2, 3], &[]);
     let windows = vec![DrainWindow {
         name: "w2".to_owned(),
         begins_ms: 0,
@@ -193,7 +193,7 @@ fn a_restarted_foreman_waits_for_its_workers_and_keeps_the_drains() {
 #[test]
 fn a_reserve_expires_a_day_after_the_last_contact_even_across_a_restart() {
     let (mut harness, master, _) = site();
-    reserve(&mut harness, master, &[1, 2], &[]);
+    add_to_reserve(&mut harness, master, &[1, 2], &[]);
     harness.advance(RESERVE_LIFETIME);
     harness.disconnect(master);
     harness.advance(RESERVE_LIFETIME - Span::secs(1));
@@ -213,7 +213,7 @@ fn a_closed_site_keeps_its_reserve_for_later_and_a_stopped_site_drops_it() {
         (SiteState::Leaving, false),
     ] {
         let (mut harness, master, worker) = site();
-        reserve(&mut harness, master, &[1], &[]);
+        add_to_reserve(&mut harness, master, &[1], &[]);
         set_rules(&mut harness, state);
         harness.disconnect(master);
         assert_eq!(harness.take_summary(worker).assigned, []);
@@ -229,7 +229,7 @@ fn site() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     set_rules(&mut harness, SiteState::Open);
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
-    harness.receive(master, enabled());
+    harness.receive(master, empty_reserve_frame());
     harness.advance(SETTLE);
     (harness, master, worker)
 }
@@ -249,7 +249,7 @@ fn set_rules(harness: &mut Harness, state: SiteState) {
     harness.tick();
 }
 
-fn enabled() -> Reserve {
+fn empty_reserve_frame() -> Reserve {
     Reserve {
         master: MASTER,
         epoch: Epoch(1),
@@ -258,9 +258,15 @@ fn enabled() -> Reserve {
     }
 }
 
-fn reserve(harness: &mut Harness, master: LinkId, tasks: &[u64], files: &[u8]) {
+fn add_to_reserve(harness: &mut Harness, master: LinkId, tasks: &[u64], files: &[u8]) {
     let added = batch(harness, tasks, files);
-    harness.receive(master, Reserve { added, ..enabled() });
+    harness.receive(
+        master,
+        Reserve {
+            added,
+            ..empty_reserve_frame()
+        },
+    );
     harness.tick();
 }
 

@@ -48,7 +48,7 @@ fn the_site_offers_the_sum_of_its_workers_by_shape() {
 }
 
 #[test]
-fn an_offer_of_too_many_shapes_is_folded_and_loses_no_worker() {
+fn excess_shapes_are_merged_without_losing_workers() {
     let mut harness = Harness::new();
     let worker = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
     let cores = (1..=256).map(|n| (Resources::cores(n), 1)).collect();
@@ -122,7 +122,11 @@ fn file_has_the_urgency_of_its_most_urgent_task() {
     let (low, normal, high) = (Urgency::Background, Urgency::Staging, Urgency::Interactive);
     assert_eq!(urgencies(&harness), [low, normal, high]);
     assign(&mut harness, (4, 1, 7));
-    assert_eq!(urgencies(&harness), [high, normal, high], "another needs it");
+    assert_eq!(
+        urgencies(&harness),
+        [high, normal, high],
+        "another needs it"
+    );
     harness.disconnect(master);
     harness.connect_parent("m1");
     assert_eq!(
@@ -199,7 +203,7 @@ fn spooled_results_are_sent_before_the_inventory_on_every_new_link() {
 }
 
 #[test]
-fn a_foreman_without_its_master_goes_on() {
+fn foreman_keeps_working_without_its_master() {
     let (mut harness, master, worker) = site(1);
     harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.disconnect(master);
@@ -574,8 +578,7 @@ fn a_result_waits_at_its_worker_while_the_disk_is_full() {
     harness.tick();
     let sent = harness.take_frames(master);
     let disk_full_note = muster_proto::reason::NoteKind::ForemanDiskFull.into();
-    let has_note =
-        |frame: &Frame| matches!(frame, Frame::StatusReply(reply) if reply.notes.contains(&disk_full_note));
+    let has_note = |frame: &Frame| matches!(frame, Frame::StatusReply(reply) if reply.notes.contains(&disk_full_note));
     assert!(sent.iter().any(has_note), "{sent:?}");
     harness.finish_fetch(worker, 5, FetchResult::Stored);
     assert_eq!(summarize(&harness.take_frames(master)).ran, [first(1)]);

@@ -10,7 +10,7 @@ use muster_proto::wire::{
 
 use crate::harness::{Harness, MASTER, digest, first, peer};
 
-fn reply(harness: &mut Harness, link: muster_proto::LinkId) -> StatusReply {
+fn take_status(harness: &mut Harness, link: muster_proto::LinkId) -> StatusReply {
     harness.tick();
     match harness.take_frames(link).pop() {
         Some(Frame::StatusReply(reply)) => reply,
@@ -19,7 +19,7 @@ fn reply(harness: &mut Harness, link: muster_proto::LinkId) -> StatusReply {
 }
 
 #[test]
-fn the_status_reports_what_the_cache_has_saved() {
+fn status_reports_cache_statistics() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     harness.add_worker("w1", 4);
@@ -38,7 +38,7 @@ fn the_status_reports_what_the_cache_has_saved() {
         bytes,
         busiest,
         ..
-    } = *reply(&mut harness, master).cache;
+    } = *take_status(&mut harness, master).cache;
     assert_eq!((files, wanted, hits, joined, fetches), (1, 3, 1, 1, 1));
     assert_eq!(fetched_bytes, bytes);
     let file_stats = FileStatistics {
@@ -67,7 +67,7 @@ fn the_status_reports_what_the_cache_has_saved() {
 }
 
 #[test]
-fn the_status_includes_the_foremen_below_that_reply_in_time() {
+fn status_includes_child_foremen_that_reply_in_time() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let [responsive, silent] = ["f2", "f3"].map(|name| {
@@ -93,9 +93,12 @@ fn the_status_includes_the_foremen_below_that_reply_in_time() {
     harness.tick();
     let is_reply = |frame: &Frame| matches!(frame, Frame::StatusReply(_));
     let frames = harness.take_frames(master);
-    assert!(!frames.iter().any(is_reply), "one is still awaited: {frames:?}");
+    assert!(
+        !frames.iter().any(is_reply),
+        "one is still awaited: {frames:?}"
+    );
     harness.advance(FAN_OUT_TIMEOUT);
-    let StatusReply { sites, notes, .. } = reply(&mut harness, master);
+    let StatusReply { sites, notes, .. } = take_status(&mut harness, master);
     let notes = Vec::from_iter(notes.iter().map(ToString::to_string));
     assert!(
         notes[0].ends_with("f3") && notes[0].starts_with("no answer from"),
@@ -133,7 +136,10 @@ fn an_explanation_of_a_file_names_the_foremen_that_know_it() {
     };
     assert_eq!(explanation.lines.len(), 2);
     assert_eq!(explanation.lines[0].to_string(), "not in the cache");
-    assert!(explanation.lines[1].to_string().ends_with("f2: here"), "{explanation:?}");
+    assert!(
+        explanation.lines[1].to_string().ends_with("f2: here"),
+        "{explanation:?}"
+    );
 }
 
 #[test]
@@ -155,7 +161,9 @@ fn a_result_that_is_acknowledged_twice_unpins_its_files_once() {
         panic!("nothing is known of the file")
     };
     assert!(
-        explanation.lines[0].to_string().contains("needed by 1 task now"),
+        explanation.lines[0]
+            .to_string()
+            .contains("needed by 1 task now"),
         "{explanation:?}"
     );
 }

@@ -11,7 +11,7 @@ use crate::harness::{Harness, MASTER, first, summarize};
 
 /// Returns a foreman and the links to its master, to a worker on which task 11 is slow, and to a
 /// worker that runs task 11 speculatively.
-fn run_twice() -> (Harness, LinkId, LinkId, LinkId) {
+fn site_with_speculative_run() -> (Harness, LinkId, LinkId, LinkId) {
     let mut harness = Harness::new();
     harness.template.policy.fast_abort_percent = Some(200);
     harness.template.speculation = true;
@@ -34,9 +34,9 @@ fn run_twice() -> (Harness, LinkId, LinkId, LinkId) {
 }
 
 #[test]
-fn the_first_of_two_results_counts_and_the_other_run_ends() {
+fn first_result_wins_and_the_other_run_is_cancelled() {
     for speculative_wins in [false, true] {
-        let (mut harness, master, slow, quick) = run_twice();
+        let (mut harness, master, slow, quick) = site_with_speculative_run();
         let (winner, loser) = if speculative_wins {
             (quick, slow)
         } else {
@@ -58,7 +58,7 @@ fn the_first_of_two_results_counts_and_the_other_run_ends() {
 
 #[test]
 fn task_is_lost_only_when_both_runs_are_lost() {
-    let (mut harness, master, slow, quick) = run_twice();
+    let (mut harness, master, slow, quick) = site_with_speculative_run();
     harness.disconnect(slow);
     harness.advance(WORKER_GRACE);
     assert_eq!(summarize(&harness.take_frames(master)).lost, []);
@@ -69,7 +69,7 @@ fn task_is_lost_only_when_both_runs_are_lost() {
 
 #[test]
 fn a_lost_speculative_run_changes_nothing() {
-    let (mut harness, master, slow, quick) = run_twice();
+    let (mut harness, master, slow, quick) = site_with_speculative_run();
     harness.lose(quick, first(11), Loss::Evicted);
     harness.finish(slow, first(11), &[]);
     let summary = summarize(&harness.take_frames(master));
@@ -78,7 +78,7 @@ fn a_lost_speculative_run_changes_nothing() {
 
 #[test]
 fn a_cancelled_task_ends_at_both_workers() {
-    let (mut harness, master, slow, quick) = run_twice();
+    let (mut harness, master, slow, quick) = site_with_speculative_run();
     harness.cancel(master, MASTER, &[first(11)]);
     for worker in [slow, quick] {
         let summary = summarize(&harness.take_frames(worker));

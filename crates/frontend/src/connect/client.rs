@@ -99,10 +99,10 @@ pub struct Client {
     session_key: u64,
     files: Arc<FileTransfers>,
     /// Counter for the request ids that match replies to [`Client::read_output`] calls and queries.
-    reads: AtomicU64,
+    next_request_id: AtomicU64,
     /// Cache of the site storage locations (`SITE:NAME`) that this user is known to have write
     /// access to.
-    writable: Mutex<std::collections::BTreeSet<String>>,
+    writable_storage: Mutex<std::collections::BTreeSet<String>>,
     failure: Arc<OnceLock<ClientError>>,
     identity: IdentityCheck,
     outcome_digests: Arc<OutcomeDigests>,
@@ -182,8 +182,8 @@ impl Client {
                 }),
                 session_key: RandomState::new().hash_one(1),
                 files,
-                reads: AtomicU64::new(0),
-                writable: Mutex::default(),
+                next_request_id: AtomicU64::new(0),
+                writable_storage: Mutex::default(),
                 failure,
                 identity,
                 outcome_digests,
@@ -542,7 +542,7 @@ impl Client {
         from: u64,
     ) -> Result<Result<OutputChunk, OutputUnavailable>, ClientError> {
         self.identity.note_named(&[(task, task)]);
-        let request_id = self.reads.fetch_add(1, Ordering::Relaxed);
+        let request_id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
         let frame = ReadOutput {
             ask: request_id,
             master: None,
@@ -550,8 +550,10 @@ impl Client {
             source,
             from,
         };
-        self.request(frame.into(), |reply| ReplySender::OutputRead(request_id, reply))
-            .await
+        self.request(frame.into(), |reply| {
+            ReplySender::OutputRead(request_id, reply)
+        })
+        .await
     }
 
     /// Uploads the `files` that the master does not have.

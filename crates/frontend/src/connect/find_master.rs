@@ -56,7 +56,7 @@ impl MasterLocation {
                 name: project.clone(),
             }
             .into()),
-            (None, None) => self.only_project(),
+            (None, None) => self.default_project(),
         }
     }
 
@@ -80,7 +80,7 @@ impl MasterLocation {
 
     /// Returns the project to use if none was given: the only one running on this host. Falls back
     /// to an active `muster run`, and then to the only project in the joined federation.
-    fn only_project(&self) -> Result<String, CommandError> {
+    fn default_project(&self) -> Result<String, CommandError> {
         let mut projects = projects_here()?;
         if self.includes_runs && projects.is_empty() {
             projects.extend(running_runs().into_iter().map(|run| run.name));
@@ -112,7 +112,7 @@ impl MasterLocation {
         match (&self.address, &self.project) {
             (_, Some(project)) => Some(project.clone()),
             (Some(_), None) => None,
-            (None, None) => self.only_project().ok(),
+            (None, None) => self.default_project().ok(),
         }
     }
 
@@ -351,7 +351,7 @@ pub(super) async fn find_in_catalog_within(
 pub fn find_on_this_host(project: &str) -> Result<Option<SocketAddr>, CommandError> {
     let path = projects_dir()?.join(project);
     match fs::read_to_string(&path) {
-        Ok(text) => Ok(Some(resolve_registered(project, &text, &host_name())?)),
+        Ok(text) => Ok(Some(resolve_registration(project, &text, &host_name())?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(FileError::new(&path, source).into()),
     }
@@ -366,7 +366,7 @@ pub fn state_dir_here(project: &str) -> Option<PathBuf> {
 
 /// Parses a registration file and returns the address to dial. The master may run on another host
 /// that shares this home directory.
-fn resolve_registered(
+fn resolve_registration(
     project: &str,
     registration: &str,
     this_host: &str,
@@ -465,18 +465,18 @@ impl Diagnostic for NoMaster {
     }
 }
 
-fn known_projects(projects: &[String]) -> String {
+fn known_projects_hint(projects: &[String]) -> String {
     match projects {
         [] => format!(
             "; no master of yours runs on this host{}",
-            stopped_projects()
+            stopped_projects_hint()
         ),
         projects => format!("; the projects are {}", projects.join(", ")),
     }
 }
 
 /// Lists the other projects on this host, because `name` may be a typing error.
-fn other_projects(name: &str) -> String {
+fn other_projects_hint(name: &str) -> String {
     let mut others = projects_here().unwrap_or_default();
     others.retain(|other| other != name);
     if others.is_empty() {
@@ -498,7 +498,7 @@ pub fn stored_projects() -> Vec<String> {
 }
 
 /// Formats a hint that lists this host's stopped projects and says how to restart one.
-fn stopped_projects() -> String {
+fn stopped_projects_hint() -> String {
     let names = stored_projects();
     let name = match &names[..] {
         [] => return String::new(),
@@ -507,13 +507,13 @@ fn stopped_projects() -> String {
     };
     format!(
         ". Stopped: {}; `muster master --project {name}` starts the master again with its tasks, and `muster up {name}` also its workers",
-        Vec::from_iter(names.iter().map(|name| with_waiting_tasks(name))).join(", ")
+        Vec::from_iter(names.iter().map(|name| describe_project(name))).join(", ")
     )
 }
 
 /// Formats a project name with its counts of waiting tasks and undelivered results, read from its
 /// journal.
-fn with_waiting_tasks(name: &str) -> String {
+fn describe_project(name: &str) -> String {
     let state = dirs::state().ok().filter(|_| is_name(name));
     match state.and_then(|state| StoppedMaster::read(&state.join("masters").join(name))) {
         Some(StoppedMaster {
@@ -557,7 +557,12 @@ pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
             Some(host) => {
                 let external_address = lines.nth(1).into_iter().flat_map(|line| line.split(','));
                 let host_address = format!("{host}:{}", address.port());
-                addresses::for_other_hosts(external_address.map(str::to_owned).chain([host_address]).collect())
+                addresses::for_other_hosts(
+                    external_address
+                        .map(str::to_owned)
+                        .chain([host_address])
+                        .collect(),
+                )
             }
             None => addresses::advertised_addresses(address, &[]),
         });
@@ -614,9 +619,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_master_on_a_host_with_the_same_home_is_reached_by_the_hosts_name() {
+    fn master_with_shared_home_is_resolved_by_host_name() {
         let find = |registered: &str, this_host: &str| {
-            let found = resolve_registered("p", registered, this_host);
+            let found = resolve_registration("p", registered, this_host);
             found.map_err(|error| error.to_string())
         };
         let here: SocketAddr = "127.0.0.1:9123".parse().expect("an address");

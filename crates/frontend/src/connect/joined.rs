@@ -49,12 +49,20 @@ pub fn catalog(keys: Option<&Path>) -> Option<Vec<String>> {
 pub fn projects(keys: Option<&Path>) -> Vec<String> {
     static KNOWN: Mutex<Option<(Option<PathBuf>, Vec<String>)>> = Mutex::new(None);
     let mut cache = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((_, names)) = cache.as_ref().filter(|(cached_keys, _)| cached_keys.as_deref() == keys) {
+    if let Some((_, names)) = cache
+        .as_ref()
+        .filter(|(cached_keys, _)| cached_keys.as_deref() == keys)
+    {
         return names.clone();
     }
     let mut names = registered_projects(keys).unwrap_or_default();
     if names.is_empty() {
-        names.extend(host(keys).iter().flat_map(masters).map(|(_, name)| name));
+        names.extend(
+            host(keys)
+                .iter()
+                .flat_map(reachable_masters)
+                .map(|(_, name)| name),
+        );
     }
     names.sort();
     names.dedup();
@@ -136,7 +144,9 @@ pub(crate) async fn find(
         }
     };
     if let Ok(None) | Err(_) = catalog_result
-        && let Some((text, _)) = masters(host).into_iter().find(|(_, name)| name == project)
+        && let Some((text, _)) = reachable_masters(host)
+            .into_iter()
+            .find(|(_, name)| name == project)
     {
         let candidates = addresses::resolve(&[text]).await;
         return Ok(addresses::first_that_answers(&candidates, credentials, &[Role::Master]).await);
@@ -186,7 +196,7 @@ async fn find_without_catalog(
 }
 
 /// Returns the address and project of each master in the token that answers.
-fn masters(host: &JoinedHost) -> Vec<(String, String)> {
+fn reachable_masters(host: &JoinedHost) -> Vec<(String, String)> {
     let peers = host.peers_at(host.parents()).into_iter();
     peers
         .filter_map(|(text, peer)| {
@@ -206,7 +216,7 @@ pub fn keys_for_own_master(keys: PathBuf) -> PathBuf {
     if host(Some(&keys)).is_some_and(|host| {
         derived_lifetime_ms(host.role_for(&master).credentials.peer(), &master).is_none()
     }) {
-        keys.join(LOCAL)
+        keys.join(LOCAL_AUTHORITY_DIR)
     } else {
         keys
     }
@@ -217,7 +227,7 @@ pub fn local_keys(keys: Option<&Path>) -> Option<PathBuf> {
     let local = keys
         .map(Path::to_owned)
         .or_else(|| dirs::keys().ok())?
-        .join(LOCAL);
+        .join(LOCAL_AUTHORITY_DIR);
     local.join("authority.key").exists().then_some(local)
 }
 
@@ -236,4 +246,4 @@ pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf>
 }
 
 const CATALOG_HEAD_START: Duration = Duration::from_millis(500);
-const LOCAL: &str = "local";
+const LOCAL_AUTHORITY_DIR: &str = "local";

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_has_its_kind_beside_its_text() {
+    fn typed_notes_include_kind_and_text() {
         use muster_proto::reason::NoteKind;
         let name = "node7".to_owned();
         let notes = [
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_has_the_fields_of_its_contract() {
+    fn status_has_the_schema_fields() {
         let reply = StatusReply {
             epoch: 2,
             losses: vec![("evicted".to_owned(), 3)],

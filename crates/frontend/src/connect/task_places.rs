@@ -15,11 +15,11 @@ use crate::{Client, ClientError};
 #[derive(Debug, Default)]
 pub struct TaskPlaces {
     page: WorkerPage,
-    tasks: HashMap<TaskId, Place>,
+    tasks: HashMap<TaskId, TaskLocation>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct TaskLocation {
     phase: Phase,
     /// Index into `page.workers`, if the task is on a worker.
     worker: Option<usize>,
@@ -40,17 +40,17 @@ impl TaskPlaces {
         let site_tasks = page.tasks_at_sites.iter().map(|(task, phase)| {
             (
                 *task,
-                Place {
+                TaskLocation {
                     phase: *phase,
                     worker: None,
                     run_time: Span::ZERO,
                 },
             )
         });
-        let mut tasks: HashMap<TaskId, Place> = site_tasks.collect();
+        let mut tasks: HashMap<TaskId, TaskLocation> = site_tasks.collect();
         for (worker_index, worker) in page.workers.iter().enumerate() {
             for task in &worker.tasks {
-                let location = Place {
+                let location = TaskLocation {
                     phase: task.run_time.map_or(Phase::Staging, |_| Phase::Running),
                     worker: Some(worker_index),
                     run_time: task.run_time.unwrap_or_default(),
@@ -79,7 +79,10 @@ impl TaskPlaces {
             return;
         };
         (record.open_phase, record.wall) = (Some(location.phase), location.run_time);
-        if let Some(worker) = location.worker.map(|worker_index| &self.page.workers[worker_index]) {
+        if let Some(worker) = location
+            .worker
+            .map(|worker_index| &self.page.workers[worker_index])
+        {
             record.site.clone_from(&worker.key.site);
             record.host.clone_from(&worker.key.name);
         }

@@ -21,7 +21,7 @@ use muster_proto::RelPath;
 use crate::describe::arguments::{CommandPattern, CommandWord, Row};
 use crate::describe::input_pattern::is_input_pattern;
 use crate::describe::sandbox_name::{relative_name, sandbox_name_of};
-use crate::receive::notes::{Syntax, shown};
+use crate::receive::notes::{Syntax, printable};
 
 pub use declared_outputs::DeclaredOutputs;
 pub(crate) use listings::Listings;
@@ -53,12 +53,12 @@ pub struct CommandFiles {
     listings: Listings,
     syntax: Syntax,
     warnings: Mutex<Warnings>,
-    has_looked_for_patterns: AtomicBool,
+    has_checked_computed_names: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Warnings {
-    given: BTreeSet<String>,
+    seen: BTreeSet<String>,
     pending: Vec<String>,
 }
 
@@ -71,7 +71,7 @@ impl CommandFiles {
             listings: Listings::below("."),
             syntax,
             warnings: Mutex::default(),
-            has_looked_for_patterns: AtomicBool::new(false),
+            has_checked_computed_names: AtomicBool::new(false),
         }
     }
 
@@ -81,7 +81,11 @@ impl CommandFiles {
     }
 
     /// Returns the files that all tasks share, which are named by words without placeholders.
-    pub fn shared(&self, command: &CommandPattern, declarations: &Declarations<'_>) -> Vec<NamedFile> {
+    pub fn shared(
+        &self,
+        command: &CommandPattern,
+        declarations: &Declarations<'_>,
+    ) -> Vec<NamedFile> {
         let words = command.shared_words();
         let mut search = self.search(declarations);
         // Do not warn about `*` or `.` if the command uses `cd`, because they may then refer to
@@ -94,7 +98,10 @@ impl CommandFiles {
                 search.warn_of_all_files("* matches");
             }
         }
-        if self.entries.sends_files() && !changes_directory && searches_here(command, &words) {
+        if self.entries.sends_files()
+            && !changes_directory
+            && scans_current_directory(command, &words)
+        {
             search.warn_of_all_files(". has");
         }
         search.found
@@ -117,7 +124,7 @@ impl CommandFiles {
         row.values
             .iter()
             .filter(is_large)
-            .for_each(|directory| search.warn_of_directory(directory));
+            .for_each(|directory| search.warn_of_large_directory(directory));
         if row != sandbox_row && command.loses_directory(row, sandbox_row) {
             self.warn(format!(
                 "a file from another directory is placed at the top of the sandbox, so {{//}} and \
@@ -130,7 +137,7 @@ impl CommandFiles {
             let words = words
                 .iter()
                 .filter(|word| !sandbox_row.values.contains(&word.text));
-            words.for_each(|word| search.warn_of_plain_wildcard(&word.text));
+            words.for_each(|word| search.warn_of_unexpanded_glob(&word.text));
         }
         let original = (row != sandbox_row).then(|| command.own_words(row));
         let original = original.filter(|original| original.len() == words.len());
@@ -138,11 +145,14 @@ impl CommandFiles {
             search.add_word_of_row(original, word, sandbox_row);
         }
         // Check only the first task, because each check may scan the files of all tasks.
-        if !self.has_looked_for_patterns.swap(true, Ordering::Relaxed) {
+        if !self
+            .has_checked_computed_names
+            .swap(true, Ordering::Relaxed)
+        {
             let patterns = command.unknown_patterns(row);
             patterns
                 .iter()
-                .for_each(|pattern| search.warn_of_unknown(pattern, row));
+                .for_each(|pattern| search.warn_of_computed_name(pattern, row));
         }
         search.found
     }
@@ -171,7 +181,7 @@ impl CommandFiles {
     /// Adds a warning, unless it is a duplicate.
     pub(crate) fn warn(&self, warning: String) {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        if warnings.given.len() < WARNINGS_MAX && warnings.given.insert(warning.clone()) {
+        if warnings.seen.len() < WARNINGS_MAX && warnings.seen.insert(warning.clone()) {
             warnings.pending.push(warning);
         }
     }
@@ -234,7 +244,7 @@ impl Search<'_, '_> {
         let path = if is_next_to_argument { original } else { word };
         match self.files.entries.find(path) {
             LocalEntry::Uploaded => self.push(path, word),
-            LocalEntry::Large => self.warn_of_directory(path),
+            LocalEntry::Large => self.warn_of_large_directory(path),
             LocalEntry::None => {}
         }
     }
@@ -244,8 +254,12 @@ impl Search<'_, '_> {
             return;
         }
         let (original_base, base) = (listings::base_of(original), listings::base_of(pattern));
-        let name_of =
-            |path: &str| format!("{base}{}", path.strip_prefix(&original_base).unwrap_or(path));
+        let name_of = |path: &str| {
+            format!(
+                "{base}{}",
+                path.strip_prefix(&original_base).unwrap_or(path)
+            )
+        };
         let mut paths = self.files.listings.matches(original);
         paths.retain(|path| !(self.declared.outputs)().is_result_of(pattern, &name_of(path)));
         if local_entries::is_within_limit(&paths) {
@@ -255,11 +269,11 @@ impl Search<'_, '_> {
             {
                 self.push(path, &name_of(path));
             }
-        } else if self.lacks_any(&paths) {
+        } else if self.has_undeclared_path(&paths) {
             let (limit, syntax) = (local_entries::describe_limit(), self.files.syntax);
             self.files.warn(format!(
                 "the files that {} matches are {limit}, so they are not sent: add {} or {}",
-                shown(original),
+                printable(original),
                 syntax.input(original),
                 syntax.in_place()
             ));
@@ -272,12 +286,12 @@ impl Search<'_, '_> {
         self.found.extend(name.map(|name| NamedFile { path, name }));
     }
 
-    fn warn_of_directory(&self, path: &str) {
+    fn warn_of_large_directory(&self, path: &str) {
         let syntax = self.files.syntax;
         if !(self.declared.inputs)().overlaps(path) && !(self.declared.outputs)().has_name(path) {
             self.files.warn(format!(
                 "{} has {}, so it is not uploaded automatically: add {} or {}",
-                shown(path),
+                printable(path),
                 local_entries::describe_limit(),
                 syntax.input(path),
                 syntax.in_place()
@@ -287,7 +301,7 @@ impl Search<'_, '_> {
 
     /// Warns if a name that is computed at run time, approximated by `pattern`, matches files that
     /// are not uploaded.
-    fn warn_of_unknown(&self, pattern: &str, row: &Row) {
+    fn warn_of_computed_name(&self, pattern: &str, row: &Row) {
         let mut paths = self.files.listings.matches(pattern);
         let inputs = (self.declared.inputs)();
         if pattern.starts_with('/') || paths.iter().any(|path| inputs.covers(path)) {
@@ -300,7 +314,7 @@ impl Search<'_, '_> {
             let syntax = self.files.syntax;
             self.files.warn(format!(
                 "the command computes a name like {}, and such files are not sent: add {} or {}",
-                shown(path),
+                printable(path),
                 syntax.input(pattern),
                 syntax.in_place()
             ));
@@ -309,7 +323,7 @@ impl Search<'_, '_> {
 
     /// Warns about a glob that matches local files but is not expanded, because the command runs
     /// without a shell. GNU parallel would expand it.
-    fn warn_of_plain_wildcard(&self, word: &str) {
+    fn warn_of_unexpanded_glob(&self, word: &str) {
         // In `a.*` and `[0-9]*`, the star belongs to a regular expression.
         let is_wildcard = word.contains('*') && !word.contains(".*") && !word.contains("]*");
         if !is_wildcard || word.starts_with('/') || self.files.entries.contains(word) {
@@ -317,7 +331,7 @@ impl Search<'_, '_> {
         }
         let mut paths = self.files.listings.matches(word);
         paths.retain(|path| !(self.declared.outputs)().covers(path));
-        if self.lacks_any(&paths) {
+        if self.has_undeclared_path(&paths) {
             self.files.warn(
                 "no shell expands the * unless the command is one quoted string, and the files that it \
                  matches are not sent: quote the whole command as one argument, or send them as inputs"
@@ -332,7 +346,7 @@ impl Search<'_, '_> {
         let mut paths = self.files.listings.matches("*");
         paths.retain(|path| !(self.declared.outputs)().has_name(path));
         let syntax = self.files.syntax;
-        if self.lacks_any(&paths) {
+        if self.has_undeclared_path(&paths) {
             self.files.warn(format!(
                 "{subject} only the files that are sent, not all of this directory: add {} or {}",
                 syntax.input("*"),
@@ -341,7 +355,7 @@ impl Search<'_, '_> {
         }
     }
 
-    fn lacks_any(&self, paths: &[String]) -> bool {
+    fn has_undeclared_path(&self, paths: &[String]) -> bool {
         let inputs = (self.declared.inputs)();
         !paths.iter().all(|path| inputs.covers(path))
     }
@@ -359,7 +373,7 @@ pub(crate) fn parts_of(word: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns whether the command passes `.` to a program that scans directories, such as `find`.
-fn searches_here(command: &CommandPattern, words: &[CommandWord]) -> bool {
+fn scans_current_directory(command: &CommandPattern, words: &[CommandWord]) -> bool {
     let first = command.first_word();
     let texts = words.iter().map(|word| word.text.as_str());
     let texts = Vec::from_iter([first.as_str()].into_iter().chain(texts));

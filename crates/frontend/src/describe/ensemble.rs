@@ -62,7 +62,7 @@ use crate::records::signer::Signer;
 
 pub use error::EnsembleError;
 pub use in_submit::TaskDigests;
-pub(crate) use in_submit::is_of_session;
+pub(crate) use in_submit::is_session_variable;
 pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
 pub use made_inputs::TaskDependency;
@@ -79,8 +79,8 @@ use argument_sources::parse_arguments;
 use command::ParsedCommand;
 use direct_inputs::DirectInputs;
 use input::InputOption;
-use options::{check_placeholders, input_options, output_options, own_variables};
-use row_requests::FilledOption;
+use options::{check_placeholders, input_options, output_options, parse_variables};
+use row_requests::PerRowOption;
 use sandbox_files::SandboxFiles;
 
 /// The tasks that one command line expands to.
@@ -113,9 +113,9 @@ pub struct Ensemble {
     /// The template, without its command and its files.
     settings: Template,
     /// Variables whose values have placeholders. Tasks get them through `env`.
-    own_environment: Vec<(String, PlaceholderText)>,
+    per_task_environment: Vec<(String, PlaceholderText)>,
     /// The options for resources and time that have placeholders.
-    row_options: Vec<FilledOption>,
+    row_options: Vec<PerRowOption>,
     /// The number of tasks that a master already has. These tasks are ordered last.
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
@@ -128,7 +128,7 @@ pub struct Ensemble {
     deliveries: Option<(PathBuf, Deliveries)>,
     /// The output directory pattern, the working directory, and the key that signs them. Set only
     /// if the output directory differs per task.
-    own_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
+    per_task_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
 }
 
 /// Tasks, split by whether their files could be read. Each is paired with its position.
@@ -180,7 +180,7 @@ impl Ensemble {
         let category = spec.options.category.clone();
         let row_options = spec.row_options.iter();
         let row_options =
-            row_options.map(|(option, text)| FilledOption::new(*option, text, &sources));
+            row_options.map(|(option, text)| PerRowOption::new(*option, text, &sources));
         let mut ensemble = Ensemble {
             row_options: row_options.collect::<Result<_, _>>()?,
             command: command.words,
@@ -196,9 +196,9 @@ impl Ensemble {
             inputs_in_place: Vec::new(),
             outputs: output_options(spec, &sources),
             destinations: options::destination_options(spec, &sources),
-            own_environment: own_variables(spec, &sources, true).collect(),
+            per_task_environment: parse_variables(spec, &sources, true).collect(),
             settings: Template {
-                environment: own_variables(spec, &sources, false)
+                environment: parse_variables(spec, &sources, false)
                     .map(|(name, value)| (name, value.fill(&Row::empty())))
                     .collect(),
                 category: category.unwrap_or_else(|| default_category(&command.program)),
@@ -212,7 +212,7 @@ impl Ensemble {
             skipped_predecessors: TaskSet::default(),
             deliveries: None,
             map: spec.map.clone(),
-            own_output_dirs: None,
+            per_task_output_dirs: None,
             submitted_count: 0,
             sources,
         };
@@ -222,8 +222,8 @@ impl Ensemble {
         ensemble.check_row_requests()?;
         ensemble
             .command_pattern
-            .check_values(ensemble.surveyed_rows())?;
-        ensemble.look_up_arguments();
+            .check_values(ensemble.first_rows())?;
+        ensemble.prefetch_arguments();
         let mut named_files = ensemble.find_shared_files(&command.given);
         named_files.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
         ensemble.command_files.extend(named_files);
@@ -281,19 +281,23 @@ impl Ensemble {
 
     /// Returns whether the command or a variable uses `{%}`, the worker's slot number.
     pub fn has_slot(&self) -> bool {
-        let variables = self.own_environment.iter();
+        let variables = self.per_task_environment.iter();
         self.command_pattern.has_slot() || variables.clone().any(|(_, value)| value.has_slot())
     }
 
     /// Returns the row number of the task at `position`. Selection and shuffling do not change row
     /// numbers.
     pub fn number_of(&self, position: u64) -> u64 {
-        self.sources.row(position).map_or(position + 1, |row| row.number)
+        self.sources
+            .row(position)
+            .map_or(position + 1, |row| row.number)
     }
 
     /// Returns the arguments of the task at `position`, counted from 0.
     pub fn arguments_of(&self, position: u64) -> Vec<String> {
-        self.sources.row(position).map_or_else(Vec::new, |row| row.values)
+        self.sources
+            .row(position)
+            .map_or_else(Vec::new, |row| row.values)
     }
 
     /// Returns the arguments of the task at `position`, each labelled with its column's name or number.
@@ -303,7 +307,9 @@ impl Ensemble {
             Some(name) => name.to_owned(),
             None => (position + 1).to_string(),
         };
-        values.map(|(position, value)| (name(position), value)).collect()
+        values
+            .map(|(position, value)| (name(position), value))
+            .collect()
     }
 
     pub fn task_count(&self) -> u64 {
@@ -361,7 +367,8 @@ impl Ensemble {
             return Ok(());
         }
         let downloaded_outputs = self.outputs.iter();
-        let downloaded_outputs = downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
+        let downloaded_outputs =
+            downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
         for output in downloaded_outputs
             .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success))
         {
@@ -386,7 +393,9 @@ impl Ensemble {
                     break;
                 };
                 if let Some(dir_and_name) = name_of(&row, self.fill(output_dir, position))
-                    && !seen.insert(blake3::hash(format!("{}/{}", dir_and_name.0, dir_and_name.1).as_bytes()))
+                    && !seen.insert(blake3::hash(
+                        format!("{}/{}", dir_and_name.0, dir_and_name.1).as_bytes(),
+                    ))
                 {
                     return Err(conflict_error(row.number, &dir_and_name.1));
                 }
@@ -414,10 +423,11 @@ impl Ensemble {
     pub fn check_places(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
         let mut seen = HashSet::new();
         let downloaded_outputs = self.outputs.iter();
-        let downloaded_outputs = downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
+        let downloaded_outputs =
+            downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
         for output in downloaded_outputs.filter(|_| self.settings.in_place.is_none()) {
-            for (position, row) in
-                (0..PLACES_CHECKED_MAX).map_while(|position| Some((position, self.sandbox_row(position)?)))
+            for (position, row) in (0..CHECKED_OUTPUT_DIRS_MAX)
+                .map_while(|position| Some((position, self.sandbox_row(position)?)))
             {
                 let path = local_path(&self.fill(output_dir, position))
                     .join(local_path(&output.name.fill(&row)));
@@ -450,11 +460,9 @@ impl Ensemble {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
         let predecessor_files = self.shared_passed_files()?;
-        for input in self
-            .inputs
-            .iter()
-            .filter(|input| !input.has_placeholders() && !input.is_only_passed(&row, &predecessor_files))
-        {
+        for input in self.inputs.iter().filter(|input| {
+            !input.has_placeholders() && !input.is_only_from_predecessors(&row, &predecessor_files)
+        }) {
             sandbox_files.add_explicit(|files| input.add_to(files, input_files, &row, &row))?;
         }
         self.note_site_inputs(input_files);
@@ -529,17 +537,15 @@ impl Ensemble {
     fn task(&self, input_files: &mut InputFiles, row: &Row) -> Result<TaskBody, EnsembleError> {
         let mut sandbox_files = SandboxFiles::new(row.number, &self.excluded_paths);
         let (sandbox_row, mut named_files) = name_arguments(row, self.files.entries())?;
-        named_files.extend(self.find_own_files(row, &sandbox_row));
+        named_files.extend(self.find_row_files(row, &sandbox_row));
         for NamedFile { path, name } in &named_files {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
-        let mut predecessor_files = self.own_passed_files(row, &sandbox_row)?;
+        let mut predecessor_files = self.row_passed_files(row, &sandbox_row)?;
         predecessor_files.extend(self.directory_updates(row, &predecessor_files)?);
-        for input in self
-            .inputs
-            .iter()
-            .filter(|input| input.has_placeholders() && !input.is_only_passed(row, &predecessor_files))
-        {
+        for input in self.inputs.iter().filter(|input| {
+            input.has_placeholders() && !input.is_only_from_predecessors(row, &predecessor_files)
+        }) {
             sandbox_files
                 .add_explicit(|files| input.add_to(files, input_files, row, &sandbox_row))?;
         }
@@ -552,13 +558,13 @@ impl Ensemble {
             self.command_pattern
                 .check_values(std::iter::once(&sandbox_row).cloned())?;
             let mut words = self.command_pattern.fill(&sandbox_row);
-            if !self.own_environment.is_empty() {
+            if !self.per_task_environment.is_empty() {
                 // Start the program through `sh` if its name contains `=`, which `env` would take
                 // for an assignment.
                 if words[0].contains('=') {
                     words.splice(0..0, ["sh", "-c", r#"exec "$0" "$@""#].map(str::to_owned));
                 }
-                let variables = self.own_environment.iter();
+                let variables = self.per_task_environment.iter();
                 let variables =
                     variables.map(|(name, value)| format!("{name}={}", value.fill(row)));
                 words.splice(0..0, ["env".to_owned()].into_iter().chain(variables));
@@ -584,7 +590,10 @@ impl Ensemble {
             argv,
             inputs: inputs.into(),
             outputs: outputs.into(),
-            dependencies: self.dependencies_of(row.number).chain(predecessor_files).collect(),
+            dependencies: self
+                .dependencies_of(row.number)
+                .chain(predecessor_files)
+                .collect(),
             software,
             output_dir: self.output_dir_of(row, &sandbox_row),
             progress: None,
@@ -733,7 +742,9 @@ fn check_directory(dir: &Path) -> Result<(), EnsembleError> {
     let access = Access::WRITE_OK | Access::EXEC_OK;
     let error = match nearest_dir.metadata() {
         Ok(metadata) if !metadata.is_dir() => Some(std::io::ErrorKind::NotADirectory.into()),
-        Ok(_) => rustix::fs::access(nearest_dir, access).err().map(Into::into),
+        Ok(_) => rustix::fs::access(nearest_dir, access)
+            .err()
+            .map(Into::into),
         Err(error) => Some(error),
     };
     let to_error = |source| EnsembleError::Place {
@@ -744,7 +755,7 @@ fn check_directory(dir: &Path) -> Result<(), EnsembleError> {
 }
 
 /// Maximum number of tasks whose output directories are checked before submission.
-const PLACES_CHECKED_MAX: u64 = 1_000;
+const CHECKED_OUTPUT_DIRS_MAX: u64 = 1_000;
 /// Maximum number of tasks checked for conflicting outputs before submission. Conflicting outputs
 /// of later tasks are renamed when they are downloaded.
 const CHECKED_ROWS_MAX: u64 = 100_000;

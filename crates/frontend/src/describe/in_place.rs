@@ -55,7 +55,7 @@ impl DirectoryMarker {
         for base in state.into_iter().chain(ancestor) {
             match create_private(&base, &name, metadata.dev()) {
                 Ok(path) => {
-                    let in_place = describe(&directory, metadata.ino(), &path);
+                    let in_place = in_place_settings(&directory, metadata.ino(), &path);
                     return Ok((DirectoryMarker { path, lifetime }, in_place));
                 }
                 Err(error) => last_error = error,
@@ -77,7 +77,8 @@ impl Drop for DirectoryMarker {
 
 fn create_private(base: &Path, name: &str, device: u64) -> io::Result<PathBuf> {
     let parent = base.ancestors().find(|path| path.is_dir());
-    let is_same_disk = |path: &Path| fs::metadata(path).is_ok_and(|metadata| metadata.dev() == device);
+    let is_same_disk =
+        |path: &Path| fs::metadata(path).is_ok_and(|metadata| metadata.dev() == device);
     if !parent.is_some_and(is_same_disk) {
         return Err(io::ErrorKind::CrossesDevices.into());
     }
@@ -89,9 +90,9 @@ fn create_private(base: &Path, name: &str, device: u64) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-fn describe(directory: &Path, inode: u64, marker: &Path) -> InPlace {
+fn in_place_settings(directory: &Path, inode: u64, marker: &Path) -> InPlace {
     let text = |path: &Path| os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned();
-    let limits = RESOURCES.into_iter().map(|(resource, number)| {
+    let limits = INHERITED_LIMITS.into_iter().map(|(resource, number)| {
         let limit = getrlimit(resource);
         let (soft, hard) = (limit.current, limit.maximum);
         (number, soft.unwrap_or(u64::MAX), hard.unwrap_or(u64::MAX))
@@ -114,7 +115,7 @@ pub(crate) fn umask() -> u16 {
 }
 
 /// The resource limits that tasks inherit, with their Linux `RLIMIT_*` numbers.
-const RESOURCES: [(Resource, u8); 9] = [
+const INHERITED_LIMITS: [(Resource, u8); 9] = [
     (Resource::Cpu, 0),
     (Resource::Fsize, 1),
     (Resource::Data, 2),

@@ -16,7 +16,7 @@ pub(crate) struct SandboxName {
     pub(crate) word: String,
     pub(crate) name: RelPath,
     /// The file's `../` name, if its relative path leads out of the working directory.
-    pub(crate) beside: Option<RelPath>,
+    pub(crate) outside_name: Option<RelPath>,
     /// Whether `word` differs from the given path.
     pub(crate) is_renamed: bool,
 }
@@ -29,7 +29,7 @@ impl SandboxName {
             return Ok(SandboxName {
                 word: path.to_owned(),
                 name: parse_name(path)?,
-                beside: None,
+                outside_name: None,
                 is_renamed: false,
             });
         }
@@ -41,7 +41,7 @@ impl SandboxName {
         Ok(SandboxName {
             word: base.to_owned(),
             name: parse_name(base)?,
-            beside: relative_name(path),
+            outside_name: relative_name(path),
             is_renamed: true,
         })
     }

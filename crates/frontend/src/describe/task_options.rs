@@ -163,13 +163,13 @@ pub struct DeclaredOutput<'a> {
 }
 
 /// An option's name, and a predicate that checks whether the option is set.
-type GivenOption = (&'static str, fn(&TaskOptions) -> bool);
+type OptionPredicate = (&'static str, fn(&TaskOptions) -> bool);
 
-const IN_PLACE: GivenOption = ("in_place", |options| options.in_place);
-const SPECULATE: GivenOption = ("speculate", |options| options.speculate_percent.is_some());
+const IN_PLACE: OptionPredicate = ("in_place", |options| options.in_place);
+const SPECULATE: OptionPredicate = ("speculate", |options| options.speculate_percent.is_some());
 
 /// Pairs of mutually exclusive options.
-const CONFLICTS: [(GivenOption, GivenOption); 11] = [
+const CONFLICTS: [(OptionPredicate, OptionPredicate); 11] = [
     (
         IN_PLACE,
         ("output_to", |options| !options.output_to.is_empty()),
@@ -354,7 +354,8 @@ impl TaskOptions {
 
 /// Makes an absolute pattern inside the current directory relative, to match input paths.
 fn relative_pattern(pattern: &str) -> String {
-    let current_dir = crate::records::run_record::text_of(std::env::current_dir().unwrap_or_default());
+    let current_dir =
+        crate::records::run_record::text_of(std::env::current_dir().unwrap_or_default());
     pattern
         .strip_prefix(&format!("{current_dir}/"))
         .map_or_else(|| pattern.to_owned(), |rest| format!("./{rest}"))

@@ -76,17 +76,19 @@ impl LocalSites {
         let (started_sender, started_receiver) = mpsc::sync_channel(1);
         let thread = thread::Builder::new().name("muster-sites".to_owned());
         let thread = thread.spawn(move || supervise(&plan, &thread_control, &started_sender))?;
-        started_receiver.recv().map_err(|_| io::ErrorKind::BrokenPipe)??;
+        started_receiver
+            .recv()
+            .map_err(|_| io::ErrorKind::BrokenPipe)??;
         let thread = Some(thread);
         Ok(LocalSites { control, thread })
     }
 
     /// Stops the foremen and workers, and waits until they have exited.
     pub fn stop(mut self, stop_mode: StopMode) {
-        self.end(stop_mode);
+        self.shut_down(stop_mode);
     }
 
-    fn end(&mut self, stop_mode: StopMode) {
+    fn shut_down(&mut self, stop_mode: StopMode) {
         let mut state = self.control.lock();
         state.stop_mode.get_or_insert(stop_mode);
         if let Some(mut stdin) = state.stdin.take() {
@@ -110,7 +112,7 @@ impl LocalSites {
 
 impl Drop for LocalSites {
     fn drop(&mut self) {
-        self.end(StopMode::Kill);
+        self.shut_down(StopMode::Kill);
     }
 }
 

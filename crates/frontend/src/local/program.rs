@@ -13,7 +13,9 @@ const NOT_INSTALLED: &str = "local workers need the muster executable, which is 
 /// # Errors
 /// Fails if the executable is not found. The message says how to install it.
 pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
-    if let Some(configured_path) = env::var_os("MUSTER_BIN").filter(|configured_path| !configured_path.is_empty()) {
+    if let Some(configured_path) =
+        env::var_os("MUSTER_BIN").filter(|configured_path| !configured_path.is_empty())
+    {
         return check_program(Path::new(&configured_path), "MUSTER_BIN");
     }
     let search_path = env::var_os("PATH").unwrap_or_default();

@@ -11,7 +11,7 @@ use muster_proto::task::{Dependency, TaskBody};
 
 /// Maps task numbers to ids, with run-length encoding.
 #[derive(Debug, Default)]
-pub(super) struct AwaitedTasks {
+pub(super) struct TaskIdMap {
     /// Runs of consecutive ids, keyed by their first task number.
     runs: BTreeMap<u64, IdRun>,
 }
@@ -23,7 +23,7 @@ struct IdRun {
 }
 
 /// Returns the numbers of the tasks that `body` depends on.
-pub(super) fn awaited_by(body: &TaskBody) -> impl Iterator<Item = u64> {
+pub(super) fn dependency_numbers(body: &TaskBody) -> impl Iterator<Item = u64> {
     let numbered = body
         .dependencies
         .iter()
@@ -31,14 +31,14 @@ pub(super) fn awaited_by(body: &TaskBody) -> impl Iterator<Item = u64> {
     numbered.flat_map(|dependency| dependency.first.0..=dependency.last.0)
 }
 
-impl AwaitedTasks {
+impl TaskIdMap {
     /// Creates a map with the tasks `1..=last` of earlier processes, whose numbers equal their ids.
-    pub fn with_earlier(last: TaskId) -> AwaitedTasks {
+    pub fn with_earlier(last: TaskId) -> TaskIdMap {
         let run = IdRun {
             first_id: 1,
             count: last.0,
         };
-        AwaitedTasks {
+        TaskIdMap {
             runs: BTreeMap::from([(1, run)]),
         }
     }
@@ -121,8 +121,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_become_the_fewest_ranges_of_their_latest_ids() {
-        let mut tasks = AwaitedTasks::default();
+    fn numbers_resolve_to_merged_ranges_of_latest_ids() {
+        let mut tasks = TaskIdMap::default();
         for (number, id) in [
             (1, 11),
             (2, 12),

@@ -15,14 +15,17 @@ use super::PendingTask;
 
 /// How many templates the master accepts in one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Templates {
+pub(super) enum TemplatesPerRequest {
     One,
     Several,
 }
 
 /// Splits tasks into batches that each fit a frame. Either all tasks of a batch have keys, or none.
 /// Tasks are grouped by template, in order of first appearance.
-pub(super) fn into_batches(tasks: Vec<PendingTask>, templates: Templates) -> Vec<Vec<PendingTask>> {
+pub(super) fn into_batches(
+    tasks: Vec<PendingTask>,
+    templates: TemplatesPerRequest,
+) -> Vec<Vec<PendingTask>> {
     let (mut batches, mut bytes): (Vec<Vec<PendingTask>>, _) = (Vec::new(), 0);
     for task in group_by_template(tasks).into_iter().flatten() {
         let batch = batches.last().map_or(&[][..], Vec::as_slice);
@@ -34,7 +37,7 @@ pub(super) fn into_batches(tasks: Vec<PendingTask>, templates: Templates) -> Vec
         let fits = batch
             .last()
             .is_some_and(|last| last.key.is_some() == task.key.is_some())
-            && (shares_template || templates == Templates::Several)
+            && (shares_template || templates == TemplatesPerRequest::Several)
             && batch.len() < BATCH_MAX
             && bytes <= BODY_BYTES_MAX;
         match batches.last_mut().filter(|_| fits) {

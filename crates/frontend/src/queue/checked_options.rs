@@ -17,7 +17,7 @@ use super::{
 };
 use crate::describe::ensemble::directory_files::list_current_dir;
 use crate::describe::ensemble::generated_files::parse_piece;
-use crate::describe::ensemble::made_inputs::find_rival;
+use crate::describe::ensemble::made_inputs::find_name_conflict;
 use crate::describe::ensemble::{split_input, strip_archive_extension};
 use crate::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use crate::describe::input_pattern::{is_input_pattern, matching_paths};
@@ -63,7 +63,8 @@ impl CheckedOptions {
         options.check()?;
         // Use a persistent directory marker, because tasks may still be queued when this process
         // exits.
-        let create_marker = || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, settings)| settings);
+        let create_marker =
+            || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, settings)| settings);
         let in_place = options.in_place.then(create_marker).transpose()?;
         let mut template = options.template(TaskHosts::Others, in_place);
         template.command = command;
@@ -98,7 +99,7 @@ impl CheckedOptions {
         }
         self.add_inputs(task)?;
         expand_patterns(task, &ExcludedPaths::new(&self.template.excluded_paths))?;
-        check_made_inputs(task)
+        check_dependency_inputs(task)
     }
 
     fn add_inputs(&self, task: &mut NewTask) -> Result<(), CallError> {
@@ -107,7 +108,7 @@ impl CheckedOptions {
             name.map_or_else(|| input_name(path), |name| Ok(name.to_owned()))
         };
         for text in &self.options.input {
-            let (path, name) = split(text, exists);
+            let (path, name) = split_path_and_name(text, input_exists);
             add(
                 InputSource::Path(local_path(path)),
                 name_or(name, path)?,
@@ -115,7 +116,7 @@ impl CheckedOptions {
             );
         }
         for text in &self.options.unpack {
-            let (path, dir) = split(text, exists);
+            let (path, dir) = split_path_and_name(text, input_exists);
             let dir = match dir {
                 Some(dir) => dir.to_owned(),
                 None => strip_archive_extension(&input_name(path)?),
@@ -137,7 +138,7 @@ impl CheckedOptions {
             );
         }
         for text in &self.options.piece {
-            let (piece, name) = split(text, |piece| parse_piece(piece).is_some());
+            let (piece, name) = split_path_and_name(text, |piece| parse_piece(piece).is_some());
             let (path, range) = parse_piece(piece).ok_or_else(|| {
                 CallError::invalid(format!("a piece is PATH:FIRST-LAST[=NAME], not {text:?}"))
             })?;
@@ -281,12 +282,12 @@ fn use_files_in_place(task: &mut NewTask) -> Result<(), CallError> {
 }
 
 /// Rejects an input taken from another task's output if its name conflicts with a different input.
-fn check_made_inputs(task: &NewTask) -> Result<(), CallError> {
+fn check_dependency_inputs(task: &NewTask) -> Result<(), CallError> {
     let input_names = task.inputs.iter().filter(|_| !task.dependencies.is_empty());
     let input_names: Vec<RelPath> = input_names
         .filter_map(|input| super::parse_name(&input.name).ok())
         .collect();
-    match find_rival(&task.dependencies, &input_names) {
+    match find_name_conflict(&task.dependencies, &input_names) {
         Some(name) => Err(CallError::invalid(format!("two inputs are called {name}"))),
         None => Ok(()),
     }
@@ -294,14 +295,14 @@ fn check_made_inputs(task: &NewTask) -> Result<(), CallError> {
 
 /// Splits `PATH[=NAME]` after the longest valid path. If no path is valid, the whole text is the
 /// path.
-fn split(text: &str, is_valid: impl Fn(&str) -> bool) -> (&str, Option<&str>) {
+fn split_path_and_name(text: &str, is_valid: impl Fn(&str) -> bool) -> (&str, Option<&str>) {
     let found = split_input(text).find(|(path, _)| is_valid(path));
     found.unwrap_or((text, None))
 }
 
-fn exists(path: &str) -> bool {
+fn input_exists(path: &str) -> bool {
     FileRef::of_reference(path).is_some()
-        || !path.contains('=') && super::site_data::place_of(path).is_some()
+        || !path.contains('=') && super::site_data::parse_site_path(path).is_some()
         || local_path(path).exists()
         || is_input_pattern(path) && matching_paths(path).is_ok()
 }

@@ -26,9 +26,9 @@ pub(super) struct OutcomeReceiver {
     /// The directory for large stdout and stderr contents.
     streams_dir: PathBuf,
     /// The number and finish time, in milliseconds, of the task that last wrote each path.
-    written: Mutex<HashMap<PathBuf, (u64, u64)>>,
+    last_writers: Mutex<HashMap<PathBuf, (u64, u64)>>,
     /// The paths for which an overwrite warning was already given.
-    shared: Mutex<BTreeSet<PathBuf>>,
+    warned_paths: Mutex<BTreeSet<PathBuf>>,
     /// The tasks whose results could not be saved, and therefore stay at the master.
     unsaved: Mutex<BTreeSet<TaskId>>,
 }
@@ -37,8 +37,8 @@ impl OutcomeReceiver {
     pub(super) fn new(streams_dir: PathBuf) -> OutcomeReceiver {
         OutcomeReceiver {
             streams_dir,
-            written: Mutex::default(),
-            shared: Mutex::default(),
+            last_writers: Mutex::default(),
+            warned_paths: Mutex::default(),
             unsaved: Mutex::default(),
         }
     }
@@ -50,7 +50,11 @@ impl OutcomeReceiver {
 
     /// Returns an error message that says why a result could not be saved and where it is kept. If
     /// only the master has the result, also adds the task to `unsaved`.
-    fn note_unsaved(&self, result: &UnplacedResult, fallback_dir: Option<&Option<PathBuf>>) -> String {
+    fn note_unsaved(
+        &self,
+        result: &UnplacedResult,
+        fallback_dir: Option<&Option<PathBuf>>,
+    ) -> String {
         let cause = format!("{}: {}", result.path.display(), result.error);
         match fallback_dir {
             Some(Some(dir)) => format!("{cause}; the result is kept in {}", dir.display()),
@@ -103,12 +107,15 @@ impl OutcomeReceiver {
         let mut ended_tasks = Vec::with_capacity(outcomes.len());
         for ((outcome, record), streams) in outcomes.iter().zip(records).zip(streams) {
             let mut files = match &outcome.kind {
-                OutcomeKind::Ran { ran: run_result, .. } => list_files(run_result, &declared_outputs[&outcome.task], streams),
+                OutcomeKind::Ran {
+                    ran: run_result, ..
+                } => list_files(run_result, &declared_outputs[&outcome.task], streams),
                 OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => DownloadedFiles::default(),
             };
             self.unsaved().remove(&outcome.task);
             if let Some(results) = write_failures.get(&outcome.task) {
-                files.error = Some(self.note_unsaved(&results[0], fallback_dirs.get(&outcome.task)));
+                files.error =
+                    Some(self.note_unsaved(&results[0], fallback_dirs.get(&outcome.task)));
             }
             // Detach the streams from the queue's directory, because the application may read them
             // after it has been removed.
@@ -129,7 +136,11 @@ impl OutcomeReceiver {
                 )));
             }
             let overwrite_warning = self.note_written(&task);
-            let warnings = [task.warning.take(), client.take_restore_warning(), overwrite_warning];
+            let warnings = [
+                task.warning.take(),
+                client.take_restore_warning(),
+                overwrite_warning,
+            ];
             task.warning = warnings
                 .into_iter()
                 .flatten()
@@ -145,9 +156,15 @@ impl OutcomeReceiver {
     /// Records a task's output paths. Returns a warning if the task overwrote the output of a
     /// concurrent task.
     fn note_written(&self, task: &EndedTask) -> Option<String> {
-        let mut last_writers = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut warned_paths = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        if last_writers.len() > WRITTEN_MAX {
+        let mut last_writers = self
+            .last_writers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let mut warned_paths = self
+            .warned_paths
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if last_writers.len() > LAST_WRITERS_MAX {
             warned_paths.clear();
             last_writers.clear();
         }
@@ -158,9 +175,10 @@ impl OutcomeReceiver {
             .iter()
             .filter_map(|output| output.path.as_ref())
         {
-            let previous_writer = last_writers.insert(path.clone(), (record.number, record.finished_ms));
-            if let Some((previous_writer, _)) =
-                previous_writer.filter(|writer| writer.0 != record.number && writer.1 > record.submitted_ms)
+            let previous_writer =
+                last_writers.insert(path.clone(), (record.number, record.finished_ms));
+            if let Some((previous_writer, _)) = previous_writer
+                .filter(|writer| writer.0 != record.number && writer.1 > record.submitted_ms)
                 && warned_paths.insert(path.clone())
             {
                 warning.get_or_insert_with(|| {
@@ -194,7 +212,10 @@ fn list_files(
         stderr: streams.stderr,
         ..DownloadedFiles::default()
     };
-    if declared_outputs.iter().any(|destination| destination.path.is_none()) {
+    if declared_outputs
+        .iter()
+        .any(|destination| destination.path.is_none())
+    {
         files.site_layout = site_layout(run_result);
     }
     let mut is_returned = vec![false; declared_outputs.len()];
@@ -230,8 +251,11 @@ fn list_files(
         }));
     if streams.packed_entries.is_empty() {
         let missing = declared_outputs.iter().zip(is_returned);
-        let missing = missing.filter(|(destination, is_returned)| destination.required && !is_returned);
-        files.missing = missing.map(|(destination, _)| destination.name.clone()).collect();
+        let missing =
+            missing.filter(|(destination, is_returned)| destination.required && !is_returned);
+        files.missing = missing
+            .map(|(destination, _)| destination.name.clone())
+            .collect();
     }
     files
 }
@@ -244,7 +268,7 @@ impl DownloadedFiles {
 }
 
 /// Maximum number of paths whose last writer is remembered.
-const WRITTEN_MAX: usize = 100_000;
+const LAST_WRITERS_MAX: usize = 100_000;
 
 /// See [`DownloadedFiles::site_layout`].
 fn site_layout(run_result: &RunResult) -> Vec<String> {
@@ -252,7 +276,10 @@ fn site_layout(run_result: &RunResult) -> Vec<String> {
         .outputs
         .iter()
         .filter(|output| output.location.is_at_site() && output.executable);
-    let archives = run_result.outputs.iter().filter(|output| output.is_archive());
+    let archives = run_result
+        .outputs
+        .iter()
+        .filter(|output| output.is_archive());
     executables
         .map(|program| program.name.to_string())
         .chain(archives.map(|archive| archive.file.reference()))

@@ -215,7 +215,7 @@ impl QueueHandle {
     pub fn share_template(&self, template: Template) -> Result<Arc<Template>, CallError> {
         self.check_process()?;
         check_template(&template)?;
-        Ok(self.find_equal(&Arc::new(template)))
+        Ok(self.intern_template(&Arc::new(template)))
     }
 
     /// Rejects a task that excludes all workers of a private queue.
@@ -229,7 +229,7 @@ impl QueueHandle {
     }
 
     /// Returns the interned template that equals `template`, adding it if there is none.
-    fn find_equal(&self, template: &Arc<Template>) -> Arc<Template> {
+    fn intern_template(&self, template: &Arc<Template>) -> Arc<Template> {
         let mut interned = self
             .templates
             .lock()
@@ -273,7 +273,7 @@ impl QueueHandle {
             let private_template = Arc::make_mut(&mut template);
             (private_template.features, private_template.counted) = Default::default();
         }
-        let mut task = self.prepare(number, &self.find_equal(&template), task)?;
+        let mut task = self.prepare(number, &self.intern_template(&template), task)?;
         if let Err(error) = super::site_data::add_destinations(self, options.options(), &mut task) {
             self.discard(task);
             return Err(error);

@@ -13,7 +13,7 @@ use muster_store::content::{hash_open_file, seal};
 use muster_store::{DiskHashCache, HashCache, Stamp};
 use muster_transport::clock::wall_ms;
 
-use super::packed_directories::{KnownArchive, PackedDirectories, stamp_of};
+use super::packed_directories::{CachedArchive, PackedDirectories, stamp_of};
 use crate::connect::client::{buffer_name, is_buffer};
 use crate::describe::ensemble::directory_files::{
     ArchiveEntry, DirectoryFiles, attributes_of, list_directory,
@@ -135,7 +135,7 @@ impl QueueInputs {
                 Some(cached) => self.share_archive(cached.file).file,
                 None => self.add_archive(entries)?.file,
             };
-            archives.push(KnownArchive { stamp, file });
+            archives.push(CachedArchive { stamp, file });
             io::Result::Ok(())
         });
         if pack_result.is_ok() {
@@ -160,7 +160,7 @@ impl QueueInputs {
         write_archive(entries, archive.reopen()?)?;
         Ok(QueueInput {
             kind: InputKind::Archive,
-            ..self.add_written(archive)?
+            ..self.add_temp_file(archive)?
         })
     }
 
@@ -208,10 +208,10 @@ impl QueueInputs {
     pub fn add_piece(&mut self, path: &Path, first: u64, last: u64) -> io::Result<QueueInput> {
         let mut copy = tempfile::NamedTempFile::new_in(&self.dir)?;
         copy_piece(path, first, last, copy.as_file_mut())?;
-        self.add_written(copy)
+        self.add_temp_file(copy)
     }
 
-    fn add_written(&mut self, copy: tempfile::NamedTempFile) -> io::Result<QueueInput> {
+    fn add_temp_file(&mut self, copy: tempfile::NamedTempFile) -> io::Result<QueueInput> {
         let mut hasher = blake3::Hasher::new();
         hasher.update_reader(copy.reopen()?)?;
         let (digest, bytes) = (Digest(*hasher.finalize().as_bytes()), hasher.count());

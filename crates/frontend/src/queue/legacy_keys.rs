@@ -35,7 +35,7 @@ struct KeyedSubmit {
 
 /// How a keyed task relates to an earlier task with the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Earlier {
+pub(super) enum EarlierTask {
     /// No earlier task has the key.
     None,
     /// The earlier task is reused.
@@ -52,9 +52,9 @@ impl LegacyKeys {
         &mut self,
         client: &Client,
         task: &PendingTask,
-    ) -> Result<Earlier, ClientError> {
+    ) -> Result<EarlierTask, ClientError> {
         let Some(digest) = digest_of(task) else {
-            return Ok(Earlier::None);
+            return Ok(EarlierTask::None);
         };
         let submit = match self.submits.entry(submit_key(&task.template)) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -63,8 +63,9 @@ impl LegacyKeys {
                 new.insert(submit)
             }
         };
-        let Some((earlier_digest, id, state)) = submit.earlier.remove(&(digest >> OPTION_BITS)) else {
-            return Ok(Earlier::None);
+        let Some((earlier_digest, id, state)) = submit.earlier.remove(&(digest >> OPTION_BITS))
+        else {
+            return Ok(EarlierTask::None);
         };
         // The earlier task is stale if a predecessor has a higher id, because that predecessor was
         // resubmitted after it.
@@ -75,9 +76,9 @@ impl LegacyKeys {
             .all(|dependency| dependency.last < id);
         let is_usable = [KnownState::Open, KnownState::Done].contains(&state);
         Ok(if is_current && is_usable && earlier_digest == digest {
-            Earlier::Continued(id)
+            EarlierTask::Continued(id)
         } else {
-            Earlier::Replaced(id)
+            EarlierTask::Replaced(id)
         })
     }
 
@@ -125,8 +126,9 @@ impl KeyedSubmit {
         for run in &runs {
             for (task, row) in tasks_of(run.range()).zip(run.row..) {
                 let task_state = states.get(states.partition_point(|state| state.range.1 < task));
-                let uncollected =
-                    task_state.filter(|task_state| task_state.is_undelivered || task_state.state == KnownState::Open);
+                let uncollected = task_state.filter(|task_state| {
+                    task_state.is_undelivered || task_state.state == KnownState::Open
+                });
                 match (digests.get(&row), uncollected) {
                     (Some(digest), Some(task_state)) => {
                         earlier.extend([(digest >> OPTION_BITS, (*digest, task, task_state.state))])

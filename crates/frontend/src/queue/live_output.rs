@@ -57,7 +57,7 @@ pub struct LiveOutputReader {
     /// number.
     running: BTreeMap<u64, Vec<OutputProgress>>,
     /// The last task that was polled, after which the next round continues.
-    last_asked: u64,
+    last_polled: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -81,9 +81,9 @@ impl LiveOutputReader {
     ) -> Result<(), ClientError> {
         let mut running = std::mem::take(&mut self.running);
         let running_numbers: Vec<u64> = running.keys().copied().collect();
-        let tasks = state.watched_tasks(&running_numbers, self.last_asked);
-        self.last_asked = tasks.last().map_or(0, |task| task.number);
-        for group in tasks.chunks(READS_AT_ONCE) {
+        let tasks = state.watched_tasks(&running_numbers, self.last_polled);
+        self.last_polled = tasks.last().map_or(0, |task| task.number);
+        for group in tasks.chunks(CONCURRENT_READS) {
             let reads = group.iter().map(|task| {
                 let progress = running.remove(&task.number).unwrap_or_default();
                 read_task(client, state, task, progress)
@@ -108,7 +108,7 @@ async fn read_task(
     mut progress: Vec<OutputProgress>,
 ) -> Result<Vec<OutputProgress>, ClientError> {
     for (index, output) in task.outputs.iter().enumerate() {
-        for _ in 0..CHUNKS_PER_TURN {
+        for _ in 0..CHUNKS_PER_ROUND {
             let received = progress.get(index).copied().unwrap_or_default();
             let source = output.source.clone();
             let chunk = match client.read_output(task.id, source, received.bytes).await? {
@@ -126,7 +126,7 @@ async fn read_task(
                 return Ok(Vec::new());
             }
             progress.resize(task.outputs.len(), OutputProgress::default());
-            if !progress[index].receive(&chunk, |chunk| output.pass(state, task.number, chunk)) {
+            if !progress[index].receive(&chunk, |chunk| output.forward(state, task.number, chunk)) {
                 break;
             }
         }
@@ -162,7 +162,7 @@ impl OutputProgress {
 }
 
 impl WatchedOutput {
-    fn pass(&self, state: &QueueState, number: u64, chunk: &OutputChunk) -> io::Result<()> {
+    fn forward(&self, state: &QueueState, number: u64, chunk: &OutputChunk) -> io::Result<()> {
         match &self.receiver {
             OutputReceiver::File(path) => write_chunk(path, chunk),
             OutputReceiver::Program => state.add_written(WrittenPart {
@@ -212,6 +212,6 @@ async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output>
 }
 
 /// How many tasks are read concurrently, to hide the round-trip time to a distant master.
-const READS_AT_ONCE: usize = 32;
+const CONCURRENT_READS: usize = 32;
 /// Maximum number of chunks read from one output per round.
-const CHUNKS_PER_TURN: usize = 16;
+const CHUNKS_PER_ROUND: usize = 16;

@@ -11,7 +11,7 @@ use muster_proto::outcome::Outcome;
 use muster_proto::submit::OutputDir;
 use muster_proto::{Span, TaskId};
 
-use super::notes::tell;
+use super::notes::print_message;
 use super::outcome::{EndedTask, ReturnedOutput};
 use crate::receive::download::TaskStreams;
 use crate::receive::result_places::{ResultPlaces, UnplacedResult};
@@ -69,7 +69,7 @@ impl MapRows {
         });
         for (run, tasks) in group_by_run(rows) {
             if let Err(error) = run.add_submitted(client, &tasks) {
-                tell(&format!(
+                print_message(&format!(
                     "warning: tasks are missing in the record of run {}: {error}",
                     run.number
                 ));
@@ -104,7 +104,7 @@ impl MapRows {
         for (run, results) in group_by_run(rows) {
             match run.add_results(client, results).await {
                 Ok(run_fallback_dirs) => fallback_dirs.extend(run_fallback_dirs),
-                Err(error) => tell(&format!("warning: {error}")),
+                Err(error) => print_message(&format!("warning: {error}")),
             }
         }
         fallback_dirs
@@ -140,7 +140,8 @@ impl EndedTask {
             ..EndedTask::default()
         };
         (task.record.number, task.record.finished_ms) = (number, entry.delivered_ms);
-        (task.usage.wall, task.usage.cpu) = (Span(entry.wall_ms * 1_000), Span(entry.cpu_ms * 1_000));
+        (task.usage.wall, task.usage.cpu) =
+            (Span(entry.wall_ms * 1_000), Span(entry.cpu_ms * 1_000));
         task.usage.rss_bytes_max = entry.memory_bytes;
         let files = &mut task.downloaded;
         if let Some(location) = &entry.streams {

@@ -139,7 +139,8 @@ pub fn default_template() -> Template {
 /// Splits `line` into arguments if it needs no shell, that is, if it starts with an absolute path
 /// and has no shell metacharacters.
 pub fn plain_words(line: &str) -> Option<Vec<String>> {
-    let is_plain = |character: char| character.is_alphanumeric() || " _./:=,+@%-".contains(character);
+    let is_plain =
+        |character: char| character.is_alphanumeric() || " _./:=,+@%-".contains(character);
     (line.starts_with('/') && line.chars().all(is_plain))
         .then(|| line.split_whitespace().map(str::to_owned).collect())
 }
@@ -166,8 +167,9 @@ pub fn cores_milli(cores: f64) -> Result<u32, CallError> {
 /// # Errors
 /// Fails if the name is invalid.
 pub fn parse_name(text: &str) -> Result<RelPath, CallError> {
-    parse_sandbox_path(text)
-        .map_err(|error| CallError::invalid(format!("{text:?} cannot be a name in a sandbox: {error}")))
+    parse_sandbox_path(text).map_err(|error| {
+        CallError::invalid(format!("{text:?} cannot be a name in a sandbox: {error}"))
+    })
 }
 
 /// Parses a command line.

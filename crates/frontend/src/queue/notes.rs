@@ -29,8 +29,8 @@ struct Notes {
     open: HashMap<u64, OpenTask>,
     /// The environment of the last task, which the next task usually shares.
     environment: Arc<ExpectedEnvironment>,
-    has_named_discarded: bool,
-    has_named_environment: bool,
+    has_warned_of_discarded: bool,
+    has_warned_of_environment: bool,
     /// The failures since the last summary, and their count.
     failures: (FailureReports, u64),
     summaries: usize,
@@ -131,23 +131,23 @@ impl QueueNotes {
         let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
             return;
         };
-        if !notes.has_named_discarded
+        if !notes.has_warned_of_discarded
             && let Some(warning) =
                 warn_of_discarded(ran, notes.syntax, task.returns_whole_directory, &[])
         {
-            notes.has_named_discarded = true;
+            notes.has_warned_of_discarded = true;
             let hint = if task.command.is_none() {
                 " in with_files()"
             } else {
                 ""
             };
-            tell(&format!("warning: {warning}{hint}"));
+            print_message(&format!("warning: {warning}{hint}"));
         }
-        if !notes.has_named_environment
+        if !notes.has_warned_of_environment
             && let Some(warning) = task.environment.compare(ran, notes.syntax)
         {
-            notes.has_named_environment = true;
-            tell(&format!("warning: {warning}"));
+            notes.has_warned_of_environment = true;
+            print_message(&format!("warning: {warning}"));
         }
     }
 
@@ -158,7 +158,7 @@ impl QueueNotes {
         if notes.failures.1 > 0 && (is_closing || notes.summaries < SUMMARIES_MAX) {
             let (reports, count) = std::mem::take(&mut notes.failures);
             notes.summaries += 1;
-            tell(&format!(
+            print_message(&format!(
                 "{} failed:\n{}",
                 counted(count, "task"),
                 reports.describe().trim_end()
@@ -172,7 +172,7 @@ impl QueueNotes {
 }
 
 /// Prints a message to standard error, ignoring write errors.
-pub(super) fn tell(message: &str) {
+pub(super) fn print_message(message: &str) {
     // On a terminal, erase any progress line first.
     let clear_line = if io::stderr().is_terminal() {
         "\r\x1b[K"

@@ -129,7 +129,13 @@ impl MasterSettings {
             ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
             // Skip the catalog if the master had to fall back to this host's local keys, which the
             // catalog does not accept.
-            _ if self.keys.as_deref().is_some_and(|configured_keys| configured_keys != keys) => Vec::new(),
+            _ if self
+                .keys
+                .as_deref()
+                .is_some_and(|configured_keys| configured_keys != keys) =>
+            {
+                Vec::new()
+            }
             (replicas, _) => replicas.to_vec(),
         };
         let mut master = Err(CallError::invalid(

@@ -19,18 +19,18 @@ use crate::describe::ensemble::directory_files::ArchiveEntry;
 #[derive(Debug, Default)]
 pub(super) struct PackedDirectories {
     /// The cached directories, least recently used first.
-    known: VecDeque<KnownDirectory>,
+    directories: VecDeque<CachedDirectory>,
 }
 
 #[derive(Debug)]
-struct KnownDirectory {
+struct CachedDirectory {
     path: PathBuf,
-    archives: Vec<KnownArchive>,
+    archives: Vec<CachedArchive>,
 }
 
 /// An archive, with a digest of its entries' metadata from before it was written.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KnownArchive {
+pub(super) struct CachedArchive {
     /// `None` if an entry had only just changed, because another write in the same clock tick would
     /// go unnoticed.
     pub stamp: Option<blake3::Hash>,
@@ -39,12 +39,12 @@ pub(super) struct KnownArchive {
 
 impl PackedDirectories {
     /// Removes a directory, and returns its archives.
-    pub fn take(&mut self, path: &Path) -> Vec<KnownArchive> {
+    pub fn take(&mut self, path: &Path) -> Vec<CachedArchive> {
         let index = self
-            .known
+            .directories
             .iter()
             .rposition(|directory| directory.path == path);
-        let cached = index.and_then(|index| self.known.remove(index));
+        let cached = index.and_then(|index| self.directories.remove(index));
         cached
             .map(|directory| directory.archives)
             .unwrap_or_default()
@@ -52,23 +52,27 @@ impl PackedDirectories {
 
     /// Adds a directory. Returns the archives of the earlier directories that are evicted as a
     /// result.
-    pub fn insert(&mut self, path: &Path, archives: Vec<KnownArchive>) -> Vec<KnownArchive> {
+    pub fn insert(&mut self, path: &Path, archives: Vec<CachedArchive>) -> Vec<CachedArchive> {
         let mut evicted = Vec::new();
-        while self.known.len() >= DIRECTORIES_MAX || self.bytes() > EARLIER_BYTES_MAX {
+        while self.directories.len() >= DIRECTORIES_MAX || self.bytes() > CACHED_BYTES_MAX {
             evicted.extend(
-                self.known
+                self.directories
                     .pop_front()
                     .into_iter()
                     .flat_map(|directory| directory.archives),
             );
         }
         let path = path.to_owned();
-        self.known.push_back(KnownDirectory { path, archives });
+        self.directories
+            .push_back(CachedDirectory { path, archives });
         evicted
     }
 
     fn bytes(&self) -> u64 {
-        let archives = self.known.iter().flat_map(|directory| &directory.archives);
+        let archives = self
+            .directories
+            .iter()
+            .flat_map(|directory| &directory.archives);
         archives.map(|archive| archive.file.bytes).sum()
     }
 }
@@ -86,7 +90,8 @@ pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Ha
             continue;
         };
         let metadata = fs::metadata(path)?;
-        let changed_ns = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
+        let changed_ns =
+            i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
         if changed_ns > settled_ns {
             return Ok(None);
         }
@@ -104,4 +109,4 @@ pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Ha
 /// Maximum number of cached directories.
 const DIRECTORIES_MAX: usize = 64;
 /// The maximum total size of the archives, not counting the most recent directory.
-const EARLIER_BYTES_MAX: u64 = 1 << 30;
+const CACHED_BYTES_MAX: u64 = 1 << 30;

@@ -21,12 +21,12 @@ use muster_proto::wire::{ExplainSubject, KnownState, ReleaseKeys, TaskGroup};
 use muster_proto::{Digest, TaskId};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::awaited::awaited_by;
-use super::batches::{Templates, has_same_template, into_batches, unique_files};
+use super::awaited::dependency_numbers;
+use super::batches::{TemplatesPerRequest, has_same_template, into_batches, unique_files};
 use super::ended_tasks::OutcomeReceiver;
-use super::legacy_keys::{Earlier, LegacyKeys};
+use super::legacy_keys::{EarlierTask, LegacyKeys};
 use super::live_output::LiveOutputReader;
-use super::notes::tell;
+use super::notes::print_message;
 use super::submission_log::SubmissionLog;
 use super::task_keys::{TaskKeys, in_keyed_submit, work_key};
 use super::unsent_tasks::{UnsentTasks, WhenFull};
@@ -58,7 +58,7 @@ pub(super) struct QueueSession<'a> {
 
 /// The state that is carried from one submit to the next.
 #[derive(Default)]
-pub(super) struct SubmitPosition {
+pub(super) struct SubmitProgress {
     pub(super) log: SubmissionLog,
     /// The id that the next task will get, for the submission log. Valid only if the queue has its
     /// own master.
@@ -97,13 +97,13 @@ impl QueueSession<'_> {
     }
 
     /// Serves the queue until it is closed.
-    pub(super) async fn run(self, mut position: SubmitPosition) -> Result<(), QueueError> {
+    pub(super) async fn run(self, mut position: SubmitProgress) -> Result<(), QueueError> {
         let result = tokio::select! {
             result = self.handle_requests(&mut position) => result,
             result = self.receive_outcomes() => result,
             result = self.acknowledge_outcomes() => result,
             result = self.read_live_output() => result,
-            never = self.report_obstacles() => match never {},
+            never = self.report_blocked_tasks() => match never {},
         };
         self.state.notes.summarize(true);
         result?;
@@ -127,7 +127,7 @@ impl QueueSession<'_> {
     }
 
     /// Handles the application's requests until it closes the queue.
-    async fn handle_requests(&self, position: &mut SubmitPosition) -> Result<(), QueueError> {
+    async fn handle_requests(&self, position: &mut SubmitProgress) -> Result<(), QueueError> {
         let (mut cancelled, mut next_group) = (BTreeSet::new(), interval(GROUP_POLL_INTERVAL));
         next_group.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -170,7 +170,9 @@ impl QueueSession<'_> {
                         reply.send(self.client.find_data(place).await?).ok();
                     }
                     QueueRequest::CheckDestinations(destinations, reply) => {
-                        reply.send(self.client.check_destinations(&destinations).await).ok();
+                        reply
+                            .send(self.client.check_destinations(&destinations).await)
+                            .ok();
                     }
                     QueueRequest::Status(reply) => {
                         self.submit(position, WhenFull::Wait).await?;
@@ -272,33 +274,36 @@ impl QueueSession<'_> {
     /// Submits the unsent tasks, each after its predecessors.
     async fn submit(
         &self,
-        position: &mut SubmitPosition,
+        position: &mut SubmitProgress,
         when_full: WhenFull,
     ) -> Result<(), QueueError> {
         if when_full == WhenFull::Fail {
             let waiting = position.unsent.take_waiting(usize::MAX);
-            self.submit_part(waiting, position, when_full).await?;
+            self.submit_independent_tasks(waiting, position, when_full)
+                .await?;
         }
         loop {
-            let ready_tasks = self.check_next_part(position).await?;
+            let ready_tasks = self.take_ready_tasks(position).await?;
             if ready_tasks.is_empty() {
                 return Ok(());
             }
-            self.submit_part(ready_tasks, position, when_full).await?;
+            self.submit_independent_tasks(ready_tasks, position, when_full)
+                .await?;
         }
     }
 
     /// Resolves the dependencies and keys of queued tasks, stopping at the first task with an
     /// unsent predecessor. Returns the tasks that must be sent to the master.
-    async fn check_next_part(
+    async fn take_ready_tasks(
         &self,
-        position: &mut SubmitPosition,
+        position: &mut SubmitProgress,
     ) -> Result<Vec<PendingTask>, QueueError> {
-        let (mut ready_tasks, mut numbers, mut replaced) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let (mut ready_tasks, mut numbers, mut replaced) =
+            (Vec::new(), BTreeSet::new(), Vec::new());
         while let Some(mut task) = position.unsent.unchecked.pop_front() {
             let is_unsent =
                 |number| numbers.contains(&number) || position.unsent.waiting.contains_key(&number);
-            if awaited_by(&task.body).any(is_unsent) {
+            if dependency_numbers(&task.body).any(is_unsent) {
                 position.unsent.unchecked.push_front(task);
                 break;
             }
@@ -316,7 +321,7 @@ impl QueueSession<'_> {
                 .filter(|_| self.client.supports_task_keys())
                 .and_then(|signer| self.state.map_rows.output_dir(task.number, signer));
             let earlier = match self.state.map_rows.adopted_task(task.number) {
-                Some(id) => Earlier::Continued(id),
+                Some(id) => EarlierTask::Continued(id),
                 None => {
                     position
                         .legacy_keys
@@ -325,13 +330,13 @@ impl QueueSession<'_> {
                 }
             };
             match earlier {
-                Earlier::Continued(id) if self.state.continue_earlier(task.number, id) => {
+                EarlierTask::Continued(id) if self.state.continue_earlier(task.number, id) => {
                     self.client.rely_on(&[(id, id)].into_iter().collect());
                     self.release_buffers(task.buffers);
                     continue;
                 }
-                Earlier::Replaced(id) => replaced.push(id),
-                Earlier::Continued(_) | Earlier::None => {}
+                EarlierTask::Replaced(id) => replaced.push(id),
+                EarlierTask::Continued(_) | EarlierTask::None => {}
             }
             numbers.insert(task.number);
             ready_tasks.push(task);
@@ -342,7 +347,7 @@ impl QueueSession<'_> {
 
     /// Submits the next group of the tasks that wait for disk space at the master, if the previous
     /// group has finished.
-    async fn submit_next_group(&self, position: &mut SubmitPosition) -> Result<(), QueueError> {
+    async fn submit_next_group(&self, position: &mut SubmitProgress) -> Result<(), QueueError> {
         let unsent = &mut position.unsent;
         unsent.awaited = self.find_open(&unsent.awaited).await?;
         if !unsent.awaited.is_empty() {
@@ -371,12 +376,13 @@ impl QueueSession<'_> {
                 unsent.awaited = with_inputs;
                 return Ok(());
             }
-            // Take just the refused task, which `submit_part` then fails.
+            // Take just the refused task, which `submit_independent_tasks` then fails.
             GroupUpload::FirstRefused(_) => 1,
         };
         let group = unsent.take_waiting(count);
         let numbers = Vec::from_iter(group.iter().map(|task| task.number));
-        self.submit_part(group, position, WhenFull::Fail).await?;
+        self.submit_independent_tasks(group, position, WhenFull::Fail)
+            .await?;
         if position.unsent.waiting.is_empty() {
             // Reset the grouping, because the disk may have been full only temporarily.
             position.unsent.groups = InputGroups::default();
@@ -420,16 +426,16 @@ impl QueueSession<'_> {
     }
 
     /// Submits tasks that do not depend on each other.
-    async fn submit_part(
+    async fn submit_independent_tasks(
         &self,
         tasks: Vec<PendingTask>,
-        position: &mut SubmitPosition,
+        position: &mut SubmitProgress,
         when_full: WhenFull,
     ) -> Result<(), QueueError> {
         let templates = if self.client.supports_task_keys() {
-            Templates::Several
+            TemplatesPerRequest::Several
         } else {
-            Templates::One
+            TemplatesPerRequest::One
         };
         for mut batch in into_batches(tasks, templates) {
             let upload_errors = self.send_files(&batch).await?;
@@ -463,7 +469,7 @@ impl QueueSession<'_> {
     ) -> Result<Vec<TaskRange>, ClientError> {
         let bodies = |tasks: &[PendingTask]| tasks.iter().map(|task| task.body.clone()).collect();
         if !self.client.supports_task_keys() {
-            let without_keys = || (self.client.in_own_submit(&batch[0].template), Vec::new());
+            let without_keys = || (self.client.with_submit_key(&batch[0].template), Vec::new());
             let (template, rows) = legacy_keys.rows_of(batch).unwrap_or_else(without_keys);
             let tasks = NewTasks {
                 bodies: bodies(batch),
@@ -476,13 +482,14 @@ impl QueueSession<'_> {
             .signer
             .as_ref()
             .and_then(|signer| Some((signer, std::env::current_dir().ok()?)));
-        let origin = current_dir.map(|(signer, current_dir)| signer.output_dir(&current_dir, String::new()));
+        let origin =
+            current_dir.map(|(signer, current_dir)| signer.output_dir(&current_dir, String::new()));
         let groups = batch.chunk_by(has_same_template).map(|tasks| TaskGroup {
             template: Arc::new(Template {
                 output_dir: origin.clone(),
                 ..match tasks[0].key {
                     Some(_) => in_keyed_submit(&tasks[0].template),
-                    None => self.client.in_own_submit(&tasks[0].template),
+                    None => self.client.with_submit_key(&tasks[0].template),
                 }
             }),
             tasks: bodies(tasks),
@@ -494,7 +501,7 @@ impl QueueSession<'_> {
     async fn submit_batch(
         &self,
         batch: &[PendingTask],
-        position: &mut SubmitPosition,
+        position: &mut SubmitProgress,
     ) -> Result<(), QueueError> {
         position.log.announce(position.next_task, batch)?;
         let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
@@ -632,12 +639,12 @@ impl QueueSession<'_> {
     }
 
     /// Prints why tasks cannot start, as the CLI does.
-    async fn report_obstacles(&self) -> std::convert::Infallible {
+    async fn report_blocked_tasks(&self) -> std::convert::Infallible {
         let is_waiting = || self.state.has_open_tasks() && !self.state.notes.is_silent();
         let name = |task| Some(format!("task {}", self.state.number_of(task)?));
         tokio::select! {
-            never = watch_blocked(&self.client, &is_waiting, &name, tell) => never,
-            never = watch_problems(&self.client, &is_waiting, tell) => never,
+            never = watch_blocked(&self.client, &is_waiting, &name, print_message) => never,
+            never = watch_problems(&self.client, &is_waiting, print_message) => never,
         }
     }
 

@@ -14,7 +14,7 @@ use crate::connect::client::task_limits::check_limits;
 use crate::describe::task_options::{TaskOptions, parse_destinations};
 
 /// Parses `path` as a path in site storage, unless a local file has that name.
-pub(super) fn place_of(path: &str) -> Option<DataPlace> {
+pub(super) fn parse_site_path(path: &str) -> Option<DataPlace> {
     DataPlace::parse_input(path).filter(|_| !Path::new(path).exists())
 }
 
@@ -22,7 +22,7 @@ pub(super) fn place_of(path: &str) -> Option<DataPlace> {
 pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(), CallError> {
     for input in &mut task.inputs {
         if let InputSource::Path(path) = &mut input.source
-            && let Some(site_path) = path.to_str().and_then(place_of)
+            && let Some(site_path) = path.to_str().and_then(parse_site_path)
         {
             let lookup = find_site_input(&site_path, |site_path| {
                 queue.request(|reply| QueueRequest::FindData(site_path, reply))
@@ -58,6 +58,7 @@ pub(super) fn add_destinations(
     task.body.destinations = destinations.clone().into();
     check_limits(&task.template, &task.body)
         .map_err(|error| CallError::invalid(error.to_string()))?;
-    let check_result = queue.request(|reply| QueueRequest::CheckDestinations(destinations, reply))?;
+    let check_result =
+        queue.request(|reply| QueueRequest::CheckDestinations(destinations, reply))?;
     check_result.map_err(|error| CallError::invalid(error.to_string()))
 }

@@ -26,7 +26,7 @@ use muster_transport::clock::wall_ms;
 use tokio::sync::Notify;
 
 use super::QueueError;
-use super::awaited::AwaitedTasks;
+use super::awaited::TaskIdMap;
 use super::live_output::{WatchedOutput, WatchedTask, WrittenPart};
 use super::outcome::{EndedTask, QueueTaskRecord};
 use super::submission_log::LoggedSubmission;
@@ -132,7 +132,7 @@ struct StateFields {
     /// Outputs to follow while their tasks run, by task number.
     watched: BTreeMap<u64, Vec<WatchedOutput>>,
     /// Live output that the application has not taken yet.
-    written: Vec<WrittenPart>,
+    live_output: Vec<WrittenPart>,
     ready: VecDeque<EndedTask>,
     /// Open tasks whose outcomes go to a channel instead of `ready`.
     redirected: BTreeMap<u64, Sender<EndedTask>>,
@@ -153,7 +153,7 @@ struct StateFields {
     /// The tasks whose results the application has taken, and whose keys are released on close.
     /// `None` if all keys are to be kept.
     taken: Option<TaskSet>,
-    awaited: AwaitedTasks,
+    id_map: TaskIdMap,
     /// The task numbers that got ids since the list was last taken. `None` if no caller collects
     /// them.
     new_ids: Option<Vec<(u64, TaskIdentity)>>,
@@ -170,7 +170,7 @@ impl Default for StateFields {
             tasks: BTreeMap::new(),
             numbers: BTreeMap::new(),
             watched: BTreeMap::new(),
-            written: Vec::new(),
+            live_output: Vec::new(),
             ready: VecDeque::new(),
             redirected: BTreeMap::new(),
             redirected_count: 0,
@@ -182,7 +182,7 @@ impl Default for StateFields {
             earlier: BTreeMap::new(),
             dormant: BTreeMap::new(),
             taken: Some(TaskSet::default()),
-            awaited: AwaitedTasks::default(),
+            id_map: TaskIdMap::default(),
             new_ids: None,
             unwatched: Vec::new(),
             wakers: Vec::new(),
@@ -239,7 +239,7 @@ impl QueueState {
         let mut state = self.lock();
         state.last_number = last_earlier.0;
         state.last_earlier = last_earlier;
-        state.awaited = AwaitedTasks::with_earlier(last_earlier);
+        state.id_map = TaskIdMap::with_earlier(last_earlier);
         let (dormant, unkeyed) = pending.into_iter().partition(|(_, entry)| entry.has_key);
         state.dormant = dormant;
         state.await_earlier(unkeyed);
@@ -333,7 +333,7 @@ impl QueueState {
             state.tasks.insert(number, open_task);
             state.numbers.insert(task, number);
             state.unwatched.push((task, task));
-            state.awaited.register(number, task);
+            state.id_map.register(number, task);
         }
         drop(state);
         self.tasks_registered.notify_one();
@@ -351,7 +351,7 @@ impl QueueState {
             return false;
         }
         state.numbers.insert(task, number);
-        state.awaited.register(number, task);
+        state.id_map.register(number, task);
         if let Some(open_task) = state.tasks.get_mut(&number) {
             open_task.task = Some(task);
         }
@@ -391,7 +391,7 @@ impl QueueState {
             state.numbers.insert(task, *number);
             // If the task's key matched an earlier task, stop tracking that task separately.
             state.earlier_untaken -= u64::from(state.earlier.remove(&task).is_some());
-            state.awaited.register(*number, task);
+            state.id_map.register(*number, task);
             if let Some(open_task) = state.tasks.get_mut(number) {
                 open_task.task = Some(task);
             }
@@ -444,7 +444,7 @@ impl QueueState {
     /// first number that has no id.
     pub(super) fn resolve_dependencies(&self, number: u64, body: &mut TaskBody) -> Result<(), u64> {
         let mut state = self.lock();
-        state.awaited.resolve(body)?;
+        state.id_map.resolve(body)?;
         if let Some(open_task) = state.tasks.get_mut(&number) {
             let outputs = body
                 .dependencies
@@ -493,7 +493,9 @@ impl QueueState {
         let first: Vec<u64> = waiting_after(0).collect();
         let last_polled = last_polled.max(first.last().copied().unwrap_or_default());
         let numbers_to_poll = running.iter().copied();
-        let numbers_to_poll = numbers_to_poll.chain(first).chain(waiting_after(last_polled));
+        let numbers_to_poll = numbers_to_poll
+            .chain(first)
+            .chain(waiting_after(last_polled));
         let tasks = numbers_to_poll.filter_map(|number| {
             Some(WatchedTask {
                 number,
@@ -510,10 +512,10 @@ impl QueueState {
     /// Fails if the application has not consumed the earlier output.
     pub(super) fn add_written(&self, part: WrittenPart) -> io::Result<()> {
         let mut state = self.lock();
-        if state.written.len() >= WRITTEN_PARTS_MAX {
+        if state.live_output.len() >= WRITTEN_PARTS_MAX {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        state.written.push(part);
+        state.live_output.push(part);
         drop(state);
         self.task_ended.notify_all();
         Ok(())
@@ -521,7 +523,7 @@ impl QueueState {
 
     /// Removes and returns what running tasks have written since the last call.
     pub fn take_written(&self) -> Vec<WrittenPart> {
-        std::mem::take(&mut self.lock().written)
+        std::mem::take(&mut self.lock().live_output)
     }
 
     /// Returns whether any task of this process has no outcome yet.
@@ -610,7 +612,11 @@ impl QueueState {
         if let Some(failure) = &state.failure {
             return Poll::Ready(Err(failure.clone()));
         }
-        if !state.wakers.iter().any(|registered| registered.will_wake(waker)) {
+        if !state
+            .wakers
+            .iter()
+            .any(|registered| registered.will_wake(waker))
+        {
             state.wakers.push(waker.clone());
         }
         Poll::Pending
@@ -648,7 +654,8 @@ impl QueueState {
     /// # Errors
     /// Fails if no task has ended and the connection has failed.
     pub fn wait_for_ended(&self, timeout: Duration) -> Result<bool, QueueFailed> {
-        let has_results = |state: &StateFields| !state.ready.is_empty() || !state.written.is_empty();
+        let has_results =
+            |state: &StateFields| !state.ready.is_empty() || !state.live_output.is_empty();
         let is_waiting = |state: &mut StateFields| !has_results(state) && state.failure.is_none();
         let wait_result = self
             .task_ended
@@ -771,7 +778,7 @@ mod tests {
     use crate::queue::OutputReceiver;
 
     /// Returns a state with submitted tasks whose standard output is watched. Their numbers are their ids.
-    fn watching(count: u64) -> QueueState {
+    fn state_with_watched_tasks(count: u64) -> QueueState {
         let state = QueueState::default();
         for number in 1..=count {
             state.lock().tasks.insert(number, OpenQueueTask::default());
@@ -788,7 +795,7 @@ mod tests {
 
     #[test]
     fn polling_covers_running_tasks_and_rotates_through_waiting_tasks() {
-        let state = watching(1_000);
+        let state = state_with_watched_tasks(1_000);
         let running = [1, 500];
         let poll_after = |last_polled| -> Vec<u64> {
             let tasks = state.watched_tasks(&running, last_polled);
@@ -796,7 +803,9 @@ mod tests {
         };
         let first = poll_after(0);
         assert_eq!(first.len(), running.len() + 2 * WAITING_TASKS_POLLED);
-        let rounds = iter::successors(Some(first), |last| last.last().map(|last| poll_after(*last)));
+        let rounds = iter::successors(Some(first), |last| {
+            last.last().map(|last| poll_after(*last))
+        });
         let rounds: Vec<Vec<u64>> = rounds.take(1_000 / WAITING_TASKS_POLLED + 1).collect();
         assert!(rounds.iter().all(|turn| turn.starts_with(&[1, 500, 2, 3])));
         let mut polled: Vec<u64> = rounds.concat();

@@ -88,7 +88,7 @@ impl TaskInputs {
         });
         let added = added.and_then(|()| {
             archived.iter().try_for_each(|entries| {
-                let (name, archive) = (parse_here(), inputs.add_archive(entries)?);
+                let (name, archive) = (root_path(), inputs.add_archive(entries)?);
                 let (file, kind) = (archive.file, archive.kind);
                 files.push(InputFile { name, file, kind });
                 local_inputs.push(archive);
@@ -140,7 +140,8 @@ fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
             .and_modify(|existing| *existing = None)
             .or_insert(file);
     }
-    let archived = DirectoryFiles::of_many(by_name.into_values().flatten().collect()).archived;
+    let archived =
+        DirectoryFiles::split_by_size(by_name.into_values().flatten().collect()).archived;
     let packed = BTreeSet::from_iter(archived.iter().flatten().map(ArchiveEntry::name));
     inputs.retain(|input| !name_bytes(input).is_some_and(|name| packed.contains(&name[..])));
     archived
@@ -160,7 +161,7 @@ fn local_file(input: &NewInput, name: &[u8]) -> Option<LocalFile> {
     })
 }
 
-fn parse_here() -> RelPath {
+fn root_path() -> RelPath {
     RelPath::new(HERE).expect("the directory itself is a path")
 }
 
@@ -178,7 +179,8 @@ fn add_directory(
             "" => dir_name.clone(),
             relative_name => {
                 let name = format!("{dir_name}/{relative_name}");
-                RelPath::new(&name).map_err(|reason| CallError::invalid(format!("{name:?}: {reason}")))?
+                RelPath::new(&name)
+                    .map_err(|reason| CallError::invalid(format!("{name:?}: {reason}")))?
             }
         };
         let (file, kind) = (input.file, input.kind);

@@ -15,7 +15,7 @@ use muster_proto::{TaskId, tagged};
 use serde::Serialize;
 
 use super::PendingTask;
-use crate::describe::ensemble::is_of_session;
+use crate::describe::ensemble::is_session_variable;
 use crate::describe::task_options::identity_of;
 
 /// The keys of one queue.
@@ -85,8 +85,11 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     // differ between login sessions.
     let variables = template.environment.iter();
     let variables =
-        variables.filter(|(name, _)| template.in_place.is_none() || !is_of_session(name));
-    let directory = template.in_place.as_ref().map(|in_place| &in_place.directory);
+        variables.filter(|(name, _)| template.in_place.is_none() || !is_session_variable(name));
+    let directory = template
+        .in_place
+        .as_ref()
+        .map(|in_place| &in_place.directory);
     let software = task.body.software.as_ref().or(template.software.as_ref());
     let identity = digest(&(
         (&template.command, argv, Vec::from_iter(variables)),

@@ -42,7 +42,8 @@ impl Destinations {
                 (!location.is_at_site()).then(|| (dir.clone(), name.clone()))
             }
             Destinations::Declared(declared_outputs) => split_file_name(
-                &declared_outputs[find_declared(declared_outputs, name.as_str(), location)?].path_of(name.as_str())?,
+                &declared_outputs[find_declared(declared_outputs, name.as_str(), location)?]
+                    .path_of(name.as_str())?,
             ),
         }
     }
@@ -56,7 +57,8 @@ pub(crate) fn find_declared(
 ) -> Option<usize> {
     // A name may be declared twice: kept at the site on success, and downloaded on failure. Prefer
     // the declaration that matches `location`.
-    let candidates = (0..declared_outputs.len()).filter(|index| declared_outputs[*index].covers(name));
+    let candidates =
+        (0..declared_outputs.len()).filter(|index| declared_outputs[*index].covers(name));
     candidates.min_by_key(|index| declared_outputs[*index].path.is_none() != location.is_at_site())
 }
 
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn matches_keep_their_paths_from_the_first_wildcard_on() {
+    fn pattern_matches_keep_the_path_after_the_literal_prefix() {
         for (declared, path, returned, expected) in [
             ("out/*/stats", "/to", "out/a/stats", "/to/a/stats"),
             (

@@ -49,7 +49,7 @@ pub async fn download(
 ) -> Result<Vec<TaskStreams>, ClientError> {
     let mut results: BTreeMap<PathBuf, Vec<ResultFile>> = BTreeMap::new();
     let mut temp_files = Vec::new();
-    for (task, run_result) in outcomes.iter().filter_map(run_of) {
+    for (task, run_result) in outcomes.iter().filter_map(run_result_of) {
         note_lower_limits(places, run_result);
         note_special_files(places, run_result);
         temp_files.extend(temporary_files(task, run_result).into_iter().flatten());
@@ -97,10 +97,18 @@ pub async fn download(
     let mut all_streams = Vec::with_capacity(outcomes.len());
     for outcome in outcomes {
         let mut streams = TaskStreams::default();
-        if let Some((task, run_result)) = run_of(outcome) {
-            let [stdout, stderr, archive_file] = temporary_files(task, run_result).map(with_downloaded_path);
+        if let Some((task, run_result)) = run_result_of(outcome) {
+            let [stdout, stderr, archive_file] =
+                temporary_files(task, run_result).map(with_downloaded_path);
             if let Some((archive_file, path)) = archive_file {
-                streams = unpack(archive_file, path, places, destinations(task), client.durability()).await;
+                streams = unpack(
+                    archive_file,
+                    path,
+                    places,
+                    destinations(task),
+                    client.durability(),
+                )
+                .await;
             }
             streams.stdout = stream_contents(&run_result.stdout, stdout.map(|(_, path)| path));
             streams.stderr = stream_contents(&run_result.stderr, stderr.map(|(_, path)| path));
@@ -113,12 +121,17 @@ pub async fn download(
 
 /// Iterates over the output files that a task wrote, except those packed into its archive.
 pub(crate) fn single_files(run_result: &RunResult) -> impl Iterator<Item = &ReturnedFile> {
-    run_result.outputs.iter().filter(|output| output.is_written_file())
+    run_result
+        .outputs
+        .iter()
+        .filter(|output| output.is_written_file())
 }
 
-fn run_of(outcome: &Outcome) -> Option<(TaskId, &RunResult)> {
+fn run_result_of(outcome: &Outcome) -> Option<(TaskId, &RunResult)> {
     match &outcome.kind {
-        OutcomeKind::Ran { ran: run_result, .. } => Some((outcome.task, run_result)),
+        OutcomeKind::Ran {
+            ran: run_result, ..
+        } => Some((outcome.task, run_result)),
         OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
     }
 }
@@ -138,7 +151,10 @@ fn temporary_files(task: TaskId, run_result: &RunResult) -> [Option<ResultFile>;
     let files = [
         ("stdout", stream_file(&run_result.stdout)),
         ("stderr", stream_file(&run_result.stderr)),
-        ("outputs.tar", archive_file.map(|archive_file| archive_file.file)),
+        (
+            "outputs.tar",
+            archive_file.map(|archive_file| archive_file.file),
+        ),
     ];
     files.map(|(name, file)| {
         let target = DownloadTarget {
@@ -172,7 +188,8 @@ async fn unpack(
 ) -> TaskStreams {
     let (archive, shared_places, task) = (path.clone(), Arc::clone(places), archive_file.task);
     let unpacked =
-        blocking(move || unpack_results(&archive, task, &shared_places, &destinations, durability)).await;
+        blocking(move || unpack_results(&archive, task, &shared_places, &destinations, durability))
+            .await;
     // Ignore errors, because a leftover archive is removed with its directory.
     drop(std::fs::remove_file(&path));
     let unpacked = unpacked.unwrap_or_else(|error| Unpacked {
@@ -223,7 +240,11 @@ fn result_file(
 fn note_lower_limits(places: &ResultPlaces, run_result: &RunResult) {
     for limit in &run_result.lower_limits {
         places.note(|notes| {
-            let limit = (run_result.worker.clone(), limit.kind.to_string(), limit.value);
+            let limit = (
+                run_result.worker.clone(),
+                limit.kind.to_string(),
+                limit.value,
+            );
             notes.lower_limits.insert(limit);
         });
     }

@@ -22,11 +22,11 @@ pub struct FailureReports {
     /// At most [`GROUPS_MAX`], in the order of their first failures.
     groups: Vec<FailureGroup>,
     /// The failed tasks that did not fit into `groups`.
-    others: TaskSet,
+    ungrouped: TaskSet,
     /// The tasks whose inputs cannot be read, keyed by error message. At most [`GROUPS_MAX`]
     /// entries.
     unreadable: BTreeMap<String, TaskSet>,
-    names_sites: bool,
+    shows_sites: bool,
 }
 
 /// Tasks that failed with the same cause and the same error output.
@@ -60,7 +60,7 @@ enum Cause {
 impl FailureReports {
     /// Makes the reports include each task's site as well as its worker.
     pub fn name_sites(&mut self) {
-        self.names_sites = true;
+        self.shows_sites = true;
     }
 
     /// Adds a task that has failed or was cancelled. `command` returns its command line.
@@ -95,7 +95,7 @@ impl FailureReports {
                 next_commands: Vec::new(),
             });
         } else {
-            self.others.insert(outcome.task);
+            self.ungrouped.insert(outcome.task);
         }
     }
 
@@ -107,7 +107,7 @@ impl FailureReports {
                 .or_default()
                 .insert(task);
         } else {
-            self.others.insert(task);
+            self.ungrouped.insert(task);
         }
     }
 
@@ -116,14 +116,18 @@ impl FailureReports {
         let mut text = String::from_iter(self.groups.iter().map(FailureGroup::describe));
         for (error, tasks) in &self.unreadable {
             let error = escape_control(error);
-            let _ = writeln!(text, " {} did not start: {error}", numbers(tasks));
+            let _ = writeln!(
+                text,
+                " {} did not start: {error}",
+                format_task_numbers(tasks)
+            );
         }
-        if !self.others.is_empty() {
-            let count = counted(count(&self.others), "more task");
+        if !self.ungrouped.is_empty() {
+            let count = counted(count(&self.ungrouped), "more task");
             let _ = writeln!(
                 text,
                 " {count} failed in other ways: {}",
-                numbers(&self.others)
+                format_task_numbers(&self.ungrouped)
             );
         }
         text
@@ -139,7 +143,7 @@ impl FailureReports {
 
     fn headline(&self, outcome: &Outcome, arguments: &[String]) -> String {
         let lacks_software = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if MissingPart::is_software(&ran.stderr.tail));
-        let site = if (self.names_sites || lacks_software) && !outcome.site.is_empty() {
+        let site = if (self.shows_sites || lacks_software) && !outcome.site.is_empty() {
             format!(" at {}", escape_control(&outcome.site))
         } else {
             String::new()
@@ -175,7 +179,7 @@ impl FailureGroup {
         } else {
             "failed in the same way"
         };
-        let tasks = numbers(&self.tasks);
+        let tasks = format_task_numbers(&self.tasks);
         let mut text = format!(" {count} tasks {verb_phrase} ({tasks}). The first:\n{first}");
         if count == 1 + self.next_commands.len() as u64 {
             for (task, command) in self.next_commands.iter().filter(|next| !next.1.is_empty()) {
@@ -228,7 +232,7 @@ fn count(tasks: &TaskSet) -> u64 {
         .sum()
 }
 
-fn numbers(tasks: &TaskSet) -> String {
+fn format_task_numbers(tasks: &TaskSet) -> String {
     describe_tasks(&Vec::from_iter(tasks.ranges()))
 }
 
@@ -350,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn another_code_or_message_is_another_report_and_a_small_group_names_all_commands() {
+    fn failures_group_by_code_and_message_and_list_commands() {
         let failures = [(1, ""), (2, ""), (1, "no licence"), (1, "")];
         assert_eq!(
             describe(failures.map(|(code, said)| (Failure::Exit(code), said.to_owned()))),
@@ -364,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn tracebacks_differ_by_their_messages_and_not_by_their_times() {
+    fn grouping_ignores_timestamps_in_tracebacks() {
         let stderr = ["10:01 NoFile", "10:02 NoFile", "10:03 OutOfMemory"];
         let report = describe(stderr.map(|message| {
             (
@@ -379,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_outputs_differ_by_their_extensions() {
+    fn missing_outputs_group_by_extension() {
         let missing = |name| Failure::OutputMissing(muster_proto::RelPath::new(name).unwrap());
         let report = describe(["1.b", "2.a", "3.a"].map(|name| (missing(name), String::new())));
         assert!(

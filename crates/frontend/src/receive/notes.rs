@@ -31,7 +31,7 @@ pub use expected_environment::ExpectedEnvironment;
 pub use missing_program::MissingProgram;
 pub use related_files::{RelatedFiles, relative_words};
 pub use sandbox_notice::SandboxNotice;
-use unsent_files::{UnsentFiles, complaints};
+use unsent_files::{UnsentFiles, missing_file_lines};
 
 /// Information about a finished task that the front end provides.
 pub trait TaskFacts {
@@ -102,13 +102,15 @@ impl RunNotes {
         stderr: &StreamContents,
         task: &dyn TaskFacts,
     ) -> Option<MissingProgram> {
-        let should_read_file = run_result.stderr.file.is_some() && run_result.stderr.bytes <= STDERR_BYTES_MAX;
+        let should_read_file =
+            run_result.stderr.file.is_some() && run_result.stderr.bytes <= STDERR_BYTES_MAX;
         let full_stderr = should_read_file.then(|| stderr.read().ok()).flatten();
         let stderr = os_text::encode(full_stderr.as_ref().unwrap_or(&run_result.stderr.tail));
         self.related.remove_written(run_result);
         // Search stdout too, because `2>&1` sends error messages there.
-        let stdout_errors = complaints(&run_result.stdout.tail);
-        self.unsent.add(run_result, &(stdout_errors + &stderr), task);
+        let stdout_errors = missing_file_lines(&run_result.stdout.tail);
+        self.unsent
+            .add(run_result, &(stdout_errors + &stderr), task);
         self.dropped.add(run_result);
         self.has_sandboxes |= task.directory().is_some();
         let has_started = run_result.measured.wall.0 > 0;
@@ -148,7 +150,7 @@ impl RunNotes {
         let is_log = |name: &str| {
             name.rsplit('.')
                 .next()
-                .is_some_and(|extension| LOG_ENDINGS.contains(&extension))
+                .is_some_and(|extension| LOG_EXTENSIONS.contains(&extension))
         };
         let logs = run_result.outputs.iter().filter(|output| {
             output.is_for_user()
@@ -157,7 +159,7 @@ impl RunNotes {
                 && is_log(output.name.as_str())
         });
         let logs = logs.flat_map(|log| fs::read(output_dir().join(local_path(log.name.as_str()))));
-        let messages = String::from_iter(logs.map(|bytes| complaints(&bytes)));
+        let messages = String::from_iter(logs.map(|bytes| missing_file_lines(&bytes)));
         self.unsent.add(run_result, &messages, task);
     }
 
@@ -172,10 +174,10 @@ impl RunNotes {
             {
                 advice = format!(
                     " A task's sandbox has only the files that were sent: use {}",
-                    self.syntax.recipes()
+                    self.syntax.catch_all_options()
                 );
             }
-            let (name, tasks) = (shown(name), workers.tasks());
+            let (name, tasks) = (printable(name), workers.tasks());
             let numbers = match &Vec::from_iter(workers.numbers.ranges())[..] {
                 [] => String::new(),
                 ranges => format!("{}: ", describe_tasks(ranges)),
@@ -233,7 +235,7 @@ impl Occurrences {
     }
 
     fn names(&self) -> String {
-        list(&Vec::from_iter(self.names.iter().cloned()))
+        format_list(&Vec::from_iter(self.names.iter().cloned()))
     }
 }
 
@@ -251,7 +253,7 @@ impl Syntax {
     }
 
     /// Formats the two ways to run tasks without listing their files.
-    pub(crate) fn recipes(self) -> &'static str {
+    pub(crate) fn catch_all_options(self) -> &'static str {
         match self {
             Syntax::CommandLine => "--in-place, or --input . --output .",
             Syntax::Python => r#"in_place=True, or input=".", output=".""#,
@@ -260,7 +262,7 @@ impl Syntax {
 
     /// Formats a repeatable option with its quoted values.
     fn option(self, name: &str, values: &[String]) -> String {
-        let values = values.iter().map(|value| shown(value));
+        let values = values.iter().map(|value| printable(value));
         match self {
             Syntax::CommandLine => {
                 let with_name = |value: String| {
@@ -277,18 +279,21 @@ impl Syntax {
 }
 
 /// Escapes text from a user or task for display.
-pub(crate) fn shown(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     escape_control(&os_text::display(text))
 }
 
 /// Joins the first few names with commas, and adds `...` if there are more.
-pub(crate) fn list(names: &[String]) -> String {
-    let first = names.iter().take(NAMES_SHOWN_MAX).map(|name| shown(name));
+pub(crate) fn format_list(names: &[String]) -> String {
+    let first = names
+        .iter()
+        .take(NAMES_SHOWN_MAX)
+        .map(|name| printable(name));
     let rest = (names.len() > NAMES_SHOWN_MAX).then(|| "...".to_owned());
     Vec::from_iter(first.chain(rest)).join(", ")
 }
 
-const LOG_ENDINGS: [&str; 4] = ["log", "err", "stderr", "errors"];
+const LOG_EXTENSIONS: [&str; 4] = ["log", "err", "stderr", "errors"];
 const NAMES_SHOWN_MAX: usize = 5;
 /// Maximum number of names stored for one note.
 const NAMES_NOTED_MAX: usize = 20;

@@ -72,7 +72,7 @@ pub async fn watch_problems(
             && let Ok(status) = client.status().await
         {
             let workers: u64 = status.sites.iter().map(|site| site.below).sum();
-            interval = if workers + status.links.len() as u64 > FEW_WORKERS {
+            interval = if workers + status.links.len() as u64 > FAST_POLL_WORKERS_MAX {
                 2 * STATUS_INTERVAL
             } else {
                 STATUS_INTERVAL
@@ -84,7 +84,7 @@ pub async fn watch_problems(
 
 #[derive(Default)]
 struct ProblemWatch {
-    told: Vec<Sentence<Note>>,
+    reported: Vec<Sentence<Note>>,
     /// The problems in the last status, each with the number of consecutive statuses that showed
     /// it.
     current: Vec<(Sentence<Note>, u32)>,
@@ -106,8 +106,10 @@ impl ProblemWatch {
             .filter(|(_, streak)| *streak >= STATUSES_BEFORE_REPORT)
             .map(|(note, _)| note);
         for note in status.obstacles().chain(persistent) {
-            if self.told.len() < NOTES_MAX && !self.told.iter().any(|reported| reported.is_like(note)) {
-                self.told.push(note.clone());
+            if self.reported.len() < NOTES_MAX
+                && !self.reported.iter().any(|reported| reported.is_like(note))
+            {
+                self.reported.push(note.clone());
                 print(&escape_control(&note.with_remedy()));
             }
         }
@@ -121,6 +123,6 @@ const STATUSES_BEFORE_REPORT: u32 = 5;
 /// with the submit to connect.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
-const FEW_WORKERS: u64 = 100;
+const FAST_POLL_WORKERS_MAX: u64 = 100;
 const REASONS_MAX: usize = 20;
 const NOTES_MAX: usize = 100;

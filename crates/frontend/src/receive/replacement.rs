@@ -64,9 +64,15 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
     let (source, changed_since_submit) = match file {
         ExistingFile::JustPlaced(other_task, source, provenance) => {
             return match source.zip(incoming) {
-                Some((source, incoming)) if source.may_be_overwritten_by(incoming) => Verdict::Replace,
-                Some((source, incoming)) if source.is_outdated_by(incoming) => Verdict::MoveAside(other_task),
-                None if [provenance, result.provenance] == [FOREIGN_SUCCESS; 2] && other_task < task => {
+                Some((source, incoming)) if source.may_be_overwritten_by(incoming) => {
+                    Verdict::Replace
+                }
+                Some((source, incoming)) if source.is_outdated_by(incoming) => {
+                    Verdict::MoveAside(other_task)
+                }
+                None if [provenance, result.provenance] == [FOREIGN_SUCCESS; 2]
+                    && other_task < task =>
+                {
                     Verdict::MoveAside(other_task)
                 }
                 Some(_) | None => Verdict::Keep(RenameReason::SameName(other_task)),
@@ -76,7 +82,9 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
             source,
             is_since_submit: changed_since_submit,
         } => (Some(source), changed_since_submit),
-        ExistingFile::Unknown { is_since_submit: changed_since_submit } => (None, changed_since_submit),
+        ExistingFile::Unknown {
+            is_since_submit: changed_since_submit,
+        } => (None, changed_since_submit),
     };
     let successful_source = source.filter(|source| source.has_succeeded);
     let is_from_same_directory = source
@@ -84,12 +92,18 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
         .is_some_and(|(source, incoming)| source.directory == incoming.directory);
     match (result.provenance, source.zip(incoming)) {
         (Provenance::ForeignRetry, _) => Verdict::Keep(RenameReason::UnknownOrigin),
-        (_, Some((source, incoming))) if is_later(source, incoming) => Verdict::Keep(RenameReason::LaterRun),
+        (_, Some((source, incoming))) if is_later(source, incoming) => {
+            Verdict::Keep(RenameReason::LaterRun)
+        }
         (Provenance::OtherDirectory, _) if !is_from_same_directory => {
             Verdict::Keep(RenameReason::OtherDirectory)
         }
-        _ if result.is_interrupted && successful_source.is_some() => Verdict::Keep(RenameReason::Interrupted),
-        (_, Some((source, incoming))) if changed_since_submit && source.is_outdated_by(incoming) => {
+        _ if result.is_interrupted && successful_source.is_some() => {
+            Verdict::Keep(RenameReason::Interrupted)
+        }
+        (_, Some((source, incoming)))
+            if changed_since_submit && source.is_outdated_by(incoming) =>
+        {
             Verdict::MoveAside(source.task)
         }
         (_, Some((source, incoming))) if source.may_be_overwritten_by(incoming) => Verdict::Replace,
@@ -97,9 +111,10 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
         (FOREIGN_SUCCESS, _) => successful_source.map_or(Verdict::ReplaceAndName, |source| {
             Verdict::MoveAside(source.task)
         }),
-        (Provenance::Foreign { .. }, _) => successful_source.map_or(Verdict::ReplaceAndName, |_| {
-            Verdict::Keep(RenameReason::UnknownOrigin)
-        }),
+        (Provenance::Foreign { .. }, _) => successful_source
+            .map_or(Verdict::ReplaceAndName, |_| {
+                Verdict::Keep(RenameReason::UnknownOrigin)
+            }),
         (Provenance::Here | Provenance::OtherDirectory, _) => Verdict::Replace,
     }
 }

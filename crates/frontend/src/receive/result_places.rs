@@ -32,27 +32,27 @@ use crate::records::run_record::short_contents;
 pub struct ResultPlaces {
     /// The file system's time when the command started. Files that changed later count as edited by
     /// the user.
-    since: Option<FileTime>,
+    started_at: Option<FileTime>,
     /// Whether the results are for a CLI command. Only commands protect existing files.
     is_for_command: bool,
     /// The directory in which local workers leave *direct* outputs, which bypass the master.
     direct_dir: Option<PathBuf>,
-    inner: Mutex<Placed>,
+    inner: Mutex<PlacementState>,
 }
 
 /// A time as file systems record it: seconds and nanoseconds since 1970.
 pub type FileTime = (i64, i64);
 
 #[derive(Debug, Default)]
-struct Placed {
+struct PlacementState {
     /// The origins of the tasks in the batch that is being downloaded.
     origins: HashMap<TaskId, TaskOrigin>,
     /// The files that earlier runs delivered, loaded lazily.
     deliveries: Option<DeliveryFinder>,
     /// The most recently written results.
-    written: HashMap<PlaceKey, Written>,
+    written: HashMap<FileKey, WrittenResult>,
     /// The previous contents of `written`. Even older results are protected by their change times.
-    older: HashMap<PlaceKey, Written>,
+    older: HashMap<FileKey, WrittenResult>,
     /// The files written for each task, until `take_files` removes them.
     files: HashMap<TaskId, Vec<PlacedFile>>,
     notes: ResultNotes,
@@ -69,7 +69,7 @@ pub struct PlacedFile {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Written {
+struct WrittenResult {
     task: TaskId,
     digest: Digest,
     source: Option<ResultSource>,
@@ -77,7 +77,7 @@ struct Written {
 }
 
 /// A directory's device and inode, and a name in it.
-type PlaceKey = (u64, u64, Vec<u8>);
+type FileKey = (u64, u64, Vec<u8>);
 
 /// Maximum number of overwritten files that a note lists.
 const REPLACED_NAMES_MAX: usize = 5;
@@ -150,7 +150,7 @@ impl ResultPlaces {
     /// Creates the tracker for a command that downloads results into `dir`.
     pub fn begin(dir: &Path) -> ResultPlaces {
         ResultPlaces {
-            since: Some(file_system_time(dir)),
+            started_at: Some(file_system_time(dir)),
             is_for_command: true,
             ..ResultPlaces::default()
         }
@@ -189,7 +189,7 @@ impl ResultPlaces {
     /// these are mostly by-products, such as `Rplots.pdf`. A file that cannot be moved stays where
     /// it is.
     pub(crate) fn set_aside(&self, task: TaskId, dir: &Path) {
-        let Placed { notes, files, .. } = &mut *self.lock();
+        let PlacementState { notes, files, .. } = &mut *self.lock();
         notes.apart.retain(|result| {
             if result.task != task || !matches!(result.reason, RenameReason::SameName(_)) {
                 return true;
@@ -270,13 +270,17 @@ impl ResultPlaces {
         let key = |name: &[u8]| (device, inode, name.to_vec());
         let mut state = self.lock();
         // Rotate the two maps to bound the memory, however many results a command receives.
-        if self.since.is_some() && state.written.len() >= GENERATION_RESULTS_MAX {
+        if self.started_at.is_some() && state.written.len() >= GENERATION_RESULTS_MAX {
             state.older = std::mem::take(&mut state.written);
         }
         let mut origin = state.origins.get(&task).copied().unwrap_or_default();
-        origin.submitted = origin.submitted.into_iter().chain(self.since).min();
+        origin.submitted = origin.submitted.into_iter().chain(self.started_at).min();
         let (source, file_key) = (origin.recorded, key(name));
-        let existing = match state.written.get(&file_key).or_else(|| state.older.get(&file_key)) {
+        let existing = match state
+            .written
+            .get(&file_key)
+            .or_else(|| state.older.get(&file_key))
+        {
             // A repeated download, or equal contents: replacing the file loses nothing.
             Some(other) if other.task == task || other.digest == digest => None,
             Some(other) => Some(ExistingFile::JustPlaced(
@@ -284,7 +288,7 @@ impl ResultPlaces {
                 other.source,
                 other.provenance,
             )),
-            None => state.examine(dir, name, path, origin, digest),
+            None => state.classify_existing(dir, name, path, origin, digest),
         };
         let mut reason = None;
         match existing.map_or(Verdict::Replace, |file| decide(task, origin, file)) {
@@ -292,7 +296,8 @@ impl ResultPlaces {
             Verdict::MoveAside(outdated) => state.rename_outdated(dir, name, path, outdated)?,
             Verdict::ReplaceAndName => {
                 let (count, first_paths) = &mut state.notes.replaced;
-                first_paths.extend((first_paths.len() < REPLACED_NAMES_MAX).then(|| path.to_owned()));
+                first_paths
+                    .extend((first_paths.len() < REPLACED_NAMES_MAX).then(|| path.to_owned()));
                 *count += 1;
             }
             Verdict::Replace => {}
@@ -306,7 +311,7 @@ impl ResultPlaces {
         }
         let previous = state.written.insert(
             key(&name),
-            Written {
+            WrittenResult {
                 task,
                 digest,
                 source,
@@ -333,13 +338,13 @@ impl ResultPlaces {
         Ok(name)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Placed> {
+    fn lock(&self) -> MutexGuard<'_, PlacementState> {
         // Each change is complete when the lock is released, so a poisoned lock is still consistent.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Placed {
+impl PlacementState {
     /// Renames the outdated result of `task` by appending its task id.
     fn rename_outdated(
         &mut self,
@@ -364,7 +369,7 @@ impl Placed {
 
     /// Classifies an existing file that this command did not write. Returns `None` if there is no
     /// file, or if it is safe to overwrite.
-    fn examine(
+    fn classify_existing(
         &mut self,
         dir: BorrowedFd<'_>,
         name: &[u8],

@@ -73,36 +73,38 @@ pub struct Deliveries {
 #[derive(Debug)]
 pub(crate) struct DeliveryFinder {
     index: RunIndex,
-    searched: BTreeSet<String>,
-    unread: BTreeSet<u64>,
+    searched_dirs: BTreeSet<String>,
+    unread_runs: BTreeSet<u64>,
     read: BTreeSet<u64>,
-    found: Deliveries,
+    deliveries: Deliveries,
 }
 
 impl DeliveryFinder {
     pub fn new(state: &Path) -> DeliveryFinder {
         DeliveryFinder {
             index: RunIndex::open(state),
-            searched: BTreeSet::new(),
-            unread: BTreeSet::new(),
+            searched_dirs: BTreeSet::new(),
+            unread_runs: BTreeSet::new(),
             read: BTreeSet::new(),
-            found: Deliveries::default(),
+            deliveries: Deliveries::default(),
         }
     }
 
     /// Loads the runs from `first_run` on that may have written to `directory`, and returns all
     /// deliveries loaded so far.
     pub fn read(&mut self, directory: &Path, first_run: u64) -> Result<&Deliveries, FileError> {
-        self.unread
-            .extend(self.index.runs_reaching(directory, &mut self.searched));
-        for run in self.unread.split_off(&first_run) {
+        self.unread_runs.extend(
+            self.index
+                .runs_writing_to(directory, &mut self.searched_dirs),
+        );
+        for run in self.unread_runs.split_off(&first_run) {
             if self.read.insert(run)
                 && let Some(record) = self.index.record(run)?
             {
-                self.found.add_record(record)?;
+                self.deliveries.add_record(record)?;
             }
         }
-        Ok(&self.found)
+        Ok(&self.deliveries)
     }
 }
 

@@ -17,7 +17,7 @@ pub use muster_store::create_private;
 pub fn keys() -> Result<PathBuf, NoHome> {
     match super::site_keys::selected()
         .map(|site| site.dir())
-        .or_else(|| directory("MUSTER_KEYS"))
+        .or_else(|| path_from_env("MUSTER_KEYS"))
     {
         Some(keys) => Ok(keys),
         None => default_keys(),
@@ -37,7 +37,7 @@ pub fn default_keys() -> Result<PathBuf, NoHome> {
 /// # Errors
 /// Fails if there is no home directory.
 pub fn state() -> Result<PathBuf, NoHome> {
-    match directory("MUSTER_STATE") {
+    match path_from_env("MUSTER_STATE") {
         Some(state) => Ok(state),
         None => default_state(),
     }
@@ -53,7 +53,7 @@ pub fn default_state() -> Result<PathBuf, NoHome> {
 
 /// Returns `MUSTER_SCRATCH` as an absolute path, if it is set.
 pub fn named_scratch() -> Option<PathBuf> {
-    std::path::absolute(directory("MUSTER_SCRATCH")?).ok()
+    std::path::absolute(path_from_env("MUSTER_SCRATCH")?).ok()
 }
 
 /// Returns this user's subdirectory of the shared scratch directory `base`.
@@ -133,14 +133,14 @@ impl Diagnostic for NoHome {
 /// Returns the XDG directory in `variable`, or `below_home` in the home directory. Relative values
 /// are ignored, as the specification requires.
 fn base(variable: &str, below_home: &str) -> Result<PathBuf, NoHome> {
-    if let Some(base) = directory(variable).filter(|base| base.is_absolute()) {
+    if let Some(base) = path_from_env(variable).filter(|base| base.is_absolute()) {
         return Ok(base);
     }
-    let home = directory("HOME").ok_or(NoHome)?;
+    let home = path_from_env("HOME").ok_or(NoHome)?;
     Ok(home.join(below_home))
 }
 
-fn directory(variable: &str) -> Option<PathBuf> {
+fn path_from_env(variable: &str) -> Option<PathBuf> {
     env::var_os(variable)
         .filter(|value| !value.is_empty())
         .map(PathBuf::from)

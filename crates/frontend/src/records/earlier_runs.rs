@@ -102,7 +102,7 @@ pub struct Write {
 
 /// Temporary state while one record is replayed.
 #[derive(Default)]
-struct Reading {
+struct ReplayState {
     planned: HashMap<(u64, Option<FileTime>), Arc<PlannedTask>>,
     /// The identities of the tasks, in the order of their submits.
     order: Vec<u64>,
@@ -158,7 +158,7 @@ impl EarlierRuns {
             undeclared: Vec::new(),
             start,
         });
-        let mut replay = Reading::default();
+        let mut replay = ReplayState::default();
         record.read_entries(&mut |entry| self.add_entry(run, entry, &mut replay))?;
         // A killed command could not record which tasks its local workers had started. Assume that
         // the first unfinished tasks had, one per slot, and invalidate their earlier outcomes.
@@ -174,13 +174,13 @@ impl EarlierRuns {
         Ok(())
     }
 
-    fn add_entry(&mut self, run: usize, entry: RunEntry, replay: &mut Reading) {
+    fn add_entry(&mut self, run: usize, entry: RunEntry, replay: &mut ReplayState) {
         match entry {
             RunEntry::Open(identities) => identities
                 .into_iter()
-                .for_each(|identity| self.want(run, identity)),
+                .for_each(|identity| self.mark_wanted(run, identity)),
             RunEntry::Planned(mut planned) => {
-                self.want(run, planned.identity);
+                self.mark_wanted(run, planned.identity);
                 self.numbers.insert(planned.number);
                 planned.command = String::new();
                 let (task, planned) = (
@@ -227,13 +227,13 @@ impl EarlierRuns {
                 self.mark_leftovers(&mut files, replay.before_kill.as_ref());
                 self.add_writes(run, None, [TaskId(0); 2], &files);
             }
-            RunEntry::Task(end) => self.add_end(run, end, replay),
+            RunEntry::Task(end) => self.add_outcome(run, end, replay),
             RunEntry::Undeclared(paths) => self.runs[run].undeclared.extend(paths),
             RunEntry::Exit(_) => {}
         }
     }
 
-    fn want(&mut self, run: usize, identity: u64) {
+    fn mark_wanted(&mut self, run: usize, identity: u64) {
         let task = self.tasks.entry(identity).or_default();
         task.wanted_by = Some(run);
         // Invalidate the earlier outcome if the record is from an older release, which did not
@@ -241,7 +241,7 @@ impl EarlierRuns {
         task.end.take_if(|_| !self.runs[run].start.has_fingerprints);
     }
 
-    fn add_end(&mut self, run: usize, mut end: TaskEntry, replay: &mut Reading) {
+    fn add_outcome(&mut self, run: usize, mut end: TaskEntry, replay: &mut ReplayState) {
         let planned = replay
             .planned
             .get(&(end.number, end.read_at))
@@ -302,7 +302,11 @@ impl EarlierRuns {
     /// killed.
     fn mark_leftovers(&self, files: &mut [TouchedFile], inputs_before_kill: Option<&InputsByPath>) {
         for file in files {
-            if inputs_before_kill.is_some_and(|inputs_before_kill| inputs_before_kill.find(&self.directories, &file.path).is_none()) {
+            if inputs_before_kill.is_some_and(|inputs_before_kill| {
+                inputs_before_kill
+                    .find(&self.directories, &file.path)
+                    .is_none()
+            }) {
                 file.touch = Touch::Written;
             }
         }

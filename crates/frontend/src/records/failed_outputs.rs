@@ -14,7 +14,7 @@ use crate::describe::ensemble::{Ensemble, TaskVersions};
 use crate::receive::result_places::is_after;
 
 /// An output of a task that has not succeeded.
-struct DoubtfulFile {
+struct SuspectOutput {
     name: String,
     run: u64,
     /// The cutoff time. If the file was written after it, another task or the user has replaced it.
@@ -29,7 +29,7 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     }
     // Ignore unreadable records here. They are reported later, when the command writes its own
     // record.
-    let mut suspects = read(&super::dirs::state().ok()?, start).ok()?;
+    let mut suspects = find_suspect_outputs(&super::dirs::state().ok()?, start).ok()?;
     suspects.retain(|_, file| !ensemble.may_return(&file.name));
     if suspects.is_empty() {
         return None;
@@ -47,10 +47,11 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     }
     suspect_inputs.retain(|path, file| {
         path.metadata().is_ok_and(|metadata| {
-            metadata.is_file() && !is_after((metadata.ctime(), metadata.ctime_nsec()), file.until_ms)
+            metadata.is_file()
+                && !is_after((metadata.ctime(), metadata.ctime_nsec()), file.until_ms)
         })
     });
-    let DoubtfulFile { name, run, .. } = suspect_inputs.values().next()?;
+    let SuspectOutput { name, run, .. } = suspect_inputs.values().next()?;
     Some(format!(
         "failed or unfinished tasks should have written {} of this command, such as {name:?} \
          (muster runs {run}); these files may be incomplete or outdated",
@@ -59,7 +60,10 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
 }
 
 /// Returns the suspect outputs of the latest runs in the same directory, keyed by absolute path.
-fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile>, FileError> {
+fn find_suspect_outputs(
+    state: &Path,
+    start: &RunStart,
+) -> Result<BTreeMap<PathBuf, SuspectOutput>, FileError> {
     let (mut suspects, mut resumed_commands) = (BTreeMap::new(), HashSet::new());
     for record in RunIndex::open(state)
         .records_in(&start.directory)
@@ -88,7 +92,7 @@ fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile
                 let path = record.start.locate(&file.name);
                 if suspects
                     .get(&path)
-                    .is_none_or(|existing: &DoubtfulFile| existing.until_ms < file.until_ms)
+                    .is_none_or(|existing: &SuspectOutput| existing.until_ms < file.until_ms)
                 {
                     suspects.insert(path, file);
                 }
@@ -102,10 +106,10 @@ fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile
 }
 
 /// Returns the outputs of a run's failed tasks, and the outputs of its tasks that have no result.
-fn read_run(record: &mut RunRecord) -> Result<(Vec<DoubtfulFile>, Vec<DoubtfulFile>), FileError> {
+fn read_run(record: &mut RunRecord) -> Result<(Vec<SuspectOutput>, Vec<SuspectOutput>), FileError> {
     let (run, is_in_place) = (record.number, record.start.is_in_place);
     let with_cutoff = |until_ms| {
-        move |name| DoubtfulFile {
+        move |name| SuspectOutput {
             name,
             run,
             until_ms,
@@ -144,7 +148,10 @@ fn read_run(record: &mut RunRecord) -> Result<(Vec<DoubtfulFile>, Vec<DoubtfulFi
         }
     })?;
     let started_ms = record.start.by_file_clock(record.start.started_ms);
-    let unfinished = declared_outputs.into_values().flatten().map(with_cutoff(started_ms));
+    let unfinished = declared_outputs
+        .into_values()
+        .flatten()
+        .map(with_cutoff(started_ms));
     Ok((failed, unfinished.collect()))
 }
 

@@ -33,7 +33,8 @@ pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandEr
                 .runs
                 .iter()
                 .flat_map(|rows| tasks_of(rows.range()).zip(rows.row.saturating_add(1)..=u64::MAX));
-            let unrecorded = numbered_tasks.filter(|(task, _)| index.place_in_run(client, *task).is_none());
+            let unrecorded =
+                numbered_tasks.filter(|(task, _)| index.place_in_run(client, *task).is_none());
             add_to_run(client, RunPart::of(run), unrecorded)?;
         }
     }

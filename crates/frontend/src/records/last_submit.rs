@@ -70,7 +70,8 @@ impl LastSubmit {
     /// Sets the command's tasks. Each range comes with the number of its first row.
     pub(crate) fn select(&mut self, selection: &mut [(u64, TaskRange)]) {
         selection.sort();
-        let adjacent_ranges = selection.chunk_by(|(_, previous), (_, next)| previous.1.0 + 1 == next.0.0);
+        let adjacent_ranges =
+            selection.chunk_by(|(_, previous), (_, next)| previous.1.0 + 1 == next.0.0);
         self.ranges = adjacent_ranges
             .map(|ranges| (ranges[0].1.0, ranges[ranges.len() - 1].1.1))
             .collect();
@@ -106,7 +107,8 @@ impl LastSubmit {
         commands.retain(|command| command.progress != SubmitProgress::Refused);
         if let Some(legacy_submit) = legacy::last_submit(name) {
             commands.insert(
-                commands.iter()
+                commands
+                    .iter()
                     .take_while(|command| command.at >= legacy_submit.at)
                     .count(),
                 legacy_submit,

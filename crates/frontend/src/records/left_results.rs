@@ -106,14 +106,20 @@ impl UndeliveredResults {
                 if command == ensemble.given_command_of(position)
                     && let Ok(argv) = Argv::new(&command)
                 {
-                    positions.entry(argv.as_str().to_owned()).or_default().push(position);
+                    positions
+                        .entry(argv.as_str().to_owned())
+                        .or_default()
+                        .push(position);
                 }
             }
         }
         let (mut results, mut files) = (Vec::new(), Vec::new());
         for (argv, run_result) in &self.results {
-            let positions = positions.get_mut(argv.as_str()).filter(|_| run_result.result.is_ok());
-            let Some((position, positions)) = positions.and_then(|positions| Some((*positions.last()?, positions)))
+            let positions = positions
+                .get_mut(argv.as_str())
+                .filter(|_| run_result.result.is_ok());
+            let Some((position, positions)) =
+                positions.and_then(|positions| Some((*positions.last()?, positions)))
             else {
                 continue;
             };
@@ -168,11 +174,12 @@ pub fn recovered_outcome(n: u64, mut run_result: RunResult) -> Outcome {
         n: 1,
     };
     // No output is direct any more, because all recovered files are uploaded to the new master.
-    run_result.outputs
+    run_result
+        .outputs
         .iter_mut()
         .for_each(|output| output.direct_number = None);
     Outcome {
-        task: TaskId(FIRST_TASK + n),
+        task: TaskId(FIRST_RECOVERED_ID + n),
         kind: OutcomeKind::Ran {
             attempt_no,
             ran: Arc::new(run_result),
@@ -189,4 +196,4 @@ pub const DIRECT_DIR: &str = "direct";
 /// The file that holds the path of a run's job log.
 const JOB_LOG_FILE: &str = "job-log";
 /// The first id for recovered results, greater than any real task id.
-const FIRST_TASK: u64 = 1 << 62;
+const FIRST_RECOVERED_ID: u64 = 1 << 62;

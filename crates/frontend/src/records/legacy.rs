@@ -28,12 +28,12 @@ use serde_json::Value;
 
 use super::last_submit::{LastSubmit, SubmitProgress};
 use super::remembered_submits::RememberedSubmit;
-use super::submitted_tasks::{IndexEntry, Part};
+use super::submitted_tasks::{IndexEntry, SubmitRange};
 use super::{dirs, lines};
 use crate::receive::result_places::FileTime;
 
 pub(crate) use killed_run::find_open_tasks;
-pub(crate) use versions::{OldVersions, convert_end};
+pub(crate) use versions::{OldVersions, upgrade_task_entry};
 
 /// Converts a master's legacy task list to index entries.
 pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, CommandError> {
@@ -48,7 +48,7 @@ pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, Command
                 let task_dirs: Vec<String> =
                     serde_json::from_slice(&fs::read(dir.join(file)).unwrap_or_default())
                         .unwrap_or_default();
-                let single_task_part = |(task, dir)| Part {
+                let single_task_part = |(task, dir)| SubmitRange {
                     range: (task, task),
                     output_dir: Some(dir),
                     ..part.clone()
@@ -62,7 +62,7 @@ pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, Command
             }
             (Ok(IndexEntry::Part(part)), None) => {
                 let output_dir = dirs["common"].as_str().map(str::to_owned);
-                entries.push(IndexEntry::Part(Part { output_dir, ..part }));
+                entries.push(IndexEntry::Part(SubmitRange { output_dir, ..part }));
             }
             (other, _) => entries.extend(other),
         }

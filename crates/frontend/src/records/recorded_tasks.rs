@@ -54,7 +54,7 @@ pub struct RecordedRun {
     pub directories: Directories,
     /// The tasks as resubmitted by retries, keyed by number and by the time at which the retry read
     /// the inputs.
-    repeats: HashMap<(u64, FileTime), PlannedTask>,
+    retried: HashMap<(u64, FileTime), PlannedTask>,
     record: RunRecord,
 }
 
@@ -187,7 +187,7 @@ impl RecordedTasks {
             return Ok(None);
         };
         let is_listed = read_at.map_or(run.planned.contains_key(&number), |time| {
-            run.repeats.contains_key(&(number, time))
+            run.retried.contains_key(&(number, time))
         });
         let is_left_out =
             run.start.version == 0 && run.start.job_log.is_empty() && number > LEGACY_TASKS_MAX;
@@ -195,7 +195,7 @@ impl RecordedTasks {
             // Read on, because the run may still have been submitting when its record was loaded.
             run.read_new_entries()?;
         }
-        let retry = read_at.and_then(|time| run.repeats.get(&(number, time)));
+        let retry = read_at.and_then(|time| run.retried.get(&(number, time)));
         Ok(Some(TaskInRun {
             run,
             number,
@@ -252,7 +252,7 @@ impl RecordedTasks {
         if let Some(Some(run)) = self.runs.get_mut(&part.run) {
             run.planned.remove(&number);
             if let Some(read_at) = part.read_at {
-                run.repeats.remove(&(number, read_at));
+                run.retried.remove(&(number, read_at));
             }
             run.ended.clear();
         }
@@ -294,7 +294,7 @@ impl RecordedRun {
             ended: BTreeMap::new(),
             shared: HashMap::new(),
             directories: Directories::new(),
-            repeats: HashMap::new(),
+            retried: HashMap::new(),
             record,
         };
         run.read_new_entries()?;
@@ -304,7 +304,7 @@ impl RecordedRun {
     fn read_new_entries(&mut self) -> Result<(), FileError> {
         self.record.read_entries(&mut |entry| match entry {
             RunEntry::Planned(task) => drop(match task.read_at {
-                Some(time) => self.repeats.insert((task.number, time), task),
+                Some(time) => self.retried.insert((task.number, time), task),
                 None => self.planned.insert(task.number, task),
             }),
             RunEntry::Task(task) => {

@@ -170,8 +170,10 @@ impl RememberedSubmit {
             .context
             .iter()
             .flat_map(|context| &context.predecessors);
-        let task_dependencies = dependencies.filter_map(move |dependency| dependency.of_task(self.row(task)? + 1));
-        task_dependencies.filter(|dependency| dependency.kind == DependencyKind::Succeeded)
+        let task_dependencies =
+            dependencies.filter_map(move |dependency| dependency.of_task(self.row(task)? + 1));
+        task_dependencies
+            .filter(|dependency| dependency.kind == DependencyKind::Succeeded)
             .map(|dependency| (dependency.first, dependency.last))
     }
 

@@ -53,7 +53,7 @@ impl RunIndex {
     /// Returns the runs that may have written to `directory`: those started in it or in an
     /// ancestor, and those with results outside their own directories. Skips the index keys in
     /// `searched`, and adds the new ones to it.
-    pub(super) fn runs_reaching(
+    pub(super) fn runs_writing_to(
         &self,
         directory: &Path,
         searched: &mut BTreeSet<String>,
@@ -61,7 +61,7 @@ impl RunIndex {
         let keys = directory
             .ancestors()
             .map(text_of)
-            .chain([OUTSIDE.to_owned()]);
+            .chain([OUTSIDE_KEY.to_owned()]);
         keys.filter(|key| searched.insert(key.clone()))
             .flat_map(|key| self.runs_of(&key))
             .collect()
@@ -80,7 +80,7 @@ impl RunIndex {
     }
 }
 
-/// Adds a run under its directory, or under [`OUTSIDE`].
+/// Adds a run under its directory, or under [`OUTSIDE_KEY`].
 pub(super) fn add(state: &Path, key: &str, run: u64) -> Result<(), FileError> {
     let dir = key_dir(state, key);
     let result = dirs::create_private(&dir).and_then(|()| File::create(dir.join(run.to_string())));
@@ -91,7 +91,7 @@ pub(super) fn add(state: &Path, key: &str, run: u64) -> Result<(), FileError> {
 
 /// Removes an expired run. Errors are ignored, because an entry without a record is harmless.
 pub(super) fn remove(state: &Path, directory: &str, run: u64) {
-    for dir in [directory, OUTSIDE].map(|key| key_dir(state, key)) {
+    for dir in [directory, OUTSIDE_KEY].map(|key| key_dir(state, key)) {
         fs::remove_file(dir.join(run.to_string()))
             .and_then(|()| fs::remove_dir(dir))
             .ok();
@@ -126,7 +126,7 @@ fn catch_up(state: &Path) -> Result<(), FileError> {
             let mut is_outside = false;
             record.read_entries(&mut |entry| is_outside |= reaches_outside(&entry))?;
             if is_outside {
-                add(state, OUTSIDE, run)?;
+                add(state, OUTSIDE_KEY, run)?;
             }
             add(state, &record.start.directory, run)?;
         }
@@ -159,7 +159,7 @@ fn index_dir(state: &Path) -> PathBuf {
 }
 
 /// The key of the runs with results outside their own directories, as with `--output-dir /data`.
-pub(super) const OUTSIDE: &str = "outside";
+pub(super) const OUTSIDE_KEY: &str = "outside";
 
 #[cfg(test)]
 mod tests {
@@ -198,7 +198,7 @@ mod tests {
             let runs = index.records_in("/a").map(|record| record.unwrap().number);
             assert_eq!(Vec::from_iter(runs), [1, 5, 6]);
             assert_eq!(
-                index.runs_reaching("/a/out".as_ref(), &mut BTreeSet::new()),
+                index.runs_writing_to("/a/out".as_ref(), &mut BTreeSet::new()),
                 [1, 5, 6, 4]
             );
             fs::remove_dir_all(index_dir(state)).unwrap();

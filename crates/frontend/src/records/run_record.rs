@@ -148,7 +148,9 @@ impl RunStart {
             .filter(|path| path.is_file())
             .chain(job_log)
             .chain(dirs::state());
-        start.own_files = written_paths.map(|path| start.recorded_path(&path)).collect();
+        start.own_files = written_paths
+            .map(|path| start.recorded_path(&path))
+            .collect();
         start
     }
 
@@ -489,7 +491,7 @@ impl RecordWriter {
     /// Fails if the record cannot be written.
     pub fn add(&mut self, entries: &[RunEntry]) -> Result<(), FileError> {
         if !self.reaches_outside && entries.iter().any(run_index::reaches_outside) {
-            run_index::add(&self.state, run_index::OUTSIDE, self.number)?;
+            run_index::add(&self.state, run_index::OUTSIDE_KEY, self.number)?;
             self.reaches_outside = true;
         }
         lines::append(&self.file, &self.path, entries)
@@ -534,7 +536,10 @@ impl RunRecord {
         let offset = file
             .metadata()
             .map(|metadata| metadata.len().saturating_sub(tail.len() as u64));
-        offset.and_then(|offset| file.read_exact_at(&mut tail, offset)).is_ok() && tail == SUCCESS
+        offset
+            .and_then(|offset| file.read_exact_at(&mut tail, offset))
+            .is_ok()
+            && tail == SUCCESS
     }
 
     /// Returns the finished tasks that satisfy `matches`, in recorded order.
@@ -570,7 +575,7 @@ impl RunRecord {
         }
         self.offset = lines::read(&self.path, self.offset, &mut |mut entry| {
             if let RunEntry::Task(task_entry) = &mut entry {
-                legacy::convert_end(&self.start, task_entry);
+                legacy::upgrade_task_entry(&self.start, task_entry);
             }
             visit(entry);
         })?;
@@ -607,7 +612,7 @@ fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
     let is_expired = |number: &u64| {
         let age = |file: &File| modified(newest)?.duration_since(modified(file)?).ok();
         File::open(record_path(state, *number))
-            .is_ok_and(|file| age(&file) > Some(LIFETIME) && file.try_lock_shared().is_ok())
+            .is_ok_and(|file| age(&file) > Some(RECORD_LIFETIME) && file.try_lock_shared().is_ok())
     };
     for number in numbers.iter().copied().take_while(is_expired) {
         if let Ok(Some(record)) = RunRecord::open(state, number) {
@@ -624,7 +629,7 @@ pub const RECORD_VERSION: u32 = 1;
 /// The directory of the records, below the state directory.
 pub(super) const RECORDS: &str = "records";
 /// How long a record is kept after its last entry.
-const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+const RECORD_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[cfg(test)]
 mod tests {
@@ -634,7 +639,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_private_survives_a_cut_line_and_expires() {
+    fn record_is_private_tolerates_a_truncated_line_and_expires() {
         let state = tempfile::tempdir().unwrap();
         let create = || RecordWriter::create(state.path(), &RunStart::default()).unwrap();
         let mut first = create();
@@ -643,13 +648,15 @@ mod tests {
         let metadata = first.file.metadata().unwrap();
         first
             .file
-            .set_modified(metadata.modified().unwrap() - 2 * LIFETIME)
+            .set_modified(metadata.modified().unwrap() - 2 * RECORD_LIFETIME)
             .unwrap();
 
         let mut record = RunRecord::open(state.path(), 1).unwrap().unwrap();
         assert!(record.is_running);
         let mut entries = Vec::new();
-        record.read_entries(&mut |entry| entries.push(entry)).unwrap();
+        record
+            .read_entries(&mut |entry| entries.push(entry))
+            .unwrap();
         assert!(matches!(entries[..], [RunEntry::Exit(3)]));
         assert_eq!(metadata.permissions().mode() & 0o077, 0);
 

@@ -140,7 +140,10 @@ mod tests {
         ] {
             let dir = signer.output_dir(Path::new("/data"), path.to_owned());
             assert_eq!(locate(&dir, Some(&signer)), Some(trusted_path.into()));
-            assert_eq!(locate(&dir, Some(&other_signer)), untrusted_path.map(PathBuf::from));
+            assert_eq!(
+                locate(&dir, Some(&other_signer)),
+                untrusted_path.map(PathBuf::from)
+            );
             let path = "/etc".to_owned();
             assert_eq!(
                 locate(

@@ -138,7 +138,8 @@ pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
         return Some(site.clone());
     }
     let account_keys = Keys::open(&account_dir).ok()?;
-    let is_account_master = |dir: PathBuf| federation_in(&dir).as_deref() == Some(account_keys.federation());
+    let is_account_master =
+        |dir: PathBuf| federation_in(&dir).as_deref() == Some(account_keys.federation());
     let runs_account_master = projects_here()
         .ok()?
         .iter()
@@ -149,9 +150,11 @@ pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
         || joined::catalog(None).is_some()
         || project.is_some_and(|name| {
             name.contains(':')
-                || dirs::state().is_ok_and(|state| is_account_master(state.join("masters").join(name)))
+                || dirs::state()
+                    .is_ok_and(|state| is_account_master(state.join("masters").join(name)))
         });
-    let is_same_federation = federation_in(&site.dir()).as_deref() == Some(account_keys.federation());
+    let is_same_federation =
+        federation_in(&site.dir()).as_deref() == Some(account_keys.federation());
     let uses_account_keys = runs_account_master
         || is_same_federation && account_keys.person().is_some()
         || account_may_reach_project && project_site.is_none();

@@ -107,7 +107,8 @@ pub(crate) fn list(start: &RunStart) -> Vec<(String, Metadata)> {
                 .next()
                 .is_some_and(|name| name.starts_with(".muster"))
     };
-    let mut files = fingerprint::files_below(&start.locate(""), NAMED_ENTRIES_MAX, &is_muster_file).files;
+    let mut files =
+        fingerprint::files_below(&start.locate(""), NAMED_ENTRIES_MAX, &is_muster_file).files;
     files.retain(|(_, metadata)| metadata.is_file());
     files
 }

@@ -45,7 +45,7 @@ impl StreamWriter {
     /// Creates a writer for the state directory `state`.
     pub fn new(state: &Path) -> StreamWriter {
         StreamWriter {
-            dir: state.join(STREAMS),
+            dir: state.join(STREAMS_DIR),
             bytes_max: STREAMS_BYTES_MAX,
             segments: [None, None],
         }
@@ -72,7 +72,7 @@ impl StreamWriter {
         let current = self.segments[kind]
             .take()
             .filter(|segment| segment.bytes + bytes.len() as u64 <= segment_bytes_max);
-        let mut segment = current.map_or_else(|| self.begin_segment(ENDINGS[kind]), Ok)?;
+        let mut segment = current.map_or_else(|| self.begin_segment(SEGMENT_SUFFIXES[kind]), Ok)?;
         segment.file.write_all(&bytes)?;
         let location = StreamPlace {
             segment: segment.name.clone(),
@@ -86,7 +86,7 @@ impl StreamWriter {
 
     fn begin_segment(&self, suffix: &str) -> io::Result<Segment> {
         dirs::create_private(&self.dir)?;
-        self.make_room()?;
+        self.evict_segments()?;
         let mut options = OpenOptions::new();
         options.append(true).create_new(true).mode(0o600);
         let mut ms = wall_ms();
@@ -107,11 +107,11 @@ impl StreamWriter {
     }
 
     /// Deletes old segments until two more full segments fit within `bytes_max`.
-    fn make_room(&self) -> io::Result<()> {
+    fn evict_segments(&self) -> io::Result<()> {
         let entries = fs::read_dir(&self.dir)?.flatten().filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
             let bytes = entry.metadata().ok()?.len().max(SEGMENT_BYTES_MIN);
-            Some((name.ends_with(ENDINGS[1]), name, bytes))
+            Some((name.ends_with(SEGMENT_SUFFIXES[1]), name, bytes))
         });
         let mut segments = Vec::from_iter(entries);
         segments.sort();
@@ -132,7 +132,7 @@ impl StreamPlace {
     /// Reads the stored tails of stdout and stderr. Returns `None` if their segment has been
     /// deleted.
     pub fn read(&self, state: &Path) -> Option<[Vec<u8>; 2]> {
-        let file = File::open(state.join(STREAMS).join(&self.segment)).ok()?;
+        let file = File::open(state.join(STREAMS_DIR).join(&self.segment)).ok()?;
         let [stdout, stderr] = self
             .written
             .map(|bytes| bytes.min(STREAM_BYTES_MAX) as usize);
@@ -152,9 +152,9 @@ const SEGMENTS: u64 = 64;
 /// The minimum size charged for a segment, which bounds the number of segments.
 const SEGMENT_BYTES_MIN: u64 = 32 << 10;
 /// The file name suffixes of segments for successful and for unsuccessful tasks.
-const ENDINGS: [&str; 2] = [".ok", ".failed"];
+const SEGMENT_SUFFIXES: [&str; 2] = [".ok", ".failed"];
 /// The directory of the segments, below the state directory.
-const STREAMS: &str = "streams";
+const STREAMS_DIR: &str = "streams";
 
 #[cfg(test)]
 mod tests {
@@ -162,7 +162,7 @@ mod tests {
     use crate::StreamContents;
 
     #[test]
-    fn the_ends_of_streams_fit_the_budget_and_failures_stay_longest() {
+    fn eviction_keeps_the_size_limit_and_spares_failures() {
         let state = tempfile::tempdir().expect("a directory");
         let mut writer = StreamWriter::new(state.path());
         writer.bytes_max = 8 << 20;
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(done[0].read(state.path()), None);
         let [stdout, stderr] = done[199].read(state.path()).expect("the latest stays");
         assert_eq!((stdout.last(), stderr), (Some(&200), vec![200]));
-        let segments = fs::read_dir(state.path().join(STREAMS))
+        let segments = fs::read_dir(state.path().join(STREAMS_DIR))
             .expect("segments")
             .flatten();
         let bytes: u64 = segments

@@ -44,7 +44,7 @@ pub(super) enum IndexEntry {
     Waited(u8, bool),
     /// Tasks that were resubmitted to a master that does not store submits.
     Retried(Vec<TaskIdentity>),
-    Part(Part),
+    Part(SubmitRange),
     /// The user has been told the outcomes of these tasks, or that they are lost.
     Reported(Incarnation, Vec<TaskRange>),
     /// Outputs of these tasks could not be written. The master keeps them, unless an earlier
@@ -72,7 +72,7 @@ impl RunPart {
 
 /// Consecutive tasks of one submit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Part {
+pub(super) struct SubmitRange {
     pub incarnation: Incarnation,
     pub range: TaskRange,
     /// The first task of the submit.
@@ -212,7 +212,7 @@ impl SubmitRecorder {
         output_dir: impl Fn(TaskId) -> Option<PathBuf>,
     ) -> Result<(), FileError> {
         let submit = *self.first.get_or_insert(range.0);
-        let mut parts: Vec<Part> = Vec::new();
+        let mut parts: Vec<SubmitRange> = Vec::new();
         for issued in client.identify_range(range) {
             for task in tasks_of(issued.range()) {
                 let output_dir = output_dir(task)
@@ -222,7 +222,7 @@ impl SubmitRecorder {
                     Some(part) if task > issued.range().0 && part.output_dir == output_dir => {
                         part.range.1 = task
                     }
-                    Some(_) | None => parts.push(Part {
+                    Some(_) | None => parts.push(SubmitRange {
                         incarnation: issued.incarnation,
                         range: (task, task),
                         submit,
@@ -254,7 +254,7 @@ pub struct SubmittedTasks {
     /// The time at which each name of the master was last used.
     names: BTreeMap<String, FileTime>,
     /// The submitted task ranges, keyed by incarnation and first task.
-    parts: BTreeMap<(Incarnation, TaskId), Part>,
+    parts: BTreeMap<(Incarnation, TaskId), SubmitRange>,
     reported: BTreeMap<Incarnation, TaskSet>,
     /// The run that each task range belongs to, keyed by incarnation and first task.
     in_runs: BTreeMap<(Incarnation, TaskId), (RunPart, RowRun)>,
@@ -289,7 +289,9 @@ impl SubmittedTasks {
             let index = SubmittedTasks::read(master)?;
             let recency = (
                 index.names.get(name).copied(),
-                legacy_masters.iter().rposition(|legacy_master| *legacy_master == master),
+                legacy_masters
+                    .iter()
+                    .rposition(|legacy_master| *legacy_master == master),
             );
             indexes.extend((recency != (None, None)).then_some((recency, index)));
         }
@@ -297,7 +299,7 @@ impl SubmittedTasks {
         Ok(indexes
             .into_iter()
             .rev()
-            .take(MASTERS_OF_NAME_MAX)
+            .take(MASTERS_PER_NAME_MAX)
             .map(|(_, index)| index)
             .collect())
     }
@@ -313,7 +315,7 @@ impl SubmittedTasks {
     /// directory to which an earlier release moved the outputs, and is otherwise empty.
     pub fn unplaced(&self, client: &Client, tasks: &TaskSet) -> Vec<(TaskSet, &str)> {
         let groups = self.unplaced.iter().map(|(unplaced, dir)| {
-            let selected = still_at(client, unplaced).filter(|task| tasks.contains(*task));
+            let selected = still_at_master(client, unplaced).filter(|task| tasks.contains(*task));
             (
                 TaskSet::from_iter(selected.map(|task| (task, task))),
                 dir.as_str(),
@@ -333,7 +335,7 @@ impl SubmittedTasks {
 
     /// Returns the tasks that `note_retried` has recorded.
     pub fn retried(&self, client: &Client) -> Vec<TaskId> {
-        still_at(client, &self.retried).collect()
+        still_at_master(client, &self.retried).collect()
     }
 
     /// Records that the user has the outcomes of `tasks`, so that they are not reported as lost
@@ -389,10 +391,13 @@ impl SubmittedTasks {
     /// Returns a task's recorded run, and its number in that run.
     pub fn place_in_run(&self, client: &Client, task: TaskId) -> Option<(RunPart, u64)> {
         let incarnation = client.identify(task)?.incarnation;
-        let ((entry_incarnation, _), (run, rows)) = self.in_runs.range(..=(incarnation, task)).next_back()?;
+        let ((entry_incarnation, _), (run, rows)) =
+            self.in_runs.range(..=(incarnation, task)).next_back()?;
         Some((
             *run,
-            rows.row_of(task).filter(|_| *entry_incarnation == incarnation)? + 1,
+            rows.row_of(task)
+                .filter(|_| *entry_incarnation == incarnation)?
+                + 1,
         ))
     }
 
@@ -464,7 +469,7 @@ impl SubmittedTasks {
     }
 
     /// Returns the tasks in `part` that the master has lost, unless the loss has been reported.
-    fn unreported_losses(&self, part: &Part, numbering: &Numbering) -> Vec<TaskRange> {
+    fn unreported_losses(&self, part: &SubmitRange, numbering: &Numbering) -> Vec<TaskRange> {
         let lost = part.lost(numbering);
         match self.reported.get(&part.incarnation) {
             Some(reported) => lost
@@ -475,7 +480,7 @@ impl SubmittedTasks {
         }
     }
 
-    fn part_of(&self, client: &Client, task: TaskId) -> Option<&Part> {
+    fn part_of(&self, client: &Client, task: TaskId) -> Option<&SubmitRange> {
         let incarnation = client.identify(task)?.incarnation;
         let (_, part) = self.parts.range(..=(incarnation, task)).next_back()?;
         (part.incarnation == incarnation && task <= part.range.1).then_some(part)
@@ -503,12 +508,14 @@ impl SubmittedTasks {
 
     fn add(&mut self, entry: IndexEntry) {
         match entry {
-            IndexEntry::Names(time, names) => {
-                self.names.extend(names.into_iter().map(|name| (name, time)))
-            }
+            IndexEntry::Names(time, names) => self
+                .names
+                .extend(names.into_iter().map(|name| (name, time))),
             IndexEntry::Command(command) => {
                 let mut recent = self.commands.iter_mut().rev().take(CONCURRENT_COMMANDS_MAX);
-                match recent.find(|existing| (existing.at, existing.key) == (command.at, command.key)) {
+                match recent
+                    .find(|existing| (existing.at, existing.key) == (command.at, command.key))
+                {
                     Some(existing) => *existing = command,
                     None => self.commands.push(command),
                 }
@@ -533,14 +540,14 @@ impl SubmittedTasks {
 }
 
 /// Returns the `tasks` that the master still has under the same ids.
-fn still_at(client: &Client, tasks: &[TaskIdentity]) -> impl Iterator<Item = TaskId> {
+fn still_at_master(client: &Client, tasks: &[TaskIdentity]) -> impl Iterator<Item = TaskId> {
     tasks
         .iter()
         .filter(|identity| client.identify(identity.task) == Some(**identity))
         .map(|identity| identity.task)
 }
 
-impl Part {
+impl SubmitRange {
     /// Returns the tasks in this range that the master does not have.
     fn lost(&self, numbering: &Numbering) -> Vec<TaskRange> {
         TaskSet::from_iter(self.kept(numbering)).absent_in(self.range)
@@ -608,7 +615,7 @@ fn path_of(master: MasterId) -> Result<PathBuf, CommandError> {
 /// The polling interval while a submit is in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of masters that are checked for one name: the current one and 16 former ones.
-const MASTERS_OF_NAME_MAX: usize = 17;
+const MASTERS_PER_NAME_MAX: usize = 17;
 /// How far back to search for a command's earlier entry. Bounds how many commands may start while
 /// another is still submitting.
 const CONCURRENT_COMMANDS_MAX: usize = 1_000;

@@ -52,11 +52,11 @@ impl Superseded {
             // tracks retries itself.
             let is_finished = !entry.run.start.job_log.is_empty()
                 && retry_outcome.is_some_and(|end| end.failure.is_none());
-            if is_finished || later_results.replace(entry) || entry.has_edited_output() {
+            if is_finished || later_results.has_replaced(entry) || entry.has_edited_output() {
                 superseded.replaced.insert(task);
             } else if retry_outcome.is_some() {
                 superseded.repeated.insert(task);
-            } else if later_results.may_replace(entry) {
+            } else if later_results.may_have_replaced(entry) {
                 superseded.maybe_replaced.insert(task);
             }
         }
@@ -132,7 +132,7 @@ impl LaterResults {
                     .filter_map(|path| path.parent())
                     .chain([&*run_dir])
                 {
-                    runs.extend(index.runs_reaching(directory, &mut searched));
+                    runs.extend(index.runs_writing_to(directory, &mut searched));
                 }
             }
         }
@@ -181,7 +181,7 @@ impl LaterResults {
             .or_insert_with(|| run.start.clone());
     }
 
-    fn replace(&self, task: TaskInRun<'_>) -> bool {
+    fn has_replaced(&self, task: TaskInRun<'_>) -> bool {
         let directory = task.run.start.directory_digest();
         let same_task = task
             .planned
@@ -194,7 +194,7 @@ impl LaterResults {
             .any(|run| *run > task.run.number)
     }
 
-    fn may_replace(&self, task: TaskInRun<'_>) -> bool {
+    fn may_have_replaced(&self, task: TaskInRun<'_>) -> bool {
         let start = &task.run.start;
         // With `--output .` or a pattern, the outputs are known only from the files that were
         // downloaded.
@@ -211,12 +211,15 @@ impl LaterResults {
             && task
                 .planned
                 .is_none_or(|planned| planned.outputs.is_empty())
-            && self.runs.range(task.run.number + 1..).any(|(_, later_run)| {
-                let is_related = later_run.depends_on(start)
-                    || start.depends_on(later_run)
-                    || later_run.is_resume && later_run.command == start.command;
-                later_run.directory == start.directory && !is_related
-            })
+            && self
+                .runs
+                .range(task.run.number + 1..)
+                .any(|(_, later_run)| {
+                    let is_related = later_run.depends_on(start)
+                        || start.depends_on(later_run)
+                        || later_run.is_resume && later_run.command == start.command;
+                    later_run.directory == start.directory && !is_related
+                })
     }
 }
 

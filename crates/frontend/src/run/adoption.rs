@@ -29,7 +29,7 @@ pub(super) struct Adoption {
     /// The tasks in `open` that were submitted with a different `--jobs`.
     pub with_other_limit: TaskSet,
     /// The tasks that later submits depend on.
-    pub awaited: TaskSet,
+    pub with_dependents: TaskSet,
     /// The tasks at the master whose results are no longer wanted.
     pub outdated: TaskSet,
     /// The failed and cancelled tasks that will run again and whose results were not collected.
@@ -91,8 +91,12 @@ impl RunPlan {
         if self.adoption.open.is_empty() {
             return Ok(0);
         }
-        let tasks =
-            TaskSet::from_iter(self.adoption.open.iter().map(|adopted_task| (adopted_task.task, adopted_task.task)));
+        let tasks = TaskSet::from_iter(
+            self.adoption
+                .open
+                .iter()
+                .map(|adopted_task| (adopted_task.task, adopted_task.task)),
+        );
         let states = client.task_states(&tasks).await?;
         let failed = states
             .iter()
@@ -222,9 +226,12 @@ async fn apply_limit(
         adoption
             .with_other_limit
             .ranges()
-            .flat_map(|range| adoption.awaited.absent_in(range)),
+            .flat_map(|range| adoption.with_dependents.absent_in(range)),
     );
-    for ranges in without_dependents.chunks(RANGES_MAX).filter(|_| client.stores_submits()) {
+    for ranges in without_dependents
+        .chunks(RANGES_MAX)
+        .filter(|_| client.stores_submits())
+    {
         client.cancel_waiting(ranges.to_vec()).await?;
     }
     let states = client.task_states(&adoption.with_other_limit).await?;
@@ -239,7 +246,9 @@ async fn apply_limit(
         Vec::from_iter(in_state(KnownState::Open)),
     );
     client.discard(&cancelled).await?;
-    adoption.open.retain(|adopted_task| !cancelled.contains(adopted_task.task));
+    adoption
+        .open
+        .retain(|adopted_task| !cancelled.contains(adopted_task.task));
     if still_open.is_empty() {
         return Ok(());
     }

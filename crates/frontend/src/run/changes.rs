@@ -34,7 +34,7 @@ pub(super) struct Comparison<'a> {
     earlier: &'a EarlierRuns,
     /// The identities (digests that match tasks across runs) of the planned tasks. `runs` holds the
     /// earlier runs of this command.
-    wanted: HashSet<u64>,
+    planned_identities: HashSet<u64>,
     pub runs: HashSet<usize>,
     /// The earliest submit time of a task with no recorded outcome, whose written files are
     /// therefore unknown.
@@ -59,7 +59,7 @@ struct Change {
 
 /// An earlier task, paired with the position of the planned task that it is compared with.
 #[derive(Clone, Copy)]
-struct Subject<'a> {
+struct ComparedTask<'a> {
     at: u64,
     identity: u64,
     submitted: &'a Submitted,
@@ -106,7 +106,7 @@ impl<'a> Comparison<'a> {
             ensemble,
             start,
             earlier,
-            wanted,
+            planned_identities: wanted,
             versions,
         }
     }
@@ -119,7 +119,7 @@ impl<'a> Comparison<'a> {
         end: &TaskEntry,
         submitted: &Submitted,
     ) -> (EarlierTask, Vec<String>) {
-        let task = Subject {
+        let task = ComparedTask {
             at: position,
             identity: end.identity,
             submitted,
@@ -132,9 +132,11 @@ impl<'a> Comparison<'a> {
                 && !self.ensemble.has_output_named(path)
         };
         for file in end.touched.iter().filter(|file| {
-            self.is_result(task, &file.path) && !is_log(&file.path) && !self.is_own_file(&file.path)
+            self.is_result(task, &file.path)
+                && !is_log(&file.path)
+                && !self.is_muster_file(&file.path)
         }) {
-            match self.judge_output(task, end, file) {
+            match self.classify_output(task, end, file) {
                 Some(EarlierTask::Succeeded) => {}
                 Some(other) => state = other,
                 None => edited.push(file.path.clone()),
@@ -150,7 +152,7 @@ impl<'a> Comparison<'a> {
                 || changes
                     .iter()
                     .flat_map(|list| list.iter())
-                    .find(|change| self.counts(task, change))
+                    .find(|change| self.invalidates_task(task, change))
                     .inspect(|change| {
                         self.kept
                             .changed_input
@@ -164,8 +166,13 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns whether the inputs of an unfinished task have changed since it was submitted.
-    pub fn is_outdated(&mut self, position: u64, submitted: &Submitted, counts_in_place: bool) -> bool {
-        let task = Subject {
+    pub fn is_outdated(
+        &mut self,
+        position: u64,
+        submitted: &Submitted,
+        counts_in_place: bool,
+    ) -> bool {
+        let task = ComparedTask {
             at: position,
             identity: submitted.planned.identity,
             submitted,
@@ -173,7 +180,7 @@ impl<'a> Comparison<'a> {
         };
         let changes = self.changes(task, false);
         changes.iter().flat_map(|list| list.iter()).any(|change| {
-            (counts_in_place || !change.input.is_in_place) && self.counts(task, change)
+            (counts_in_place || !change.input.is_in_place) && self.invalidates_task(task, change)
         })
     }
 
@@ -206,9 +213,9 @@ impl<'a> Comparison<'a> {
 
     /// Returns the task state that one output implies, or `None` if the file was edited outside
     /// Muster.
-    fn judge_output(
+    fn classify_output(
         &self,
-        task: Subject<'_>,
+        task: ComparedTask<'_>,
         end: &TaskEntry,
         file: &TouchedFile,
     ) -> Option<EarlierTask> {
@@ -228,7 +235,9 @@ impl<'a> Comparison<'a> {
         let current = fingerprint::of_path(&path);
         let is_sibling = |write: &Write| match write.identity {
             Some(identity) if identity == task.identity => false,
-            Some(identity) => write.run == task.submitted.run || self.wanted.contains(&identity),
+            Some(identity) => {
+                write.run == task.submitted.run || self.planned_identities.contains(&identity)
+            }
             None => self.runs.contains(&write.run),
         };
         let writer = if file.fingerprint == UNCOMPARED {
@@ -263,13 +272,15 @@ impl<'a> Comparison<'a> {
             // Treat the file as a changed input. It is not a declared output, so the user may have
             // added it while the task ran.
             None if is_by_product => EarlierTask::OlderInput,
-            None if path.metadata().is_ok_and(|metadata| metadata.len() == 0) => EarlierTask::LostOutput,
+            None if path.metadata().is_ok_and(|metadata| metadata.len() == 0) => {
+                EarlierTask::LostOutput
+            }
             None => return None,
         })
     }
 
     /// Returns whether a file is a result of the task, and therefore not one of its inputs.
-    fn is_result(&self, task: Subject<'_>, path: &str) -> bool {
+    fn is_result(&self, task: ComparedTask<'_>, path: &str) -> bool {
         let writes = self.earlier.writes_to(path);
         let mut task_writes = writes.iter().filter(|write| {
             write
@@ -290,7 +301,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns whether a changed file makes a task outdated.
-    fn counts(&mut self, task: Subject<'_>, change: &Change) -> bool {
+    fn invalidates_task(&mut self, task: ComparedTask<'_>, change: &Change) -> bool {
         let Change {
             input,
             may_be_created,
@@ -345,7 +356,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Whether the task depended on the task that wrote a file, and so read that version.
-    fn is_predecessor(&self, task: Subject<'_>, write: &Write) -> bool {
+    fn is_predecessor(&self, task: ComparedTask<'_>, write: &Write) -> bool {
         let start = &self.earlier.runs[task.submitted.run].start;
         let writer = &self.earlier.runs[write.run].start;
         // Compare whole runs for `muster.map`, which is recorded before its predecessors have ids.
@@ -373,11 +384,12 @@ impl<'a> Comparison<'a> {
             .any(|path| self.ensemble.redirects(position, operator, path))
     }
 
-    fn is_own_file(&self, path: &str) -> bool {
-        with_directories(path).any(|ancestor| !ancestor.is_empty() && self.own_files.contains(ancestor))
+    fn is_muster_file(&self, path: &str) -> bool {
+        with_directories(path)
+            .any(|ancestor| !ancestor.is_empty() && self.own_files.contains(ancestor))
     }
 
-    fn may_count(&self, change: &Change) -> bool {
+    fn may_invalidate(&self, change: &Change) -> bool {
         !self.is_written_by_command(&change.input.path) || self.is_edited_and_sent(change)
     }
 
@@ -393,7 +405,7 @@ impl<'a> Comparison<'a> {
         !(input.is_in_place
             || *may_be_created
             || input.fingerprint == MISSING
-            || self.is_own_file(&input.path))
+            || self.is_muster_file(&input.path))
             && self.is_written_by_command(&input.path)
             && self
                 .earlier
@@ -424,7 +436,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn is_written_by_command(&self, path: &str) -> bool {
-        self.is_own_file(path)
+        self.is_muster_file(path)
             || self
                 .earlier
                 .writes_to(path)
@@ -434,7 +446,7 @@ impl<'a> Comparison<'a> {
 
     /// Returns the changes to the shared inputs and to the task's own inputs. With
     /// `has_old_digest`, only files that the legacy digest omits need to be found.
-    fn changes(&mut self, task: Subject<'_>, has_old_digest: bool) -> [Rc<[Change]>; 2] {
+    fn changes(&mut self, task: ComparedTask<'_>, has_old_digest: bool) -> [Rc<[Change]>; 2] {
         let (run, planned) = (
             &self.earlier.runs[task.submitted.run],
             &task.submitted.planned,
@@ -465,12 +477,13 @@ impl<'a> Comparison<'a> {
                 &Rc::clone(&self.shared),
                 &is_newer,
             );
-            changes.retain(|change| self.may_count(change));
+            changes.retain(|change| self.may_invalidate(change));
             self.shared_changes.insert(key, changes.into());
         }
         [
             Rc::clone(&self.shared_changes[&key]),
-            self.compare(planned.files.as_ref(), &task_files, &is_newer).into(),
+            self.compare(planned.files.as_ref(), &task_files, &is_newer)
+                .into(),
         ]
     }
 
@@ -503,7 +516,8 @@ impl<'a> Comparison<'a> {
                 .and_then(|recorded| recorded.inputs.get(name))
                 .map_or(MISSING, |old_fingerprint| old_fingerprint.fingerprint);
             let is_listed = self.versions.directories.contains_key(&input.fingerprint)
-                || input.fingerprint == MISSING && self.earlier.directories.contains_key(&old_fingerprint);
+                || input.fingerprint == MISSING
+                    && self.earlier.directories.contains_key(&old_fingerprint);
             if [old_fingerprint, input.fingerprint].contains(&UNCOMPARED)
                 && self.start.locate(&input.path).is_dir()
             {
@@ -518,7 +532,9 @@ impl<'a> Comparison<'a> {
                         .filter(|change| recorded.is_some() || is_newer(&change.input, true))
                         .cloned(),
                 );
-            } else if old_fingerprint != input.fingerprint && (recorded.is_some() || is_newer(input, false)) {
+            } else if old_fingerprint != input.fingerprint
+                && (recorded.is_some() || is_newer(input, false))
+            {
                 let may_be_created =
                     recorded.is_some_and(|recorded| recorded.named.contains(&input.path));
                 changes.push(Change {
@@ -535,7 +551,11 @@ impl<'a> Comparison<'a> {
         if let Some(cached) = self.directory_changes.get(&key) {
             return Rc::clone(cached);
         }
-        let recorded = self.earlier.directories.get(&old_fingerprint).unwrap_or(&empty);
+        let recorded = self
+            .earlier
+            .directories
+            .get(&old_fingerprint)
+            .unwrap_or(&empty);
         let current = self
             .versions
             .directories
@@ -564,7 +584,9 @@ impl<'a> Comparison<'a> {
             may_be_created: !recorded.contains_key(name),
         });
         let changes: Rc<[_]> = changes
-            .filter(|change| self.may_count(change) && !self.is_result_of_later_step(&change.input))
+            .filter(|change| {
+                self.may_invalidate(change) && !self.is_result_of_later_step(&change.input)
+            })
             .filter(|change| !self.is_renamed_result(&change.input.path))
             .collect();
         self.directory_changes.insert(key, Rc::clone(&changes));
@@ -595,9 +617,9 @@ fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
         }
         let (file, mut tail) = (
             File::open(start.locate(path)).ok()?,
-            vec![0; bytes.min(END_BYTES) as usize],
+            vec![0; bytes.min(ZERO_TAIL_BYTES) as usize],
         );
-        file.read_exact_at(&mut tail, bytes.saturating_sub(END_BYTES))
+        file.read_exact_at(&mut tail, bytes.saturating_sub(ZERO_TAIL_BYTES))
             .ok()?;
         tail.iter().all(|byte| *byte == 0).then_some(())?;
         let hash = blake3::Hasher::new().update_reader(file).ok()?.finalize();
@@ -607,4 +629,4 @@ fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
 }
 
 /// How many trailing bytes are checked for zeros. This exceeds the zero padding of a tar archive.
-const END_BYTES: u64 = 16 << 10;
+const ZERO_TAIL_BYTES: u64 = 16 << 10;

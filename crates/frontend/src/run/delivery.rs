@@ -19,7 +19,7 @@ use super::adoption::AdoptedTask;
 use super::end_recorder::EndRecorder;
 use super::origins::{Origins, Route};
 use super::submitter::Submitter;
-use super::unplaced::{UnplacedResults, aside_dir};
+use super::unplaced::{UnplacedResults, fallback_dir};
 use super::{DeliveredTask, RunEvent, RunObserver, RunPolicy, RunReport};
 use crate::describe::ensemble::EnsembleTask;
 use crate::receive::download::download;
@@ -91,7 +91,9 @@ impl<'a> Delivery<'a> {
         observer: &mut dyn RunObserver,
     ) -> Result<usize, CommandError> {
         let (client, mut recorder) = (self.client, Arc::clone(&self.recorder).lock_owned().await);
-        let (routes, master_records) = self.route(outcomes, submitter.as_deref(), &mut recorder).await?;
+        let (routes, master_records) = self
+            .route(outcomes, submitter.as_deref(), &mut recorder)
+            .await?;
         for note in self.origins.notes.drain(..) {
             observer.observe(RunEvent::Note(note))?;
         }
@@ -142,7 +144,9 @@ impl<'a> Delivery<'a> {
                 .then(|| recorder.records.description(client, id))
                 .flatten();
             observer.observe(RunEvent::Ended(&DeliveredTask { submit, ..task }, streams))?;
-            submitter.iter_mut().for_each(|submitter| submitter.rows.mark_ended(id));
+            submitter
+                .iter_mut()
+                .for_each(|submitter| submitter.rows.mark_ended(id));
             self.received.insert(id);
         }
         observer.observe(RunEvent::Flush)?;
@@ -171,7 +175,7 @@ impl<'a> Delivery<'a> {
                 .is_some_and(|(_, submit)| submit.returns_whole_directory),
         };
         if returns_whole_directory {
-            self.places.set_aside(id, &aside_dir(self.started_ms)?);
+            self.places.set_aside(id, &fallback_dir(self.started_ms)?);
         }
         Ok(self.places.take_files(id))
     }
@@ -192,7 +196,9 @@ impl<'a> Delivery<'a> {
             self.origins.add_signed(outcomes);
         }
         for outcome in outcomes {
-            let route = self.origins.route(self.client, outcome, submitter, records)?;
+            let route = self
+                .origins
+                .route(self.client, outcome, submitter, records)?;
             if submitter.is_none()
                 && (self.policy.lists_successes
                     || !outcome.is_done()
@@ -205,7 +211,9 @@ impl<'a> Delivery<'a> {
         let master_records = list_tasks(self.client, &tasks_to_list).await?;
         for (task, route) in &mut routes {
             // Use the end of the millisecond in which the master accepted the task.
-            let submitted = master_records.get(task).and_then(|record| record.submitted_ms);
+            let submitted = master_records
+                .get(task)
+                .and_then(|record| record.submitted_ms);
             let time = submitted.map(|ms| {
                 (
                     (ms / 1_000) as i64,

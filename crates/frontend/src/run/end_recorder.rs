@@ -26,17 +26,17 @@ pub(super) struct EndRecorder {
     /// The store for tasks' stdout and stderr. `None` after a write has failed.
     streams: Option<StreamWriter>,
     /// The outcomes that have not been written yet, grouped by run.
-    pending: BTreeMap<RunPart, Vec<PendingEnd>>,
+    pending: BTreeMap<RunPart, Vec<PendingOutcome>>,
     writers: BTreeMap<u64, RecordWriter>,
     finder: TouchFinder,
     /// The runs that have received results, each with the latest end time of a task that had
     /// started.
-    last_ends: BTreeMap<RunPart, u64>,
+    last_end_times: BTreeMap<RunPart, u64>,
     warnings: Vec<String>,
     has_failed: bool,
 }
 
-struct PendingEnd {
+struct PendingOutcome {
     entry: TaskEntry,
     files: Vec<PlacedFile>,
     has_started: bool,
@@ -52,7 +52,7 @@ impl EndRecorder {
             pending: BTreeMap::new(),
             writers: BTreeMap::new(),
             finder: TouchFinder::default(),
-            last_ends: BTreeMap::new(),
+            last_end_times: BTreeMap::new(),
             warnings: Vec::new(),
             has_failed: false,
         }
@@ -105,7 +105,10 @@ impl EndRecorder {
             None => {}
         }
         let mut has_started = !files.is_empty();
-        if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
+        if let OutcomeKind::Ran {
+            ran: run_result, ..
+        } = &outcome.kind
+        {
             let measured = &run_result.measured;
             has_started |= measured.wall.0 > 0;
             entry.worker.clone_from(&run_result.worker);
@@ -121,7 +124,7 @@ impl EndRecorder {
                 .collect();
         }
         let chosen_dir = task.row.is_none().then(|| task.output_dir.to_owned());
-        self.pending.entry(run).or_default().push(PendingEnd {
+        self.pending.entry(run).or_default().push(PendingOutcome {
             entry,
             files,
             has_started,
@@ -149,7 +152,7 @@ impl EndRecorder {
     /// Called once, at the end of a command.
     pub fn scan_directories(&mut self) -> Result<(), FileError> {
         let mut scan = FinalScan::new(std::mem::take(&mut self.finder));
-        for (part, ended_ms) in std::mem::take(&mut self.last_ends) {
+        for (part, ended_ms) in std::mem::take(&mut self.last_end_times) {
             if let Some(run) = self.records.loaded_run(part.run) {
                 // Include the recorded outcomes, because an earlier `muster wait` may have received
                 // a task that ended later.
@@ -178,17 +181,17 @@ impl EndRecorder {
         })
     }
 
-    fn write_run(&mut self, part: RunPart, outcomes: Vec<PendingEnd>) -> Result<(), FileError> {
+    fn write_run(&mut self, part: RunPart, outcomes: Vec<PendingOutcome>) -> Result<(), FileError> {
         let mut last_ms = outcomes
             .iter()
             .filter(|end| end.has_started)
             .map(|end| end.entry.ended_ms)
             .max();
-        let last_end = self.last_ends.entry(part).or_default();
+        let last_end = self.last_end_times.entry(part).or_default();
         *last_end = last_ms.unwrap_or(0).max(*last_end);
         let mut entries = Vec::new();
         self.finder.begin_batch();
-        for PendingEnd {
+        for PendingOutcome {
             mut entry,
             files,
             has_started,

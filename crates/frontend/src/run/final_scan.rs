@@ -93,7 +93,12 @@ impl FinalScan {
     ///
     /// Ignores modifications after the last task ended, because `muster wait` may run much later. A
     /// resume reports those as changes since the run.
-    fn compare(&mut self, start: &RunStart, mut snapshot: Listing, end: RunEnd) -> DirectoryChanges {
+    fn compare(
+        &mut self,
+        start: &RunStart,
+        mut snapshot: Listing,
+        end: RunEnd,
+    ) -> DirectoryChanges {
         let until_ms = start.by_file_clock(end.ended_ms) + CLOCK_SKEW_MS;
         let files = self
             .listings

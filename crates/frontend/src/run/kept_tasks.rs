@@ -11,7 +11,7 @@ use muster_transport::clock::wall_ms;
 use super::UnnamedChanges;
 use crate::FileError;
 use crate::describe::sandbox_path::local_path;
-use crate::receive::notes::list;
+use crate::receive::notes::format_list;
 use crate::records::dirs;
 
 /// What the user has to know about the tasks that a resume does not run.
@@ -93,7 +93,7 @@ impl KeptTasks {
             }
             text += &format!("; your version is kept in {}", dir.display());
         }
-        Ok(about_files(&self.overwritten, &text))
+        Ok(format_file_warning(&self.overwritten, &text))
     }
 
     /// Returns the warnings about results that may be outdated.
@@ -145,13 +145,13 @@ impl KeptTasks {
             .chain(
                 files
                     .iter()
-                    .filter_map(|(paths, message)| about_files(paths, message)),
+                    .filter_map(|(paths, message)| format_file_warning(paths, message)),
             )
             .collect()
     }
 }
 
-fn about_files(paths: &BTreeSet<String>, message: &str) -> Option<String> {
+fn format_file_warning(paths: &BTreeSet<String>, message: &str) -> Option<String> {
     let count = if paths.len() > 1 {
         format!(" ({} files)", paths.len())
     } else {
@@ -161,5 +161,5 @@ fn about_files(paths: &BTreeSet<String>, message: &str) -> Option<String> {
 }
 
 fn list_files(paths: &BTreeSet<String>) -> String {
-    list(&Vec::from_iter(paths.iter().cloned()))
+    format_list(&Vec::from_iter(paths.iter().cloned()))
 }

@@ -45,7 +45,7 @@ pub struct MapRun {
 
 struct Writers {
     record: RecordWriter,
-    ends: EndRecorder,
+    outcome_recorder: EndRecorder,
     /// The writer for the master's task index. Set only for a shared master.
     index: Option<SubmitRecorder>,
     /// The tasks for the `here` selector (as in `muster wait here`). Each range is paired with the
@@ -105,10 +105,13 @@ impl MapRun {
             start: plan.start,
             ensemble: plan.ensemble,
             output_dir: plan.output_dir,
-            adopted: adopted.iter().map(|adopted_task| (adopted_task.number, *adopted_task)).collect(),
+            adopted: adopted
+                .iter()
+                .map(|adopted_task| (adopted_task.number, *adopted_task))
+                .collect(),
             writers: Mutex::new(Writers {
                 record,
-                ends: outcome_recorder,
+                outcome_recorder,
                 index: None,
                 selection,
                 succeeded: 0,
@@ -161,8 +164,8 @@ impl MapRun {
         for range in to_ranges(tasks.iter().map(|(task, _)| *task)) {
             index.add(client, range, |_| None)?;
         }
-        let consecutive =
-            tasks.chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
+        let consecutive = tasks
+            .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
         selection
             .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
         if selection.is_empty() {
@@ -219,15 +222,13 @@ impl MapRun {
                 listed: None,
                 submit: None,
             };
-            let place = self
-                .adopted
-                .get(&result.number)
-                .map_or(Some((RunPart::of(self.number), result.number)), |adopted_task| {
-                    adopted_task.place
-                });
+            let place = self.adopted.get(&result.number).map_or(
+                Some((RunPart::of(self.number), result.number)),
+                |adopted_task| adopted_task.place,
+            );
             let mut writers = self.lock();
             writers.succeeded += u64::from(outcome.is_done() && kept.is_none());
-            writers.ends.add(
+            writers.outcome_recorder.add(
                 place,
                 &task,
                 result.streams,
@@ -240,7 +241,9 @@ impl MapRun {
         }
         // Move `self` to the blocking thread, because dropping the last reference scans the
         // directory.
-        for warning in join_blocking(spawn_blocking(move || self.lock().ends.write())).await {
+        for warning in
+            join_blocking(spawn_blocking(move || self.lock().outcome_recorder.write())).await
+        {
             tracing::warn!("{warning}");
         }
         Ok(fallback_dirs)
@@ -270,7 +273,7 @@ impl Drop for MapRun {
         } else {
             ExitCode::Failed
         };
-        let scan_result = writers.ends.scan_directories();
+        let scan_result = writers.outcome_recorder.scan_directories();
         if let Err(error) =
             scan_result.and_then(|()| writers.record.add(&[RunEntry::Exit(exit as i32)]))
         {

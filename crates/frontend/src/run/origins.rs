@@ -29,11 +29,11 @@ pub(super) struct Origins {
     /// Notes for the user.
     pub notes: Vec<String>,
     /// The `--output-dir` of `muster wait`.
-    given: Option<PathBuf>,
-    here: String,
+    output_dir_override: Option<PathBuf>,
+    current_dir: String,
     signer: Option<Signer>,
-    has_named_origin: bool,
-    has_named_foreign_dir: bool,
+    has_noted_origin: bool,
+    has_noted_foreign_dir: bool,
 }
 
 /// Where the result of a task goes.
@@ -56,7 +56,13 @@ impl Route {
             path: Some(self.dir.clone()),
             required: false,
         };
-        Destinations::Declared(self.renamed.iter().cloned().chain([other_outputs]).collect())
+        Destinations::Declared(
+            self.renamed
+                .iter()
+                .cloned()
+                .chain([other_outputs])
+                .collect(),
+        )
     }
 }
 
@@ -79,11 +85,11 @@ impl Origins {
         Origins {
             directories: BTreeSet::new(),
             notes: Vec::new(),
-            given: output_dir_override,
-            here: text_of(std::env::current_dir().unwrap_or_default()),
+            output_dir_override,
+            current_dir: text_of(std::env::current_dir().unwrap_or_default()),
             signer: None,
-            has_named_origin: false,
-            has_named_foreign_dir: false,
+            has_noted_origin: false,
+            has_noted_foreign_dir: false,
         }
     }
 
@@ -113,7 +119,11 @@ impl Origins {
             .transpose()?
             .flatten();
         let mut origin = TaskOrigin {
-            submitted: recorded_task.map(|recorded_task| recorded_task.read_at.unwrap_or(recorded_task.run.start.file_time)),
+            submitted: recorded_task.map(|recorded_task| {
+                recorded_task
+                    .read_at
+                    .unwrap_or(recorded_task.run.start.file_time)
+            }),
             recorded: recorded_task.map(|recorded_task| ResultSource {
                 run: recorded_task.run.number,
                 number: recorded_task.number,
@@ -125,14 +135,14 @@ impl Origins {
             provenance: Provenance::Here,
         };
         let renamed = recorded_task
-            .filter(|_| self.given.is_none())
+            .filter(|_| self.output_dir_override.is_none())
             .map(renamed_outputs)
             .unwrap_or_default();
         if let Some(submitter) = submitter {
-            let dir = local_path(
-                &submitter.ensemble
-                    .fill(&submitter.output_dir, submitter.rows.row(task).unwrap_or_default()),
-            );
+            let dir = local_path(&submitter.ensemble.fill(
+                &submitter.output_dir,
+                submitter.rows.row(task).unwrap_or_default(),
+            ));
             return Ok(Route {
                 dir,
                 origin,
@@ -148,13 +158,15 @@ impl Origins {
             .submit_time(client, task)
             .or(origin.submitted);
         let dir = self
-            .given
+            .output_dir_override
             .clone()
-            .or_else(|| self.given_to_submit(outcome))
+            .or_else(|| self.submitted_output_dir(outcome))
             .or_else(|| records.submitted.output_dir(client, task));
-        let dir = dir.or_else(|| self.origin_as_place(outcome, directory.as_deref()?));
+        let dir = dir.or_else(|| self.submit_dir_as_destination(outcome, directory.as_deref()?));
         origin.provenance = match records.submitted.description(client, task) {
-            _ if dir.is_none() && directory.is_some_and(|directory| directory != self.here) => {
+            _ if dir.is_none()
+                && directory.is_some_and(|directory| directory != self.current_dir) =>
+            {
                 Provenance::OtherDirectory
             }
             _ if origin.recorded.is_some() => Provenance::Here,
@@ -180,13 +192,13 @@ impl Origins {
 
     /// Returns the local path of the `--output-dir` given at submission. Adds a note, once, if that
     /// directory cannot be used on this computer.
-    fn given_to_submit(&mut self, outcome: &Outcome) -> Option<PathBuf> {
+    fn submitted_output_dir(&mut self, outcome: &Outcome) -> Option<PathBuf> {
         let output_dir = outcome
             .output_dir
             .as_ref()
             .filter(|dir| !dir.path.is_empty())?;
         let local_dir = locate(output_dir, self.signer.as_ref());
-        if local_dir.is_none() && !std::mem::replace(&mut self.has_named_foreign_dir, true) {
+        if local_dir.is_none() && !std::mem::replace(&mut self.has_noted_foreign_dir, true) {
             let path = escape_control(&os_text::display(&output_dir.path));
             self.notes.push(format!("--output-dir {path} was given on another computer; outputs go to the current directory"));
         }
@@ -196,14 +208,14 @@ impl Origins {
     /// Returns the task's submit directory as its destination, if the awaited tasks come from
     /// several directories. Adds a note about the destination, once, if the task comes from another
     /// directory.
-    fn origin_as_place(&mut self, outcome: &Outcome, directory: &str) -> Option<PathBuf> {
+    fn submit_dir_as_destination(&mut self, outcome: &Outcome, directory: &str) -> Option<PathBuf> {
         self.directories.insert(directory.to_owned());
         let destination =
             Some(local_path(directory)).filter(|path| self.directories.len() > 1 && path.is_dir());
         let has_outputs = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if ran.outputs.iter().any(ReturnedFile::is_for_user));
         if has_outputs
-            && directory != self.here
-            && !std::mem::replace(&mut self.has_named_origin, true)
+            && directory != self.current_dir
+            && !std::mem::replace(&mut self.has_noted_origin, true)
         {
             let directory = escape_control(&os_text::display(directory));
             self.notes.push(match destination {

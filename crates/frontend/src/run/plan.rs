@@ -159,8 +159,13 @@ impl RunPlan {
             .chain(spec.argument_files())
             .cloned();
         let ignored_paths = Vec::from_iter(ignored_paths.chain(output_dirs));
-        self.ensemble
-            .sandbox_notice(&|| [ignored_paths.clone(), self.earlier_results().unwrap_or_default()].concat())
+        self.ensemble.sandbox_notice(&|| {
+            [
+                ignored_paths.clone(),
+                self.earlier_results().unwrap_or_default(),
+            ]
+            .concat()
+        })
     }
 
     /// Returns the files that recent runs of this command, or of its dependents, have delivered.
@@ -177,7 +182,8 @@ impl RunPlan {
             if is_related && record.start.tasks <= RECORDED_FILES_MAX as u64 {
                 let outcomes = record.read_ends(&|end| !end.delivered.is_empty())?;
                 paths.extend(
-                    outcomes.into_iter()
+                    outcomes
+                        .into_iter()
                         .flat_map(|end| end.delivered)
                         .map(|(path, _)| path),
                 );

@@ -120,7 +120,9 @@ impl PlanRecorder {
                 destinations: ensemble.destinations_at(position),
                 files: Some(files),
                 read_at,
-                options: read_at.is_none().then(|| options_of(ensemble, options, position)),
+                options: read_at
+                    .is_none()
+                    .then(|| options_of(ensemble, options, position)),
             }));
             self.rows_end = position + 1;
         }
@@ -133,9 +135,9 @@ impl PlanRecorder {
         ensemble: &Ensemble,
         rows: impl Iterator<Item = u64>,
     ) -> Result<(), FileError> {
-        let entries = Vec::from_iter(
-            rows.map(|position| RunEntry::Withdrawn(self.identity(ensemble, ensemble.number_of(position)))),
-        );
+        let entries = Vec::from_iter(rows.map(|position| {
+            RunEntry::Withdrawn(self.identity(ensemble, ensemble.number_of(position)))
+        }));
         self.writer.add(&entries)
     }
 
@@ -165,8 +167,12 @@ pub(super) fn recorded_command(ensemble: &Ensemble, position: u64) -> String {
         .filter(|argument| argument.len() > ARGUMENT_BYTES_MAX)
     {
         let digest = blake3::hash(long_argument.as_bytes()).to_hex();
-        let start = String::from_iter(long_argument.chars().take(CUT_ARGUMENT_CHARS));
-        *long_argument = format!("{start}... ({} bytes, {})", long_argument.len(), &digest[..16]);
+        let start = String::from_iter(long_argument.chars().take(TRUNCATED_ARGUMENT_CHARS));
+        *long_argument = format!(
+            "{start}... ({} bytes, {})",
+            long_argument.len(),
+            &digest[..16]
+        );
     }
     quote_line(&arguments)
 }
@@ -174,4 +180,4 @@ pub(super) fn recorded_command(ensemble: &Ensemble, position: u64) -> String {
 /// The longest argument that is recorded in full.
 const ARGUMENT_BYTES_MAX: usize = 4_096;
 /// How many characters of a longer argument are recorded.
-const CUT_ARGUMENT_CHARS: usize = 200;
+const TRUNCATED_ARGUMENT_CHARS: usize = 200;

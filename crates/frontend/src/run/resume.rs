@@ -48,7 +48,7 @@ pub struct Resume {
     resumed: Resumed,
     earlier: EarlierRuns,
     /// The identities of the planned tasks that have run before, keyed by position.
-    wanted: BTreeMap<u64, u64>,
+    planned_identities: BTreeMap<u64, u64>,
     /// The latest task of each identity at the plan's master, with its run and its number in that
     /// run.
     at_master: HashMap<u64, (TaskId, RunPlace)>,
@@ -102,7 +102,7 @@ impl Resume {
                 .map(|run| &earlier.runs[run])
                 .filter(|run| run.is_running)
             {
-                return Err(refuse(
+                return Err(conflict_error(
                     run,
                     &format!(
                         "is still working on the tasks to resume; wait for it to finish, or interrupt it (muster runs {})",
@@ -115,7 +115,7 @@ impl Resume {
         Ok(Resume {
             resumed,
             earlier,
-            wanted: planned_identities,
+            planned_identities,
             at_master: HashMap::new(),
             ended_at_master: HashSet::new(),
             predecessor_runs: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl Resume {
                     .is_some_and(|(end, _)| end.failure.is_none())
         };
         let done = self
-            .wanted
+            .planned_identities
             .values()
             .filter(|identity| is_done(&self.earlier.tasks[identity]))
             .count();
@@ -156,11 +156,11 @@ impl Resume {
     /// Fails if the master cannot be reached, or a site cannot tell whether an input exists.
     pub async fn ask(&mut self, client: &Client, plan: &RunPlan) -> Result<(), CommandError> {
         let index = killed_submits::complete_index(client).await?;
-        self.at_master = self.find_in(client, &index);
+        self.at_master = self.find_master_tasks(client, &index);
         self.fixed_options = client
             .supports_updates()
             .then(|| plan.ensemble.fixed_options_digest());
-        if plan.start.is_in_place && !self.wanted.is_empty() {
+        if plan.start.is_in_place && !self.planned_identities.is_empty() {
             self.overlapped = find_overlapped(client).await;
         }
         let run_of = |task| Some(index.place_in_run(client, task)?.0.run);
@@ -204,7 +204,7 @@ impl Resume {
             &plan.ensemble,
         )
         .await?;
-        if !self.wanted.is_empty() && plan.ensemble.has_site_inputs(0) {
+        if !self.planned_identities.is_empty() && plan.ensemble.has_site_inputs(0) {
             let (ensemble, finder) = (Arc::clone(&plan.ensemble), client.data_finder());
             let lookup_error =
                 join_blocking(spawn_blocking(move || ensemble.find_site_inputs(finder))).await;
@@ -215,7 +215,7 @@ impl Resume {
                 .map_or(Ok(()), Err)?;
         }
         let ends = self
-            .wanted
+            .planned_identities
             .values()
             .filter_map(|identity| Some(&self.earlier.tasks[identity].end.as_ref()?.0));
         self.stored = check_outputs(client, &Vec::from_iter(ends)).await?;
@@ -228,9 +228,9 @@ impl Resume {
     /// # Errors
     /// Fails if the master cannot be reached.
     pub async fn store_kept_outputs(&self, client: &Client) -> Result<(), CommandError> {
-        let master_tasks = self.find_at(client).await?;
+        let master_tasks = self.fetch_master_tasks(client).await?;
         let tasks = self
-            .wanted
+            .planned_identities
             .values()
             .filter_map(|identity| master_tasks.get(identity))
             .map(|(task, _)| (*task, *task));
@@ -252,7 +252,7 @@ impl Resume {
     /// # Errors
     /// Fails if the other master is working on one of the tasks, or cannot be reached.
     pub async fn check_other_master(&self, client: &Client) -> Result<(), CommandError> {
-        let master_tasks = self.find_at(client).await?;
+        let master_tasks = self.fetch_master_tasks(client).await?;
         let open = BTreeMap::from_iter(
             self.open_elsewhere()
                 .filter_map(|(identity, run)| Some((master_tasks.get(&identity)?.0, run))),
@@ -276,7 +276,7 @@ impl Resume {
         } else {
             "--on"
         };
-        Err(refuse(
+        Err(conflict_error(
             run,
             &format!(
                 "still has {tasks} at {name}; resume with {option} {name}, or use `muster wait` or `muster cancel` first"
@@ -286,7 +286,7 @@ impl Resume {
 
     fn open_elsewhere(&self) -> impl Iterator<Item = (u64, &EarlierRun)> {
         let others = self
-            .wanted
+            .planned_identities
             .values()
             .filter(|identity| !self.at_master.contains_key(identity));
         others.filter_map(|identity| {
@@ -297,21 +297,26 @@ impl Resume {
         })
     }
 
-    async fn find_at(
+    async fn fetch_master_tasks(
         &self,
         client: &Client,
     ) -> Result<HashMap<u64, (TaskId, RunPlace)>, CommandError> {
-        Ok(self.find_in(client, &killed_submits::complete_index(client).await?))
+        Ok(self.find_master_tasks(client, &killed_submits::complete_index(client).await?))
     }
 
-    fn find_in(&self, client: &Client, index: &SubmittedTasks) -> HashMap<u64, (TaskId, RunPlace)> {
+    fn find_master_tasks(
+        &self,
+        client: &Client,
+        index: &SubmittedTasks,
+    ) -> HashMap<u64, (TaskId, RunPlace)> {
         let by_run_and_number = index.last_tasks(
             client,
             &self.earlier.runs.iter().map(|run| run.number).collect(),
         );
         let entries = self.earlier.tasks.iter().filter_map(|(identity, task)| {
             let Submitted { run, planned } = task.last.as_ref()?;
-            let (task, part) = by_run_and_number.get(&(self.earlier.runs[*run].number, planned.number))?;
+            let (task, part) =
+                by_run_and_number.get(&(self.earlier.runs[*run].number, planned.number))?;
             Some((*identity, (*task, (*part, planned.number))))
         });
         entries.collect()
@@ -342,14 +347,14 @@ impl Resume {
             comparison: Comparison::new(
                 plan,
                 &self.earlier,
-                self.wanted.values().copied().collect(),
+                self.planned_identities.values().copied().collect(),
             ),
             adoption: Adoption {
                 outdated: self.unrecorded.1.clone(),
                 ..Adoption::default()
             },
             options: plan.ensemble.options_digest(),
-            joined: None,
+            joined_run: None,
             kept_parts: KeptParts::new(),
             unfinished_step: self
                 .last_unfinished_step()
@@ -358,7 +363,7 @@ impl Resume {
             plan,
         };
         let known_positions = BTreeSet::from_iter(
-            self.wanted
+            self.planned_identities
                 .keys()
                 .chain(logged.ends.keys())
                 .chain(self.unrecorded.0.keys())
@@ -378,7 +383,7 @@ impl Resume {
         let Decision {
             comparison,
             mut adoption,
-            joined,
+            joined_run: joined,
             kept_parts,
             ..
         } = decision;
@@ -386,7 +391,7 @@ impl Resume {
         kept.unnamed = UnnamedChanges::find(plan, &self.earlier, &comparison.runs, &kept_parts)?;
         kept.has_blocked_output = self.stored.has_changed && self.resumed == Resumed::Unchanged;
         kept.warnings.append(&mut self.stored.warnings);
-        adoption.awaited.extend(
+        adoption.with_dependents.extend(
             self.earlier
                 .runs
                 .iter()
@@ -406,7 +411,7 @@ impl Resume {
     }
 }
 
-fn refuse(run: &EarlierRun, reason: &str) -> CommandError {
+fn conflict_error(run: &EarlierRun, reason: &str) -> CommandError {
     FileError::new(
         &run.path,
         io::Error::other(format!("run {} {reason}", run.number)),
@@ -422,7 +427,7 @@ struct Decision<'a> {
     adoption: Adoption,
     options: u64,
     /// The index of a run whose tasks are adopted.
-    joined: Option<usize>,
+    joined_run: Option<usize>,
     kept_parts: KeptParts,
     /// The newest unfinished run that this one depends on. Set only with `--input .`, where its
     /// results change every task's input.
@@ -433,7 +438,7 @@ impl Decision<'_> {
     /// Decides what to do with the task at `position`, and returns whether its earlier outcome is kept.
     fn is_kept(&mut self, position: u64, logged: &LoggedEnds) -> bool {
         let (resume, number) = (self.resume, self.plan.ensemble.number_of(position));
-        let identity = resume.wanted.get(&position);
+        let identity = resume.planned_identities.get(&position);
         let history = identity.map(|identity| &resume.earlier.tasks[identity]);
         if let Some(state) = self.adopt_pending(position) {
             // If the pending task was cancelled, go on, because an older success may still be
@@ -455,7 +460,7 @@ impl Decision<'_> {
             });
             return false;
         }
-        let (mut state, edited) = self.judge_end(position, history, logged);
+        let (mut state, edited) = self.determine_state(position, history, logged);
         let end = history.and_then(|history| history.end.as_ref());
         let master_task = self.ended_task(position);
         if state == EarlierTask::Succeeded
@@ -513,7 +518,7 @@ impl Decision<'_> {
             return true;
         }
         if self.adopt_pending(position).is_none()
-            && let Some(identity) = resume.wanted.get(&position)
+            && let Some(identity) = resume.planned_identities.get(&position)
         {
             self.recover(position, &resume.earlier.tasks[identity]);
         }
@@ -525,14 +530,14 @@ impl Decision<'_> {
         let identity = self
             .resume
             .ended_at_master
-            .get(self.resume.wanted.get(&position)?)?;
+            .get(self.resume.planned_identities.get(&position)?)?;
         Some(self.resume.earlier.tasks[identity].end.as_ref()?.0.task)
     }
 
     /// Calls [`Decision::adopt`] if the master has an open task or an undelivered result for `position`.
     fn adopt_pending(&mut self, position: u64) -> Option<EarlierTask> {
         let resume = self.resume;
-        let identity = resume.wanted.get(&position)?;
+        let identity = resume.planned_identities.get(&position)?;
         let &(task, place) = resume.at_master.get(identity)?;
         let last = resume.earlier.tasks[identity].last.as_ref()?;
         (resume.pending.contains_key(&task) && !resume.unrecorded.1.contains(task))
@@ -587,7 +592,7 @@ impl Decision<'_> {
             {
                 self.adoption.with_other_limit.insert(task);
             }
-            self.joined = Some(submitted.run);
+            self.joined_run = Some(submitted.run);
             self.adoption.open.push(AdoptedTask {
                 number,
                 task,
@@ -634,7 +639,8 @@ impl Decision<'_> {
 
     fn is_outdated(&mut self, position: u64, submitted: &Submitted) -> bool {
         let compares_all = self.resume.resumed == Resumed::Unchanged;
-        self.comparison.is_outdated(position, submitted, compares_all)
+        self.comparison
+            .is_outdated(position, submitted, compares_all)
             || compares_all && self.comparison.is_overtaken(submitted)
     }
 
@@ -662,7 +668,7 @@ impl Decision<'_> {
     ///
     /// An explicitly given job log decides which tasks have finished. Otherwise the log is used
     /// only for tasks without a record, which an earlier release ran.
-    fn judge_end(
+    fn determine_state(
         &mut self,
         position: u64,
         history: Option<&TaskHistory>,
@@ -701,7 +707,8 @@ impl Decision<'_> {
             // Check the disk for in-place tasks, whose output may have been deleted before the
             // outcome was recorded.
             (Some(true), Some(_))
-                if plan.start.is_in_place && plan.ensemble.lacks_output(position, &plan.output_dir) =>
+                if plan.start.is_in_place
+                    && plan.ensemble.lacks_output(position, &plan.output_dir) =>
             {
                 EarlierTask::LostOutput
             }
@@ -723,7 +730,7 @@ impl Decision<'_> {
     /// because their results would overwrite this run's results.
     fn drop_unwanted(&mut self) {
         let (resume, job_log) = (self.resume, &self.plan.start.job_log);
-        let planned_identities = BTreeSet::from_iter(resume.wanted.values());
+        let planned_identities = BTreeSet::from_iter(resume.planned_identities.values());
         for (identity, (task, _)) in resume.at_master.iter().filter(|_| !job_log.is_empty()) {
             let run = resume.earlier.tasks[identity]
                 .open

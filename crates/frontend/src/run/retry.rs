@@ -91,24 +91,28 @@ impl Retry<'_> {
                 && !self.has_superseded_predecessor(record)
         };
         let all_tasks = tasks.keys().map(|task| (*task, *task)).collect();
-        let storage_retries = self.runtime.block_on(store_again(self.client, &all_tasks))?;
+        let storage_retries = self
+            .runtime
+            .block_on(store_again(self.client, &all_tasks))?;
         if let Some(note) = describe_stored_again(&storage_retries) {
             self.command.note(&note);
         }
         let (stored, rest): (Vec<_>, Vec<_>) = tasks
             .values()
             .partition(|record| storage_retries.contains_key(&record.task));
-        let (at_master, mut to_rebuild): (Vec<&TaskRecord>, Vec<_>) = rest.into_iter().partition(master_can_retry);
+        let (at_master, mut to_rebuild): (Vec<&TaskRecord>, Vec<_>) =
+            rest.into_iter().partition(master_can_retry);
         let amended = self.read_again(&at_master, None);
-        let mut retried = self.repeat(&stored, &storage_retries, &amended)?;
+        let mut retried = self.retry_at_master(&stored, &storage_retries, &amended)?;
         // Predecessors have lower numbers and must be retried first, so begin with the rebuilt
         // tasks if they include the lowest number.
         if to_rebuild.first().map(|record| record.task) == tasks.keys().next().copied() {
             retried.extend(self.submit_again(&std::mem::take(&mut to_rebuild), &amended)?);
         }
-        retried.extend(self.repeat(&at_master, &NewNumbers::new(), &amended)?);
+        retried.extend(self.retry_at_master(&at_master, &NewNumbers::new(), &amended)?);
         to_rebuild.extend(
-            at_master.into_iter()
+            at_master
+                .into_iter()
                 .filter(|record| !retried.contains_key(&record.task)),
         );
         to_rebuild.sort_by_key(|record| record.task);
@@ -140,7 +144,7 @@ impl Retry<'_> {
                     .collect(),
             ),
         );
-        self.repeat(tasks, &submitted, amended)
+        self.retry_at_master(tasks, &submitted, amended)
     }
 
     /// Reads and uploads the input files again, for those `tasks` that this host submitted.
@@ -171,7 +175,8 @@ impl Retry<'_> {
             // Skip a task that was blocked by a predecessor that the master will retry, because the
             // master retries both together.
             let is_retried_with_predecessor = |record: &&TaskRecord| {
-                let blocker = prevented_by(record).filter(|blocker| !new_numbers.contains_key(blocker));
+                let blocker =
+                    prevented_by(record).filter(|blocker| !new_numbers.contains_key(blocker));
                 blocker
                     .zip(as_new)
                     .is_some_and(|(blocker, resubmitted)| resubmitted.contains(blocker))
@@ -209,7 +214,7 @@ impl Retry<'_> {
 
     /// Asks the master to retry the `tasks` that were not already `submitted` under a new number,
     /// and the successors that failed because of any of the tasks. Returns all new numbers.
-    fn repeat(
+    fn retry_at_master(
         &self,
         tasks: &[&TaskRecord],
         submitted: &NewNumbers,
@@ -238,12 +243,13 @@ impl Retry<'_> {
         // Deduplicate: a task may appear once by its number, and again as a successor of another
         // task.
         let retried = NewNumbers::from_iter(retried);
-        let already_retried = BTreeSet::from_iter(tasks.iter().filter_map(|record| record.retried_as));
+        let already_retried =
+            BTreeSet::from_iter(tasks.iter().filter_map(|record| record.retried_as));
         let new = retried
             .iter()
             .filter(|(task, new)| !already_retried.contains(new) && !submitted.contains_key(task));
         let new = NewNumbers::from_iter(new.map(|(task, new)| (*new, *task)));
-        self.record_new(&mut recorder, &new, amended)?;
+        self.record_new_tasks(&mut recorder, &new, amended)?;
         let with_stored_inputs = to_ranges(
             new.iter()
                 .filter(|(_, task)| !amended.contains_key(task))
@@ -259,7 +265,7 @@ impl Retry<'_> {
     }
 
     /// Returns the `RunPart` for tasks whose inputs this retry has read again.
-    fn read_now(&self, run: RunPart) -> RunPart {
+    fn retry_part(&self, run: RunPart) -> RunPart {
         RunPart {
             read_at: Some(self.start.file_time),
             ..run
@@ -267,7 +273,7 @@ impl Retry<'_> {
     }
 
     /// Records each new task with the description and the run of the task that it retries.
-    fn record_new(
+    fn record_new_tasks(
         &self,
         recorder: &mut SubmitRecorder,
         new: &NewNumbers,
@@ -280,7 +286,7 @@ impl Retry<'_> {
             parts.push((*new, *task, (submit, index.output_dir(client, *task))));
             if let Some((run, number)) = index.place_in_run(client, *task) {
                 let run = if amended.contains_key(task) {
-                    self.read_now(run)
+                    self.retry_part(run)
                 } else {
                     run
                 };
@@ -297,8 +303,9 @@ impl Retry<'_> {
                 is_foreign_retry: true,
                 ..SubmitDescription::default()
             };
-            recorder
-                .describe(recorded.map_or_else(foreign_description, |(_, description)| description.clone()));
+            recorder.describe(
+                recorded.map_or_else(foreign_description, |(_, description)| description.clone()),
+            );
             recorder.add(client, (*first, part[part.len() - 1].0), |_| dir.clone())?;
         }
         Ok(())

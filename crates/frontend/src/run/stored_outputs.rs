@@ -37,7 +37,7 @@ pub(super) async fn check_outputs(
             .await;
         (identity, site_path, answer)
     });
-    let mut answers = stream::iter(checks).buffered(OPEN_CHECKS_MAX);
+    let mut answers = stream::iter(checks).buffered(CONCURRENT_CHECKS_MAX);
     let (mut lost, mut changed, mut unchecked) = (BTreeSet::new(), Vec::new(), Vec::new());
     while let Some((identity, site_path, answer)) = answers.next().await {
         match answer? {
@@ -47,14 +47,14 @@ pub(super) async fn check_outputs(
             Err(reason) => unchecked.push((site_path, reason)),
         }
     }
-    let mut warnings = Vec::from_iter(changed.iter().take(NAMED_MAX).map(|site_path| {
+    let mut warnings = Vec::from_iter(changed.iter().take(LISTED_OUTPUTS_MAX).map(|site_path| {
         format!(
             "{site_path} was changed after its task had written it; to compute it again, \
                  remove it and use --resume-changed; to keep it, use --resume-failed"
         )
     }));
     warnings.extend(
-        (changed.len() > NAMED_MAX)
+        (changed.len() > LISTED_OUTPUTS_MAX)
             .then(|| format!("{} stored outputs were changed in all", changed.len())),
     );
     warnings.extend(unchecked.first().map(|(site_path, reason)| {
@@ -71,6 +71,6 @@ pub(super) async fn check_outputs(
 }
 
 /// Maximum number of changed outputs listed in warnings.
-const NAMED_MAX: usize = 10;
+const LISTED_OUTPUTS_MAX: usize = 10;
 /// Maximum number of concurrent checks, to hide the round-trip time to a distant site.
-const OPEN_CHECKS_MAX: usize = 32;
+const CONCURRENT_CHECKS_MAX: usize = 32;

@@ -43,8 +43,8 @@ pub(super) struct Submitter {
     index: Option<SubmitRecorder>,
     /// Whether to store the output directories in the index, because the master is too old to store
     /// them.
-    lists_dirs: bool,
-    last: Option<LastSubmit>,
+    indexes_output_dirs: bool,
+    last_submit: Option<LastSubmit>,
     /// The tasks for the `last` and `here` selectors. Each range is paired with the number of its
     /// first row.
     selection: Vec<(u64, TaskRange)>,
@@ -69,7 +69,10 @@ impl Submitter {
         } else if is_shared && client.stores_submits() {
             options.begins = join_submit(&mut plan)?;
         }
-        let unrecorded = adopted.iter().filter(|adopted_task| adopted_task.place.is_none()).count() as u64;
+        let unrecorded = adopted
+            .iter()
+            .filter(|adopted_task| adopted_task.place.is_none())
+            .count() as u64;
         plan.start.tasks = plan.ensemble.unsubmitted_count() + unrecorded;
         let (run, record) = open_record(&mut plan, policy)?;
         let RunPlan {
@@ -107,7 +110,10 @@ impl Submitter {
         let kept = plan.adoption.kept_tasks.into_iter();
         let mut submitter = Submitter {
             rows: TaskRows::default(),
-            adopted: adopted.iter().map(|adopted_task| (adopted_task.task, *adopted_task)).collect(),
+            adopted: adopted
+                .iter()
+                .map(|adopted_task| (adopted_task.task, *adopted_task))
+                .collect(),
             selection: kept.map(|(number, task)| (number, (task, task))).collect(),
             unreadable: Vec::new(),
             ensemble,
@@ -116,11 +122,11 @@ impl Submitter {
             run,
             record,
             index,
-            lists_dirs,
-            last,
+            indexes_output_dirs: lists_dirs,
+            last_submit: last,
         };
         submitter.add_adopted(client, adopted)?;
-        submitter.write_last(client, SubmitProgress::Begun)?;
+        submitter.write_last_submit(client, SubmitProgress::Begun)?;
         Ok(submitter)
     }
 
@@ -193,12 +199,12 @@ impl Submitter {
         };
         let (ranges, numbered) = (part.ranges.clone(), part.numbered(&self.ensemble));
         self.rows.add(part);
-        let consecutive =
-            numbered.chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
+        let consecutive = numbered
+            .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
         self.selection
             .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
         add_to_run(client, run, numbered)?;
-        let dirs = self.lists_dirs.then_some(&self.output_dir);
+        let dirs = self.indexes_output_dirs.then_some(&self.output_dir);
         let dir = |task| Some(local_path(&self.ensemble.fill(dirs?, self.rows.row(task)?)));
         Ok(ranges
             .into_iter()
@@ -237,7 +243,7 @@ impl Submitter {
         }
         let is_refused = self.selection.is_empty()
             && (error.is_some() || self.ensemble.task_count() > 0 || !self.ensemble.has_rows());
-        self.write_last(
+        self.write_last_submit(
             client,
             if is_refused {
                 SubmitProgress::Refused
@@ -249,7 +255,10 @@ impl Submitter {
 
     /// Returns a task's run, and its number in that run.
     pub fn place_of(&self, task: TaskId) -> Option<(RunPart, u64)> {
-        let adopted = self.adopted.get(&task).and_then(|adopted_task| adopted_task.place);
+        let adopted = self
+            .adopted
+            .get(&task)
+            .and_then(|adopted_task| adopted_task.place);
         adopted.or_else(|| Some((self.run?, self.ensemble.number_of(self.rows.row(task)?))))
     }
 
@@ -260,12 +269,12 @@ impl Submitter {
         })?)
     }
 
-    fn write_last(
+    fn write_last_submit(
         &mut self,
         client: &Client,
         progress: SubmitProgress,
     ) -> Result<(), CommandError> {
-        let Some(last) = &mut self.last else {
+        let Some(last) = &mut self.last_submit else {
             return Ok(());
         };
         last.select(&mut self.selection);
@@ -341,9 +350,10 @@ pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandE
     let mut record = RecordWriter::create(&dirs::state()?, start)?;
     // For a very large run, list only the first tasks. That is enough to show other commands that
     // the run is in progress.
-    let full_count = Some(ensemble.unsubmitted_count()).filter(|count| *count <= ANNOUNCED_TASKS_MAX);
-    let task_identities =
-        (0..full_count.unwrap_or(100)).map(|position| identities.of(ensemble, ensemble.number_of(position)));
+    let full_count =
+        Some(ensemble.unsubmitted_count()).filter(|count| *count <= ANNOUNCED_TASKS_MAX);
+    let task_identities = (0..full_count.unwrap_or(100))
+        .map(|position| identities.of(ensemble, ensemble.number_of(position)));
     record.add(&[RunEntry::Open(task_identities.collect())])?;
     Ok(record)
 }

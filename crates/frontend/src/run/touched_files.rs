@@ -40,10 +40,10 @@ pub(super) enum SharedFiles {
 /// The state of one search, for a task's own files or for the files that all tasks share.
 struct Search<'a> {
     task: TaskInRun<'a>,
-    own: InputsByPath,
+    task_inputs: InputsByPath,
     until_ms: u64,
     walks_directories: bool,
-    found: Vec<TouchedFile>,
+    touched: Vec<TouchedFile>,
 }
 
 impl TouchFinder {
@@ -54,7 +54,12 @@ impl TouchFinder {
 
     /// Adds a task's downloaded outputs (`downloaded`) and the files that it wrote in place to its
     /// `entry`.
-    pub fn add_own(&mut self, task: TaskInRun<'_>, downloaded: &[PlacedFile], entry: &mut TaskEntry) {
+    pub fn add_own(
+        &mut self,
+        task: TaskInRun<'_>,
+        downloaded: &[PlacedFile],
+        entry: &mut TaskEntry,
+    ) {
         let (start, files) = (
             &task.run.start,
             task.planned.and_then(|planned| planned.files.as_ref()),
@@ -69,7 +74,7 @@ impl TouchFinder {
             self.search_set(&mut search, files, true);
         }
         let results = search
-            .found
+            .touched
             .iter()
             .filter(|file| file.touch == Touch::Written);
         entry
@@ -84,8 +89,8 @@ impl TouchFinder {
             // An output that the search did not find is shared by all tasks, so record only that it
             // exists.
             let path = start.recorded_text(name);
-            if search.found.iter().all(|file| file.path != path) && start.locate(&path).exists() {
-                search.found.push(TouchedFile {
+            if search.touched.iter().all(|file| file.path != path) && start.locate(&path).exists() {
+                search.touched.push(TouchedFile {
                     path,
                     fingerprint: UNCOMPARED,
                     touch: Touch::Written,
@@ -105,18 +110,18 @@ impl TouchFinder {
             let fingerprint = metadata.map_or(UNCOMPARED, |metadata| {
                 fingerprint::of_file(&file.path, &metadata, contents)
             });
-            let touch = if search.before(&path) == Some(fingerprint) {
+            let touch = if search.original_fingerprint(&path) == Some(fingerprint) {
                 Touch::Same
             } else {
                 Touch::Written
             };
-            search.found.push(TouchedFile {
+            search.touched.push(TouchedFile {
                 path,
                 fingerprint,
                 touch,
             });
         }
-        entry.touched = search.found;
+        entry.touched = search.touched;
     }
 
     /// Returns the shared files of a task's run that were written up to `ended_ms` and are not
@@ -137,7 +142,7 @@ impl TouchFinder {
         {
             self.search_set(&mut search, files, false);
         }
-        search.found
+        search.touched
     }
 
     fn search_set(&mut self, search: &mut Search<'_>, files: &FileSet, is_task_specific: bool) {
@@ -172,7 +177,7 @@ impl TouchFinder {
                         self.add_once(search, fingerprint::join(&path, &name), &metadata);
                     }
                     let listing = search
-                        .before(&path)
+                        .original_fingerprint(&path)
                         .filter(|_| is_task_specific)
                         .and_then(|dir_fingerprint| run.directories.get(&dir_fingerprint));
                     for name in listing.iter().flat_map(|listing| listing.keys()) {
@@ -182,8 +187,8 @@ impl TouchFinder {
                 Ok(metadata) if is_task_specific => drop(search.add(path, &metadata, true)),
                 Ok(metadata) => self.add_once(search, path, &metadata),
                 // The task has deleted its input, as `gzip` does.
-                Err(_) if search.own.find(&run.directories, &path).is_some() => {
-                    search.found.push(TouchedFile {
+                Err(_) if search.task_inputs.find(&run.directories, &path).is_some() => {
+                    search.touched.push(TouchedFile {
                         path,
                         fingerprint: MISSING,
                         touch: Touch::Written,
@@ -210,17 +215,17 @@ impl<'a> Search<'a> {
     fn new(task: TaskInRun<'a>, task_files: Option<&FileSet>, ended_ms: u64) -> Search<'a> {
         Search {
             task,
-            own: task_files.map(InputsByPath::of).unwrap_or_default(),
+            task_inputs: task_files.map(InputsByPath::of).unwrap_or_default(),
             until_ms: task.run.start.by_file_clock(ended_ms),
             walks_directories: true,
-            found: Vec::new(),
+            touched: Vec::new(),
         }
     }
 
     /// Returns the fingerprint that an input had at submit time.
-    fn before(&self, path: &str) -> Option<u64> {
+    fn original_fingerprint(&self, path: &str) -> Option<u64> {
         let run = self.task.run;
-        self.own.find(&run.directories, path).or_else(|| {
+        self.task_inputs.find(&run.directories, path).or_else(|| {
             run.shared
                 .get(&self.task.read_at)?
                 .1
@@ -228,7 +233,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn is_during(&self, time: FileTime) -> bool {
+    fn is_during_task(&self, time: FileTime) -> bool {
         time > self.task.read_at.unwrap_or(self.task.run.start.file_time)
             && !is_after(time, self.until_ms)
     }
@@ -236,15 +241,19 @@ impl<'a> Search<'a> {
     /// Adds a file if it was written while the task ran, and returns whether it was. A new file
     /// that the task's command names always counts.
     fn add(&mut self, path: String, metadata: &Metadata, is_named: bool) -> bool {
-        let (original, modified) = (self.before(&path), (metadata.mtime(), metadata.mtime_nsec()));
+        let (original, modified) = (
+            self.original_fingerprint(&path),
+            (metadata.mtime(), metadata.mtime_nsec()),
+        );
         // Use the change time for new files, because `cp -p` and `tar` give them old modification
         // times.
-        let is_new =
-            original.is_none() && (is_named || self.is_during((metadata.ctime(), metadata.ctime_nsec())));
-        if !is_new && !self.is_during(modified) {
+        let is_new = original.is_none()
+            && (is_named || self.is_during_task((metadata.ctime(), metadata.ctime_nsec())));
+        if !is_new && !self.is_during_task(modified) {
             return false;
         }
-        let mut fingerprint = fingerprint::of_file(&self.task.run.start.locate(&path), metadata, None);
+        let mut fingerprint =
+            fingerprint::of_file(&self.task.run.start.locate(&path), metadata, None);
         if is_named && is_after(modified, self.until_ms + CLOCK_SKEW_MS) {
             // The file was edited after the task ended, so record a fingerprint that cannot match.
             fingerprint = !fingerprint;
@@ -256,7 +265,7 @@ impl<'a> Search<'a> {
                 Touch::Changed
             }
         });
-        self.found.push(TouchedFile {
+        self.touched.push(TouchedFile {
             path,
             fingerprint,
             touch,
@@ -276,7 +285,7 @@ impl<'a> Search<'a> {
             .iter()
             .all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= submitted_at)
         {
-            self.found.push(TouchedFile {
+            self.touched.push(TouchedFile {
                 path: path.to_owned(),
                 fingerprint: MISSING,
                 touch: Touch::Written,
@@ -288,11 +297,11 @@ impl<'a> Search<'a> {
         let file = self.task.run.start.locate(&path);
         let mut ancestors = file.ancestors().flat_map(std::fs::metadata);
         if !file.exists()
-            && ancestors
-                .next()
-                .is_some_and(|metadata| self.is_during((metadata.mtime(), metadata.mtime_nsec())))
+            && ancestors.next().is_some_and(|metadata| {
+                self.is_during_task((metadata.mtime(), metadata.mtime_nsec()))
+            })
         {
-            self.found.push(TouchedFile {
+            self.touched.push(TouchedFile {
                 path,
                 fingerprint: MISSING,
                 touch: Touch::Changed,

@@ -27,7 +27,7 @@ pub struct UnfinishedRun {
     pub map: Option<Arc<MapSpec>>,
     /// The identities (digests of command and file names) of the run's tasks. A very large run
     /// lists only the tasks that it has reached.
-    wanted: HashSet<u64>,
+    identities: HashSet<u64>,
     /// The identities of the submitted tasks, by their numbers in the run.
     submitted: HashMap<u64, u64>,
     /// The numbers of the tasks whose latest outcome is a success.
@@ -51,17 +51,17 @@ impl UnfinishedRun {
             number: record.number,
             start: record.start.clone(),
             map: None,
-            wanted: HashSet::new(),
+            identities: HashSet::new(),
             submitted: HashMap::new(),
             succeeded: HashSet::new(),
         };
         record.read_entries(&mut |entry| {
             if let RunEntry::Open(identities) = entry {
-                run.wanted.extend(identities);
+                run.identities.extend(identities);
             } else if let RunEntry::Map(map) = entry {
                 run.map = Some(map.into());
             } else if let RunEntry::Planned(task) = entry {
-                run.wanted.insert(task.identity);
+                run.identities.insert(task.identity);
                 run.submitted.insert(task.number, task.identity);
             } else if let RunEntry::Task(outcome) = entry {
                 run.succeeded.remove(&outcome.number);
@@ -103,14 +103,14 @@ impl UnfinishedRun {
     /// Fails if the command no longer expands to the same tasks.
     pub fn apply_to(&self, plan: &mut RunPlan) -> Result<(), CommandError> {
         let has_all_rows = !self.start.is_resume && plan.ensemble.task_count() == self.start.tasks;
-        let has_unlisted_tasks = has_all_rows && (self.wanted.len() as u64) < self.start.tasks;
+        let has_unlisted_tasks = has_all_rows && (self.identities.len() as u64) < self.start.tasks;
         let mut rows = BTreeSet::new();
         for row in 0..plan.ensemble.task_count() {
             let number = plan.ensemble.number_of(row);
             let identity = plan.identities.of(&plan.ensemble, number);
             let belongs_to_run = match self.submitted.get(&number) {
                 Some(submitted) => *submitted == identity,
-                None => has_unlisted_tasks || self.wanted.contains(&identity),
+                None => has_unlisted_tasks || self.identities.contains(&identity),
             };
             rows.extend((belongs_to_run && !self.has_succeeded(number)).then_some(row));
         }

@@ -51,7 +51,8 @@ impl UnnamedChanges {
                     run: earlier.runs[run].number,
                     read_at,
                 };
-                let [changed_after, changed_during] = search.compare(&state, &earlier.runs[run], part)?;
+                let [changed_after, changed_during] =
+                    search.compare(&state, &earlier.runs[run], part)?;
                 changes.older_tasks += if changed_after.is_empty() { 0 } else { *tasks };
                 changes.since_run.extend(changed_after);
                 changes
@@ -89,7 +90,7 @@ struct Search<'a> {
     plan: &'a RunPlan,
     earlier: &'a EarlierRuns,
     /// The related runs: those of this command, and of the steps before and after it.
-    study: HashSet<usize>,
+    related_runs: HashSet<usize>,
     has_open_tasks: bool,
     /// The files and directories that this command names, and Muster's own files.
     named: HashSet<String>,
@@ -97,12 +98,16 @@ struct Search<'a> {
     /// The files that first appeared during a run, and whether that run is related.
     created: HashMap<&'a str, bool>,
     /// Each path and stamp that a run has left behind, and whether a related run did so.
-    left: HashMap<(&'a str, u64), bool>,
+    final_stamps: HashMap<(&'a str, u64), bool>,
     stamps: HashMap<String, u64>,
 }
 
 impl<'a> Search<'a> {
-    fn new(plan: &'a RunPlan, earlier: &'a EarlierRuns, command_runs: &HashSet<usize>) -> Search<'a> {
+    fn new(
+        plan: &'a RunPlan,
+        earlier: &'a EarlierRuns,
+        command_runs: &HashSet<usize>,
+    ) -> Search<'a> {
         let starts = command_runs.iter().map(|run| &earlier.runs[*run].start);
         let earlier_commands: HashSet<u64> = starts
             .flat_map(|start| &start.earlier_steps.commands)
@@ -111,27 +116,32 @@ impl<'a> Search<'a> {
         let mut search = Search {
             plan,
             earlier,
-            study: HashSet::new(),
+            related_runs: HashSet::new(),
             has_open_tasks: false,
             named: plan.start.own_files.iter().cloned().collect(),
             named_by_others: HashSet::new(),
             created: HashMap::new(),
-            left: HashMap::new(),
+            final_stamps: HashMap::new(),
             stamps: HashMap::new(),
         };
         for (index, run) in earlier.runs.iter().enumerate() {
             let is_this_command = command_runs.contains(&index);
-            let is_related =
-                is_this_command || earlier_commands.contains(&run.start.command) || run.start.depends_on(&plan.start);
-            search.study.extend(is_related.then_some(index));
+            let is_related = is_this_command
+                || earlier_commands.contains(&run.start.command)
+                || run.start.depends_on(&plan.start);
+            search.related_runs.extend(is_related.then_some(index));
             search.named.extend(run.start.own_files.iter().cloned());
             search.add_inputs(run.shared.get(&None), is_this_command);
             search.add_changes(run, is_related);
         }
         for task in earlier.tasks.values() {
             if let Some(last) = &task.last {
-                search.add_inputs(last.planned.files.as_ref(), command_runs.contains(&last.run));
-                search.has_open_tasks |= task.open.is_some() && search.study.contains(&last.run);
+                search.add_inputs(
+                    last.planned.files.as_ref(),
+                    command_runs.contains(&last.run),
+                );
+                search.has_open_tasks |=
+                    task.open.is_some() && search.related_runs.contains(&last.run);
             }
         }
         let current = TaskVersions::new(&plan.start).input_paths(&plan.ensemble);
@@ -157,7 +167,7 @@ impl<'a> Search<'a> {
     fn add_changes(&mut self, run: &'a EarlierRun, is_related: bool) {
         for changes in run.changes.values() {
             for (path, stamp) in changes.added.iter().chain(&changes.changed) {
-                *self.left.entry((path, *stamp)).or_default() |= is_related;
+                *self.final_stamps.entry((path, *stamp)).or_default() |= is_related;
             }
         }
         for path in run
@@ -285,7 +295,7 @@ impl<'a> Search<'a> {
     /// Returns whether a file first appeared during a run, and is unchanged since a run last wrote
     /// it.
     fn is_result(&self, path: &str, stamp: u64) -> bool {
-        self.created.contains_key(path) && self.left.contains_key(&(path, stamp))
+        self.created.contains_key(path) && self.final_stamps.contains_key(&(path, stamp))
             || self.is_being_written(path, stamp)
     }
 
@@ -294,12 +304,12 @@ impl<'a> Search<'a> {
     /// command overwrites it.
     fn is_rewritten_by_related_run(&self, path: &str, stamp: u64) -> bool {
         self.is_named(path)
-            || self.left.get(&(path, stamp)) == Some(&true)
+            || self.final_stamps.get(&(path, stamp)) == Some(&true)
             || self
                 .earlier
                 .writes_to(path)
                 .iter()
-                .any(|write| self.study.contains(&write.run))
+                .any(|write| self.related_runs.contains(&write.run))
             || self.is_being_written(path, stamp)
     }
 

@@ -52,7 +52,7 @@ impl UnplacedResults {
                 continue;
             }
             if master_use == MasterUse::Exclusive {
-                let path = self.download_aside(client, &result).await?;
+                let path = self.download_to_fallback_dir(client, &result).await?;
                 kept.get_or_insert_default()
                     .files
                     .push((result.file.target.file.digest, text_of(path)));
@@ -62,8 +62,12 @@ impl UnplacedResults {
             self.first.get_or_insert(result);
         }
         for outcome in outcomes {
-            if let (Some(Some(kept)), OutcomeKind::Ran { ran: run_result, .. }) =
-                (tasks.get_mut(&outcome.task), &outcome.kind)
+            if let (
+                Some(Some(kept)),
+                OutcomeKind::Ran {
+                    ran: run_result, ..
+                },
+            ) = (tasks.get_mut(&outcome.task), &outcome.kind)
             {
                 let is_kept = |output: &ReturnedFile| {
                     kept.files
@@ -76,12 +80,15 @@ impl UnplacedResults {
         Ok(tasks)
     }
 
-    async fn download_aside(
+    async fn download_to_fallback_dir(
         &mut self,
         client: &Client,
         result: &UnplacedResult,
     ) -> Result<PathBuf, CommandError> {
-        let dir = self.dir.clone().map_or_else(|| aside_dir(wall_ms()), Ok)?;
+        let dir = self
+            .dir
+            .clone()
+            .map_or_else(|| fallback_dir(wall_ms()), Ok)?;
         self.dir = Some(dir.clone());
         let (dir, places) = (
             dir.join(result.task.to_string()),
@@ -107,6 +114,6 @@ impl UnplacedResults {
 }
 
 /// Returns a directory for results that cannot be saved at their destinations.
-pub(super) fn aside_dir(time_ms: u64) -> Result<PathBuf, CommandError> {
+pub(super) fn fallback_dir(time_ms: u64) -> Result<PathBuf, CommandError> {
     Ok(dirs::data()?.join("results").join(time_ms.to_string()))
 }

@@ -24,7 +24,10 @@ use crate::records::submitted_tasks::{RunPart, add_to_run};
 /// Returns the outputs to record for a task that failed only because they could not be written to
 /// site storage.
 pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
-    let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind else {
+    let OutcomeKind::Ran {
+        ran: run_result, ..
+    } = &outcome.kind
+    else {
         return None;
     };
     // Only these failures are retried. The others protect an existing file, which a later write
@@ -36,7 +39,11 @@ pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
             NoRoom | Storage | CacheFull | NotWritable
         ))
     )
-    .then(|| KeptOutputs::of(run_result, Vec::new(), |output| output.location.is_at_site()))
+    .then(|| {
+        KeptOutputs::of(run_result, Vec::new(), |output| {
+            output.location.is_at_site()
+        })
+    })
 }
 
 /// Retries the write for the `tasks` that failed to write to site storage, unless they were already
@@ -75,9 +82,9 @@ pub async fn store_again(
             continue;
         };
         let recent_deliveries = deliveries.read(&run.start.locate(""), run.number)?;
-        let is_replaced =
-            recent_deliveries.last_success_of(&run.start.directory, end.identity) > Some(run.number);
-        let Some((template, body)) = describe(recorded).filter(|_| !is_replaced) else {
+        let is_replaced = recent_deliveries.last_success_of(&run.start.directory, end.identity)
+            > Some(run.number);
+        let Some((template, body)) = build_store_task(recorded).filter(|_| !is_replaced) else {
             continue;
         };
         let new_task = match client.submit(&template, vec![body]).await {
@@ -109,7 +116,7 @@ pub fn describe_stored_again(retries: &BTreeMap<TaskId, TaskId>) -> Option<Strin
     })
 }
 
-fn describe(recorded: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
+fn build_store_task(recorded: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
     let run_result: RunResult = tagged::read(&recorded.end?.kept.as_ref()?.result).ok()?;
     let (destinations, start) = (&recorded.planned?.destinations, &recorded.run.start);
     let input = |output: &ReturnedFile| InputFile {
@@ -141,7 +148,9 @@ fn describe(recorded: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
     let body = TaskBody {
         inputs: files.iter().copied().map(input).collect(),
         outputs: files.iter().map(output).collect(),
-        destinations: Some(file_destinations).filter(|file_destinations| !file_destinations.is_empty())?.into(),
+        destinations: Some(file_destinations)
+            .filter(|file_destinations| !file_destinations.is_empty())?
+            .into(),
         ..TaskBody::default()
     };
     let template = Template {

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub struct Window {
     /// The number of unfinished tasks allowed beyond those that fill the workers' slots.
-    reserve: u64,
+    backlog: u64,
     /// The slots of the master's workers, as last reported.
     slots: u64,
     /// The estimated size of one task: its command line, plus its template if resources differ per
@@ -28,9 +28,9 @@ impl Window {
         let command_bytes: usize = ensemble.command_of(0).iter().map(String::len).sum();
         let command_bytes = command_bytes + ensemble.row_request_bytes() as usize;
         let backlog =
-            (COMMAND_BYTES_MAX / command_bytes.max(1) as u64).clamp(RESERVE_MIN, RESERVE_MAX);
+            (COMMAND_BYTES_MAX / command_bytes.max(1) as u64).clamp(BACKLOG_MIN, BACKLOG_MAX);
         Window {
-            reserve: backlog,
+            backlog,
             slots: 0,
             command_bytes: command_bytes as u64,
             is_capped: false,
@@ -44,9 +44,9 @@ impl Window {
     /// # Errors
     /// Fails if the master cannot be reached.
     pub async fn fit_master(&mut self, client: &Client, total: u64) -> Result<(), ClientError> {
-        while self.reserve > 1 {
+        while self.backlog > 1 {
             // Allow for twice the window, because the last batch may overshoot it by a full window.
-            let tasks = total.min(2 * self.reserve);
+            let tasks = total.min(2 * self.backlog);
             let size = QueueSize::of(tasks, tasks * (self.command_bytes + FILE_LIST_BYTES));
             match client.check_room(size).await {
                 Err(ClientError::SubmitRefused(
@@ -54,7 +54,7 @@ impl Window {
                 )) => {}
                 result => return result.map(drop),
             }
-            self.reserve /= 2;
+            self.backlog /= 2;
             self.is_capped = true;
             self.advance(0);
         }
@@ -74,7 +74,7 @@ impl Window {
     /// Moves the window, given the total number of `ended` tasks.
     pub fn advance(&self, ended: u64) {
         self.end
-            .send_replace(ended + self.reserve + TASKS_PER_SLOT * self.slots);
+            .send_replace(ended + self.backlog + TASKS_PER_SLOT * self.slots);
     }
 
     /// Widens the window enough to fill all slots of a large federation.
@@ -89,9 +89,9 @@ impl Window {
 
 /// Maximum backlog. This is seconds of work at the highest dispatch rates, and takes some tens of
 /// megabytes at the master.
-const RESERVE_MAX: u64 = 65_536;
+const BACKLOG_MAX: u64 = 65_536;
 /// Minimum backlog: twice the number of slots that a command's local workers can have.
-const RESERVE_MIN: u64 = 2_000;
+const BACKLOG_MIN: u64 = 2_000;
 /// The target for the total size of the backlog's command lines.
 const COMMAND_BYTES_MAX: u64 = 32 << 20;
 /// Tasks needed per slot: one running and one prefetched.

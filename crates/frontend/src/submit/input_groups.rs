@@ -59,13 +59,16 @@ impl InputGroups {
             let mut failures = send_inputs(client, &tasks.paths(count), &[]).await?;
             if failures.is_empty() || count <= 1 {
                 let first_failure = failures.pop_first();
-                return Ok(first_failure.map_or(GroupUpload::Sent(count), |(_, error)| {
-                    GroupUpload::FirstRefused(error)
-                }));
+                return Ok(
+                    first_failure.map_or(GroupUpload::Sent(count), |(_, error)| {
+                        GroupUpload::FirstRefused(error)
+                    }),
+                );
             }
             files.retain(|digest, _| !failures.contains_key(digest));
             let mut first_task_inputs = tasks.inputs().take(1).flatten();
-            if files.is_empty() || first_task_inputs.any(|file| failures.contains_key(&file.digest)) {
+            if files.is_empty() || first_task_inputs.any(|file| failures.contains_key(&file.digest))
+            {
                 // Other files may fit even if one large file does not, so try its task alone.
                 count_max = 1;
             } else {

@@ -57,15 +57,22 @@ impl<'a> RowSubmitter<'a> {
         let (rows, ranges) = if count > 0 {
             self.submit_groups(tasks.drain(..count).collect()).await?
         } else {
-            let first_request = tasks.front().and_then(|(position, _)| self.request_of(*position));
+            let first_request = tasks
+                .front()
+                .and_then(|(position, _)| self.request_of(*position));
             let same_request = tasks
                 .iter()
                 .take_while(|task| self.request_of(task.0) == first_request);
             let (rows, bodies): (Vec<u64>, _) = tasks.drain(..same_request.count()).unzip();
-            let ranges = self.submit_equal(first_request, &rows, bodies).await?;
+            let ranges = self
+                .submit_with_one_template(first_request, &rows, bodies)
+                .await?;
             (rows, ranges)
         };
-        let end = rows.iter().map(|position| self.ensemble.number_of(*position)).max();
+        let end = rows
+            .iter()
+            .map(|position| self.ensemble.number_of(*position))
+            .max();
         self.next_row = self.next_row.map(|next| next.max(end.unwrap_or(0)));
         Ok(join_parts(&rows, &ranges))
     }
@@ -80,23 +87,28 @@ impl<'a> RowSubmitter<'a> {
     fn count_grouped(&self, tasks: &UnsubmittedRows) -> usize {
         let options = &self.options;
         let needs_single_template = options.begins.is_some() || !options.amends.is_empty();
-        if needs_single_template || !self.ensemble.has_row_requests() || !self.client.supports_task_keys()
+        if needs_single_template
+            || !self.ensemble.has_row_requests()
+            || !self.client.supports_task_keys()
         {
             return 0;
         }
         let template_bytes = self.template.weight();
         let (mut bytes, mut last) = (0, None);
-        let fitting = tasks.iter().zip(0..).take_while(|((position, body), offset)| {
-            let request = self.request_of(*position);
-            bytes += body.weight();
-            if std::mem::replace(&mut last, request) != request {
-                bytes += template_bytes;
-            }
-            let is_next_row = self.template.submit.is_none()
-                || self.next_row.map(|next| next + offset + 1)
-                    == Some(self.ensemble.number_of(*position));
-            is_next_row && bytes <= BODY_BYTES_MAX
-        });
+        let fitting = tasks
+            .iter()
+            .zip(0..)
+            .take_while(|((position, body), offset)| {
+                let request = self.request_of(*position);
+                bytes += body.weight();
+                if std::mem::replace(&mut last, request) != request {
+                    bytes += template_bytes;
+                }
+                let is_next_row = self.template.submit.is_none()
+                    || self.next_row.map(|next| next + offset + 1)
+                        == Some(self.ensemble.number_of(*position));
+                is_next_row && bytes <= BODY_BYTES_MAX
+            });
         fitting.count()
     }
 
@@ -122,7 +134,7 @@ impl<'a> RowSubmitter<'a> {
     }
 
     /// Submits rows that have the same resource request.
-    async fn submit_equal(
+    async fn submit_with_one_template(
         &mut self,
         request: Option<RowRequest>,
         rows: &[u64],
@@ -134,7 +146,12 @@ impl<'a> RowSubmitter<'a> {
         let tasks = NewTasks {
             amends: rows
                 .iter()
-                .filter_map(|position| options.amends.get(usize::try_from(*position).ok()?).copied())
+                .filter_map(|position| {
+                    options
+                        .amends
+                        .get(usize::try_from(*position).ok()?)
+                        .copied()
+                })
                 .collect(),
             rows: row_numbers.collect(),
             bodies,

@@ -76,7 +76,8 @@ pub(crate) async fn submit_ensemble(
 ) -> Result<(), CommandError> {
     let part_rows_max = (*window_end.borrow()).clamp(1, BATCH_MAX as u64);
     let mut sender = FileSender::new(client);
-    let Some(send_result) = run_unless_stopped(&mut stop, sender.send_template(ensemble)).await else {
+    let Some(send_result) = run_unless_stopped(&mut stop, sender.send_template(ensemble)).await
+    else {
         return Ok(());
     };
     let (template, input_files) = send_result?;
@@ -98,7 +99,8 @@ pub(crate) async fn submit_ensemble(
         if run_unless_stopped(&mut stop, window_opened).await != Some(true) {
             return Ok(());
         }
-        let Some((prepared, files)) = run_unless_stopped(&mut stop, join_blocking(prepare_task)).await
+        let Some((prepared, files)) =
+            run_unless_stopped(&mut stop, join_blocking(prepare_task)).await
         else {
             return Ok(());
         };
@@ -202,7 +204,8 @@ impl FileSender<'_> {
             InputFiles::with_hash_cache().with_site_data(self.client.data_finder());
         loop {
             let thread_ensemble = Arc::clone(ensemble);
-            let prepared = spawn_blocking(move || (thread_ensemble.template(&mut input_files), input_files));
+            let prepared =
+                spawn_blocking(move || (thread_ensemble.template(&mut input_files), input_files));
             let (template, files) = join_blocking(prepared).await;
             let template = template?;
             let Some(changed_path) = self.send(&template).await? else {

@@ -33,7 +33,10 @@ impl TaskRows {
         for (first, last) in submitted.ranges {
             let count = last.0 - first.0 + 1;
             let next_index = self.runs.partition_point(|run| run.first_task < first);
-            match next_index.checked_sub(1).map(|previous| &mut self.runs[previous]) {
+            match next_index
+                .checked_sub(1)
+                .map(|previous| &mut self.runs[previous])
+            {
                 Some(run) if run.is_followed_by(first, row) => run.count += count,
                 Some(_) | None => self.runs.insert(
                     next_index,
@@ -118,7 +121,10 @@ mod tests {
             (row_of(4), row_of(5), row_of(8), row_of(9)),
             (None, Some(0), Some(3), None)
         );
-        assert_eq!((row_of(20), row_of(21), row_of(22)), (Some(4), Some(5), None));
+        assert_eq!(
+            (row_of(20), row_of(21), row_of(22)),
+            (Some(4), Some(5), None)
+        );
         assert_eq!(rows.ranges(), [range(5, 8), range(20, 21)]);
         for task in [21, 5, 20] {
             rows.mark_ended(TaskId(task));

@@ -18,9 +18,9 @@ use crate::queue::{InputSource, NewInput};
 #[derive(Debug, Default)]
 pub(super) struct FixedInputs {
     /// The contents of small files, shared between tasks to save memory.
-    small: BTreeMap<PathBuf, Bytes>,
+    small_files: BTreeMap<PathBuf, Bytes>,
     /// When a submit last waited for the upload of each large file, in milliseconds since 1970.
-    awaited: BTreeMap<FileState, u64>,
+    recent_uploads: BTreeMap<FileState, u64>,
 }
 
 /// A file's device, inode, size, and change time in seconds and nanoseconds.
@@ -46,28 +46,33 @@ impl FixedInputs {
                     .kind
                     .get_or_insert(InputKind::File(attributes_of(&metadata)));
             } else {
-                must_wait |= metadata.is_dir() || self.is_due(now_ms, &metadata);
+                must_wait |= metadata.is_dir() || self.must_wait_for(now_ms, &metadata);
             }
         }
         must_wait
     }
 
     fn share(&mut self, path: PathBuf, bytes: Vec<u8>) -> Bytes {
-        if let Some(cached) = self.small.get(&path).filter(|cached| **cached == bytes) {
+        if let Some(cached) = self
+            .small_files
+            .get(&path)
+            .filter(|cached| **cached == bytes)
+        {
             return cached.clone();
         }
-        if self.small.len() >= KNOWN_MAX {
-            self.small.clear();
+        if self.small_files.len() >= CACHED_FILES_MAX {
+            self.small_files.clear();
         }
         let bytes = Bytes::from(bytes);
-        self.small.insert(path, bytes.clone());
+        self.small_files.insert(path, bytes.clone());
         bytes
     }
 
     /// Returns whether `submit` must wait for a large file's upload. It need not if the same file
     /// was just uploaded, so that tasks with the same program do not each wait.
-    fn is_due(&mut self, now_ms: u64, metadata: &Metadata) -> bool {
-        self.awaited.retain(|_, uploaded_ms| now_ms.abs_diff(*uploaded_ms) < KEPT_MS);
+    fn must_wait_for(&mut self, now_ms: u64, metadata: &Metadata) -> bool {
+        self.recent_uploads
+            .retain(|_, uploaded_ms| now_ms.abs_diff(*uploaded_ms) < UPLOAD_VALID_MS);
         let state = (
             metadata.dev(),
             metadata.ino(),
@@ -75,13 +80,13 @@ impl FixedInputs {
             metadata.ctime(),
             metadata.ctime_nsec(),
         );
-        let needs_wait = !self.awaited.contains_key(&state);
-        self.awaited.entry(state).or_insert(now_ms);
+        let needs_wait = !self.recent_uploads.contains_key(&state);
+        self.recent_uploads.entry(state).or_insert(now_ms);
         needs_wait
     }
 }
 
 const SMALL_BYTES_MAX: u64 = 256 << 10;
-const KNOWN_MAX: usize = 256;
+const CACHED_FILES_MAX: usize = 256;
 /// How long the master is assumed to keep an uploaded file.
-const KEPT_MS: u64 = 1_000;
+const UPLOAD_VALID_MS: u64 = 1_000;

@@ -3,7 +3,7 @@
 /// Returns why Muster does not support a Work Queue call or `tune` parameter, or `None` if no
 /// limitation is known. Calls are identified by their Python method names.
 pub fn limitation(name: &str) -> Option<&'static str> {
-    of_parameter(name).or(match name {
+    parameter_limitation(name).or(match name {
         "specify_max_retries" => Some(
             "a lost worker does not use up a task's retries; the task fails after 100 lost workers",
         ),
@@ -31,7 +31,7 @@ pub fn limitation(name: &str) -> Option<&'static str> {
         }
         "specify_num_tasks_left" => Some("scheduling does not depend on the number of future tasks"),
         "specify_keepalive_interval" | "specify_keepalive_timeout" => {
-            of_parameter("keepalive-interval")
+            parameter_limitation("keepalive-interval")
         }
         "shutdown_workers" => Some(
             "workers are stopped by the user who started them; work_queue_worker exits after its --timeout",
@@ -42,7 +42,7 @@ pub fn limitation(name: &str) -> Option<&'static str> {
 }
 
 /// Returns why a `tune` parameter has no effect.
-pub(super) fn of_parameter(name: &str) -> Option<&'static str> {
+pub(super) fn parameter_limitation(name: &str) -> Option<&'static str> {
     Some(match name {
         "asynchrony-multiplier" | "asynchrony-modifier" => {
             "a worker automatically prefetches enough tasks to stay busy"

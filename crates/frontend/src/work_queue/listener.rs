@@ -46,11 +46,11 @@ impl QueueListener {
         name: Option<String>,
     ) -> Result<QueueListener, CallError> {
         let ports = if ports == (0, 0) {
-            ports_of_environment()?
+            ports_from_env()?
         } else {
             ports
         };
-        let name = name.or_else(|| variable("WORK_QUEUE_NAME"));
+        let name = name.or_else(|| env_var("WORK_QUEUE_NAME"));
         let mut settings = MasterSettings::listening("work_queue", ports)?;
         if let Some(name) = &name {
             settings.register_as(project_name(name), catalog_addresses(None))?;
@@ -134,7 +134,8 @@ impl QueueListener {
 
 /// Converts a Work Queue name, which may contain any characters, to a valid project name.
 pub fn project_name(name: &str) -> String {
-    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+    let is_allowed =
+        |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     let mut name = name.replace(|character| !is_allowed(character), "_");
     name.truncate(NAME_BYTES_MAX);
     match name.trim_start_matches(['.', '-']) {
@@ -143,14 +144,14 @@ pub fn project_name(name: &str) -> String {
     }
 }
 
-fn ports_of_environment() -> Result<(u16, u16), CallError> {
+fn ports_from_env() -> Result<(u16, u16), CallError> {
     let port = |bound: &str| {
         let names = [
             "WORK_QUEUE_PORT".to_owned(),
             format!("WORK_QUEUE_{bound}_PORT"),
             format!("TCP_{bound}_PORT"),
         ];
-        let setting = names.iter().find_map(|name| Some((name, variable(name)?)));
+        let setting = names.iter().find_map(|name| Some((name, env_var(name)?)));
         let parsed = setting.map(|(name, text)| {
             text.parse()
                 .map_err(|_| CallError::invalid(format!("{name}: a port must be from 0 to 65535")))
@@ -163,6 +164,6 @@ fn ports_of_environment() -> Result<(u16, u16), CallError> {
     })
 }
 
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }

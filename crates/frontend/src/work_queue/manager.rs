@@ -142,10 +142,11 @@ impl SharedManager {
             }
             let (queue, count) = (Arc::clone(&manager.listener.queue), manager.received_count);
             drop(manager);
-            let remaining = timeout.saturating_sub(Duration::from_micros(clock.now().since(started_at).0));
+            let remaining =
+                timeout.saturating_sub(Duration::from_micros(clock.now().since(started_at).0));
             queue
                 .state()
-                .wait_for_redirected(count, remaining.min(LOOK_INTERVAL))?;
+                .wait_for_redirected(count, remaining.min(WAIT_POLL_INTERVAL))?;
             if remaining.is_zero() {
                 return Ok(Waited::TimedOut);
             }
@@ -227,7 +228,7 @@ impl Manager {
             .counters
             .add("tasks_cancelled", 1);
         self.logs.write_task(id, format_args!("CANCELED"));
-        self.release(&entry.category);
+        self.send_held_tasks(&entry.category);
         true
     }
 
@@ -245,7 +246,7 @@ impl Manager {
     /// Limits how many tasks of a category are at the master. A negative value means no limit.
     pub fn set_max_concurrent(&mut self, category: &str, limit: i64) {
         self.category(category).sent_max = limit.try_into().ok();
-        self.release(category);
+        self.send_held_tasks(category);
     }
 
     /// Changes how workers reach the master. Fails once a task has been submitted.
@@ -313,7 +314,7 @@ impl Manager {
     }
 
     /// Submits a category's held tasks until its concurrency limit is reached.
-    fn release(&mut self, name: &str) {
+    fn send_held_tasks(&mut self, name: &str) {
         while !self.category(name).is_full()
             && let Some((id, ready)) = self.category(name).held.pop_first()
         {
@@ -351,7 +352,7 @@ impl Manager {
         let category = self.withdraw(id);
         self.end(id, report);
         if let Some(category) = category {
-            self.release(&category);
+            self.send_held_tasks(&category);
         }
     }
 
@@ -410,4 +411,4 @@ impl Category {
 }
 
 /// How often a wait checks for expired deadlines and for changes by other threads.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(100);

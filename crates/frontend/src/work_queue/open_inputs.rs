@@ -26,13 +26,13 @@ impl OpenInputs {
             else {
                 continue;
             };
-            for (open_path, stat) in writable_files.get_or_insert_with(written_files) {
+            for (open_path, stat) in writable_files.get_or_insert_with(files_open_for_writing) {
                 let is_same_file = (stat.dev(), stat.ino()) == (input.dev(), input.ino());
                 if is_same_file || open_path.starts_with(&path) {
                     let name = if is_same_file { &path } else { &*open_path };
                     self.0
                         .entry(name.clone())
-                        .or_insert_with(|| state_of(stat));
+                        .or_insert_with(|| size_and_mtime(stat));
                 }
             }
         }
@@ -41,17 +41,20 @@ impl OpenInputs {
     /// Returns the recorded inputs that have changed since submission, and clears the list.
     pub fn take_changed(&mut self) -> impl Iterator<Item = PathBuf> + use<> {
         let inputs = std::mem::take(&mut self.0).into_iter();
-        inputs.filter(|(path, at_submit)| fs::metadata(path).is_ok_and(|current| state_of(&current) != *at_submit))
+        inputs
+            .filter(|(path, at_submit)| {
+                fs::metadata(path).is_ok_and(|current| size_and_mtime(&current) != *at_submit)
+            })
             .map(|(path, _)| path)
     }
 }
 
-fn state_of(stat: &Metadata) -> (u64, i64, i64) {
+fn size_and_mtime(stat: &Metadata) -> (u64, i64, i64) {
     (stat.len(), stat.mtime(), stat.mtime_nsec())
 }
 
 /// Returns the files that this process has open for writing.
-fn written_files() -> Vec<(PathBuf, Metadata)> {
+fn files_open_for_writing() -> Vec<(PathBuf, Metadata)> {
     let descriptors = fs::read_dir("/proc/self/fd")
         .into_iter()
         .flatten()

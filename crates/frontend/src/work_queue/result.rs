@@ -7,7 +7,7 @@ use muster_proto::outcome::{Failure, Resource};
 use muster_proto::wire::JobEndCause;
 
 use super::Amounts;
-use super::task_spec::{MIB, UNMADE_MARK};
+use super::task_spec::{INPUT_FAILED_MARKER, MIB};
 use crate::queue::{CallError, EndedTask, TaskError};
 
 /// A finished task, described in Work Queue's terms.
@@ -33,11 +33,11 @@ impl TaskReport {
         let (result, return_status) = if files
             .outputs
             .iter()
-            .any(|output| output.name == UNMADE_MARK)
+            .any(|output| output.name == INPUT_FAILED_MARKER)
         {
             (INPUT_MISSING, 1)
         } else {
-            numbers(ended.error.as_ref(), !files.missing.is_empty())
+            result_and_status(ended.error.as_ref(), !files.missing.is_empty())
         };
         TaskReport {
             result,
@@ -147,7 +147,7 @@ pub fn result_name(result: i32) -> &'static CStr {
     }
 }
 
-fn numbers(error: Option<&TaskError>, is_output_missing: bool) -> (i32, i32) {
+fn result_and_status(error: Option<&TaskError>, is_output_missing: bool) -> (i32, i32) {
     if let Some(code) = error.map_or(Some(0), TaskError::exit_code) {
         return (
             if is_output_missing {
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_are_those_that_are_documented() {
+    fn failures_map_to_documented_result_codes() {
         let name = || muster_proto::RelPath::new("file").unwrap();
         let cases = [
             (None, false, (SUCCESS, 0)),
@@ -238,7 +238,7 @@ mod tests {
         for (failure, is_output_missing, expected) in cases {
             let error = failure.map(TaskError::Failed);
             assert_eq!(
-                numbers(error.as_ref(), is_output_missing),
+                result_and_status(error.as_ref(), is_output_missing),
                 expected,
                 "{error:?}"
             );

@@ -8,7 +8,7 @@ use muster_proto::task::{Algorithm, Command, Policy, Template};
 use muster_proto::{Resources, Span};
 
 use super::TaskSpec;
-use super::limitations::of_parameter;
+use super::limitations::parameter_limitation;
 use super::task_spec::MIB;
 use crate::queue::{CallError, cores_milli, default_template, parse_command};
 
@@ -33,7 +33,7 @@ pub struct Settings {
     algorithm: Option<Algorithm>,
     is_lifo: bool,
     hungry_minimum: Option<u64>,
-    all: CategorySettings,
+    queue_wide: CategorySettings,
     categories: BTreeMap<String, CategorySettings>,
 }
 
@@ -66,13 +66,13 @@ impl Settings {
     /// Sets the multiple of the mean run time after which attempts are aborted. Zero disables
     /// aborting, and a negative value selects the queue-wide setting.
     pub fn set_fast_abort(&mut self, category: Option<String>, multiplier: f64) {
-        self.of_mut(category).fast_abort = (multiplier >= 0.0).then_some(multiplier);
+        self.scope_mut(category).fast_abort = (multiplier >= 0.0).then_some(multiplier);
     }
 
     /// Sets a category's `WORK_QUEUE_ALLOCATION_MODE_*`. The bucketing modes are treated as
     /// `MAX_THROUGHPUT`.
     pub fn set_mode(&mut self, category: String, mode: i32) -> Result<(), CallError> {
-        self.of_mut(Some(category)).allocation = match mode {
+        self.scope_mut(Some(category)).allocation = match mode {
             0 => None,
             1 => Some("max"),
             2 => Some("min-waste"),
@@ -88,9 +88,9 @@ impl Settings {
 
     /// Sets the minimum, default or maximum resources.
     pub fn set_bound(&mut self, category: Option<String>, bound: Bound, amounts: &Amounts) {
-        self.of_mut(category)
+        self.scope_mut(category)
             .bounds
-            .insert(bound, requested(amounts));
+            .insert(bound, valid_amounts(amounts));
     }
 
     /// Sets a tuning parameter, and returns whether the name is known. Parameters with a
@@ -99,7 +99,7 @@ impl Settings {
         match name {
             "fast-abort-multiplier" => self.set_fast_abort(None, value),
             "hungry-minimum" => self.hungry_minimum = Some(value as u64),
-            _ => return of_parameter(name).is_some(),
+            _ => return parameter_limitation(name).is_some(),
         }
         true
     }
@@ -112,7 +112,7 @@ impl Settings {
     /// Returns a task's resources: its request, with defaults and bounds from its category and the
     /// queue.
     pub(super) fn allocate(&self, task: &TaskSpec) -> Amounts {
-        let mut amounts = requested(&task.resources);
+        let mut amounts = valid_amounts(&task.resources);
         // With automatic allocation, ignore `First`, so that it does not limit allocations based on
         // measurements.
         let defaults: &[Bound] = match self.allocation(task) {
@@ -236,19 +236,19 @@ impl Settings {
         self.categories
             .get(&task.category)
             .into_iter()
-            .chain([&self.all])
+            .chain([&self.queue_wide])
     }
 
-    fn of_mut(&mut self, category: Option<String>) -> &mut CategorySettings {
+    fn scope_mut(&mut self, category: Option<String>) -> &mut CategorySettings {
         match category {
             Some(name) => self.categories.entry(name).or_default(),
-            None => &mut self.all,
+            None => &mut self.queue_wide,
         }
     }
 }
 
 /// Keeps only the supported resources, and drops negative amounts, which mean "unset".
-fn requested(amounts: &Amounts) -> Amounts {
+fn valid_amounts(amounts: &Amounts) -> Amounts {
     let mut amounts = amounts.clone();
     amounts.retain(|name, value| {
         *value >= 0.0 && ["cores", "memory", "disk", "gpus", "wall_time"].contains(&name.as_str())
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_category_has_its_own_fast_abort_or_that_of_all() {
+    fn category_fast_abort_overrides_the_queue_default() {
         let mut settings = Settings::default();
         assert!(settings.tune("fast-abort-multiplier", 3.0));
         for (category, multiplier) in [("never", 0.0), ("own", 1.5), ("as all", -1.0)] {
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_with_gpus_alone_has_no_core() {
+    fn gpu_only_task_gets_no_cores() {
         let mut settings = Settings::default();
         settings.set_bound(
             Some("gpu".to_owned()),

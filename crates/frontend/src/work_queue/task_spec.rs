@@ -108,7 +108,9 @@ impl TaskSpec {
                     quote(&remote)?,
                     quote(&url)?
                 )),
-                FileSpec::Command(command) => setup_steps.push(command.replace("%%", &quote(&remote)?)),
+                FileSpec::Command(command) => {
+                    setup_steps.push(command.replace("%%", &quote(&remote)?))
+                }
                 FileSpec::Output(path, flags) => {
                     let path = path::absolute(Path::new(".").join(path))?;
                     watched.extend((flags & WATCH != 0).then(|| (remote.clone(), path.clone())));
@@ -121,7 +123,7 @@ impl TaskSpec {
         }
         task.inputs.extend(inputs.into_values());
         if !setup_steps.is_empty() {
-            let marker = NewOutput::required(UNMADE_MARK.to_owned(), PathBuf::new());
+            let marker = NewOutput::required(INPUT_FAILED_MARKER.to_owned(), PathBuf::new());
             task.outputs.push(NewOutput {
                 path: None,
                 need: OutputNeed::Optional,
@@ -130,7 +132,7 @@ impl TaskSpec {
             });
         }
         if !is_call {
-            task.command = command_words(&self.command, &self.environment, &setup_steps)?;
+            task.command = build_command(&self.command, &self.environment, &setup_steps)?;
         }
         Ok((task, watched))
     }
@@ -159,7 +161,7 @@ pub fn remote_name(local: &str, remote: Option<&str>) -> Result<String, CallErro
 
 /// Builds the command line that unsets variables, runs the `setup_steps` that create inputs, and then
 /// runs `command`.
-fn command_words(
+fn build_command(
     command: &str,
     environment: &BTreeMap<String, Option<String>>,
     setup_steps: &[String],
@@ -169,7 +171,7 @@ fn command_words(
         preamble += &format!("unset {}\n", quote(name)?);
     }
     for step in setup_steps {
-        preamble += &format!("{step} || {{ : > {UNMADE_MARK}; exit 1; }}\n");
+        preamble += &format!("{step} || {{ : > {INPUT_FAILED_MARKER}; exit 1; }}\n");
     }
     let direct_arguments = plain_words(command).filter(|_| preamble.is_empty());
     Ok(direct_arguments.unwrap_or_else(|| shell_words(format!("exec 2>&1\n{preamble}{command}"))))
@@ -215,7 +217,7 @@ fn empty_directory() -> io::Result<Vec<u8>> {
 /// Bytes per Work Queue "megabyte".
 pub(super) const MIB: f64 = 1_048_576.0;
 /// The marker file that a task writes if the command that creates one of its inputs fails.
-pub(super) const UNMADE_MARK: &str = ".muster-input-missing";
+pub(super) const INPUT_FAILED_MARKER: &str = ".muster-input-missing";
 // The values of `work_queue_file_flags_t` that have an effect.
 const WATCH: i32 = 16;
 const FAILURE_ONLY: i32 = 32;

@@ -10,11 +10,11 @@ pub(super) struct TaskTable {
     entries: BTreeMap<u64, Entry>,
     by_tag: BTreeSet<(String, u64)>,
     /// The deadline and id of each unfinished task that has a deadline.
-    by_end_time: BTreeSet<(u64, u64)>,
+    by_deadline: BTreeSet<(u64, u64)>,
     /// The reports of finished tasks, keyed by their sequence number in the order of completion.
     reports: BTreeMap<u64, TaskReport>,
-    places_by_tag: BTreeSet<(String, u64)>,
-    last_place: u64,
+    sequences_by_tag: BTreeSet<(String, u64)>,
+    last_sequence: u64,
 }
 
 /// A submitted task.
@@ -43,7 +43,7 @@ pub(super) enum Stage {
 impl TaskTable {
     pub fn insert(&mut self, id: u64, entry: Entry) {
         self.by_tag.extend(entry.tag.clone().map(|tag| (tag, id)));
-        self.by_end_time
+        self.by_deadline
             .extend(entry.end_ms.map(|end_ms| (end_ms, id)));
         self.entries.insert(id, entry);
     }
@@ -63,11 +63,11 @@ impl TaskTable {
         let Some(entry) = self.entries.get_mut(&id) else {
             return;
         };
-        self.last_place += 1;
-        let sequence = self.last_place;
+        self.last_sequence += 1;
+        let sequence = self.last_sequence;
         entry.stage = Stage::Ended { place: sequence };
-        self.by_end_time.remove(&(entry.end_ms.unwrap_or(0), id));
-        self.places_by_tag
+        self.by_deadline.remove(&(entry.end_ms.unwrap_or(0), id));
+        self.sequences_by_tag
             .extend(entry.tag.clone().map(|tag| (tag, sequence)));
         let allocated = entry.allocated.clone();
         self.reports.insert(
@@ -85,18 +85,18 @@ impl TaskTable {
         let entry = self.entries.remove(&id)?;
         let tag = entry.tag.clone().unwrap_or_default();
         self.by_tag.remove(&(tag.clone(), id));
-        self.by_end_time.remove(&(entry.end_ms.unwrap_or(0), id));
+        self.by_deadline.remove(&(entry.end_ms.unwrap_or(0), id));
         let Stage::Ended { place: sequence } = entry.stage else {
             return Some((entry, None));
         };
-        self.places_by_tag.remove(&(tag, sequence));
+        self.sequences_by_tag.remove(&(tag, sequence));
         Some((entry, self.reports.remove(&sequence)))
     }
 
     /// Returns the oldest task, optionally limited to a tag.
     pub fn first(&self, tag: Option<&str>) -> Option<u64> {
         match tag {
-            Some(tag) => first_of(&self.by_tag, tag),
+            Some(tag) => first_with_tag(&self.by_tag, tag),
             None => self.entries.keys().next().copied(),
         }
     }
@@ -104,7 +104,9 @@ impl TaskTable {
     /// Returns the task that ended first, optionally limited to a tag.
     pub fn first_ended(&self, tag: Option<&str>) -> Option<u64> {
         let report = match tag {
-            Some(tag) => self.reports.get(&first_of(&self.places_by_tag, tag)?),
+            Some(tag) => self
+                .reports
+                .get(&first_with_tag(&self.sequences_by_tag, tag)?),
             None => self.reports.values().next(),
         };
         report.map(|report| report.id)
@@ -112,7 +114,7 @@ impl TaskTable {
 
     /// Returns a task whose deadline has passed, if any.
     pub fn first_expired(&self, now_ms: u64) -> Option<u64> {
-        let (end_ms, id) = self.by_end_time.first()?;
+        let (end_ms, id) = self.by_deadline.first()?;
         (*end_ms <= now_ms).then_some(*id)
     }
 
@@ -126,7 +128,7 @@ impl TaskTable {
     }
 }
 
-fn first_of(index: &BTreeSet<(String, u64)>, tag: &str) -> Option<u64> {
+fn first_with_tag(index: &BTreeSet<(String, u64)>, tag: &str) -> Option<u64> {
     let (first_tag, number) = index.range((tag.to_owned(), 0)..).next()?;
     (first_tag == tag).then_some(*number)
 }

@@ -18,7 +18,7 @@ pub(crate) struct LeasesAhead {
     leases: BTreeMap<TaskId, HeldLease>,
     sites: BTreeMap<ChildId, SiteLeases>,
     /// Tasks whose successors must be checked for a lease ahead.
-    leaders: VecDeque<TaskId>,
+    predecessors_to_check: VecDeque<TaskId>,
     /// Tasks that must be checked for a lease ahead.
     candidates: BTreeSet<TaskId>,
     /// Leases whose tasks may be about to start, and so may need a slot.
@@ -44,7 +44,7 @@ struct HeldLease {
 #[derive(Debug, Default)]
 struct SiteLeases {
     /// The leases that have not been recalled, by priority.
-    kept: BTreeSet<(i32, TaskId)>,
+    active: BTreeSet<(i32, TaskId)>,
     bytes: usize,
     /// Tasks that are not leased ahead because higher-priority tasks are waiting for the site.
     outranked: BTreeSet<(i32, TaskId)>,
@@ -53,7 +53,7 @@ struct SiteLeases {
 impl LeasesAhead {
     /// Notes that the successors of a task may be leased ahead now.
     pub fn add_leader(&mut self, task: TaskId) {
-        self.leaders.push_back(task);
+        self.predecessors_to_check.push_back(task);
     }
 
     /// Notes that a task may be leased ahead now.
@@ -68,12 +68,12 @@ impl LeasesAhead {
 
     /// Takes the next task whose successors may be leased ahead.
     pub fn pop_leader(&mut self) -> Option<TaskId> {
-        self.leaders.pop_front()
+        self.predecessors_to_check.pop_front()
     }
 
     /// Returns whether any task must be checked, or any lease may need a slot.
     pub fn has_work(&self) -> bool {
-        !self.candidates.is_empty() || !self.leaders.is_empty() || self.has_starting()
+        !self.candidates.is_empty() || !self.predecessors_to_check.is_empty() || self.has_starting()
     }
 
     /// Returns whether any lease may need a slot now.
@@ -122,8 +122,9 @@ impl LeasesAhead {
             site.outranked.insert((priority, task));
             return false;
         }
-        let max_leases = (sched.slot_count(child) as usize).saturating_mul(LEASES_AHEAD_PER_SLOT_MAX);
-        site.kept.len() < max_leases && site.bytes + bytes <= LEASES_AHEAD_BYTES_MAX
+        let max_leases =
+            (sched.slot_count(child) as usize).saturating_mul(LEASES_AHEAD_PER_SLOT_MAX);
+        site.active.len() < max_leases && site.bytes + bytes <= LEASES_AHEAD_BYTES_MAX
     }
 
     /// Returns the leases to recall from each site because higher-priority tasks wait for its
@@ -135,9 +136,9 @@ impl LeasesAhead {
             let threshold = (waiting_priority, TaskId(0));
             let unblocked = site.outranked.split_off(&threshold).into_iter();
             self.candidates.extend(unblocked.map(|(_, task)| task));
-            if site.kept.first().is_some_and(|first| *first < threshold) {
-                let kept = site.kept.split_off(&threshold);
-                let lower = std::mem::replace(&mut site.kept, kept).into_iter();
+            if site.active.first().is_some_and(|first| *first < threshold) {
+                let kept = site.active.split_off(&threshold);
+                let lower = std::mem::replace(&mut site.active, kept).into_iter();
                 recalled.push((*child, Vec::from_iter(lower.map(|(_, task)| task))));
             }
             site.bytes > 0 || !site.outranked.is_empty()
@@ -158,7 +159,7 @@ impl LeasesAhead {
         };
         self.leases.insert(task, lease);
         let site = self.sites.entry(child).or_default();
-        site.kept.insert((priority, task));
+        site.active.insert((priority, task));
         site.bytes += bytes;
     }
 
@@ -170,7 +171,7 @@ impl LeasesAhead {
         self.candidates.extend(lease.too_deep);
         if let Some(site) = self.sites.get_mut(&child) {
             site.bytes -= lease.bytes;
-            if !site.kept.remove(&(lease.priority, task)) {
+            if !site.active.remove(&(lease.priority, task)) {
                 // The lease was recalled for higher-priority tasks. Check the task again, because
                 // they may have slots by now.
                 self.candidates.insert(task);
@@ -206,7 +207,10 @@ fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -
     described.map_or((0, 0), |(template, open)| {
         let needs_template = predecessor_template != Some(open.template);
         let template_bytes = if needs_template { template.weight() } else { 0 };
-        (template.policy.priority, template_bytes + open.body.weight())
+        (
+            template.policy.priority,
+            template_bytes + open.body.weight(),
+        )
     })
 }
 

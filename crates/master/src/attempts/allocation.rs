@@ -41,11 +41,11 @@ impl CategoryUsage {
     /// Returns the allocation for new tasks. Memory and disk never exceed `requested`.
     pub fn allocation(&self, mode: AllocationMode, requested: &Resources) -> Resources {
         let mut resources = *requested;
-        if let Some(bytes) = self.memory.first_attempt(mode) {
+        if let Some(bytes) = self.memory.first_attempt_allocation(mode) {
             let limit = Some(requested.memory_bytes).filter(|bytes| *bytes > 0);
             resources.memory_bytes = bytes.min(limit.unwrap_or(u64::MAX));
         }
-        if let Some(bytes) = self.disk.first_attempt(mode) {
+        if let Some(bytes) = self.disk.first_attempt_allocation(mode) {
             // Unlike memory, a disk request of 0 (no limit) stays 0, because usage is only measured
             // when there is a limit.
             resources.disk_bytes = bytes.min(requested.disk_bytes);
@@ -54,7 +54,8 @@ impl CategoryUsage {
         // killed and retried with more.
         if let Some(cores) = self.cores.greatest() {
             let whole_cores = cores.saturating_sub(CORES_TOLERANCE).div_ceil(1_000).max(1);
-            resources.cores_milli = u32::try_from(whole_cores * 1_000).unwrap_or(requested.cores_milli);
+            resources.cores_milli =
+                u32::try_from(whole_cores * 1_000).unwrap_or(requested.cores_milli);
         }
         resources
     }
@@ -86,7 +87,7 @@ impl Histogram {
 
     /// Returns the cheapest allocation for first attempts, assuming that a task that exceeds it is
     /// rerun with the largest measured amount.
-    fn first_attempt(&self, mode: AllocationMode) -> Option<u64> {
+    fn first_attempt_allocation(&self, mode: AllocationMode) -> Option<u64> {
         let greatest = self.greatest()?;
         let weight = |(tasks, wall): (u64, u64)| match mode {
             AllocationMode::Fixed | AllocationMode::Max => None,
@@ -102,7 +103,10 @@ impl Histogram {
         let costs = self.counts.iter().filter_map(|(amount, counts)| {
             rerun_weight -= weight(*counts)?;
             let first_attempt_cost = u128::from(*amount) * u128::from(total);
-            Some((first_attempt_cost + u128::from(greatest) * u128::from(rerun_weight), *amount))
+            Some((
+                first_attempt_cost + u128::from(greatest) * u128::from(rerun_weight),
+                *amount,
+            ))
         });
         Some(costs.min().map_or(greatest, |(_, amount)| amount))
     }
@@ -170,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn no_task_gets_more_memory_than_it_asks_for_and_each_gets_the_cores_that_others_used() {
+    fn memory_is_capped_by_the_request_and_cores_follow_usage() {
         let mut usage = usage(&[(5, 300, 10)]);
         assert_eq!(memory(&usage, AllocationMode::Max, 200), 200);
         assert_eq!(

@@ -25,7 +25,7 @@ pub(crate) struct Arrivals {
     /// `take_released`.
     released: Vec<Digest>,
     /// Tasks that keep their slot while their checkpoint is downloaded.
-    holding: BTreeSet<TaskId>,
+    slot_holders: BTreeSet<TaskId>,
 }
 
 impl Arrivals {
@@ -36,7 +36,7 @@ impl Arrivals {
 
     /// Returns the number of arriving results whose tasks hold no slot.
     pub fn count_without_slot(&self) -> u64 {
-        self.count - self.holding.len() as u64
+        self.count - self.slot_holders.len() as u64
     }
 
     /// Returns the number of arriving results that reference a file.
@@ -50,12 +50,12 @@ impl Arrivals {
     }
 
     pub(super) fn holds_slot(&self, task: TaskId) -> bool {
-        self.holding.contains(&task)
+        self.slot_holders.contains(&task)
     }
 
     /// Notes that a task keeps its slot until [`Arrivals::end`].
     pub(super) fn hold_slot(&mut self, task: TaskId) {
-        self.holding.insert(task);
+        self.slot_holders.insert(task);
     }
 
     /// Adds a reference to each of a result's files, until [`Arrivals::end`].
@@ -68,7 +68,7 @@ impl Arrivals {
 
     /// Releases the files of a result that has arrived or was dropped.
     pub(super) fn end(&mut self, task: TaskId, result: &ArrivingResult) {
-        self.holding.remove(&task);
+        self.slot_holders.remove(&task);
         self.count -= 1;
         for file in result.ran.files() {
             self.released.push(file.digest);

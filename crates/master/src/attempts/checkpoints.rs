@@ -75,7 +75,9 @@ pub(crate) fn continue_task(
     if leases.sched.is_aborted(attempt.key) {
         leases.counts.add_loss(Loss::FastAbort);
     }
-    leases.sched.interrupt(attempt.key, run_result.measured.wall);
+    leases
+        .sched
+        .interrupt(attempt.key, run_result.measured.wall);
     // If the task is being cancelled, end it with this result, so that the user gets the saved
     // files.
     if leases.stopping.contains(task) {
@@ -84,7 +86,7 @@ pub(crate) fn continue_task(
     let Some((template, open_task)) = journal.state().described(task) else {
         return Ok(());
     };
-    let checkpoint_name = named_files(template, open_task)
+    let checkpoint_name = declared_checkpoint_files(template, open_task)
         .next()
         .map(|file| file.name.clone());
     let (next, has_saved) = next_checkpoint(template, open_task, run_result);
@@ -96,7 +98,9 @@ pub(crate) fn continue_task(
         // Reset the loss counters after progress, because a task that runs for months may lose any
         // number of workers.
         (live.stalls, live.losses, live.worker_ends) = Default::default();
-    } else if let (Some(checkpoint_name), Err(Failure::Exit(EXIT_CODE_RESTART))) = (checkpoint_name, &run_result.result) {
+    } else if let (Some(checkpoint_name), Err(Failure::Exit(EXIT_CODE_RESTART))) =
+        (checkpoint_name, &run_result.result)
+    {
         // Limit restarts without progress. An interruption uses up no retry, so a program that
         // never saves would otherwise run forever.
         if live.stalls >= STALLS_MAX {
@@ -186,7 +190,8 @@ fn record_checkpoint(
         return Ok(());
     };
     let previous = open_task.body.checkpoint();
-    let other_bytes = template.weight() + open_task.body.weight() - previous.map_or(0, Checkpoint::weight);
+    let other_bytes =
+        template.weight() + open_task.body.weight() - previous.map_or(0, Checkpoint::weight);
     // Enforce the task size limit, because the checkpoint is sent with each later assignment.
     if other_bytes + next.weight() > TASK_BYTES_MAX - PROGRESS_BYTES {
         return Err(Failure::TooMuchOutput);
@@ -205,10 +210,14 @@ fn cancelled_run(saved: &Checkpoint) -> RunResult {
         file: part.as_ref().map(|input| input.file.digest),
     };
     let returned_count = saved.files.len().saturating_sub(saved.withheld as usize);
-    let mut run_result = RunResult::without_run(SAVED_BY.to_owned(), Err(Failure::Cancelled));
+    let mut run_result =
+        RunResult::without_run(CHECKPOINT_WORKER_NAME.to_owned(), Err(Failure::Cancelled));
     run_result.measured.wall = saved.run_time;
     (run_result.stdout, run_result.stderr) = (stream(&saved.stdout), stream(&saved.stderr));
-    run_result.outputs = saved.files[..returned_count].iter().map(returned_file).collect();
+    run_result.outputs = saved.files[..returned_count]
+        .iter()
+        .map(returned_file)
+        .collect();
     run_result
 }
 
@@ -229,7 +238,11 @@ fn returned_file(saved: &InputFile) -> ReturnedFile {
 }
 
 /// Returns a task's checkpoint after an interruption, and whether the attempt saved progress.
-fn next_checkpoint(template: &Template, open_task: &OpenTask, run_result: &RunResult) -> (Checkpoint, bool) {
+fn next_checkpoint(
+    template: &Template,
+    open_task: &OpenTask,
+    run_result: &RunResult,
+) -> (Checkpoint, bool) {
     let previous = open_task.body.checkpoint().cloned().unwrap_or_default();
     let wall = run_result.measured.wall;
     if run_result.interruption.is_none() {
@@ -260,12 +273,13 @@ fn next_checkpoint(template: &Template, open_task: &OpenTask, run_result: &RunRe
 /// Returns an attempt's snapshot if it is newer than the task's checkpoint. The check is needed
 /// because a report may be repeated after a restart.
 fn newer_checkpoint<'a>(open_task: &OpenTask, run_result: &'a RunResult) -> Option<&'a Checkpoint> {
-    run_result.checkpoint()
+    run_result
+        .checkpoint()
         .filter(|new| new.run_time > open_task.body.saved_time())
 }
 
 /// Returns a task's declared checkpoint files. Wire version 8 declares them as failure outputs.
-fn named_files<'a>(
+fn declared_checkpoint_files<'a>(
     template: &'a Template,
     open_task: &'a OpenTask,
 ) -> impl Iterator<Item = &'a OutputFile> {
@@ -280,7 +294,7 @@ fn named_files<'a>(
 }
 
 /// The placeholder worker name in a result that is built from a snapshot.
-const SAVED_BY: &str = "checkpoint";
+const CHECKPOINT_WORKER_NAME: &str = "checkpoint";
 /// The back-off after the first exit with [`EXIT_CODE_RESTART`] that saved nothing. Each further
 /// exit of this kind doubles the back-off.
 const FIRST_BACK_OFF: Span = Span::millis(160);

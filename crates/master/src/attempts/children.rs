@@ -10,7 +10,7 @@ use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::recovery::RecoveryWait;
-use crate::attempts::returned_runs::has_come_further;
+use crate::attempts::returned_runs::should_replace_lease;
 use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, MasterEvent, OpenTask};
@@ -51,8 +51,9 @@ impl Attempts {
             return;
         }
         // An attempt is behind if it has made less progress than the task's checkpoint.
-        let is_behind =
-            |open_task: &OpenTask| held.run_time > Span::ZERO && held.run_time < open_task.body.saved_time();
+        let is_behind = |open_task: &OpenTask| {
+            held.run_time > Span::ZERO && held.run_time < open_task.body.saved_time()
+        };
         let is_unwanted = state.open.get(&task).is_none_or(is_behind) && !is_leased;
         if is_unwanted || !may_exist {
             return leases.refuse(state, link, attempt);
@@ -78,7 +79,7 @@ impl Attempts {
             }
             TaskStage::Leased { .. } => {
                 live.worker_ends.note_return();
-                if has_come_further(now, state, leases, held) {
+                if should_replace_lease(now, state, leases, held) {
                     self.switch_attempt(now, journal, child, held, out);
                 } else {
                     leases.refuse(state, link, attempt);

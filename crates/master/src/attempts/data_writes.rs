@@ -43,7 +43,7 @@ pub(crate) struct DataWrites {
     /// The tasks, grouped by the site of their first destination.
     sites: BTreeMap<String, SiteWrites>,
     /// The task and the file index of each unanswered request.
-    asked: BTreeMap<u64, (TaskId, usize)>,
+    pending_requests: BTreeMap<u64, (TaskId, usize)>,
     count: u64,
     due: Option<Time>,
 }
@@ -57,11 +57,11 @@ struct SiteWrites {
 /// The progress of writing one output file to its destination.
 #[derive(Debug)]
 struct OutputWrite {
-    place: DataPlace,
+    destination: DataPlace,
     write: FileWrite,
     step: Step,
     /// The link on which a request is pending.
-    asked_at: Option<LinkId>,
+    pending_link: Option<LinkId>,
     not_before: Time,
     tries: u32,
     last_failure: Option<WriteFailure>,
@@ -77,14 +77,17 @@ enum Step {
 }
 
 /// Returns the destinations to which the outputs of a run have yet to be written.
-pub(crate) fn unwritten<'a>(
+pub(crate) fn unwritten_destinations<'a>(
     state: &'a DurableState,
     task: TaskId,
     run_result: &RunResult,
 ) -> &'a [SiteDestination] {
-    let is_due = !state.destinations.is_empty() && run_result.result.is_ok() && run_result.stored_at.is_empty();
+    let is_due = !state.destinations.is_empty()
+        && run_result.result.is_ok()
+        && run_result.stored_at.is_empty();
     let open_task = is_due.then(|| state.open.get(&task)).flatten();
-    open_task.filter(|_| !is_interruption(state, task, run_result))
+    open_task
+        .filter(|_| !is_interruption(state, task, run_result))
         .map_or(&[], |open_task| &open_task.body.destinations)
 }
 
@@ -103,7 +106,7 @@ impl DataWrites {
         for site in self.sites.values_mut() {
             site.waiting.remove(&task);
             if site.active.remove(&task).is_some() {
-                self.asked.retain(|_, (owner, _)| *owner != task);
+                self.pending_requests.retain(|_, (owner, _)| *owner != task);
                 self.due = Some(Time(0));
             }
         }
@@ -116,22 +119,23 @@ impl DataWrites {
         link: LinkId,
         answer: DataWritten,
     ) -> Option<(FileRef, DataPlace)> {
-        let (task, index) = *self.asked.get(&answer.ask)?;
+        let (task, index) = *self.pending_requests.get(&answer.ask)?;
         let files = self
             .sites
             .values_mut()
             .find_map(|site| site.active.get_mut(&task))?;
         let file = files
             .get_mut(index)
-            .filter(|file| file.asked_at == Some(link))?;
-        self.asked.remove(&answer.ask);
+            .filter(|file| file.pending_link == Some(link))?;
+        self.pending_requests.remove(&answer.ask);
         file.accept_answer(now, answer.result);
-        (file.step == Step::Ended(Ok(()))).then(|| (file.write.version.file, file.place.clone()))
+        (file.step == Step::Ended(Ok(())))
+            .then(|| (file.write.version.file, file.destination.clone()))
     }
 
     /// Fails the pending requests of a lost link. They are retried when the site reconnects.
     pub fn disconnect(&mut self, now: Time, link: LinkId) {
-        for request_id in Vec::from_iter(self.asked.keys().copied()) {
+        for request_id in Vec::from_iter(self.pending_requests.keys().copied()) {
             self.accept_answer(
                 now,
                 link,
@@ -169,7 +173,7 @@ impl Leases {
         let (state, mut ended) = (journal.state(), Vec::new());
         let DataWrites {
             sites,
-            asked: pending_requests,
+            pending_requests,
             count,
             due,
         } = &mut self.writes;
@@ -222,7 +226,10 @@ impl Leases {
                         out.push(send_after(
                             journal.last(),
                             link,
-                            WriteData { ask: request_id, ..request },
+                            WriteData {
+                                ask: request_id,
+                                ..request
+                            },
                         ));
                     }
                 }
@@ -252,7 +259,7 @@ fn plan_writes(
 ) -> Vec<OutputWrite> {
     let ran_under_foreman = foreman_peer(children, result.child).is_some();
     let mut writes = Vec::new();
-    for destination in unwritten(state, task, &result.ran) {
+    for destination in unwritten_destinations(state, task, &result.ran) {
         let is_other_site = children.link_to_site(&destination.place.site) != Some(result.link);
         let first_step = if ran_under_foreman && is_other_site {
             Step::Locate
@@ -271,14 +278,14 @@ fn plan_writes(
                 step: place
                     .as_ref()
                     .map_or(Step::Ended(Err(WriteFailure::BadPath)), |_| first_step),
-                place: place.unwrap_or_else(|| destination.place.clone()),
+                destination: place.unwrap_or_else(|| destination.place.clone()),
                 write: FileWrite {
                     version,
                     executable: output.executable,
                     sender_has_file: !ran_under_foreman,
                     bucket: None,
                 },
-                asked_at: None,
+                pending_link: None,
                 not_before: Time(0),
                 tries: 0,
                 last_failure: None,
@@ -290,13 +297,21 @@ fn plan_writes(
 
 /// Records in a result where its outputs are stored. If a write failed or an output is missing, the
 /// result becomes a failure and its outputs stay where they were produced.
-fn complete_result(state: &DurableState, task: TaskId, files: &[OutputWrite], run_result: &mut RunResult) {
-    let destinations = unwritten(state, task, run_result);
+fn complete_result(
+    state: &DurableState,
+    task: TaskId,
+    files: &[OutputWrite],
+    run_result: &mut RunResult,
+) {
+    let destinations = unwritten_destinations(state, task, run_result);
     let failed = files.iter().find_map(|file| {
         let Step::Ended(Err(cause)) = file.step else {
             return None;
         };
-        Some(Failure::NotStored(Box::new(file.place.clone()), cause))
+        Some(Failure::NotStored(
+            Box::new(file.destination.clone()),
+            cause,
+        ))
     });
     // A destination with no files is not an error if the result has an archive, because empty
     // directories and symbolic links are transferred in one.
@@ -331,13 +346,13 @@ impl OutputWrite {
         result: &ArrivingResult,
     ) -> Option<(LinkId, WriteData)> {
         let version = self.write.version;
-        if self.asked_at.is_some() || result.missing.contains(&version.file.digest) {
+        if self.pending_link.is_some() || result.missing.contains(&version.file.digest) {
             return None;
         }
         let (site, write) = match self.step {
             Step::Relay | Step::Ended(_) => return None,
-            Step::Locate => (&self.place.site, None),
-            Step::Write => (&self.place.site, Some(self.write.clone())),
+            Step::Locate => (&self.destination.site, None),
+            Step::Write => (&self.destination.site, Some(self.write.clone())),
             Step::WriteAtSource(bucket) => (
                 &children.peer_of(result.child)?.site,
                 Some(FileWrite {
@@ -346,8 +361,8 @@ impl OutputWrite {
                 }),
             ),
         };
-        self.asked_at = children.link_to_site(site);
-        let Some(link) = self.asked_at else {
+        self.pending_link = children.link_to_site(site);
+        let Some(link) = self.pending_link else {
             self.last_failure = Some(WriteFailure::NoSite);
             return None;
         };
@@ -361,7 +376,7 @@ impl OutputWrite {
                 .and_then(|(template, _)| template.submitter.clone()),
             place: DataPlace {
                 site: site.clone(),
-                path: self.place.path.clone(),
+                path: self.destination.path.clone(),
             },
             write: write.map(Box::new),
             check: None,
@@ -371,7 +386,7 @@ impl OutputWrite {
 
     fn accept_answer(&mut self, now: Time, result: Result<StorageKind, WriteFailure>) {
         use WriteFailure::{CacheFull, NoContents, NoRoom, NoSite, Storage};
-        (self.asked_at, self.last_failure) = (None, None);
+        (self.pending_link, self.last_failure) = (None, None);
         let is_at_source = matches!(self.step, Step::WriteAtSource(_));
         self.step = match (self.step, result) {
             (Step::Locate, Ok(StorageKind::Bucket(bucket))) => Step::WriteAtSource(bucket),
@@ -381,7 +396,11 @@ impl OutputWrite {
             // These failures are transient or end with the attempt, so retries are not limited.
             (step, Err(cause @ (NoSite | NoContents))) => {
                 (self.not_before, self.last_failure) = (now + WAIT_INTERVAL, Some(cause));
-                if cause == NoContents { Step::Relay } else { step }
+                if cause == NoContents {
+                    Step::Relay
+                } else {
+                    step
+                }
             }
             (step, Err(cause @ (NoRoom | Storage | CacheFull)))
                 if self.tries + 1 < WRITE_TRIES_MAX =>

@@ -28,24 +28,24 @@ use muster_sched::{Departure, JobEnds, PoolTracker};
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
 use crate::attempts::losses::outcome_without_site;
-use crate::attempts::variants::Difference;
+use crate::attempts::variants::VariantSettings;
 use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect};
 
 /// The attempts that were interrupted by a job's end, and the tasks that have used up whole jobs.
 #[derive(Debug, Default)]
-pub(crate) struct CutTasks {
+pub(crate) struct JobEndTracker {
     /// Tracks how the jobs of directly connected workers end.
     pub workers: JobEnds,
     /// Attempts whose job is known to have ended, but which are not yet reported as ended.
-    pending: Vec<PendingCut>,
-    outlasting: BTreeMap<TaskId, Outlasting>,
+    pending: Vec<PendingInterruption>,
+    exhausted_jobs: BTreeMap<TaskId, ExhaustedJob>,
     next_check: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct PendingCut {
+struct PendingInterruption {
     attempt: CutAttempt,
     end: JobEnd,
     loss: Loss,
@@ -56,7 +56,7 @@ struct PendingCut {
 
 /// A task that has used up a job.
 #[derive(Clone, Copy, Debug)]
-struct Outlasting {
+struct ExhaustedJob {
     /// The last job that the task used up.
     job: JobEnd,
     /// The run time saved in the task's checkpoint when the job ended.
@@ -77,7 +77,7 @@ enum NextJob {
     None,
 }
 
-impl CutTasks {
+impl JobEndTracker {
     /// Queues the attempts that a job's end has interrupted.
     pub fn add(&mut self, frame: JobEnded) {
         let loss = if frame.was_announced {
@@ -85,15 +85,19 @@ impl CutTasks {
         } else {
             Loss::LinkLost
         };
-        self.pending
-            .extend(frame.attempts.into_iter().map(|attempt| PendingCut {
-                attempt,
-                end: frame.end,
-                loss,
-                was_foreseen: frame.was_foreseen,
-                may_grow: frame.may_grow,
-                running: frame.running,
-            }));
+        self.pending.extend(
+            frame
+                .attempts
+                .into_iter()
+                .map(|attempt| PendingInterruption {
+                    attempt,
+                    end: frame.end,
+                    loss,
+                    was_foreseen: frame.was_foreseen,
+                    may_grow: frame.may_grow,
+                    running: frame.running,
+                }),
+        );
     }
 
     /// Notes which attempts were running on the departing child at `link`.
@@ -121,30 +125,32 @@ impl CutTasks {
 
     /// Stops tracking a task that has finished.
     pub fn remove(&mut self, task: TaskId) {
-        self.outlasting.remove(&task);
+        self.exhausted_jobs.remove(&task);
     }
 
     /// Returns the job that a task has used up, if it waits for a larger one.
     pub fn outgrown_job(&self, task: TaskId) -> Option<JobEnd> {
-        let exhausted = self.outlasting.get(&task)?;
+        let exhausted = self.exhausted_jobs.get(&task)?;
         (exhausted.next != NextJob::Same).then_some(exhausted.job)
     }
 
     /// Returns a warning about the first task that has used up a job and saved nothing since.
     pub fn notes<'a>(&'a self, state: &'a DurableState) -> impl Iterator<Item = NoteKind> + 'a {
-        let stalled = (self.outlasting.iter())
+        let stalled = (self.exhausted_jobs.iter())
             .filter(|(task, exhausted)| state.saved_time(**task) == exhausted.saved);
-        stalled.take(1).map(|(task, exhausted)| NoteKind::OutlastsJob {
-            task: *task,
-            job: exhausted.job,
-            is_in_place: is_in_place(state, *task),
-        })
+        stalled
+            .take(1)
+            .map(|(task, exhausted)| NoteKind::OutlastsJob {
+                task: *task,
+                job: exhausted.job,
+                is_in_place: is_in_place(state, *task),
+            })
     }
 
     /// Returns when to next check the tasks that wait for larger jobs.
     pub fn deadline(&self) -> Option<Deadline> {
         let is_waiting = self
-            .outlasting
+            .exhausted_jobs
             .values()
             .any(|outlasting| outlasting.next != NextJob::Same);
         is_waiting.then_some(Deadline {
@@ -154,14 +160,20 @@ impl CutTasks {
     }
 
     /// Counts a job that a task has used up, and returns the job that it gets next.
-    fn count(&mut self, state: &DurableState, interruption: &PendingCut) -> NextJob {
+    fn record_exhausted_job(
+        &mut self,
+        state: &DurableState,
+        interruption: &PendingInterruption,
+    ) -> NextJob {
         let CutAttempt { task, saved, .. } = interruption.attempt;
-        let earlier = self.outlasting.get(&task);
-        let earlier =
-            earlier.filter(|earlier| earlier.saved == saved && earlier.job.cause == interruption.end.cause);
+        let earlier = self.exhausted_jobs.get(&task);
+        let earlier = earlier.filter(|earlier| {
+            earlier.saved == saved && earlier.job.cause == interruption.end.cause
+        });
         // Look for a larger job only if sizes can be compared. A worker that does not know its time
         // limit would always appear to have more time.
-        let is_comparable = interruption.was_foreseen || interruption.end.cause == JobEndCause::Memory;
+        let is_comparable =
+            interruption.was_foreseen || interruption.end.cause == JobEndCause::Memory;
         let next = match earlier.map(|earlier| earlier.next) {
             _ if is_in_place(state, task) => NextJob::Same,
             None if interruption.may_grow => NextJob::Requested,
@@ -170,8 +182,8 @@ impl CutTasks {
             Some(_) => NextJob::None,
         };
         let job = interruption.end;
-        self.outlasting
-            .insert(task, Outlasting { job, saved, next });
+        self.exhausted_jobs
+            .insert(task, ExhaustedJob { job, saved, next });
         self.next_check = Time(0);
         next
     }
@@ -204,19 +216,19 @@ impl Attempts {
             if current.is_some_and(|(current, _)| current == attempt_no) {
                 self.queues.cut_tasks.pending.push(interruption);
             } else if journal.state().open.contains_key(&task) {
-                outcomes.extend(self.handle_cut_attempt(now, journal, &interruption, out));
+                outcomes.extend(self.handle_interrupted_attempt(now, journal, &interruption, out));
             }
         }
-        outcomes.extend(self.check_outlasting(now, journal.state(), pools));
+        outcomes.extend(self.check_exhausted_jobs(now, journal.state(), pools));
         outcomes
     }
 
     /// Raises a task's time or memory requirement, depending on why its job ended.
-    fn handle_cut_attempt(
+    fn handle_interrupted_attempt(
         &mut self,
         now: Time,
         journal: &MasterJournal,
-        interruption: &PendingCut,
+        interruption: &PendingInterruption,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
         let (state, task, end) = (journal.state(), interruption.attempt.task, interruption.end);
@@ -225,7 +237,9 @@ impl Attempts {
         if state.saved_time(task) > interruption.attempt.saved {
             return None;
         }
-        self.leases.counts.explain_loss(interruption.loss, end.cause);
+        self.leases
+            .counts
+            .explain_loss(interruption.loss, end.cause);
         let run_time = interruption.attempt.run_time;
         let next = match end.cause {
             JobEndCause::Preempted | JobEndCause::NodeFailure => return None,
@@ -242,14 +256,16 @@ impl Attempts {
             JobEndCause::Memory if interruption.running > 1 => {
                 let share = (end.memory_bytes / u64::from(interruption.running / 2)) >> 20 << 20;
                 self.change_variant(state, task, |settings| {
-                    settings.resources.memory_bytes =
-                        settings.resources.memory_bytes.max(share);
+                    settings.resources.memory_bytes = settings.resources.memory_bytes.max(share);
                 });
                 return None;
             }
-            JobEndCause::TimeLimit | JobEndCause::Memory => self.queues.cut_tasks.count(state, interruption),
+            JobEndCause::TimeLimit | JobEndCause::Memory => self
+                .queues
+                .cut_tasks
+                .record_exhausted_job(state, interruption),
         };
-        self.ask_for(state, task, end, next);
+        self.require_job(state, task, end, next);
         // The task may already have restarted in another job of the same size. Cancel that attempt
         // if the task needs a larger job.
         let (attempt_no, child) = self.leases.tasks.lease_of(task)?;
@@ -265,19 +281,19 @@ impl Attempts {
 
     /// Lets tasks retry in a job of the same size if their pools cannot start a larger job. Returns
     /// the outcomes of the tasks that have no tries left.
-    fn check_outlasting(
+    fn check_exhausted_jobs(
         &mut self,
         now: Time,
         state: &DurableState,
         pools: &PoolTracker,
     ) -> Vec<Outcome> {
         let cut_tasks = &mut self.queues.cut_tasks;
-        if cut_tasks.outlasting.is_empty() || now < cut_tasks.next_check {
+        if cut_tasks.exhausted_jobs.is_empty() || now < cut_tasks.next_check {
             return Vec::new();
         }
         cut_tasks.next_check = now + CHECK_INTERVAL;
         let mut outcomes = Vec::new();
-        for (task, exhausted) in cut_tasks.outlasting.clone() {
+        for (task, exhausted) in cut_tasks.exhausted_jobs.clone() {
             let (key, sched) = (state.key(task), &mut self.leases.sched);
             let Some(kind) = sched
                 .kind_of_waiting(key)
@@ -297,8 +313,9 @@ impl Attempts {
                 outcomes.push(outcome_without_site(task, kind, attempts));
             } else if is_refused() {
                 let next = NextJob::Same;
-                (self.queues.cut_tasks.outlasting).insert(task, Outlasting { next, ..exhausted });
-                self.ask_for(state, task, exhausted.job, next);
+                (self.queues.cut_tasks.exhausted_jobs)
+                    .insert(task, ExhaustedJob { next, ..exhausted });
+                self.require_job(state, task, exhausted.job, next);
             }
         }
         outcomes
@@ -306,13 +323,15 @@ impl Attempts {
 
     /// Sets a task's requirements so that its next attempt gets a job as large as `last_job`, or
     /// larger, depending on `next`.
-    fn ask_for(&mut self, state: &DurableState, task: TaskId, last_job: JobEnd, next: NextJob) {
+    fn require_job(&mut self, state: &DurableState, task: TaskId, last_job: JobEnd, next: NextJob) {
         self.change_variant(state, task, |settings| {
             if last_job.cause == JobEndCause::Memory {
                 settings.resources.memory_bytes = match next {
                     NextJob::Same | NextJob::None => last_job.memory_bytes,
                     NextJob::Requested => last_job.memory_bytes.saturating_mul(2),
-                    NextJob::Offered => last_job.memory_bytes.saturating_add(last_job.memory_bytes / 8),
+                    NextJob::Offered => last_job
+                        .memory_bytes
+                        .saturating_add(last_job.memory_bytes / 8),
                 };
             } else if next == NextJob::Same {
                 // Ask for nearly the whole job, because the task fails if it uses up this one too.
@@ -334,14 +353,17 @@ impl Attempts {
         &mut self,
         state: &DurableState,
         task: TaskId,
-        change: impl FnOnce(&mut Difference),
+        change: impl FnOnce(&mut VariantSettings),
     ) {
         let Some((submitted, open_task)) = state.described(task) else {
             return;
         };
         let Attempts { leases, queues } = self;
         let current_variant = leases.tasks.variant_of(task);
-        let mut settings = queues.variants.difference_of(current_variant, open_task.template, submitted);
+        let mut settings =
+            queues
+                .variants
+                .current_settings(current_variant, open_task.template, submitted);
         change(&mut settings);
         let variant = (queues.variants).variant_of(state, open_task.template, submitted, settings);
         leases.tasks.or_default(task).variant = Some(variant);

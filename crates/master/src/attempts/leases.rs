@@ -19,7 +19,7 @@ use crate::attempts::ahead_table::LeasesAhead;
 use crate::attempts::arrivals::Arrivals;
 use crate::attempts::data_writes::DataWrites;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
-use crate::attempts::project_resources::for_children;
+use crate::attempts::project_resources::without_project_resources;
 use crate::attempts::reserves::Reserves;
 use crate::attempts::returned_runs::RefusedAttempts;
 use crate::attempts::stopping::StoppingTasks;
@@ -211,7 +211,7 @@ impl Leases {
                 .map(|shared| &shared.template);
             shared
                 .or_else(|| variants.get(task.template))
-                .map(|template| for_children(template, self.sched.project_resources()))
+                .map(|template| without_project_resources(template, self.sched.project_resources()))
         };
         let gate_lsn = journal.position().assign_after();
         self.children

@@ -5,7 +5,7 @@ use muster_proto::{AttemptId, AttemptNo, Epoch, TaskId, TemplateId};
 use muster_sched::{ArrivingResult, ChildId, RunClock, SeqMap};
 
 use crate::DurableState;
-use crate::attempts::suspects::WorkerEnds;
+use crate::attempts::suspects::WorkerDeaths;
 
 /// The in-memory task states by task id. Only the `attempts` module changes them.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ pub(crate) struct LiveTask {
     /// Attempts that were lost in this epoch.
     pub losses: u32,
     /// The workers that ended abruptly while they held this task.
-    pub worker_ends: WorkerEnds,
+    pub worker_ends: WorkerDeaths,
     /// The last attempt that was aborted as a straggler, or whose result was acknowledged. This
     /// attempt is never adopted again.
     pub closed: Option<AttemptNo>,

@@ -32,7 +32,12 @@ impl Attempts {
                 AttemptEnd::Lost(Loss::LinkLost | Loss::Forgotten)
             ) && tasks.is_leased(state.attempt(report.task, report.attempt_no), child)
         };
-        let lost = Vec::from_iter(reports.iter().filter(is_worker_loss).map(|report| report.task));
+        let lost = Vec::from_iter(
+            reports
+                .iter()
+                .filter(is_worker_loss)
+                .map(|report| report.task),
+        );
         self.queues.suspects.note_worker_end(tasks, lost);
     }
 

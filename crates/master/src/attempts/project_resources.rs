@@ -18,7 +18,10 @@ pub(crate) fn project_resources_note(sched: &Scheduler) -> Option<NoteKind> {
 }
 
 /// Returns `template` without its requests for project-wide resources.
-pub(crate) fn for_children(template: &Arc<Template>, project_resources: &Counted) -> Arc<Template> {
+pub(crate) fn without_project_resources(
+    template: &Arc<Template>,
+    project_resources: &Counted,
+) -> Arc<Template> {
     if template
         .counted
         .iter()

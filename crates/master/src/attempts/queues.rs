@@ -11,7 +11,7 @@ use muster_proto::{TaskId, TemplateId, Time};
 use muster_sched::{ChildId, ChildRegistry, ClassId, Scheduler};
 
 use crate::attempts::checkpoints::BackOffs;
-use crate::attempts::job_ends::CutTasks;
+use crate::attempts::job_ends::JobEndTracker;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::recovery::RecoveryWait;
@@ -32,7 +32,7 @@ use crate::{DurableState, Effect, MasterEvent};
 pub(crate) struct Queues {
     pub variants: Variants,
     pub classes: TemplateClasses,
-    pub cut_tasks: CutTasks,
+    pub cut_tasks: JobEndTracker,
     /// Tasks that are ready to run but that a user has put on hold.
     pub held: TaskSet,
     pub(super) second_tries: SecondTries,
@@ -47,7 +47,7 @@ impl Queues {
         Queues {
             variants: Variants::new(numbers),
             classes: TemplateClasses::default(),
-            cut_tasks: CutTasks::default(),
+            cut_tasks: JobEndTracker::default(),
             held: TaskSet::default(),
             second_tries: SecondTries::default(),
             recovery: None,
@@ -294,7 +294,9 @@ impl Queues {
         for task in self.second_tries.take_stale() {
             let key = state.key(task);
             let queued_template = leases.sched.template_of(key);
-            let Some(queued_template) = queued_template.filter(|_| leases.sched.child_of(key).is_none()) else {
+            let Some(queued_template) =
+                queued_template.filter(|_| leases.sched.child_of(key).is_none())
+            else {
                 continue;
             };
             if self.variant_for(state, leases, task) != Some(queued_template) {

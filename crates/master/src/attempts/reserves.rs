@@ -60,13 +60,13 @@ struct ReserveSite {
     /// The entries that the site's inventory has listed so far.
     listed: BTreeSet<(TaskId, AttemptNo)>,
     /// The last `is_enabled` value sent to the site over its current link.
-    told_enabled: Option<bool>,
+    sent_enabled: Option<bool>,
     /// Withdrawals to send on the next tick.
     withdrawn: Vec<TaskId>,
     /// Whether the site has reported a loss that has not been confirmed yet.
     has_loss: bool,
     /// The last failure counts sent to the site over its current link.
-    told_failures: BTreeMap<FailureLimit, u64>,
+    sent_failures: BTreeMap<FailureLimit, u64>,
     /// Whether the reserve is being withdrawn because the master is stopping. Its entries stay in
     /// the table until the site confirms the withdrawal, because the link may already be dead.
     is_withdrawing: bool,
@@ -126,7 +126,7 @@ impl Reserves {
         (site.connection, site.absent_since) = (None, Some(now));
         // Keep tracking an enabled site even without entries, because the last withdrawals may not
         // have reached it.
-        let mut may_hold = site.told_enabled == Some(true);
+        let mut may_hold = site.sent_enabled == Some(true);
         let foreman = foreman.clone();
         for (task, _) in state.reserves.held_by(&foreman) {
             may_hold = true;
@@ -170,7 +170,8 @@ impl Reserves {
             .filter(|attempt| attempt.key.master == state.master);
         let capacity_left = (2 * RESERVED_TASKS_MAX).saturating_sub(site.listed.len());
         site.listed.extend(
-            our_entries.take(capacity_left)
+            our_entries
+                .take(capacity_left)
                 .map(|attempt| (attempt.key.task, attempt.attempt_no)),
         );
         if !(inventory.last && inventory.settled) {
@@ -274,7 +275,7 @@ impl Reserves {
         let describe = |(foreman, site): (&Peer, &ReserveSite)| {
             let tasks = counts.get(foreman).copied().unwrap_or(0);
             let ready_tasks = site.ready_tasks.min(tasks);
-            let state = match self.obstacle(foreman, site, &drained) {
+            let state = match self.disabled_reason(foreman, site, &drained) {
                 Some(obstacle) => obstacle,
                 None if tasks > 0 => ReserveState::Held,
                 None if sched.counts().ready == 0 => ReserveState::EmptyQueue,
@@ -310,7 +311,7 @@ impl Reserves {
     }
 
     /// Returns the reason why a site cannot have a reserve at all, or `None` if it can.
-    fn obstacle(
+    fn disabled_reason(
         &self,
         foreman: &Peer,
         site: &ReserveSite,
@@ -351,9 +352,10 @@ impl Reserves {
     }
 
     fn site_at(&mut self, link: LinkId) -> Option<(&Peer, &mut ReserveSite)> {
-        self.sites
-            .iter_mut()
-            .find(|(_, site)| site.connection.is_some_and(|(_, site_link)| site_link == link))
+        self.sites.iter_mut().find(|(_, site)| {
+            site.connection
+                .is_some_and(|(_, site_link)| site_link == link)
+        })
     }
 }
 

@@ -20,7 +20,7 @@ use muster_sched::{ArrivingResult, ChildId, ChildRegistry};
 
 use crate::attempts::Attempts;
 use crate::attempts::checkpoints::{continue_task, is_interruption, keep_for_retry};
-use crate::attempts::data_writes::unwritten;
+use crate::attempts::data_writes::unwritten_destinations;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTask, LiveTasks, TaskStage};
 use crate::attempts::returned_runs::has_later_checkpoint;
@@ -111,7 +111,7 @@ impl Leases {
         if run_result.result.is_ok() && !state.successors.is_empty() {
             self.note_predecessor_at(state, key.task, run.child);
         }
-        let destination = unwritten(state, key.task, run_result).first();
+        let destination = unwritten_destinations(state, key.task, run_result).first();
         let is_complete = files.is_empty() && !state.is_dependent(key.task);
         let must_wait = !is_complete || destination.is_some();
         // A late run replaces the current attempt. If it can become the outcome immediately,
@@ -139,7 +139,10 @@ impl Leases {
         out: &mut Vec<Effect>,
     ) {
         let ReportedRun {
-            link, child, ran: run_result, ..
+            link,
+            child,
+            ran: run_result,
+            ..
         } = run;
         let AttemptId { key, attempt_no } = run.attempt;
         if is_interruption(state, key.task, &run_result) && self.sched.child_of(key).is_some() {
@@ -242,7 +245,11 @@ impl Leases {
     /// Builds a task's outcome from its final run, and cancels any other attempt at the task.
     pub fn conclude(&mut self, state: &DurableState, run: ReportedRun, attempts: u32) -> Outcome {
         let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
-        let ReportedRun { child, ran: run_result, .. } = run;
+        let ReportedRun {
+            child,
+            ran: run_result,
+            ..
+        } = run;
         if !self.tasks.is_leased(run.attempt, child) {
             self.cancel_attempt(state, task);
         }
@@ -252,7 +259,10 @@ impl Leases {
             .map_or_else(|| self.children.site_of(child), Into::into);
         Outcome {
             task,
-            kind: OutcomeKind::Ran { attempt_no, ran: run_result },
+            kind: OutcomeKind::Ran {
+                attempt_no,
+                ran: run_result,
+            },
             attempts,
             site,
             output_dir: None,
@@ -289,7 +299,7 @@ impl Attempts {
             self.discard_attempt(now, journal, attempt, out);
             return None;
         }
-        if let Some(first) = unwritten(state, task, &result.ran).first() {
+        if let Some(first) = unwritten_destinations(state, task, &result.ran).first() {
             leases.writes.add(task, first);
             return None;
         }
@@ -412,7 +422,7 @@ impl Attempts {
         self.leases.sched.remove(state.key(outcome.task));
         self.leases.sched.forget_moves(state.key(outcome.task));
         if outcome.is_done() {
-            self.queues.suspects.note_survivor();
+            self.queues.suspects.note_success();
         }
         self.queues.cut_tasks.remove(outcome.task);
         self.queues.held.remove(outcome.task);
@@ -448,7 +458,10 @@ fn end_of_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) 
                 .get(&task)
                 .is_some_and(|open_task| !state.recomputed.updates(&open_task.body).is_empty())
     };
-    match (&run_result.result, missing_site_output(state, task, run_result)) {
+    match (
+        &run_result.result,
+        missing_site_output(state, task, run_result),
+    ) {
         (Ok(()), _) => RunEnd::Success,
         (_, Some(file)) => RunEnd::LacksSiteOutput(file),
         (Err(Failure::InputMissing(_)), None) if is_outdated() => RunEnd::LacksOutdatedInput,
@@ -460,9 +473,14 @@ fn end_of_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) 
 fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &ReportedRun) -> LateFacts {
     let (attempt, child, run_result) = (run.attempt, run.child, &*run.ran);
     let task = run.task();
-    let saved = |run_result: &RunResult| run_result.checkpoint().map(|checkpoint| checkpoint.run_time);
+    let saved = |run_result: &RunResult| {
+        run_result
+            .checkpoint()
+            .map(|checkpoint| checkpoint.run_time)
+    };
     let is_behind = |other: &RunResult| {
-        is_interruption(state, task, other) && (run_result.result.is_ok() || saved(other) < saved(run_result))
+        is_interruption(state, task, other)
+            && (run_result.result.is_ok() || saved(other) < saved(run_result))
     };
     let rival = match tasks.stage_of(task) {
         None => Rival::Nothing,

@@ -37,7 +37,7 @@ impl RefusedAttempts {
 
 /// Returns whether `held`, an attempt that a reconnected child still runs, should replace the
 /// leased attempt.
-pub(crate) fn has_come_further(
+pub(crate) fn should_replace_lease(
     now: Time,
     state: &DurableState,
     leases: &Leases,

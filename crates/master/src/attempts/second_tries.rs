@@ -14,7 +14,7 @@ use muster_proto::{AttemptId, Resources, TaskId, TemplateId};
 use crate::DurableState;
 use crate::attempts::live_tasks::LiveTasks;
 use crate::attempts::results::ReportedRun;
-use crate::attempts::variants::{Difference, KnownWorkers, Variants};
+use crate::attempts::variants::{KnownWorkers, VariantSettings, Variants};
 use crate::views::history::TaskEvent;
 
 /// The unfinished tasks that need more memory or disk.
@@ -69,18 +69,18 @@ impl SecondTries {
             resource, limit, ..
         } = *failure
         {
-            let granted = granted(state, variants, tasks, run.attempt, resource);
+            let granted = granted_amount(state, variants, tasks, run.attempt, resource);
             let previous = granted.unwrap_or(0).max(limit);
             let (origin, submitted) = submitted_template(state, task)?;
             let wanted = wanted_amount(variants, submitted, resource, previous)?;
-            let current = variants.difference_of(tasks.variant_of(task), origin, submitted);
+            let current = variants.current_settings(tasks.variant_of(task), origin, submitted);
             let largest_available = largest_at_workers(workers, submitted, current, resource);
             // Allow one try even without a larger worker if one may still connect: after a restart,
             // or while no worker is eligible at all.
             let may_grow = largest_available == 0 || workers.may_return;
             let earlier = self.tasks.get(&task);
-            let is_repeated =
-                earlier.is_some_and(|earlier| (earlier.resource, earlier.had) == (resource, previous));
+            let is_repeated = earlier
+                .is_some_and(|earlier| (earlier.resource, earlier.had) == (resource, previous));
             if largest_available <= previous && (!may_grow || is_repeated) {
                 return None;
             }
@@ -93,7 +93,7 @@ impl SecondTries {
                 },
             );
             Some(TaskEvent::NeedsMore(attempt_no, resource))
-        } else if let Failure::Signal(SIGILL) | Failure::Exit(SIGILL_OF_SHELL) = failure {
+        } else if let Failure::Signal(SIGILL) | Failure::Exit(SIGILL_EXIT_CODE) = failure {
             let level = run.ran.measured.processor_level;
             require_newer_cpu(state, workers, variants, tasks, task, level)?;
             Some(TaskEvent::NeedsProcessor(attempt_no, level))
@@ -118,9 +118,10 @@ impl SecondTries {
             wanted,
         } = *self.tasks.get(&task)?;
         let (origin, submitted) = submitted_template(state, task)?;
-        let mut settings = variants.difference_of(tasks.variant_of(task), origin, submitted);
+        let mut settings = variants.current_settings(tasks.variant_of(task), origin, submitted);
         let largest_available = largest_at_workers(workers, submitted, settings, resource);
-        *extensible(&mut settings.resources, resource)? = wanted.min(largest_available).max(previous);
+        *growable_amount(&mut settings.resources, resource)? =
+            wanted.min(largest_available).max(previous);
         let variant = variants.variant_of(state, origin, submitted, settings);
         tasks.or_default(task).variant = Some(variant);
         Some(())
@@ -129,7 +130,7 @@ impl SecondTries {
 
 /// Returns the amount that the attempt's variant requested. Growing from this amount, instead of
 /// from the reported limit, prevents endless reruns on a worker that enforces a lower limit.
-fn granted(
+fn granted_amount(
     state: &DurableState,
     variants: &Variants,
     tasks: &LiveTasks,
@@ -140,7 +141,7 @@ fn granted(
     let live = tasks.get(key.task)?;
     let is_last = (attempt_no.epoch, attempt_no.n) == (state.epoch, live.attempts);
     let mut resources = variants.get(live.variant.filter(|_| is_last)?)?.resources;
-    extensible(&mut resources, resource).copied()
+    growable_amount(&mut resources, resource).copied()
 }
 
 /// Returns the amount for a second try: double `previous`, or the category's peak usage if higher.
@@ -151,7 +152,7 @@ fn wanted_amount(
     resource: Resource,
     previous: u64,
 ) -> Option<u64> {
-    let requested = *extensible(&mut { submitted.resources }, resource)?;
+    let requested = *growable_amount(&mut { submitted.resources }, resource)?;
     if requested > 0 && previous > requested {
         return None;
     }
@@ -175,10 +176,8 @@ fn require_newer_cpu(
     level: u8,
 ) -> Option<()> {
     let (origin, submitted) = submitted_template(state, task)?;
-    let mut settings = variants.difference_of(tasks.variant_of(task), origin, submitted);
-    if level == 0
-        || level < settings.processor_level
-        || workers.children.processor_level() <= level
+    let mut settings = variants.current_settings(tasks.variant_of(task), origin, submitted);
+    if level == 0 || level < settings.processor_level || workers.children.processor_level() <= level
     {
         return None;
     }
@@ -193,16 +192,16 @@ fn require_newer_cpu(
 fn largest_at_workers(
     workers: KnownWorkers<'_>,
     submitted: &Template,
-    mut settings: Difference,
+    mut settings: VariantSettings,
     resource: Resource,
 ) -> u64 {
-    if let Some(amount) = extensible(&mut settings.resources, resource) {
+    if let Some(amount) = growable_amount(&mut settings.resources, resource) {
         *amount = 0;
     }
     let needed = settings.apply_to(submitted);
     let amounts = workers
         .shapes_for(&needed)
-        .filter_map(|shape| extensible(&mut { *shape }, resource).copied());
+        .filter_map(|shape| growable_amount(&mut { *shape }, resource).copied());
     amounts.max().unwrap_or(0)
 }
 
@@ -212,7 +211,7 @@ fn submitted_template(state: &DurableState, task: TaskId) -> Option<(TemplateId,
 }
 
 /// Returns the field for `resource`, if a second try can increase it.
-fn extensible(resources: &mut Resources, resource: Resource) -> Option<&mut u64> {
+fn growable_amount(resources: &mut Resources, resource: Resource) -> Option<&mut u64> {
     match resource {
         Resource::Memory => Some(&mut resources.memory_bytes),
         Resource::Disk => Some(&mut resources.disk_bytes),
@@ -223,4 +222,4 @@ fn extensible(resources: &mut Resources, resource: Resource) -> Option<&mut u64>
 /// The signal that a process gets for an instruction that its CPU does not support.
 const SIGILL: i32 = 4;
 /// The exit code with which a shell reports `SIGILL`.
-const SIGILL_OF_SHELL: i32 = 128 + SIGILL;
+const SIGILL_EXIT_CODE: i32 = 128 + SIGILL;

@@ -96,7 +96,7 @@ impl Leases {
                 return self.end_speculative_run(key);
             }
             self.cancel_at(original_child, key);
-            self.lease_to_second(key);
+            self.promote_speculative_run(key);
         }
     }
 
@@ -116,7 +116,7 @@ impl Leases {
             let event = TaskEvent::Lost(attempt_no, loss);
             self.history.add(now, key.task, event);
         }
-        self.lease_to_second(key);
+        self.promote_speculative_run(key);
         true
     }
 
@@ -137,7 +137,7 @@ impl Leases {
         }
     }
 
-    fn lease_to_second(&mut self, key: TaskKey) {
+    fn promote_speculative_run(&mut self, key: TaskKey) {
         let speculative_child = self.sched.end_first_run(key);
         if let Some(live) = self.tasks.get_mut(key.task)
             && let (Some(child), Some((attempt_no, _))) = (speculative_child, live.stage.attempt())

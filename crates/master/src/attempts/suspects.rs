@@ -28,16 +28,16 @@ pub(crate) struct Suspects {
     /// The suspects that wait for their turn, each with a child to avoid.
     waiting: VecDeque<(TaskId, Option<ChildId>)>,
     /// The number of workers that have died while holding tasks.
-    ended: u32,
-    /// The value of `ended` when a task last succeeded.
-    survived_at: u32,
+    total_deaths: u32,
+    /// The value of `total_deaths` when a task last succeeded.
+    deaths_at_last_success: u32,
     /// Whether the next suspect may run.
     is_vacant: bool,
 }
 
 /// Counts the workers that died while they held a particular task.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WorkerEnds {
+pub(crate) struct WorkerDeaths {
     count: u8,
     /// The total number of worker deaths before the first one that involved this task.
     before: u32,
@@ -48,10 +48,10 @@ pub(crate) struct WorkerEnds {
     alone: u8,
 }
 
-impl WorkerEnds {
+impl WorkerDeaths {
     /// Returns whether enough workers have died with the isolated task to fail it.
     pub fn is_to_blame(self) -> bool {
-        u32::from(self.alone) >= ALONE_MAX + self.before.saturating_add(1).ilog2()
+        u32::from(self.alone) >= ISOLATED_DEATHS_MIN + self.before.saturating_add(1).ilog2()
     }
 
     /// Notes that a worker that was presumed dead has reconnected with the task.
@@ -60,11 +60,11 @@ impl WorkerEnds {
         self.alone = self.alone.saturating_sub(1);
     }
 
-    /// Returns whether the task was present at `SUSPICIOUS_MIN` or more deaths, and at three
+    /// Returns whether the task was present at `SUSPECT_DEATHS_MIN` or more deaths, and at three
     /// quarters of all deaths since its first.
     fn is_suspect(self, total_deaths: u32) -> bool {
         let recent_deaths = total_deaths.saturating_sub(self.before);
-        self.count >= SUSPICIOUS_MIN && u32::from(self.count) * 4 >= recent_deaths * 3
+        self.count >= SUSPECT_DEATHS_MIN && u32::from(self.count) * 4 >= recent_deaths * 3
     }
 }
 
@@ -75,9 +75,9 @@ impl Suspects {
         live_tasks: &mut LiveTasks,
         tasks: impl IntoIterator<Item = TaskId>,
     ) {
-        let (current, deaths_before) = (self.current, self.ended);
+        let (current, deaths_before) = (self.current, self.total_deaths);
         for task in tasks {
-            self.ended = deaths_before + 1;
+            self.total_deaths = deaths_before + 1;
             let Some(live) = live_tasks.get_mut(task) else {
                 continue;
             };
@@ -87,10 +87,10 @@ impl Suspects {
                 deaths.before = deaths_before;
             }
             deaths.count = deaths.count.saturating_add(1);
-            if deaths.count == SUSPICIOUS_MIN {
-                deaths.suspected_at = self.ended;
+            if deaths.count == SUSPECT_DEATHS_MIN {
+                deaths.suspected_at = self.total_deaths;
             }
-            if is_alone && self.survived_at >= deaths.suspected_at {
+            if is_alone && self.deaths_at_last_success >= deaths.suspected_at {
                 deaths.alone = deaths.alone.saturating_add(1);
             } else if is_alone && !self.waiting.is_empty() {
                 // Let another suspect run first, to find out whether any task can succeed.
@@ -100,8 +100,8 @@ impl Suspects {
     }
 
     /// Notes that a task has succeeded.
-    pub(super) fn note_survivor(&mut self) {
-        self.survived_at = self.ended;
+    pub(super) fn note_success(&mut self) {
+        self.deaths_at_last_success = self.total_deaths;
     }
 
     /// Adds a suspect to the waiting list unless it is its turn. Returns whether the task must
@@ -113,7 +113,7 @@ impl Suspects {
         avoid: Option<ChildId>,
     ) -> bool {
         let deaths = live_tasks.get(task).map(|live| live.worker_ends);
-        if !deaths.is_some_and(|deaths| deaths.is_suspect(self.ended)) {
+        if !deaths.is_some_and(|deaths| deaths.is_suspect(self.total_deaths)) {
             return false;
         }
         // Stop isolating when there are too many suspects, because one faulty task cannot explain
@@ -150,9 +150,9 @@ impl Suspects {
 }
 
 /// How many workers must die with a task before it becomes a suspect.
-const SUSPICIOUS_MIN: u8 = 3;
+const SUSPECT_DEATHS_MIN: u8 = 3;
 /// The minimum number of workers that must die with an isolated suspect before it fails. A second
 /// death makes a coincidence unlikely.
-const ALONE_MAX: u32 = 2;
+const ISOLATED_DEATHS_MIN: u32 = 2;
 /// The maximum number of waiting suspects, chosen to exceed the task count of one worker.
 const SUSPECTS_MAX: usize = 256;

@@ -9,7 +9,7 @@ use muster_proto::task::Algorithm;
 use muster_sched::{ClassId, ClassSpec, LimitGroup, Scheduler};
 
 use crate::DurableState;
-use crate::attempts::project_resources::for_children;
+use crate::attempts::project_resources::without_project_resources;
 use crate::attempts::variants::Variants;
 
 /// The scheduler class of each template that is in use.
@@ -43,7 +43,10 @@ impl TemplateClasses {
         let definition = shared.map(|shared| &shared.template);
         let definition = definition.or_else(|| variants.get(template))?;
         let project_resources = sched.project_resources();
-        let mut spec = ClassSpec::of(state.master, &for_children(definition, project_resources));
+        let mut spec = ClassSpec::of(
+            state.master,
+            &without_project_resources(definition, project_resources),
+        );
         (spec.of_project, _) = definition.counted.split_by(project_resources);
         let origin = variants.origin(template);
         if self.near_outputs.contains(&origin) && spec.policy.algorithm == Algorithm::FirstCome {

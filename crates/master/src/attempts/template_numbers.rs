@@ -13,7 +13,7 @@ pub(crate) struct TemplateNumbers(pub u32);
 impl TemplateNumbers {
     /// Advances by `count` numbers, wrapping around to 0.
     pub fn skip(&mut self, count: u64) {
-        self.0 = ((u64::from(self.0) + count) % NUMBERS) as u32;
+        self.0 = ((u64::from(self.0) + count) % NUMBER_LIMIT) as u32;
     }
 
     /// Returns the next number that is not in use.
@@ -32,4 +32,4 @@ impl TemplateNumbers {
 const NO_TEMPLATE: TemplateId = TemplateId(0);
 /// The counter wraps at this value. It stays below the range that masters with wire version 8 used
 /// for derived templates.
-const NUMBERS: u64 = (1 << 32) - (1 << 24);
+const NUMBER_LIMIT: u64 = (1 << 32) - (1 << 24);

@@ -26,7 +26,7 @@ use crate::{DurableState, Effect, MasterEvent};
 pub(crate) struct Variants {
     counter: TemplateNumbers,
     variants: BTreeMap<TemplateId, Variant>,
-    numbers: BTreeMap<(TemplateId, Difference), TemplateId>,
+    numbers: BTreeMap<(TemplateId, VariantSettings), TemplateId>,
     /// For each submitted template with automatic allocation, the variant that first attempts use.
     first: BTreeMap<TemplateId, TemplateId>,
     /// The resource usage of each category with automatic allocation.
@@ -42,7 +42,7 @@ struct Variant {
 
 /// The settings in which a variant differs from its submitted template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Difference {
+pub(crate) struct VariantSettings {
     pub resources: Resources,
     /// The minimum CPU level, or 0 for any CPU.
     pub processor_level: u8,
@@ -145,28 +145,28 @@ impl Variants {
         if needs == Capabilities::NONE {
             return Some(task_variant.unwrap_or(origin));
         }
-        let settings = Difference {
+        let settings = VariantSettings {
             needs,
-            ..self.difference_of(task_variant, origin, submitted)
+            ..self.current_settings(task_variant, origin, submitted)
         };
         Some(self.variant_of(state, origin, submitted, settings))
     }
 
     /// Returns a task's current settings: those of `task_variant` if it has one, or else those for
     /// first attempts.
-    pub(super) fn difference_of(
+    pub(super) fn current_settings(
         &self,
         task_variant: Option<TemplateId>,
         origin: TemplateId,
         submitted: &Template,
-    ) -> Difference {
+    ) -> VariantSettings {
         let current = task_variant.unwrap_or_else(|| self.first(origin));
         let definition = self.get(current).map_or(submitted, Arc::as_ref);
-        Difference {
+        VariantSettings {
             resources: definition.resources,
             processor_level: needed_level(definition),
             time_need: definition.time_need,
-            ..Difference::LEAST
+            ..VariantSettings::MIN
         }
     }
 
@@ -176,7 +176,7 @@ impl Variants {
         state: &DurableState,
         origin: TemplateId,
         template: &Template,
-        settings: Difference,
+        settings: VariantSettings,
     ) -> TemplateId {
         if let Some(number) = self.numbers.get(&(origin, settings)) {
             return *number;
@@ -253,10 +253,10 @@ impl Variants {
         origin: TemplateId,
         resources: Resources,
     ) -> Option<TemplateId> {
-        let settings = Difference {
+        let settings = VariantSettings {
             resources,
             is_first: true,
-            ..Difference::LEAST
+            ..VariantSettings::MIN
         };
         let template = &state.templates.get(&origin)?.template;
         let first = self.variant_of(state, origin, template, settings);
@@ -272,9 +272,10 @@ impl Variants {
         let next = TemplateId(origin.0 + 1);
         let origin_variants = self
             .numbers
-            .range((origin, Difference::LEAST)..(next, Difference::LEAST));
-        let removed: Vec<((TemplateId, Difference), TemplateId)> =
-            origin_variants.map(|(key, number)| (*key, *number)).collect();
+            .range((origin, VariantSettings::MIN)..(next, VariantSettings::MIN));
+        let removed: Vec<((TemplateId, VariantSettings), TemplateId)> = origin_variants
+            .map(|(key, number)| (*key, *number))
+            .collect();
         for (key, number) in &removed {
             self.numbers.remove(key);
             self.variants.remove(number);
@@ -327,7 +328,7 @@ fn needed_level(template: &Template) -> u8 {
     levels.max().unwrap_or(0)
 }
 
-impl Difference {
+impl VariantSettings {
     /// Returns a copy of `template` with these settings applied.
     pub fn apply_to(self, template: &Template) -> Template {
         let mut template = template.clone();
@@ -343,7 +344,7 @@ impl Difference {
     }
 
     /// The smallest value in sort order.
-    const LEAST: Difference = Difference {
+    const MIN: VariantSettings = VariantSettings {
         resources: Resources::cores(0),
         processor_level: 0,
         time_need: None,

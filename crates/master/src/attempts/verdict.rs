@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_success_needs_a_possible_attempt_and_the_site_of_its_predecessors() {
+    fn late_success_is_ignored_if_unknown_or_dependent_and_held_elsewhere() {
         for (may_exist, is_dependent, is_held_elsewhere, expected) in [
             (false, false, false, Ignore),
             (true, true, true, Ignore),

@@ -152,7 +152,7 @@ impl Dependents {
                 last: task,
                 kind: dependency.kind.clone(),
             }));
-            if split.len() > PREDECESSORS_AHEAD_MAX || state.preventing(dependency).is_some() {
+            if split.len() > PREDECESSORS_AHEAD_MAX || state.blocking_task(dependency).is_some() {
                 return None;
             }
         }
@@ -183,9 +183,7 @@ impl Dependents {
                 };
                 *unmet -= 1;
                 if let Some(blocker) = blocker {
-                    released
-                        .failed
-                        .insert(task, Failure::Dependency(blocker));
+                    released.failed.insert(task, Failure::Dependency(blocker));
                     continue;
                 }
                 if *unmet == 0 {
@@ -232,7 +230,7 @@ impl DurableState {
     }
 
     /// Returns the failed tasks that depended on `tasks`, directly or indirectly.
-    pub(crate) fn failed_followers(&self, tasks: impl Iterator<Item = TaskId>) -> Vec<TaskId> {
+    pub(crate) fn failed_dependents(&self, tasks: impl Iterator<Item = TaskId>) -> Vec<TaskId> {
         let mut affected: BTreeSet<TaskId> = tasks.collect();
         let mut dependents = Vec::new();
         // One pass is enough, because a dependent always has a higher number than its predecessors.
@@ -263,7 +261,7 @@ impl DurableState {
         if let Some(task) = self.open_in(dependency).next() {
             return Progress::Waiting(task);
         }
-        self.preventing(dependency)
+        self.blocking_task(dependency)
             .map_or(Progress::Met, Progress::Impossible)
     }
 
@@ -277,7 +275,8 @@ impl DurableState {
     fn open_in(&self, dependency: &Dependency) -> impl Iterator<Item = TaskId> {
         let originals = self.open.range(dependency.first..=dependency.last);
         let retries = self.retries_in(dependency);
-        originals.map(|(task, _)| task)
+        originals
+            .map(|(task, _)| task)
             .chain(retries.filter(|task| self.open.contains_key(task)))
     }
 
@@ -285,11 +284,11 @@ impl DurableState {
     pub(crate) fn prevented_by(&self, body: &TaskBody) -> Option<TaskId> {
         body.dependencies
             .iter()
-            .find_map(|dependency| self.preventing(dependency))
+            .find_map(|dependency| self.blocking_task(dependency))
     }
 
     /// Returns a task whose outcome keeps a dependency from being met.
-    fn preventing(&self, dependency: &Dependency) -> Option<TaskId> {
+    fn blocking_task(&self, dependency: &Dependency) -> Option<TaskId> {
         let &Dependency {
             first,
             last,
@@ -311,7 +310,8 @@ impl DurableState {
                 let originals = parts.flat_map(|(range, _)| tasks_of(range));
                 // Skip tasks that were retried, because only the retry's outcome matters.
                 let originals = originals.filter(|task| self.newest(*task) == *task);
-                originals.chain(retried)
+                originals
+                    .chain(retried)
                     .find(|task| self.end_state(*task) != KnownState::Done)
             }
             DependencyKind::Failed => {

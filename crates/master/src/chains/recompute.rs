@@ -35,7 +35,7 @@ impl DurableState {
         };
         self.lineage
             .maker(digest)
-            .or_else(|| self.lineage.passers(digest).find(has_recomputed_input))
+            .or_else(|| self.lineage.passed_on_by(digest).find(has_recomputed_input))
     }
 
     /// Returns a copy of `body` whose inputs refer to the latest recomputed outputs.
@@ -174,19 +174,19 @@ pub(crate) fn mark_mixed_inputs(state: &DurableState, outcomes: &mut [Outcome]) 
     for outcome in outcomes {
         if matches!(outcome.kind, OutcomeKind::Ran { .. }) {
             let open_task = state.open.get(&outcome.task);
-            let mixed =
-                open_task.and_then(|open_task| state.recomputed.mixed_input(outcome.task, &open_task.body));
+            let mixed = open_task
+                .and_then(|open_task| state.recomputed.mixed_input(outcome.task, &open_task.body));
             outcome.mixed_input = mixed.map(Box::new);
         }
     }
 }
 
 /// Returns status notes on the outputs that tasks have read in two different versions.
-pub(crate) fn mixture_notes(state: &DurableState) -> impl Iterator<Item = NoteKind> {
+pub(crate) fn mixed_input_notes(state: &DurableState) -> impl Iterator<Item = NoteKind> {
     state
         .recomputed
         .mixed()
-        .take(MIXTURES_NOTED_MAX)
+        .take(MIXED_INPUT_NOTES_MAX)
         .map(NoteKind::MixedInput)
 }
 
@@ -198,4 +198,4 @@ pub(crate) fn recompute_note(state: &DurableState) -> Option<NoteKind> {
 
 /// The maximum number of status notes on changed outputs. `muster explain` and the event log show
 /// all of them.
-const MIXTURES_NOTED_MAX: usize = 8;
+const MIXED_INPUT_NOTES_MAX: usize = 8;

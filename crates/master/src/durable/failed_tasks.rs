@@ -41,7 +41,9 @@ impl FailedTasks {
 
     /// Iterates over the tasks that can be retried, in order.
     pub fn iter(&self) -> impl Iterator<Item = (TaskId, &OpenTask)> {
-        self.tasks.iter().map(|(task, failed_task)| (*task, failed_task))
+        self.tasks
+            .iter()
+            .map(|(task, failed_task)| (*task, failed_task))
     }
 
     pub fn contains(&self, task: TaskId) -> bool {
@@ -100,7 +102,7 @@ impl FailedTasks {
     /// Removes a task. If `new` is given, records that the task is retried under that number.
     pub(crate) fn take(&mut self, task: TaskId, new: Option<TaskId>) -> Option<OpenTask> {
         if let Some(new) = new {
-            self.link(task.0, new.0);
+            self.record_retry(task.0, new.0);
         }
         let failed = self.tasks.remove(&task)?;
         self.weight -= failed.body.weight() as u64;
@@ -119,7 +121,7 @@ impl FailedTasks {
     }
 
     /// Records that `task` is retried as `new`, splitting and merging runs as needed.
-    fn link(&mut self, task: u64, new: u64) {
+    fn record_retry(&mut self, task: u64, new: u64) {
         if let Some((first, run)) = self.run_of(task) {
             let offset = task - first;
             let tail = RetriedRun {

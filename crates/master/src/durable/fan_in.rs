@@ -77,7 +77,8 @@ impl FanIn {
         let same_name = dependency
             .input_name()
             .and_then(|name| self.awaited.get(name));
-        (same_name.into_iter().flatten()).any(|position| body.dependencies[*position] != *dependency)
+        (same_name.into_iter().flatten())
+            .any(|position| body.dependencies[*position] != *dependency)
     }
 
     /// Adds `inputs` to `body`, replacing the dependencies and inputs with the same names. Returns
@@ -108,7 +109,10 @@ impl FanIn {
     /// Swap-removes a dependency, and updates the position of the one that moved.
     fn remove_dependency(&mut self, body: &mut TaskBody, position: usize) {
         self.weight -= body.dependencies.swap_remove(position).weight();
-        let moved = body.dependencies.get(position).and_then(Dependency::input_name);
+        let moved = body
+            .dependencies
+            .get(position)
+            .and_then(Dependency::input_name);
         if let Some(positions) = moved.and_then(|name| self.awaited.get_mut(name)) {
             positions.remove(&body.dependencies.len());
             positions.insert(position);

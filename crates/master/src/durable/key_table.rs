@@ -61,7 +61,10 @@ impl KeyTable {
                 .zip(directory)
                 .is_none_or(|(task_directory, other)| *task_directory == other)
         };
-        self.find(person, key).iter().copied().find(has_same_directory)
+        self.find(person, key)
+            .iter()
+            .copied()
+            .find(has_same_directory)
     }
 
     pub fn get(&self, task: TaskId) -> Option<&KeyEntry> {
@@ -133,7 +136,8 @@ impl DurableState {
             return;
         }
         let described = self.described(task);
-        let inputs = described.map(|(template, open_task)| self.inputs_digest(template, &open_task.body));
+        let inputs =
+            described.map(|(template, open_task)| self.inputs_digest(template, &open_task.body));
         self.keys
             .entries
             .entry(task)
@@ -168,7 +172,7 @@ impl DurableState {
 
     /// Returns whether `earlier`, the existing task for a key, can provide the result for a newly
     /// submitted task.
-    pub(crate) fn continues_key(
+    pub(crate) fn can_reuse_for_key(
         &self,
         earlier: TaskId,
         key: &WorkKey,

@@ -15,7 +15,7 @@ use crate::{
 
 /// The earlier form of [`StatePart`].
 #[derive(Deserialize)]
-enum Part {
+enum LegacyStatePart {
     Counters(Counters),
     Templates(Vec<(TemplateId, Template)>),
     Open(OpenTasks),
@@ -66,8 +66,8 @@ pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent
             MasterEvent::Accounted(convert(outcomes))
         }
         (11, 1..=RESULT_SCHEMA) => {
-            let (mut part, rest): (Part, _) = take(payload)?;
-            let outcomes = if let Part::Undelivered(outcomes) = &mut part {
+            let (mut part, rest): (LegacyStatePart, _) = take(payload)?;
+            let outcomes = if let LegacyStatePart::Undelivered(outcomes) = &mut part {
                 &mut outcomes[..]
             } else {
                 &mut []
@@ -86,8 +86,8 @@ pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent
     })
 }
 
-impl From<Part> for StatePart {
-    fn from(part: Part) -> StatePart {
+impl From<LegacyStatePart> for StatePart {
+    fn from(part: LegacyStatePart) -> StatePart {
         let open_tasks = |tasks: OpenTasks| {
             let open = |(task, template, body): (_, _, TaskBody)| {
                 (
@@ -101,19 +101,19 @@ impl From<Part> for StatePart {
             tasks.into_iter().map(open).collect()
         };
         match part {
-            Part::Counters(counters) => StatePart::Counters(counters),
-            Part::Templates(templates) => {
+            LegacyStatePart::Counters(counters) => StatePart::Counters(counters),
+            LegacyStatePart::Templates(templates) => {
                 let templates = templates.into_iter();
                 StatePart::Templates(templates.map(|(id, old)| (id, old.into())).collect())
             }
-            Part::Open(tasks) => StatePart::Open(open_tasks(tasks)),
-            Part::Undelivered(outcomes) => StatePart::Undelivered(convert(outcomes)),
-            Part::Failed(tasks) => StatePart::Failed(open_tasks(tasks)),
-            Part::Retried(tasks) => StatePart::Retried(tasks),
-            Part::Sessions(sessions) => StatePart::Sessions(sessions),
-            Part::SiteOutputs(outputs) => StatePart::SiteOutputs(outputs),
-            Part::SurplusCopies(copies) => StatePart::SurplusCopies(copies),
-            Part::Makers(template, makers) => {
+            LegacyStatePart::Open(tasks) => StatePart::Open(open_tasks(tasks)),
+            LegacyStatePart::Undelivered(outcomes) => StatePart::Undelivered(convert(outcomes)),
+            LegacyStatePart::Failed(tasks) => StatePart::Failed(open_tasks(tasks)),
+            LegacyStatePart::Retried(tasks) => StatePart::Retried(tasks),
+            LegacyStatePart::Sessions(sessions) => StatePart::Sessions(sessions),
+            LegacyStatePart::SiteOutputs(outputs) => StatePart::SiteOutputs(outputs),
+            LegacyStatePart::SurplusCopies(copies) => StatePart::SurplusCopies(copies),
+            LegacyStatePart::Makers(template, makers) => {
                 let makers = makers.into_iter().map(|(task, body, wall, outputs)| {
                     (
                         task,
@@ -126,8 +126,8 @@ impl From<Part> for StatePart {
                 });
                 StatePart::Makers((*template).into(), makers.collect())
             }
-            Part::Recomputing(tasks) => StatePart::Recomputing(tasks),
-            Part::Unsuccessful(tasks) => StatePart::Unsuccessful(tasks),
+            LegacyStatePart::Recomputing(tasks) => StatePart::Recomputing(tasks),
+            LegacyStatePart::Unsuccessful(tasks) => StatePart::Unsuccessful(tasks),
         }
     }
 }

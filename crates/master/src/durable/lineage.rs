@@ -26,7 +26,7 @@ use crate::durable::snapshot::{ITEM_BYTES, StatePart};
 pub struct Lineage {
     makers: BTreeMap<TaskId, Maker>,
     /// The source of each output: a task that produced the file without depending on it.
-    made: BTreeMap<Digest, TaskId>,
+    sources: BTreeMap<Digest, TaskId>,
     /// Pairs of a file and a task that has the file both as an input and as an output.
     passed_on: BTreeSet<(Digest, TaskId)>,
     /// The outputs that each recomputation task is expected to produce.
@@ -87,12 +87,12 @@ impl Lineage {
 
     /// Returns the task that produced `digest`.
     pub fn maker(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
-        let task = *self.made.get(&digest)?;
+        let task = *self.sources.get(&digest)?;
         Some((task, self.makers.get(&task)?))
     }
 
     /// Returns the tasks that have `digest` both as an input and as an output.
-    pub(crate) fn passers(&self, digest: Digest) -> impl Iterator<Item = (TaskId, &Maker)> {
+    pub(crate) fn passed_on_by(&self, digest: Digest) -> impl Iterator<Item = (TaskId, &Maker)> {
         let entries = self
             .passed_on
             .range((digest, TaskId(0))..=(digest, TaskId(u64::MAX)));
@@ -102,7 +102,7 @@ impl Lineage {
     /// Returns whether tasks only passed the file on. It cannot be recomputed, so only the master's
     /// own copy can replace it.
     pub fn is_only_passed_on(&self, digest: Digest) -> bool {
-        !self.made.contains_key(&digest) && self.passers(digest).next().is_some()
+        !self.sources.contains_key(&digest) && self.passed_on_by(digest).next().is_some()
     }
 
     /// Returns whether an output is being recomputed.
@@ -123,7 +123,7 @@ impl Lineage {
     /// Returns whether a file must be kept, because it is a maker's input and cannot be recomputed
     /// itself.
     pub fn needs(&self, digest: Digest) -> bool {
-        self.needed.contains_key(&digest) && !self.made.contains_key(&digest)
+        self.needed.contains_key(&digest) && !self.sources.contains_key(&digest)
     }
 
     /// Records that `task` recomputes the outputs of `original`.
@@ -137,7 +137,11 @@ impl Lineage {
             .map(|input| input.file.digest)
             .collect();
         outputs.retain(|digest| {
-            !inputs.contains(digest) && self.made.get(digest).is_none_or(|source| *source == original)
+            !inputs.contains(digest)
+                && self
+                    .sources
+                    .get(digest)
+                    .is_none_or(|source| *source == original)
         });
         self.pending.extend(&outputs);
         self.recomputing.insert(task, outputs);
@@ -155,10 +159,13 @@ impl Lineage {
         is_kept: impl Fn(&Digest) -> bool,
     ) -> Option<Recomputed> {
         let wanted = self.recomputing.remove(&outcome.task);
-        let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind else {
+        let OutcomeKind::Ran {
+            ran: run_result, ..
+        } = &outcome.kind
+        else {
             for digest in wanted.iter().flatten() {
                 self.pending.remove(digest);
-                if self.gone.contains(digest) || !self.made.contains_key(digest) {
+                if self.gone.contains(digest) || !self.sources.contains_key(digest) {
                     self.forget(*digest);
                 }
             }
@@ -173,7 +180,7 @@ impl Lineage {
                 .chain(body.files())
                 .map(|input| input.file.digest)
             {
-                if self.made.contains_key(&digest)
+                if self.sources.contains_key(&digest)
                     || self.pending.contains(&digest)
                     || self.is_only_passed_on(digest)
                 {
@@ -207,13 +214,15 @@ impl Lineage {
         let mut changed = Recomputed::default();
         for digest in wanted? {
             self.pending.remove(&digest);
-            if self.made.get(&digest) != Some(&outcome.task) {
+            if self.sources.get(&digest) != Some(&outcome.task) {
                 changed.reader = changed.reader.or(self.readers.get(&digest).copied());
                 // Report the old contents as lost only after a successful rerun. After a failed
                 // one, the site may still reconnect with them.
-                changed.lost.extend(run_result.result.is_ok().then_some(digest));
+                changed
+                    .lost
+                    .extend(run_result.result.is_ok().then_some(digest));
                 match origin.filter(|_| run_result.result.is_ok()) {
-                    Some(origin) => self.forget_of(digest, origin),
+                    Some(origin) => self.forget_for_origin(digest, origin),
                     None => self.forget(digest),
                 }
             }
@@ -222,7 +231,8 @@ impl Lineage {
             changed.reader = changed.reader.or(first_run);
         }
         changed.outputs.extend(
-            run_result.outputs
+            run_result
+                .outputs
                 .iter()
                 .filter(|output| output.location.is_at_site())
                 .cloned(),
@@ -249,8 +259,9 @@ impl Lineage {
             .outputs
             .iter()
             .filter(|digest| !inputs.contains(digest));
-        let replaced =
-            Vec::from_iter(produced.filter_map(|digest| Some((*digest, *self.made.get(digest)?))));
+        let replaced = Vec::from_iter(
+            produced.filter_map(|digest| Some((*digest, *self.sources.get(digest)?))),
+        );
         // Insert first, because a replaced source may be the last maker that needs an input.
         self.insert_maker(task, maker);
         self.remove_entries(replaced);
@@ -266,7 +277,7 @@ impl Lineage {
     /// derives from it, and during its recomputation, which may need the makers of its inputs.
     pub(crate) fn free(&mut self, digest: Digest) {
         let is_needed = self.needed.contains_key(&digest) || self.pending.contains(&digest);
-        if is_needed && self.made.contains_key(&digest) {
+        if is_needed && self.sources.contains_key(&digest) {
             self.gone.insert(digest);
         } else {
             self.forget(digest);
@@ -282,35 +293,40 @@ impl Lineage {
 
     /// Forgets that `origin` produced a file, because its rerun did not reproduce the file. Later
     /// steps that passed the file on keep their entries.
-    fn forget_of(&mut self, digest: Digest, origin: TaskId) {
+    fn forget_for_origin(&mut self, digest: Digest, origin: TaskId) {
         let belongs_to_origin = |(_, task): &(Digest, TaskId)| {
             let progress = self
                 .makers
                 .get(task)
                 .and_then(|maker| maker.body.progress.as_ref());
-            self.made.get(&digest) == Some(task)
+            self.sources.get(&digest) == Some(task)
                 || progress
                     .and_then(|progress| progress.recomputes)
                     .unwrap_or(*task)
                     == origin
         };
-        self.remove_entries(self.entries_of(digest).into_iter().filter(belongs_to_origin).collect());
+        self.remove_entries(
+            self.entries_of(digest)
+                .into_iter()
+                .filter(belongs_to_origin)
+                .collect(),
+        );
         self.drop_reader(digest);
     }
 
     fn entries_of(&self, digest: Digest) -> Vec<(Digest, TaskId)> {
         let tasks = self
-            .passers(digest)
+            .passed_on_by(digest)
             .map(|(task, _)| task)
-            .chain(self.made.get(&digest).copied());
+            .chain(self.sources.get(&digest).copied());
         tasks.map(|task| (digest, task)).collect()
     }
 
     /// Forgets a file's reader once the file can no longer be recomputed with different contents.
     fn drop_reader(&mut self, digest: Digest) {
         if !self.pending.contains(&digest)
-            && !self.made.contains_key(&digest)
-            && self.passers(digest).next().is_none()
+            && !self.sources.contains_key(&digest)
+            && self.passed_on_by(digest).next().is_none()
         {
             self.readers.remove(&digest);
         }
@@ -321,8 +337,8 @@ impl Lineage {
         while let Some((digest, task)) = entries.pop() {
             if self.passed_on.remove(&(digest, task)) {
                 self.unneeded.push(digest);
-            } else if self.made.get(&digest) == Some(&task) {
-                self.made.remove(&digest);
+            } else if self.sources.get(&digest) == Some(&task) {
+                self.sources.remove(&digest);
                 self.gone.remove(&digest);
             }
             self.drop_reader(digest);
@@ -402,7 +418,7 @@ impl Lineage {
     /// Notes that no site keeps an output of a restored maker.
     pub(crate) fn restore_gone(&mut self, digest: Digest) {
         self.gone
-            .extend(self.made.contains_key(&digest).then_some(digest));
+            .extend(self.sources.contains_key(&digest).then_some(digest));
     }
 
     /// Restores a recomputing task from a snapshot.
@@ -417,7 +433,7 @@ impl Lineage {
             if inputs.contains(digest) {
                 self.passed_on.insert((*digest, task));
             } else {
-                self.made.insert(*digest, task);
+                self.sources.insert(*digest, task);
             }
         }
         for input in maker.needed_inputs() {

@@ -87,7 +87,11 @@ impl RecomputedOutputs {
     pub fn mixed_input(&self, task: TaskId, body: &TaskBody) -> Option<MixedInput> {
         body.made_inputs().iter().find_map(|made_input| {
             let self_as_reader = self.update(made_input).map(|_| task);
-            let earlier_reader = self.0.get(&made_input.producer)?.reader.or(self_as_reader)?;
+            let earlier_reader = self
+                .0
+                .get(&made_input.producer)?
+                .reader
+                .or(self_as_reader)?;
             Some(MixedInput {
                 producer: made_input.producer,
                 earlier_reader,

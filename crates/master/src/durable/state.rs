@@ -428,7 +428,8 @@ impl DurableState {
             let failed = self.failed.iter().next().map(|(task, _)| task);
             // Later tasks may read cached outputs and site outputs, so their submitters are kept
             // too.
-            let (cached, first_producer) = (self.output_cache.first_task(), self.lineage.first_maker());
+            let (cached, first_producer) =
+                (self.output_cache.first_task(), self.lineage.first_maker());
             let oldest = [
                 open,
                 self.undelivered.by_task().keys().next(),

@@ -95,7 +95,9 @@ impl WaitingOutcome {
     /// `list_layout` stays decoded, because its outputs cannot be split off.
     fn encode(mut outcome: Outcome) -> WaitingOutcome {
         let outputs = match &mut outcome.kind {
-            OutcomeKind::Ran { ran: run_result, .. } if run_result.list_layout == Default::default() => {
+            OutcomeKind::Ran {
+                ran: run_result, ..
+            } if run_result.list_layout == Default::default() => {
                 take(&mut Arc::make_mut(run_result).outputs)
             }
             OutcomeKind::Ran { .. } | OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
@@ -152,7 +154,10 @@ impl EncodedOutcome {
         let mut outcome: Outcome =
             tagged::read(&self.bytes).expect("the journal's encoding of an outcome decodes");
         outcome.output_dir.clone_from(&self.output_dir);
-        if let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind {
+        if let OutcomeKind::Ran {
+            ran: run_result, ..
+        } = &mut outcome.kind
+        {
             Arc::make_mut(run_result).outputs = self.outputs.to_vec();
         }
         outcome
@@ -162,7 +167,9 @@ impl EncodedOutcome {
 /// Returns a task's outputs, or `None` if it ended without an accepted run.
 pub(crate) fn outputs_of(outcome: &Outcome) -> Option<&[ReturnedFile]> {
     match &outcome.kind {
-        OutcomeKind::Ran { ran: run_result, .. } => Some(&run_result.outputs),
+        OutcomeKind::Ran {
+            ran: run_result, ..
+        } => Some(&run_result.outputs),
         OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
     }
 }
@@ -200,11 +207,13 @@ mod tests {
             is_unchanged: false,
             direct_number: None,
         }));
-        run_result.dropped_files.extend(has_bit(2).then(|| DroppedFile {
-            name: name("core"),
-            bytes: 9,
-            reason: DropReason::Unnamed,
-        }));
+        run_result
+            .dropped_files
+            .extend(has_bit(2).then(|| DroppedFile {
+                name: name("core"),
+                bytes: 9,
+                reason: DropReason::Unnamed,
+            }));
         let kind = match (has_bit(3), has_bit(4)) {
             (false, _) => OutcomeKind::Ran {
                 attempt_no: AttemptNo {
@@ -233,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn an_encoded_outcome_gives_the_same_answers_and_is_small() {
+    fn encoded_outcome_round_trips_and_is_small() {
         let mut outcomes = UndeliveredOutcomes::default();
         for original in (0..32).map(outcome) {
             outcomes.insert_encoded(original.clone());

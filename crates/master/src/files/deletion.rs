@@ -36,7 +36,7 @@ impl Files {
         }
         while let Some(digest) = self.collector.pop_due_here(now, sites.arrivals) {
             if !needs_file(journal.state(), digest) {
-                out.push(forget(journal, digest));
+                out.push(delete_effect(journal, digest));
             }
         }
         has_freed
@@ -56,7 +56,7 @@ impl Files {
                 && arrivals.reference_count(digest) == 1
                 && !self.collector.is_announced(digest)
             {
-                out.push(forget(journal, digest));
+                out.push(delete_effect(journal, digest));
             }
         }
     }
@@ -130,7 +130,7 @@ fn needs_file(state: &DurableState, digest: Digest) -> bool {
 
 /// Returns the effect that deletes a file once the journal is synced. Deleting earlier is unsafe,
 /// because a crash that lost the last records would bring the references back.
-fn forget(journal: &MasterJournal, digest: Digest) -> Effect {
+fn delete_effect(journal: &MasterJournal, digest: Digest) -> Effect {
     let gate = Gate::Durable(journal.last());
     Output::Forget { digest, gate }
 }

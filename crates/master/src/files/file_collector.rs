@@ -21,7 +21,7 @@ pub(crate) struct FileCollector {
     /// The announced files whose last connection has broken.
     orphaned: BTreeSet<Digest>,
     /// How much the grace period is shortened because the disk is low on space.
-    grace_cut: Span,
+    grace_reduction: Span,
     /// Files that may have become unreferenced, to be checked on the next tick.
     candidates: Vec<Digest>,
     /// When each unreferenced file is deleted from the master's store.
@@ -78,7 +78,7 @@ impl FileCollector {
     /// Sets the grace period of files in the master's store, including files whose period has
     /// already begun.
     pub fn set_grace(&mut self, grace: Span) {
-        self.grace_cut = Span(UNNEEDED_GRACE.0 - grace.0);
+        self.grace_reduction = Span(UNNEEDED_GRACE.0 - grace.0);
     }
 
     /// Returns whether a file is protected for an upcoming submit.
@@ -144,7 +144,7 @@ impl FileCollector {
     /// Takes the next local file whose grace period is over, skipping files that are announced or
     /// belong to a result that is being downloaded.
     pub fn pop_due_here(&mut self, now: Time, arrivals: &Arrivals) -> Option<Digest> {
-        std::iter::from_fn(|| self.due_here.pop_due(now + self.grace_cut)).find(|digest| {
+        std::iter::from_fn(|| self.due_here.pop_due(now + self.grace_reduction)).find(|digest| {
             arrivals.reference_count(*digest) == 0 && !self.announced.contains(*digest)
         })
     }
@@ -157,7 +157,7 @@ impl FileCollector {
     /// Returns when the earliest timer expires.
     pub fn deadline(&self) -> Option<Deadline> {
         let local = self.due_here.deadline().map(|deadline| Deadline {
-            at: Time(deadline.at.0 - self.grace_cut.0),
+            at: Time(deadline.at.0 - self.grace_reduction.0),
             ..deadline
         });
         [

@@ -64,7 +64,7 @@ impl OwnDisk {
         if is_full {
             collector.release_orphaned();
         }
-        let is_low = space.free_bytes < (space.total_bytes / 4 * 3).min(TIGHT_BYTES);
+        let is_low = space.free_bytes < (space.total_bytes / 4 * 3).min(LOW_SPACE_BYTES);
         let use_short_grace = is_full || is_low;
         collector.set_grace(if use_short_grace {
             SHORT_GRACE
@@ -83,4 +83,4 @@ const SHORT_GRACE: Span = Span::millis(300);
 
 /// The free space below which a large disk counts as low on space. Results may fill this much in a
 /// minute.
-const TIGHT_BYTES: u64 = 8 << 30;
+const LOW_SPACE_BYTES: u64 = 8 << 30;

@@ -20,7 +20,7 @@ pub(crate) struct IntermediateOutputs {
     /// The foremen whose disks are full.
     full_sites: BTreeSet<Peer>,
     /// Whether a full site may hold an unused output.
-    needs_room: bool,
+    needs_full_site_check: bool,
 }
 
 impl IntermediateOutputs {
@@ -47,7 +47,7 @@ impl IntermediateOutputs {
             self.unused_bytes += disk_bytes(file);
         }
         self.unused.insert(self.releases, file);
-        self.needs_room = !self.full_sites.is_empty();
+        self.needs_full_site_check = !self.full_sites.is_empty();
         let mut evicted = Vec::new();
         while (self.unused_bytes > bytes_max || self.unused.len() > OUTPUT_CACHE_FILES_MAX)
             && let Some((_, oldest)) = self.unused.pop_first()
@@ -61,7 +61,7 @@ impl IntermediateOutputs {
 
     pub fn set_disk_full(&mut self, foreman: &Peer, is_full: bool) {
         if is_full {
-            self.needs_room |= self.full_sites.insert(foreman.clone());
+            self.needs_full_site_check |= self.full_sites.insert(foreman.clone());
         } else {
             self.full_sites.remove(foreman);
         }
@@ -77,13 +77,18 @@ impl IntermediateOutputs {
         &mut self,
         holder_of: impl Fn(Digest) -> Option<&'a Peer>,
     ) -> Vec<Digest> {
-        if !std::mem::take(&mut self.needs_room) {
+        if !std::mem::take(&mut self.needs_full_site_check) {
             return Vec::new();
         }
         let is_at_full_site = |file: &FileRef| {
             holder_of(file.digest).is_some_and(|holder| self.full_sites.contains(holder))
         };
-        let evicted: Vec<FileRef> = self.unused.values().copied().filter(is_at_full_site).collect();
+        let evicted: Vec<FileRef> = self
+            .unused
+            .values()
+            .copied()
+            .filter(is_at_full_site)
+            .collect();
         for file in &evicted {
             if let Some(number) = self.release_numbers.remove(&file.digest) {
                 self.unused.remove(&number);
@@ -106,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_outputs_go_first_and_one_that_is_read_again_counts_once() {
+    fn least_recently_used_output_is_evicted_first() {
         let mut outputs = IntermediateOutputs::default();
         let mut read = |n: u8, blocks: u64| {
             let (digest, bytes) = (Digest([n; 32]), blocks * DISK_BLOCK_BYTES);

@@ -30,7 +30,7 @@ pub(crate) const READ_AGAIN_AFTER: Span = Span::secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct DataRequests {
     count: u64,
-    open: BTreeMap<u64, UserDataRequest>,
+    pending: BTreeMap<u64, UserDataRequest>,
     checks: BTreeMap<u64, WriteCheck>,
 }
 
@@ -45,13 +45,13 @@ struct WriteCheck {
 /// A pending request to a foreman to look up a file.
 #[derive(Debug)]
 pub(crate) struct UserDataRequest {
-    pub asker: Asker,
+    pub asker: Requester,
     pub place: DataPlace,
     foreman: LinkId,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     /// A user, identified by their link and their request number.
     User(LinkId, u64),
     /// The master itself, because the site's cache has lost this file.
@@ -70,7 +70,10 @@ impl DataRequests {
         out: &mut Vec<Effect>,
     ) {
         let FindData {
-            ask: request_id, site, path, ..
+            ask: request_id,
+            site,
+            path,
+            ..
         } = find;
         let place = DataPlace { site, path };
         let found = match children.link_to_site(&place.site) {
@@ -79,7 +82,7 @@ impl DataRequests {
             _ if state.destinations.covers(&place) => Err(DataUnavailable::BeingWritten),
             None => Err(DataUnavailable::NoSite),
             Some(foreman) => {
-                let asker = Asker::User(link, request_id);
+                let asker = Requester::User(link, request_id);
                 return self.ask(
                     state,
                     UserDataRequest {
@@ -92,7 +95,13 @@ impl DataRequests {
                 );
             }
         };
-        out.push(send_now(link, FoundData { ask: request_id, found }));
+        out.push(send_now(
+            link,
+            FoundData {
+                ask: request_id,
+                found,
+            },
+        ));
     }
 
     /// Asks a foreman whether a path is writable. Any write in the user's frame is dropped, because
@@ -107,7 +116,10 @@ impl DataRequests {
         out: &mut Vec<Effect>,
     ) {
         let WriteData {
-            ask: request_id, place, check, ..
+            ask: request_id,
+            place,
+            check,
+            ..
         } = request;
         let Some(foreman) = children.link_to_site(&place.site) else {
             return out.push(send_now(
@@ -120,7 +132,14 @@ impl DataRequests {
         };
         self.count += 1;
         let forwarded_id = FIRST_DATA_REQUEST + self.count;
-        self.checks.insert(forwarded_id, WriteCheck { user, ask: request_id, foreman });
+        self.checks.insert(
+            forwarded_id,
+            WriteCheck {
+                user,
+                ask: request_id,
+                foreman,
+            },
+        );
         let (master, person) = (state.master, person.map(str::to_owned));
         out.push(send_now(
             foreman,
@@ -173,8 +192,8 @@ impl DataRequests {
         let Some(foreman) = holder.or_else(|| children.link_to_site(site)) else {
             return false;
         };
-        let asker = Asker::Lost(digest);
-        if self.open.values().all(|request| request.asker != asker) {
+        let asker = Requester::Lost(digest);
+        if self.pending.values().all(|request| request.asker != asker) {
             let request = UserDataRequest {
                 asker,
                 place: DataPlace {
@@ -203,10 +222,10 @@ impl DataRequests {
 
     /// Takes the request that the foreman at `link` has answered.
     pub fn take_answered(&mut self, link: LinkId, request_id: u64) -> Option<UserDataRequest> {
-        self.open
+        self.pending
             .get(&request_id)
             .filter(|request| request.foreman == link)?;
-        self.open.remove(&request_id)
+        self.pending.remove(&request_id)
     }
 
     /// Fails the requests that used a lost link. Returns the files that the master must request
@@ -223,17 +242,25 @@ impl DataRequests {
                 out,
             );
         }
-        let (pending, mut unanswered) = (&mut self.open, Vec::new());
-        pending.retain(|_, request| !matches!(request.asker, Asker::User(user, _) if user == link));
+        let (pending, mut unanswered) = (&mut self.pending, Vec::new());
+        pending.retain(
+            |_, request| !matches!(request.asker, Requester::User(user, _) if user == link),
+        );
         pending.retain(|_, request| {
             let is_lost = request.foreman == link;
             match request.asker {
                 _ if !is_lost => {}
-                Asker::User(user, request_id) => {
+                Requester::User(user, request_id) => {
                     let found = Err(DataUnavailable::NoSite);
-                    out.push(send_now(user, FoundData { ask: request_id, found }));
+                    out.push(send_now(
+                        user,
+                        FoundData {
+                            ask: request_id,
+                            found,
+                        },
+                    ));
                 }
-                Asker::Lost(digest) => unanswered.push(digest),
+                Requester::Lost(digest) => unanswered.push(digest),
             }
             !is_lost
         });
@@ -257,7 +284,7 @@ impl DataRequests {
             person: person.map(str::to_owned),
         };
         out.push(send_now(request.foreman, find));
-        self.open.insert(request_id, request);
+        self.pending.insert(request_id, request);
     }
 }
 

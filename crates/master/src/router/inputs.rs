@@ -169,7 +169,14 @@ impl Master {
                 let Leases {
                     sched, children, ..
                 } = leases;
-                answer_demand(&mut views.pools, sched, children, link, capacity.workers, out);
+                answer_demand(
+                    &mut views.pools,
+                    sched,
+                    children,
+                    link,
+                    capacity.workers,
+                    out,
+                );
             }
             Frame::Submit(submit) => self.submit(now, link, submit, out),
             Frame::Watch(watch) => users.watchers.watch(state, link, watch, out),

@@ -13,7 +13,7 @@ use crate::files::full_sites::free_unknown_outputs;
 use crate::files::site_data::READ_AGAIN_AFTER;
 use crate::files::site_outputs::foreman_peer;
 use crate::users::accept_submit::end_sessions;
-use crate::users::drains::tell_drains;
+use crate::users::drains::send_drains;
 use crate::{Effect, Master};
 
 impl Master {
@@ -41,7 +41,7 @@ impl Master {
         }
         self.views
             .note_activity(now, |table| table.connect(link, child, peer));
-        tell_drains(&self.journal, children, link, out);
+        send_drains(&self.journal, children, link, out);
     }
 
     /// Handles a lost link to a child or a user.

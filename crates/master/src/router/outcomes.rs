@@ -118,7 +118,7 @@ impl Master {
     }
 
     /// Processes the next batch of tasks from the oldest cancellation request.
-    pub(super) fn cancel_some(&mut self, now: Time, out: &mut Vec<Effect>) {
+    pub(super) fn cancel_next_batch(&mut self, now: Time, out: &mut Vec<Effect>) {
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
         self.users
             .failure_limits

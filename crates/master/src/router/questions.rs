@@ -76,7 +76,15 @@ impl Master {
         out: &mut Vec<Effect>,
     ) {
         let request_id = inspect.ask;
-        let mut answer = |answer| out.push(send_now(link, InspectReply { ask: request_id, answer }));
+        let mut answer = |answer| {
+            out.push(send_now(
+                link,
+                InspectReply {
+                    ask: request_id,
+                    answer,
+                },
+            ))
+        };
         let question = match inspect.question {
             Question::Overview => {
                 let overview = overview(now, &self.status_view(), &self.explainer());
@@ -89,9 +97,19 @@ impl Master {
                 let (master, leases) = (Some(self.state().master), &self.attempts.leases);
                 let local_workers = table.workers(now, master, after.as_ref(), &leases.sched);
                 let question = Question::Workers { master, after };
-                let inspect = Inspect { ask: request_id, question };
+                let inspect = Inspect {
+                    ask: request_id,
+                    question,
+                };
                 let queries = &mut self.views.queries;
-                return queries.ask_workers(now, link, inspect, local_workers, &leases.children, out);
+                return queries.ask_workers(
+                    now,
+                    link,
+                    inspect,
+                    local_workers,
+                    &leases.children,
+                    out,
+                );
             }
             Question::Tasks(range, phase) => {
                 LogQuestion::Tasks(records_in(self.phase_view(), range, phase))

@@ -8,7 +8,7 @@ use muster_sched::{ChildId, send_after};
 
 use crate::attempts::live_tasks::TaskStage;
 use crate::chains::recompute::plan_recomputation;
-use crate::files::site_data::{Asker, FIRST_DATA_REQUEST, READ_AGAIN_AFTER, record_data_path};
+use crate::files::site_data::{FIRST_DATA_REQUEST, READ_AGAIN_AFTER, Requester, record_data_path};
 use crate::files::site_outputs::{
     foreman_peer, is_kept_here, is_site_disconnected, link_to_holder, outputs_at,
 };
@@ -170,11 +170,14 @@ impl Master {
             record_data_path(journal, children, link, file.digest, request.place, out);
         }
         match request.asker {
-            Asker::User(user, request_id) => {
-                let answer = FoundData { ask: request_id, found };
+            Requester::User(user, request_id) => {
+                let answer = FoundData {
+                    ask: request_id,
+                    found,
+                };
                 out.push(send_after(self.journal.last(), user, answer));
             }
-            Asker::Lost(digest)
+            Requester::Lost(digest)
                 if matches!(
                     found,
                     Err(DataUnavailable::NoSite | DataUnavailable::NotAllowed)
@@ -183,7 +186,7 @@ impl Master {
                 let due = now + READ_AGAIN_AFTER;
                 self.chains.awaited_outputs.start_timeout(due, digest);
             }
-            Asker::Lost(digest) => {
+            Requester::Lost(digest) => {
                 if !found.is_ok_and(|file| file.digest == digest) {
                     // The file has changed or is gone. Free it, so that its readers fail with an
                     // error that names it.
@@ -209,9 +212,25 @@ impl Master {
             return self.views.queries.forward_output(link, reply, out);
         }
         let (request_id, found) = (reply.ask, Err(DataUnavailable::NotOffered));
-        self.answer_data(now, link, FoundData { ask: request_id, found }, out);
+        self.answer_data(
+            now,
+            link,
+            FoundData {
+                ask: request_id,
+                found,
+            },
+            out,
+        );
         let result = Err(WriteFailure::NotWritable);
-        self.accept_written(now, link, DataWritten { ask: request_id, result }, out);
+        self.accept_written(
+            now,
+            link,
+            DataWritten {
+                ask: request_id,
+                result,
+            },
+            out,
+        );
     }
 
     /// Advances the writes of outputs to site storage, and accepts the results whose writes ended.

@@ -14,7 +14,7 @@ impl Master {
             return;
         };
         let slept = now.since(due);
-        if slept > HEARTBEAT {
+        if slept > HEARTBEAT_INTERVAL {
             self.attempts.leases.children.extend_graces(slept);
             self.attempts.queues.extend_recovery(slept);
             self.chains.awaited_outputs.extend_waits(slept);
@@ -27,7 +27,7 @@ impl Master {
         let is_waiting = self.attempts.leases.children.deadline().is_some()
             || self.attempts.queues.recovery().is_some()
             || self.chains.awaited_outputs.deadline().is_some();
-        self.heartbeat = is_waiting.then_some(now + HEARTBEAT);
+        self.heartbeat = is_waiting.then_some(now + HEARTBEAT_INTERVAL);
     }
 
     pub(super) fn heartbeat_deadline(&self) -> Option<Deadline> {
@@ -38,4 +38,4 @@ impl Master {
     }
 }
 
-const HEARTBEAT: Span = Span::secs(5);
+const HEARTBEAT_INTERVAL: Span = Span::secs(5);

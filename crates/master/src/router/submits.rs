@@ -44,7 +44,8 @@ impl Master {
         }
         let validation = check_submit(self.state(), &submit, self.config.open_max);
         let person = self.users.watchers.person(link);
-        if let Err(refusal) = validation.and_then(|()| check_reader(self.state(), person, &submit)) {
+        if let Err(refusal) = validation.and_then(|()| check_reader(self.state(), person, &submit))
+        {
             return out.push(send_now(link, reply(Err(refusal))));
         }
         for input in submit.files() {
@@ -136,7 +137,7 @@ impl Master {
             let person = sender.person.as_deref();
             let is_reusable = |earlier: &&TaskId| {
                 !stopping.contains(**earlier)
-                    && state.continues_key(**earlier, &key, &new_group.template, &body)
+                    && state.can_reuse_for_key(**earlier, &key, &new_group.template, &body)
             };
             if let Some(earlier) = state.keys.find(person, &key).iter().find(is_reusable) {
                 tasks.push(*earlier);

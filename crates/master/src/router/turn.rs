@@ -31,8 +31,8 @@ impl Master {
 
         // 2. Apply updates, and end tasks that are cancelled or cannot run, before step 5 could
         //    lease them.
-        self.update_some(out);
-        self.cancel_some(now, out);
+        self.update_next_batch(out);
+        self.cancel_next_batch(now, out);
         self.finish_stopping(now, out);
         self.fail_too_large(now, out);
         let pools = &self.views.pools;
@@ -101,7 +101,7 @@ impl Master {
     }
 
     /// Applies the oldest update request to its next batch of tasks.
-    fn update_some(&mut self, out: &mut Vec<Effect>) {
+    fn update_next_batch(&mut self, out: &mut Vec<Effect>) {
         if !self.users.updates.is_empty() {
             self.users
                 .updates

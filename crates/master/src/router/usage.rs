@@ -52,11 +52,13 @@ impl Master {
                 } else {
                     None
                 };
-                entries.extend(
-                    ledger
-                        .meter
-                        .note_end(now, worker, attempt, &report.end, lease_cost),
-                );
+                entries.extend(ledger.meter.note_end(
+                    now,
+                    worker,
+                    attempt,
+                    &report.end,
+                    lease_cost,
+                ));
             }
         }
         self.charge(now, link, entries);

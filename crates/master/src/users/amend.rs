@@ -54,10 +54,11 @@ pub(crate) fn amend_tasks(
         // The first task is representative, because all the tasks have the same options.
         let first = tasks.values().next();
         let is_kept = |name: &RelPath| {
-            returned.contains(name) || first.is_some_and(|body| is_written(recorded, body, name))
+            returned.contains(name)
+                || first.is_some_and(|body| may_be_task_output(recorded, body, name))
         };
         let amended = Template {
-            inputs: replaced(&recorded.inputs, &files.inputs, is_kept),
+            inputs: merge_inputs(&recorded.inputs, &files.inputs, is_kept),
             software: files.software.clone(),
             body_needs: recorded.body_needs | needs.without(Capabilities::OF_MASTERS),
             ..Template::clone(recorded)
@@ -144,10 +145,12 @@ fn amended_body(
             .any(|dependency| dependency.input_name() == Some(name))
     };
     let is_kept = |name: &RelPath| {
-        is_from_predecessor(name) || returned.contains(name) || is_written(template, recorded, name)
+        is_from_predecessor(name)
+            || returned.contains(name)
+            || may_be_task_output(template, recorded, name)
     };
     TaskBody {
-        inputs: replaced(&recorded.inputs, &new.inputs, is_kept).into(),
+        inputs: merge_inputs(&recorded.inputs, &new.inputs, is_kept).into(),
         software: new.software,
         ..recorded.clone()
     }
@@ -159,7 +162,7 @@ fn amended_body(
 /// checkpoint, skip the earlier steps. Unless the task uses checkpoints, there are two exceptions
 /// that may be the user's corrections: an original input that merely matches an output directory or
 /// pattern, and a new file under `--output .`.
-fn is_written(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
+fn may_be_task_output(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
     let was_input = || {
         template
             .inputs
@@ -206,7 +209,7 @@ fn returned_inputs(
         .collect()
 }
 
-fn replaced(
+fn merge_inputs(
     recorded: &[InputFile],
     new: &[InputFile],
     is_kept: impl Fn(&RelPath) -> bool,

@@ -93,7 +93,9 @@ impl Cancellations {
                 let last_taken = tasks.last().map_or(last, |task| *task);
                 cancellation.ranges.pop();
                 let rest = (TaskId(last_taken.0.saturating_add(1)), last);
-                cancellation.ranges.extend((last_taken < last).then_some(rest));
+                cancellation
+                    .ranges
+                    .extend((last_taken < last).then_some(rest));
                 break;
             }
             cancellation.ranges.pop();

@@ -118,13 +118,13 @@ impl Watchers {
             .pop_if(|(_, last)| last.0 == u64::MAX)
             .map(|(first, _)| first);
         if watcher.person.is_limited {
-            ranges = state.submitters.own(&ranges, name);
+            ranges = state.submitters.ranges_submitted_by(&ranges, name);
         }
         if let Some(first) = future_from {
             ranges.extend(
                 state
                     .submitters
-                    .own(&[(first, state.numbering.last_used)], name),
+                    .ranges_submitted_by(&[(first, state.numbering.last_used)], name),
             );
         }
         let open = ranges
@@ -161,7 +161,10 @@ impl Watchers {
                 continue;
             };
             let new = [(first.max(from), state.numbering.last_used)];
-            for (first, last) in state.submitters.own(&new, watcher.person.name.as_deref()) {
+            for (first, last) in state
+                .submitters
+                .ranges_submitted_by(&new, watcher.person.name.as_deref())
+            {
                 watcher.open += last.0 - first.0 + 1;
                 match watcher.ranges.last_mut() {
                     Some((_, end)) if end.0 + 1 == first.0 => *end = last,

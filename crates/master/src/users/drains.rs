@@ -41,7 +41,7 @@ pub(crate) fn change_drains(
 }
 
 /// Sends the drains, if there are any, to a newly connected foreman. Does nothing for a worker.
-pub(crate) fn tell_drains(
+pub(crate) fn send_drains(
     journal: &MasterJournal,
     children: &ChildRegistry,
     link: LinkId,

@@ -72,7 +72,11 @@ impl Submitters {
     }
 
     /// Returns the parts of `ranges` that `name` submitted. `None` means the owner.
-    pub(crate) fn own(&self, ranges: &[TaskRange], name: Option<&str>) -> Vec<TaskRange> {
+    pub(crate) fn ranges_submitted_by(
+        &self,
+        ranges: &[TaskRange],
+        name: Option<&str>,
+    ) -> Vec<TaskRange> {
         let mut own = Vec::new();
         for (first, last) in ranges {
             let mut next = Some(*first);
@@ -186,14 +190,16 @@ pub(crate) fn limit_to_own(
         let requested = ranges
             .iter()
             .flat_map(|(first, last)| state.open.range(*first..=*last));
-        let others = requested.map(|(task, _)| task).filter(|task| !is_own(*task));
+        let others = requested
+            .map(|(task, _)| task)
+            .filter(|task| !is_own(*task));
         for task in others.take(REFUSALS_NOTED_MAX) {
             let event = TaskEvent::CancelRefused(name.as_str().into());
             history.add(now, task, event);
         }
-        *ranges = submitters.own(ranges, Some(name));
+        *ranges = submitters.ranges_submitted_by(ranges, Some(name));
     } else if let Frame::UpdateTasks(update) = &mut frame {
-        update.ranges = submitters.own(&update.ranges, Some(name));
+        update.ranges = submitters.ranges_submitted_by(&update.ranges, Some(name));
     } else if let Frame::Delivered(delivered) = &mut frame {
         delivered.tasks.retain(|task| is_own(*task));
     } else if let Frame::RetryTasks(retry) = &mut frame {
@@ -230,9 +236,10 @@ mod tests {
             submitters.add(TaskId(first), TaskId(last), name);
         }
         assert_eq!(submitters.len(), 3);
-        let own = |ranges: &[(u64, u64)], name| submitters.own(&ids(ranges), Some(name));
+        let own =
+            |ranges: &[(u64, u64)], name| submitters.ranges_submitted_by(&ids(ranges), Some(name));
         assert_eq!(
-            submitters.own(&ids(&[(1, 31), (9, 2)]), None),
+            submitters.ranges_submitted_by(&ids(&[(1, 31), (9, 2)]), None),
             ids(&[(1, 2), (11, 19), (30, 31)])
         );
         assert_eq!(own(&[(1, 100)], "carol"), ids(&[(3, 9), (20, 29)]));
@@ -241,7 +248,13 @@ mod tests {
         assert_eq!(own(&[(1, 2), (11, 19)], "carol"), []);
         let submitter_of = |task| submitters.of(TaskId(task));
         assert_eq!(
-            [of(2), of(3), of(9), of(10), of(11)],
+            [
+                submitter_of(2),
+                submitter_of(3),
+                submitter_of(9),
+                submitter_of(10),
+                submitter_of(11)
+            ],
             [None, Some("carol"), Some("carol"), Some("dave"), None]
         );
         submitters.forget_before(TaskId(10));

@@ -135,14 +135,18 @@ impl UnsentStreams {
             .unwrap_or_default();
         for (outcome, awaited) in watchers.queued_mut() {
             if awaited.take_if(|awaited| *awaited == digest).is_some()
-                && let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind
+                && let OutcomeKind::Ran {
+                    ran: run_result, ..
+                } = &mut outcome.kind
             {
                 let run_result = Arc::make_mut(run_result);
                 if let Some(tails) = pack.get(&outcome.task) {
                     [run_result.stdout.tail, run_result.stderr.tail] = tails.clone();
                 } else {
                     (run_result.stdout, run_result.stderr) = Default::default();
-                    if let (Ok(()), Ok(name)) = (&run_result.result, RelPath::new("standard output")) {
+                    if let (Ok(()), Ok(name)) =
+                        (&run_result.result, RelPath::new("standard output"))
+                    {
                         run_result.result = Err(Failure::OutputGone(outcome.task, name));
                     }
                 }
@@ -161,15 +165,19 @@ impl DurableState {
             let Some(mut outcome) = self.undelivered.remove(task) else {
                 continue;
             };
-            if let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind {
+            if let OutcomeKind::Ran {
+                ran: run_result, ..
+            } = &mut outcome.kind
+            {
                 let run_result = Arc::make_mut(run_result);
                 let kept_bytes = if run_result.result.is_ok() {
                     0
                 } else {
                     ERROR_BYTES_KEPT
                 };
-                run_result.stderr.tail =
-                    run_result.stderr.tail[run_result.stderr.tail.len().saturating_sub(kept_bytes)..].to_vec();
+                run_result.stderr.tail = run_result.stderr.tail
+                    [run_result.stderr.tail.len().saturating_sub(kept_bytes)..]
+                    .to_vec();
                 run_result.stdout.tail = Vec::new();
             }
             self.undelivered.insert_encoded(outcome);
@@ -201,7 +209,10 @@ impl DurableState {
 }
 
 fn tails(outcome: &Outcome) -> Option<[&[u8]; 2]> {
-    let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind else {
+    let OutcomeKind::Ran {
+        ran: run_result, ..
+    } = &outcome.kind
+    else {
         return None;
     };
     Some([&run_result.stdout.tail, &run_result.stderr.tail])

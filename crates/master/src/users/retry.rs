@@ -106,7 +106,7 @@ pub(crate) fn number_retries(
 ) -> Retries {
     let (mut retries, mut seen) = (Retries::default(), BTreeSet::new());
     let mut last_number = state.numbering.last_used.0;
-    let dependents = state.failed_followers(tasks.iter().map(|(task, _)| *task));
+    let dependents = state.failed_dependents(tasks.iter().map(|(task, _)| *task));
     let dependents = dependents.into_iter().map(|task| (task, None));
     for (task, submitted) in tasks.into_iter().chain(dependents) {
         let new = match (submitted, state.failed.retried_as(task)) {

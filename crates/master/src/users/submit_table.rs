@@ -213,7 +213,8 @@ impl Submits {
     /// Splits the table into snapshot records.
     pub fn save(&self) -> impl Iterator<Item = SavedSubmit> {
         self.submits.iter().flat_map(|(name, submit)| {
-            let mut batch_starts: Vec<TaskId> = submit.runs.iter().copied().step_by(BATCH_MAX).collect();
+            let mut batch_starts: Vec<TaskId> =
+                submit.runs.iter().copied().step_by(BATCH_MAX).collect();
             batch_starts.extend(submit.runs.is_empty().then_some(TaskId(0)));
             batch_starts.into_iter().filter_map(|first| {
                 Some(SavedSubmit {

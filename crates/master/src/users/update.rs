@@ -142,7 +142,10 @@ impl Update {
             let Some(open_task) = journal.state().open.get(&task) else {
                 continue;
             };
-            by_template.entry(open_task.template).or_default().push(task);
+            by_template
+                .entry(open_task.template)
+                .or_default()
+                .push(task);
             if self.request.hold == Some(!journal.state().held.contains(task)) {
                 toggled.insert(task);
             }

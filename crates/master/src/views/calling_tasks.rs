@@ -30,7 +30,7 @@ impl CallingTasks {
         let waiting = BTreeSet::from_iter(waiting.map(|(_, task)| *task));
         let (first, tasks) = (*waiting.first()?, waiting.len() as u64);
         let phases = view.activity_summary()?.phases;
-        let is_stuck = now.since(self.last_progress) >= PATIENCE
+        let is_stuck = now.since(self.last_progress) >= DEADLOCK_TIMEOUT
             && phases.running + phases.staging <= tasks
             && phases.queued > 0;
         is_stuck.then_some(NoteKind::SubtasksStarved { tasks, first })
@@ -39,4 +39,4 @@ impl CallingTasks {
 
 /// How long there must be no progress before a deadlock is reported. Longer than it takes to report
 /// a subtask's start.
-const PATIENCE: Span = Span::secs(5);
+const DEADLOCK_TIMEOUT: Span = Span::secs(5);

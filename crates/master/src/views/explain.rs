@@ -9,7 +9,7 @@ use muster_proto::{Digest, Peer, TaskId, Time, WallStart};
 use muster_sched::{ChildId, PoolTracker, WaitReason};
 
 use crate::DurableState;
-use crate::attempts::data_writes::unwritten;
+use crate::attempts::data_writes::unwritten_destinations;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::queues::Queues;
@@ -138,7 +138,7 @@ impl Explainer<'_> {
                 let child = self.peer_of(result.child);
                 if result.missing.is_empty()
                     && !self.state.is_dependent(task)
-                    && let [first, ..] = unwritten(self.state, task, &result.ran)
+                    && let [first, ..] = unwritten_destinations(self.state, task, &result.ran)
                 {
                     let failure = self.leases.writes.obstacle(task, &first.place.site);
                     return CurrentState::Storing(first.place.clone(), failure);
@@ -229,7 +229,9 @@ impl Explainer<'_> {
                 request: template.resources,
                 nearest,
             },
-            WaitReason::NoCountedResources => WaitCause::NoCountedResources { needed: worker_needs },
+            WaitReason::NoCountedResources => WaitCause::NoCountedResources {
+                needed: worker_needs,
+            },
             WaitReason::ProjectHasTooFew => WaitCause::ProjectHasTooFew {
                 needed: project_needs,
                 total: total.clone(),

@@ -102,7 +102,10 @@ pub(crate) fn records_in(view: PhaseView<'_>, range: TaskRange, phase: Phase) ->
             return open_records(view, view.open_candidates(range, phase));
         }
     };
-    let tasks = view.state.unsuccessful_in(range, known_state).take(LISTED_MAX);
+    let tasks = view
+        .state
+        .unsuccessful_in(range, known_state)
+        .take(LISTED_MAX);
     let records = tasks.map(|task| TaskRecord {
         state,
         ..view.state.ended_record(task)

@@ -15,12 +15,12 @@ use muster_sched::{PoolTracker, SiteReplies, UserAnswer, host_notes};
 
 use crate::DurableState;
 use crate::attempts::arrivals::Arrivals;
-use crate::attempts::job_ends::CutTasks;
+use crate::attempts::job_ends::JobEndTracker;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::project_resources::project_resources_note;
 use crate::attempts::recovery::RecoveryWait;
-use crate::chains::recompute::{mixture_notes, recompute_note};
+use crate::chains::recompute::{mixed_input_notes, recompute_note};
 use crate::users::drains::drain_notes;
 use crate::views::demand::{idle_pools, pool_notes};
 use crate::views::phases::PhaseView;
@@ -29,7 +29,7 @@ use crate::views::phases::PhaseView;
 pub(crate) struct StatusView<'a> {
     pub phases: PhaseView<'a>,
     pub recovery: Option<&'a RecoveryWait>,
-    pub cut_tasks: &'a CutTasks,
+    pub cut_tasks: &'a JobEndTracker,
     pub pools: &'a PoolTracker,
     pub owner: Option<&'a str>,
     pub wall: WallStart,
@@ -79,7 +79,7 @@ impl StatusView<'_> {
             .chain(self.phases.activity.and_then(|table| table.copies_note()))
             .chain(self.cut_tasks.notes(state))
             .chain(recompute_note(state))
-            .chain(mixture_notes(state))
+            .chain(mixed_input_notes(state))
             .chain(drain_notes(now, state, self.wall))
             .chain(project_resources_note(&leases.sched))
             .chain(full_disk_note(&leases.arrivals))

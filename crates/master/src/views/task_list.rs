@@ -142,7 +142,10 @@ impl TaskWithOutcome {
             open.body.submitted_files().cloned().collect()
         };
         let template = &state.templates.get(&open.template)?.template;
-        let run_result = if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
+        let run_result = if let OutcomeKind::Ran {
+            ran: run_result, ..
+        } = &outcome.kind
+        {
             Some(&**run_result)
         } else {
             None
@@ -166,7 +169,10 @@ impl TaskWithOutcome {
         record.batch_job.clone_from(&self.template.batch_job);
         record.cores_milli = self.template.resources.cores_milli;
         record.fast_abort_percent = self.template.policy.fast_abort_percent;
-        if let OutcomeKind::Ran { ran: run_result, .. } = &self.outcome.kind {
+        if let OutcomeKind::Ran {
+            ran: run_result, ..
+        } = &self.outcome.kind
+        {
             record.cores_milli = used_cores_milli(&self.template, run_result);
             record.input_bytes = bytes_of(self.template.files()).saturating_add(self.input_bytes);
             record.output_bytes = run_result
@@ -200,7 +206,10 @@ impl LogEntry {
             outcome, template, ..
         } in tasks
         {
-            if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
+            if let OutcomeKind::Ran {
+                ran: run_result, ..
+            } = &outcome.kind
+            {
                 sums.add(
                     template.submitter.as_deref(),
                     used_cores_milli(template, run_result),
@@ -284,7 +293,9 @@ impl DurableState {
     /// Builds the record of a finished task that is undelivered, failed or cancelled.
     pub(crate) fn ended_record(&self, task: TaskId) -> TaskRecord {
         let failed_task = self.failed.get(task);
-        let argv = failed_task.map(|failed_task| self.argv(failed_task)).unwrap_or_default();
+        let argv = failed_task
+            .map(|failed_task| self.argv(failed_task))
+            .unwrap_or_default();
         let mut record = match self.undelivered.get(&task) {
             Some(outcome) => TaskRecord::ended(&outcome, &argv, None),
             None => TaskRecord {
@@ -301,8 +312,11 @@ impl DurableState {
         };
         record.retried_as = self.failed.retried_as(task);
         record.is_partial = failed_task.is_none();
-        record.has_checkpoints = failed_task.is_some_and(|failed_task| failed_task.body.checkpoint().is_some());
-        if let Some(shared) = failed_task.and_then(|failed_task| self.templates.get(&failed_task.template)) {
+        record.has_checkpoints =
+            failed_task.is_some_and(|failed_task| failed_task.body.checkpoint().is_some());
+        if let Some(shared) =
+            failed_task.and_then(|failed_task| self.templates.get(&failed_task.template))
+        {
             record.category.clone_from(&shared.template.category);
             record.batch_job.clone_from(&shared.template.batch_job);
         }

@@ -97,7 +97,8 @@ impl DurableState {
         let cancelled = self
             .unsuccessful
             .cancelled_in((TaskId(1), TaskId(u64::MAX)));
-        let retryable_cancelled = cancelled.map(|(first, last)| self.failed.kept_in(first, last).count());
+        let retryable_cancelled =
+            cancelled.map(|(first, last)| self.failed.kept_in(first, last).count());
         (self.failed.len() - retryable_cancelled.sum::<usize>()) as u64
     }
 

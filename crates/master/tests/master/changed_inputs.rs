@@ -10,21 +10,24 @@ use crate::checkpoints::saving;
 use crate::harness::{Harness, TaskAttempt, file, template};
 use crate::site_outputs::SITE_OUTPUT;
 
-const OTHER_BYTES: u8 = SITE_OUTPUT + 1;
+const RECOMPUTED_FILE: u8 = SITE_OUTPUT + 1;
 
 #[test]
 fn m14_a_waiting_reader_gets_the_new_bytes() {
-    let (mut harness, site) = with_output();
+    let (mut harness, site) = master_with_site_output();
     harness.submit_reader(template(0), 1, SITE_OUTPUT);
     let reader = harness.take_assigned(site)[0];
     recompute(&mut harness, site, reader);
 
     let retry = harness.take_tasks(site).remove(0);
-    harness.succeed(site, id(&retry));
+    harness.succeed(site, attempt_of(&retry));
 
-    assert_eq!(retry.body.made_inputs()[0].files[0].file, file(OTHER_BYTES));
     assert_eq!(
-        last_mixture(&harness),
+        retry.body.made_inputs()[0].files[0].file,
+        file(RECOMPUTED_FILE)
+    );
+    assert_eq!(
+        last_mixed_input(&harness),
         None,
         "nobody has read the lost bytes"
     );
@@ -32,7 +35,7 @@ fn m14_a_waiting_reader_gets_the_new_bytes() {
 
 #[test]
 fn m10_an_earlier_reader_of_the_lost_bytes_is_reported() {
-    let (mut harness, site) = with_output();
+    let (mut harness, site) = master_with_site_output();
     (0..2).for_each(|_| harness.submit_reader(template(0), 1, SITE_OUTPUT));
     let early_reader = harness.take_assigned(site)[0];
     harness.succeed(site, early_reader);
@@ -45,7 +48,7 @@ fn m10_an_earlier_reader_of_the_lost_bytes_is_reported() {
     harness.succeed(site, retry);
 
     assert_eq!(
-        last_mixture(&harness),
+        last_mixed_input(&harness),
         Some(MixedInput {
             producer: TaskId(1),
             earlier_reader: early_reader.0
@@ -54,22 +57,22 @@ fn m10_an_earlier_reader_of_the_lost_bytes_is_reported() {
 }
 
 #[test]
-fn m10_a_reader_is_told_that_other_outputs_are_those_of_the_earlier_run() {
-    let (mut harness, site) = with_output();
+fn m10_mixing_outputs_of_two_runs_is_reported() {
+    let (mut harness, site) = master_with_site_output();
     harness.submit_reader(template(0), 1, SITE_OUTPUT);
     let reader = harness.take_assigned(site)[0];
     harness.fail_without_input(site, reader);
     harness.finish_fetch(site, SITE_OUTPUT, FetchResult::Absent);
     let producer = harness.take_assigned(site)[0];
     let mut ran = crate::harness::ran(Ok(()), &[SITE_OUTPUT, 9]);
-    std::sync::Arc::make_mut(&mut ran).outputs[0].file = file(OTHER_BYTES);
+    std::sync::Arc::make_mut(&mut ran).outputs[0].file = file(RECOMPUTED_FILE);
     harness.end(site, producer, muster_proto::outcome::AttemptEnd::Ran(ran));
     harness.finish_fetch(site, 9, FetchResult::Stored);
 
     let retry = harness.take_assigned(site)[0];
     harness.succeed(site, retry);
 
-    let mixed_input = last_mixture(&harness).expect("a warning");
+    let mixed_input = last_mixed_input(&harness).expect("a warning");
     assert_eq!(
         (mixed_input.producer, mixed_input.earlier_reader),
         (TaskId(1), TaskId(1))
@@ -77,8 +80,8 @@ fn m10_a_reader_is_told_that_other_outputs_are_those_of_the_earlier_run() {
 }
 
 #[test]
-fn m13_a_reader_drops_what_it_has_computed_from_the_lost_bytes() {
-    let (mut harness, site) = with_output();
+fn m13_reader_discards_a_checkpoint_based_on_lost_contents() {
+    let (mut harness, site) = master_with_site_output();
     harness.submit_reader(saving(0), 1, SITE_OUTPUT);
     let first = harness.take_assigned(site)[0];
     harness.save(site, first, 10);
@@ -91,7 +94,7 @@ fn m13_a_reader_drops_what_it_has_computed_from_the_lost_bytes() {
         "a cache may still have the lost bytes"
     );
 
-    harness.fail_without_input(site, id(&third));
+    harness.fail_without_input(site, attempt_of(&third));
     let mut harness = harness.restart();
     let site = harness.add_foreman("f1");
     harness.save(site, second, 20);
@@ -99,12 +102,15 @@ fn m13_a_reader_drops_what_it_has_computed_from_the_lost_bytes() {
 
     let fresh_attempt = harness.take_tasks(site).remove(0);
     assert_eq!(fresh_attempt.body.saved_time(), Span::ZERO);
-    assert_eq!(fresh_attempt.body.made_inputs()[0].files[0].file, file(OTHER_BYTES));
+    assert_eq!(
+        fresh_attempt.body.made_inputs()[0].files[0].file,
+        file(RECOMPUTED_FILE)
+    );
 }
 
 #[test]
 fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
-    let (mut harness, site) = with_output();
+    let (mut harness, site) = master_with_site_output();
     harness.master = harness.master.with_output_cache(0);
     let (user, second_output) = (harness.add_user(), SITE_OUTPUT + 2);
     harness.submit_reader(template(0), 1, SITE_OUTPUT);
@@ -130,7 +136,7 @@ fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
 }
 
 /// Returns a master whose task 1 has left an output at a site, and the link to that site.
-fn with_output() -> (Harness, LinkId) {
+fn master_with_site_output() -> (Harness, LinkId) {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
     let site = harness.add_foreman("f1");
@@ -145,14 +151,14 @@ fn recompute(harness: &mut Harness, site: LinkId, reader: TaskAttempt) {
     harness.finish_fetch(site, SITE_OUTPUT, FetchResult::Absent);
     let producer = harness.take_assigned(site)[0];
     let mut ran = crate::harness::ran(Ok(()), &[SITE_OUTPUT]);
-    std::sync::Arc::make_mut(&mut ran).outputs[0].file = file(OTHER_BYTES);
+    std::sync::Arc::make_mut(&mut ran).outputs[0].file = file(RECOMPUTED_FILE);
     harness.end(site, producer, muster_proto::outcome::AttemptEnd::Ran(ran));
 }
 
-fn id(task: &Assigned) -> TaskAttempt {
+fn attempt_of(task: &Assigned) -> TaskAttempt {
     (task.task, task.attempt_no)
 }
 
-fn last_mixture(harness: &Harness) -> Option<MixedInput> {
+fn last_mixed_input(harness: &Harness) -> Option<MixedInput> {
     harness.outcomes().pop()?.mixed_input.as_deref().copied()
 }

@@ -17,7 +17,7 @@ use crate::harness::{Harness, TaskAttempt, peer, ran, template};
 
 #[test]
 fn m13_a_snapshot_replaces_the_one_before_and_survives_a_restart() {
-    let (mut harness, worker) = with_task(saving(0));
+    let (mut harness, worker) = master_with_running_task(saving(0));
     harness.save(worker, first(1), 10);
     let second = harness.take_assigned(worker)[0];
     harness.save(worker, second, 20);
@@ -33,8 +33,8 @@ fn m13_a_snapshot_replaces_the_one_before_and_survives_a_restart() {
 }
 
 #[test]
-fn a_late_snapshot_does_not_replace_a_later_one() {
-    let (mut harness, worker) = with_task(saving(0));
+fn stale_snapshot_does_not_replace_a_newer_one() {
+    let (mut harness, worker) = master_with_running_task(saving(0));
     harness.save(worker, first(1), 20);
     let second = harness.take_assigned(worker)[0];
 
@@ -48,8 +48,8 @@ fn a_late_snapshot_does_not_replace_a_later_one() {
 }
 
 #[test]
-fn a_late_snapshot_wins_over_an_earlier_one_whose_files_are_arriving() {
-    let (mut harness, worker) = with_task(saving(0));
+fn newer_snapshot_replaces_one_that_is_still_downloading() {
+    let (mut harness, worker) = master_with_running_task(saving(0));
     harness.lose(worker, first(1), muster_proto::outcome::Loss::Evicted);
     let second = harness.take_assigned(worker)[0];
     let mut harness = harness.restart();
@@ -67,8 +67,8 @@ fn a_late_snapshot_wins_over_an_earlier_one_whose_files_are_arriving() {
 }
 
 #[test]
-fn code_85_without_progress_backs_off_for_five_seconds_and_then_names_the_pattern() {
-    let (mut harness, worker) = with_task(saving(0));
+fn restart_without_progress_backs_off_and_then_fails() {
+    let (mut harness, worker) = master_with_running_task(saving(0));
     let mut attempt = first(1);
     for pause_ms in [160, 320, 640, 1_280, 2_560] {
         harness.end(worker, attempt, interrupted(None));
@@ -86,12 +86,15 @@ fn code_85_without_progress_backs_off_for_five_seconds_and_then_names_the_patter
 
     harness.end(worker, attempt, interrupted(None));
 
-    assert_eq!(result(&harness), Err(Failure::NoCheckpoint(state())));
+    assert_eq!(
+        first_result(&harness),
+        Err(Failure::NoCheckpoint(checkpoint_pattern()))
+    );
 }
 
 #[test]
 fn progress_resets_the_back_off() {
-    let (mut harness, worker) = with_task(saving(0));
+    let (mut harness, worker) = master_with_running_task(saving(0));
     let mut attempt = first(1);
     for saved in 1..10 {
         harness.end(worker, attempt, interrupted(None));
@@ -104,8 +107,8 @@ fn progress_resets_the_back_off() {
 }
 
 #[test]
-fn a_cancel_that_meets_code_85_stays_a_cancel() {
-    let (mut harness, worker) = with_task(saving(3));
+fn cancelled_task_is_not_restarted_by_exit_code_85() {
+    let (mut harness, worker) = master_with_running_task(saving(3));
     let user = harness.add_user();
     harness.receive(
         user,
@@ -117,12 +120,12 @@ fn a_cancel_that_meets_code_85_stays_a_cancel() {
 
     harness.save(worker, first(1), 10);
 
-    assert_eq!(result(&harness), Err(Failure::Cancelled));
+    assert_eq!(first_result(&harness), Err(Failure::Cancelled));
 }
 
 #[test]
 fn a_time_limit_with_retries_left_keeps_the_snapshot() {
-    let (mut harness, worker) = with_task(saving(1));
+    let (mut harness, worker) = master_with_running_task(saving(1));
     let mut ran = ran(Err(Failure::TimeLimit), &[]);
     Arc::make_mut(&mut ran).interruption = Some(Box::new(Interruption {
         checkpoint: Some(snapshot(10)),
@@ -139,7 +142,7 @@ fn a_time_limit_with_retries_left_keeps_the_snapshot() {
 
 #[test]
 fn the_count_of_retries_survives_a_restart_and_charges_a_repeated_report_once() {
-    let (mut harness, worker) = with_task(template(2));
+    let (mut harness, worker) = master_with_running_task(template(2));
     harness.fail(worker, first(1));
     for is_repeated in [true, false] {
         harness = harness.restart();
@@ -152,7 +155,7 @@ fn the_count_of_retries_survives_a_restart_and_charges_a_repeated_report_once() 
         harness.fail(worker, attempt);
     }
     assert_eq!(
-        (result(&harness), harness.outcomes()[0].attempts),
+        (first_result(&harness), harness.outcomes()[0].attempts),
         (Err(Failure::Exit(1)), 3)
     );
 }
@@ -169,7 +172,7 @@ impl Harness {
 /// Returns a template with checkpoints.
 pub fn saving(retries: u16) -> Template {
     let state = OutputFile {
-        name: state(),
+        name: checkpoint_pattern(),
         need: OutputNeed::Optional,
         when: ReturnWhen::Checkpoint,
         location: OutputLocation::Master,
@@ -181,7 +184,7 @@ pub fn saving(retries: u16) -> Template {
     }
 }
 
-fn with_task(template: Template) -> (Harness, LinkId) {
+fn master_with_running_task(template: Template) -> (Harness, LinkId) {
     let mut harness = Harness::new();
     harness.submit_tasks(template, 1);
     let worker = harness.add_worker("w1", 1);
@@ -189,7 +192,7 @@ fn with_task(template: Template) -> (Harness, LinkId) {
     (harness, worker)
 }
 
-fn state() -> RelPath {
+fn checkpoint_pattern() -> RelPath {
     RelPath::new("state*").expect("a good path")
 }
 
@@ -207,7 +210,7 @@ fn interrupted(checkpoint: Option<Checkpoint>) -> AttemptEnd {
     AttemptEnd::Ran(ran)
 }
 
-fn result(harness: &Harness) -> Result<(), Failure> {
+fn first_result(harness: &Harness) -> Result<(), Failure> {
     match &harness.outcomes()[0].kind {
         OutcomeKind::Ran { ran, .. } => ran.result.clone(),
         other => panic!("{other:?}"),

@@ -201,7 +201,7 @@ fn links_of_a_wrong_role_are_closed() {
 }
 
 #[test]
-fn a_child_that_does_not_see_the_directory_gets_no_other_task_of_it() {
+fn child_without_access_to_a_directory_gets_no_more_tasks_for_it() {
     let mut harness = Harness::new();
     let in_place = Template {
         in_place: Some(InPlace {
@@ -227,13 +227,17 @@ fn a_child_that_does_not_see_the_directory_gets_no_other_task_of_it() {
         "{explanation:?}"
     );
     harness.submit_tasks(template(0), 1);
-    assert_eq!(harness.take_assigned(without_access).len(), 1, "others run there");
+    assert_eq!(
+        harness.take_assigned(without_access).len(),
+        1,
+        "others run there"
+    );
     let with_access = harness.add_worker("w2", 4);
     assert_eq!(harness.take_assigned(with_access).len(), 4);
 }
 
 #[test]
-fn a_host_that_cannot_run_tasks_is_tried_at_growing_intervals_and_no_task_is_charged() {
+fn faulty_host_backs_off_without_using_task_retries() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
     let faulty = harness.add_worker("w1", 1);

@@ -54,8 +54,11 @@ fn copy_accepts_only_results_of_its_own_tasks() {
     harness.succeed(foreman, original_attempt(2));
     harness.list_held(foreman, &[original_attempt(3)]);
     harness.tick();
-    assert_eq!(ended(&harness), [TaskId(1)]);
-    assert_eq!(cancelled(&harness.take_frames(foreman)), [original_attempt(3)]);
+    assert_eq!(finished_tasks(&harness), [TaskId(1)]);
+    assert_eq!(
+        cancelled(&harness.take_frames(foreman)),
+        [original_attempt(3)]
+    );
 }
 
 #[test]
@@ -66,7 +69,7 @@ fn attempts_from_another_copys_take_over_are_rejected() {
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.succeed(foreman, (TaskId(1), attempt_no(other.0, 1)));
     harness.succeed(foreman, (TaskId(2), attempt_no(3, 1)));
-    assert_eq!(ended(&harness), [TaskId(2)]);
+    assert_eq!(finished_tasks(&harness), [TaskId(2)]);
 }
 
 #[test]
@@ -94,7 +97,7 @@ fn copy_rejects_the_originals_result_of_a_dependent_task() {
     harness.succeed(worker, rerun);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.succeed(foreman, (TaskId(2), attempt_no(2, 1)));
-    assert_eq!(ended(&harness), [TaskId(1)]);
+    assert_eq!(finished_tasks(&harness), [TaskId(1)]);
 }
 
 #[test]
@@ -110,7 +113,7 @@ fn copy_rejects_the_originals_result_of_a_site_output_reader() {
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.succeed(foreman, reader);
 
-    assert_eq!(ended(&harness), [TaskId(1)]);
+    assert_eq!(finished_tasks(&harness), [TaskId(1)]);
 }
 
 #[test]
@@ -171,7 +174,7 @@ fn last_task(harness: &Harness) -> TaskId {
         .expect("a task")
 }
 
-fn ended(harness: &Harness) -> Vec<TaskId> {
+fn finished_tasks(harness: &Harness) -> Vec<TaskId> {
     harness
         .outcomes()
         .iter()

@@ -36,7 +36,7 @@ fn output(name: &str) -> DependencyKind {
     Output(RelPath::new(name).expect("a name"))
 }
 
-fn assigned(harness: &mut Harness, worker: LinkId) -> Vec<u64> {
+fn take_assigned_ids(harness: &mut Harness, worker: LinkId) -> Vec<u64> {
     let attempts = harness.take_assigned(worker);
     attempts.iter().map(|(task, _)| task.0).collect()
 }
@@ -51,7 +51,7 @@ fn failure_of(harness: &Harness, task: u64) -> Option<Failure> {
 use DependencyKind::{Ended, Failed, Output, Succeeded};
 
 #[test]
-fn a_task_starts_when_all_that_it_waits_for_have_succeeded() {
+fn task_starts_when_all_predecessors_have_succeeded() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 2);
@@ -60,7 +60,7 @@ fn a_task_starts_when_all_that_it_waits_for_have_succeeded() {
     let attempts = harness.take_assigned(worker);
     assert_eq!(attempts.len(), 2);
     harness.succeed(worker, attempts[1]);
-    assert_eq!(assigned(&mut harness, worker), []);
+    assert_eq!(take_assigned_ids(&mut harness, worker), []);
     assert!(harness.explain(3).join("\n").contains("waits for t1"));
     // The dependency must survive a restart.
     let mut harness = harness.restart();
@@ -68,13 +68,13 @@ fn a_task_starts_when_all_that_it_waits_for_have_succeeded() {
     harness.offer(worker, 4);
     harness.list_held(worker, &[attempts[0]]);
     harness.tick();
-    assert_eq!(assigned(&mut harness, worker), []);
+    assert_eq!(take_assigned_ids(&mut harness, worker), []);
     harness.succeed(worker, attempts[0]);
-    assert_eq!(assigned(&mut harness, worker), [3]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [3]);
 }
 
 #[test]
-fn a_failure_fails_what_waits_for_it_and_names_itself() {
+fn failure_propagates_to_dependents_with_its_cause() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 1);
@@ -95,7 +95,7 @@ fn a_failure_fails_what_waits_for_it_and_names_itself() {
         failure_of(&harness, 3),
         Some(Failure::Dependency(TaskId(2)))
     );
-    assert_eq!(assigned(&mut harness, worker), [4, 5]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [4, 5]);
 }
 
 /// The cancellation must be remembered even after its outcome is delivered and the journal is
@@ -140,7 +140,7 @@ fn retry_includes_failed_dependents() {
     let attempts = harness.take_assigned(worker);
     assert_eq!(attempts[0].0, TaskId(5));
     harness.succeed(worker, attempts[0]);
-    assert_eq!(assigned(&mut harness, worker), [6]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [6]);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn an_output_of_one_task_is_the_input_of_the_next() {
     let attempt = harness.take_assigned(worker)[0];
     harness.finish(worker, attempt, &[9]);
     harness.finish_fetch(worker, 9, FetchResult::Stored);
-    assert_eq!(assigned(&mut harness, worker), [2]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [2]);
     let inputs: Vec<_> = harness.master.state().inputs(TaskId(2)).collect();
     assert_eq!(
         (inputs[0].file.digest, inputs[0].kind),
@@ -247,13 +247,13 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     let attempt = harness.take_assigned(site)[0];
     assert_eq!(attempt.0, TaskId(4), "its maker runs again");
     harness.finish(site, attempt, &[200]);
-    assert_eq!(assigned(&mut harness, site), [3]);
+    assert_eq!(take_assigned_ids(&mut harness, site), [3]);
 }
 
 /// Task 1's output must be kept for task 3 even if task 1's outcome is delivered before task 2
 /// ends.
 #[test]
-fn an_output_stays_for_a_task_that_waits_for_more() {
+fn output_is_kept_while_its_reader_has_other_dependencies() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 2);
@@ -269,9 +269,9 @@ fn an_output_stays_for_a_task_that_waits_for_more() {
     harness.finish_fetch(worker, 9, FetchResult::Stored);
     harness.tick();
     harness.deliver(user, &[1]);
-    assert_eq!(assigned(&mut harness, worker), []);
+    assert_eq!(take_assigned_ids(&mut harness, worker), []);
     harness.succeed(worker, attempts[1]);
-    assert_eq!(assigned(&mut harness, worker), [3]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [3]);
     let inputs: Vec<_> = harness.master.state().inputs(TaskId(3)).collect();
     assert_eq!(inputs.len(), 1);
     assert_eq!(inputs[0].file.digest, digest(9));

@@ -28,7 +28,7 @@ fn now_ms(harness: &Harness) -> u64 {
 }
 
 #[test]
-fn no_task_starts_at_a_drained_worker_until_the_drain_ends_also_after_a_restart() {
+fn drain_blocks_a_worker_until_it_ends_even_across_a_restart() {
     let mut harness = Harness::new();
     let window = DrainWindow {
         name: "w1".to_owned(),
@@ -52,7 +52,7 @@ fn no_task_starts_at_a_drained_worker_until_the_drain_ends_also_after_a_restart(
 }
 
 #[test]
-fn before_a_drain_only_tasks_start_that_will_have_ended() {
+fn only_tasks_that_end_before_a_drain_may_start() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 4);
     let window = DrainWindow {
@@ -89,7 +89,10 @@ fn a_worker_gets_no_task_that_would_outlast_it() {
     harness.submit_tasks(long, 1);
     assert_eq!(harness.take_assigned(worker), []);
     let explanation = harness.explain(1).concat();
-    assert!(explanation.contains("start a worker with more time"), "{explanation}");
+    assert!(
+        explanation.contains("start a worker with more time"),
+        "{explanation}"
+    );
     harness.submit_tasks(short.clone(), 1);
     assert_eq!(harness.take_assigned(worker).len(), 1);
     harness.advance(Span::secs(20));
@@ -100,7 +103,7 @@ fn a_worker_gets_no_task_that_would_outlast_it() {
 }
 
 #[test]
-fn s4_every_site_that_is_not_drained_hears_of_all_waiting_tasks() {
+fn s4_every_undrained_site_gets_the_full_demand() {
     let mut harness = Harness::new();
     let sites = ["campus", "lab"].map(|site| {
         harness.connect(&Peer {
@@ -138,7 +141,7 @@ fn s4_every_site_that_is_not_drained_hears_of_all_waiting_tasks() {
 }
 
 #[test]
-fn idle_pools_hear_of_new_tasks_once_without_asking() {
+fn idle_pools_are_notified_of_new_tasks_once() {
     let mut harness = Harness::new();
     harness.master = harness.master.with_idle_pools();
     let site = harness.connect(&Peer {

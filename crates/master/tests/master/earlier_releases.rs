@@ -42,14 +42,14 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
             );
             harness.submit_tasks(template(0), 1);
             let old_worker = *worker.get_or_insert_with(|| add_worker(&mut harness, "old", 1));
-            assert_eq!(assigned(&mut harness, old_worker), [TaskId(2)]);
+            assert_eq!(take_assigned_ids(&mut harness, old_worker), [TaskId(2)]);
             let explanation = harness.explain(1).pop().expect("a state");
             assert!(
                 explanation.contains("earlier release") && explanation.contains(feature_name),
                 "{explanation}"
             );
             let new_worker = add_worker(&mut harness, "later", 8);
-            assert_eq!(assigned(&mut harness, new_worker), [TaskId(1)]);
+            assert_eq!(take_assigned_ids(&mut harness, new_worker), [TaskId(1)]);
         }
     }
 }
@@ -68,7 +68,7 @@ fn add_worker(harness: &mut Harness, name: &str, version: u16) -> LinkId {
     worker
 }
 
-fn assigned(harness: &mut Harness, worker: LinkId) -> Vec<TaskId> {
+fn take_assigned_ids(harness: &mut Harness, worker: LinkId) -> Vec<TaskId> {
     harness
         .take_assigned(worker)
         .into_iter()

@@ -34,7 +34,10 @@ fn a_task_moves_at_most_once_between_foremen_that_report_no_shapes() {
 fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
     let mut harness = Harness::new();
     let mut speculative_template = template(0);
-    (speculative_template.policy.fast_abort_percent, speculative_template.speculation) = (Some(200), true);
+    (
+        speculative_template.policy.fast_abort_percent,
+        speculative_template.speculation,
+    ) = (Some(200), true);
     harness.submit_tasks(speculative_template, 11);
     let site = harness.connect(&samples::peer(Role::Foreman, "north"));
     harness.list_held(site, &[]);

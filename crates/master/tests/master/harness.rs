@@ -40,15 +40,15 @@ pub struct Harness {
 
 impl Harness {
     pub fn new() -> Harness {
-        Harness::on(Time(0), Vec::new(), Vec::new(), |_| {})
+        Harness::from_journal(Time(0), Vec::new(), Vec::new(), |_| {})
     }
 
     /// Starts a master on a journal, with a configuration modified by `change`.
     pub fn with(journal: &[MasterEvent], change: impl FnOnce(&mut MasterConfig)) -> Harness {
-        Harness::on(Time(0), journal.to_vec(), Vec::new(), change)
+        Harness::from_journal(Time(0), journal.to_vec(), Vec::new(), change)
     }
 
-    fn on(
+    fn from_journal(
         now: Time,
         journal: Vec<MasterEvent>,
         stored: Vec<FileRef>,
@@ -102,7 +102,7 @@ impl Harness {
             MasterEvent::decode(&bytes).expect("its own record")
         };
         let journal = self.journal.iter().map(&round_trip).collect();
-        let harness = Harness::on(self.now, journal, self.stored, |_| {});
+        let harness = Harness::from_journal(self.now, journal, self.stored, |_| {});
         let mut state = muster_master::DurableState::default();
         harness.journal.iter().for_each(|event| state.apply(event));
         state.take_unreferenced();
@@ -242,7 +242,8 @@ impl Harness {
             .partition(|(to, ..)| *to == link);
         self.sent = rest;
         let on_link: Vec<(LinkId, Frame, Gate)> = on_link;
-        on_link.into_iter()
+        on_link
+            .into_iter()
             .map(|(_, frame, gate)| (frame, self.lsn_of(gate)))
             .collect()
     }
@@ -394,7 +395,7 @@ impl Harness {
         self.receive(
             user,
             Watch {
-                ranges: tasks(ranges),
+                ranges: task_ranges(ranges),
             },
         );
         self.tick();
@@ -404,7 +405,7 @@ impl Harness {
         self.receive(
             user,
             CancelTasks {
-                ranges: tasks(ranges),
+                ranges: task_ranges(ranges),
             },
         );
         self.tick();
@@ -523,7 +524,7 @@ impl Harness {
     }
 }
 
-fn tasks(ranges: &[(u64, u64)]) -> Vec<(TaskId, TaskId)> {
+fn task_ranges(ranges: &[(u64, u64)]) -> Vec<(TaskId, TaskId)> {
     ranges
         .iter()
         .map(|(first, last)| (TaskId(*first), TaskId(*last)))

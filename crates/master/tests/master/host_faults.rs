@@ -40,7 +40,12 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
         let mut harness = Harness::new();
         let south = harness.connect(&samples::peer(muster_proto::Role::Foreman, "south"));
         harness.list_held(south, &[]);
-        harness.receive(south, PoolCapacity { workers: pool_capacity });
+        harness.receive(
+            south,
+            PoolCapacity {
+                workers: pool_capacity,
+            },
+        );
 
         let runs = run_all(&mut harness, tasks, &[("bad", Err(Failure::NotFound))]);
 
@@ -51,7 +56,12 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
         assert_eq!(harness.outcomes().len(), 0);
         assert!(notes_of(&mut harness).contains("fails on bad"));
         harness.take_frames(south);
-        harness.receive(south, PoolCapacity { workers: pool_capacity });
+        harness.receive(
+            south,
+            PoolCapacity {
+                workers: pool_capacity,
+            },
+        );
         let frames = harness.take_frames(south);
         let Some(Frame::Demand(demand)) = frames.last() else {
             panic!("{frames:?}");

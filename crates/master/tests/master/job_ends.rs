@@ -11,7 +11,7 @@ use muster_testkit::samples;
 use crate::harness::{Harness, template};
 
 #[test]
-fn a_task_that_uses_up_two_jobs_fails_and_names_their_time() {
+fn task_fails_after_using_up_two_jobs() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
 
@@ -24,7 +24,10 @@ fn a_task_that_uses_up_two_jobs_fails_and_names_their_time() {
     let OutcomeKind::GivenUp(Failure::OutlastsJobs(job)) = kind else {
         panic!("{kind:?}");
     };
-    assert_eq!((job.cause, job.time), (JobEndCause::TimeLimit, JOB));
+    assert_eq!(
+        (job.cause, job.time),
+        (JobEndCause::TimeLimit, JOB_TIME_LIMIT)
+    );
     let losses = harness.status().losses;
     assert_eq!(losses, [("job_time_limit".to_owned(), 2)]);
 }
@@ -33,16 +36,16 @@ fn a_task_that_uses_up_two_jobs_fails_and_names_their_time() {
 fn the_second_try_waits_for_nearly_a_whole_job() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
-    let first = add_job(&mut harness, "first", JOB);
+    let first = add_job(&mut harness, "first", JOB_TIME_LIMIT);
     let attempt = harness.take_assigned(first)[0];
-    harness.advance(JOB - Span::secs(600));
-    let partly_used = add_job(&mut harness, "used", JOB);
+    harness.advance(JOB_TIME_LIMIT - Span::secs(600));
+    let partly_used = add_job(&mut harness, "used", JOB_TIME_LIMIT);
     harness.advance(Span::secs(600));
 
-    leave(&mut harness, first, attempt);
+    end_job(&mut harness, first, attempt);
 
     assert_eq!(harness.take_assigned(partly_used), []);
-    let fresh = add_job(&mut harness, "fresh", JOB);
+    let fresh = add_job(&mut harness, "fresh", JOB_TIME_LIMIT);
     assert_eq!(harness.take_assigned(fresh).len(), 1);
 }
 
@@ -51,15 +54,15 @@ fn task_that_outlasts_jobs_moves_to_a_longer_job() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
     use_up_job(&mut harness, "job1");
-    let second = add_job(&mut harness, "job2", JOB);
+    let second = add_job(&mut harness, "job2", JOB_TIME_LIMIT);
     let attempt = harness.take_assigned(second)[0];
-    harness.advance(JOB);
+    harness.advance(JOB_TIME_LIMIT);
     let (equal, longer) = (
-        add_job(&mut harness, "equal", JOB),
-        add_job(&mut harness, "longer", JOB + JOB),
+        add_job(&mut harness, "equal", JOB_TIME_LIMIT),
+        add_job(&mut harness, "longer", JOB_TIME_LIMIT + JOB_TIME_LIMIT),
     );
 
-    leave(&mut harness, second, attempt);
+    end_job(&mut harness, second, attempt);
     harness.advance(Span::secs(2));
 
     assert_eq!(harness.take_assigned(equal), []);
@@ -96,10 +99,10 @@ fn in_place_task_that_outlasts_jobs_only_causes_a_warning() {
 }
 
 fn use_up_job(harness: &mut Harness, name: &str) {
-    let worker = add_job(harness, name, JOB);
+    let worker = add_job(harness, name, JOB_TIME_LIMIT);
     let attempt = harness.take_assigned(worker)[0];
-    harness.advance(JOB);
-    leave(harness, worker, attempt);
+    harness.advance(JOB_TIME_LIMIT);
+    end_job(harness, worker, attempt);
 }
 
 fn add_job(harness: &mut Harness, name: &str, span: Span) -> LinkId {
@@ -110,7 +113,7 @@ fn add_job(harness: &mut Harness, name: &str, span: Span) -> LinkId {
     link
 }
 
-fn leave(harness: &mut Harness, worker: LinkId, attempt: crate::harness::TaskAttempt) {
+fn end_job(harness: &mut Harness, worker: LinkId, attempt: crate::harness::TaskAttempt) {
     let empty_offer = Offer {
         shapes: Vec::new(),
         ..samples::offer(1)
@@ -121,4 +124,4 @@ fn leave(harness: &mut Harness, worker: LinkId, attempt: crate::harness::TaskAtt
     harness.tick();
 }
 
-const JOB: Span = Span::secs(3_600);
+const JOB_TIME_LIMIT: Span = Span::secs(3_600);

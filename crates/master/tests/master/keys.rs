@@ -14,7 +14,7 @@ use crate::harness::{Harness, digest, file, peer, template};
 
 #[test]
 fn u3_a_key_outlasts_delivery_and_restarts_until_it_is_released() {
-    let (harness, _) = delivered();
+    let (harness, _) = master_with_delivered_task();
     let mut harness = harness.restart();
     let user = harness.add_user();
 
@@ -36,8 +36,8 @@ fn u3_a_key_outlasts_delivery_and_restarts_until_it_is_released() {
 }
 
 #[test]
-fn u3_a_key_ends_a_week_after_its_person_has_left_and_is_no_other_persons() {
-    let (mut harness, user) = delivered();
+fn u3_keys_are_per_user_and_expire_after_the_user_disconnects() {
+    let (mut harness, user) = master_with_delivered_task();
     let other = harness.connect(&peer(Role::Submitter, "carol"));
     assert_eq!(submit(&mut harness, other, key(1), TaskBody::default()), 2);
     harness.receive(
@@ -67,8 +67,8 @@ fn u3_a_key_ends_a_week_after_its_person_has_left_and_is_no_other_persons() {
 }
 
 #[test]
-fn u3_an_input_counts_by_its_contents_whether_a_task_or_the_user_gives_it() {
-    let (mut harness, user) = delivered();
+fn u3_inputs_are_compared_by_content_regardless_of_source() {
+    let (mut harness, user) = master_with_delivered_task();
     let name = RelPath::new("in").expect("a name");
     let kind = DependencyKind::of_output(RelPath::new("out7").expect("a name"), name.clone());
     let from_task = TaskBody {
@@ -101,7 +101,7 @@ fn u3_an_input_counts_by_its_contents_whether_a_task_or_the_user_gives_it() {
 
 #[test]
 fn u3_only_another_identity_replaces_an_open_or_successful_task() {
-    let (mut harness, user) = delivered();
+    let (mut harness, user) = master_with_delivered_task();
     let mut submit = |key| submit(&mut harness, user, key, TaskBody::default());
     let with_options = |name| WorkKey {
         options: 5,
@@ -147,7 +147,7 @@ fn u3_a_failed_task_is_replaced_unless_a_retry_has_taken_its_key() {
 }
 
 #[test]
-fn a_repeated_submit_counts_the_groups_that_the_journal_has() {
+fn resent_submit_reports_only_the_journaled_groups() {
     let group = |retries| TaskGroup {
         template: Arc::new(template(retries)),
         tasks: vec![TaskBody::default(); 2],
@@ -213,7 +213,7 @@ fn submit(harness: &mut Harness, user: LinkId, key: WorkKey, body: TaskBody) -> 
 
 /// Returns a master and a user link. Task 1 has key 1, has produced sample file 7, and is
 /// delivered.
-fn delivered() -> (Harness, LinkId) {
+fn master_with_delivered_task() -> (Harness, LinkId) {
     let mut harness = Harness::new();
     let (user, worker) = (harness.add_user(), harness.add_worker("w1", 1));
     submit(&mut harness, user, key(1), TaskBody::default());

@@ -73,7 +73,7 @@ fn success_after(attempt: TaskAttempt, run: &RunResult) -> Arc<RunResult> {
     result
 }
 
-fn done(harness: &Harness) -> Vec<u64> {
+fn succeeded_tasks(harness: &Harness) -> Vec<u64> {
     let outcomes = harness
         .outcomes()
         .into_iter()
@@ -106,7 +106,7 @@ fn a_site_of_one_slot_gets_a_whole_chain_and_each_step_runs_once() {
         harness.end(site, first(task), AttemptEnd::Ran(result.clone()));
         result = success_after(first(task), &result);
     }
-    assert_eq!(done(&harness), [1, 2, 3]);
+    assert_eq!(succeeded_tasks(&harness), [1, 2, 3]);
     assert_eq!(harness.take_assigned(site), []);
     assert_eq!(harness.counts().attempts, 3);
 }
@@ -123,7 +123,7 @@ fn a_chain_is_leased_to_the_stated_depth_and_further_as_it_advances() {
 }
 
 #[test]
-fn a_result_that_has_followed_another_run_is_discarded_and_runs_again() {
+fn result_with_a_wrong_basis_is_discarded_and_rerun() {
     let accepted = ran(Ok(()), &[101]);
     let other_bytes = basis_after(first(1), &ran(Ok(()), &[102]));
     let other_attempt = basis_after((TaskId(1), attempt_no(1, 2)), &accepted);
@@ -136,7 +136,7 @@ fn a_result_that_has_followed_another_run_is_discarded_and_runs_again() {
 
         harness.end(site, first(2), AttemptEnd::Ran(result));
 
-        assert_eq!(done(&harness), [1]);
+        assert_eq!(succeeded_tasks(&harness), [1]);
         let summary = samples::summarize(&harness.take_frames(site));
         let retries = [2, 3].map(|task| (TaskId(task), attempt_no(1, 2)));
         assert_eq!(summary.assigned, retries);
@@ -155,14 +155,14 @@ fn result_is_accepted_only_after_its_predecessors_result() {
     let result = success_after(first(1), &with_file);
     harness.end(site, first(2), AttemptEnd::Ran(result));
 
-    assert_eq!(done(&harness), []);
+    assert_eq!(succeeded_tasks(&harness), []);
     assert_eq!(acked(&harness.take_frames(site)), []);
     harness.finish_fetch(site, 9, FetchResult::Stored);
-    assert_eq!(done(&harness), [1, 2]);
+    assert_eq!(succeeded_tasks(&harness), [1, 2]);
 }
 
 #[test]
-fn a_site_that_returns_late_adds_no_result_to_the_run_of_another_site() {
+fn late_sites_results_are_not_mixed_with_another_sites_chain() {
     let (mut harness, lost) = chain(2);
     harness.take_assigned(lost);
     harness.disconnect(lost);
@@ -178,10 +178,10 @@ fn a_site_that_returns_late_adds_no_result_to_the_run_of_another_site() {
     let successor_result = success_after(first(1), &late);
     harness.end(returned, first(2), AttemptEnd::Ran(successor_result));
 
-    assert_eq!(done(&harness), [1]);
+    assert_eq!(succeeded_tasks(&harness), [1]);
     let successor_result = success_after(retries[0], &accepted);
     harness.end(other, retries[1], AttemptEnd::Ran(successor_result));
-    assert_eq!(done(&harness), [1, 2]);
+    assert_eq!(succeeded_tasks(&harness), [1, 2]);
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn a_restarted_master_adopts_leases_ahead_and_still_checks_their_results() {
         let result = success_after(first(1), &predecessor_result);
         harness.end(site, first(2), AttemptEnd::Ran(result));
 
-        assert_eq!(done(&harness).contains(&2), has_valid_basis);
+        assert_eq!(succeeded_tasks(&harness).contains(&2), has_valid_basis);
     }
 }
 
@@ -226,11 +226,11 @@ fn a_successor_that_was_cancelled_is_not_adopted_when_its_site_lists_it_again() 
 
     assert_eq!(cancelled(&harness.take_frames(site)), [first(2)]);
     harness.succeed(site, last);
-    assert_eq!(done(&harness), [1, 2]);
+    assert_eq!(succeeded_tasks(&harness), [1, 2]);
 }
 
 #[test]
-fn a_failure_fails_the_leases_ahead_of_it() {
+fn failure_fails_successors_that_are_leased_ahead() {
     let (mut harness, site) = chain(3);
     harness.take_assigned(site);
 
@@ -242,7 +242,7 @@ fn a_failure_fails_the_leases_ahead_of_it() {
 }
 
 #[test]
-fn a_cancelled_step_is_taken_from_its_site_with_those_after_it() {
+fn cancelling_a_step_also_cancels_its_successors_at_the_site() {
     let (mut harness, site) = chain(3);
     harness.take_assigned(site);
     let user = harness.add_user();
@@ -253,7 +253,7 @@ fn a_cancelled_step_is_taken_from_its_site_with_those_after_it() {
     cancelled_attempts.sort_unstable();
     assert_eq!(cancelled_attempts, [first(2), first(3)]);
     harness.succeed(site, first(1));
-    assert_eq!(done(&harness), [1]);
+    assert_eq!(succeeded_tasks(&harness), [1]);
     assert_eq!(harness.take_assigned(site), []);
 }
 
@@ -320,7 +320,10 @@ fn a_task_whose_predecessors_are_at_two_sites_waits_until_one_site_has_the_rest(
 #[test]
 fn a_worker_or_a_foreman_of_an_earlier_release_gets_no_lease_ahead() {
     let old_capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
-    for (role, capabilities) in [(Role::Foreman, old_capabilities), (Role::Worker, Capabilities::ALL)] {
+    for (role, capabilities) in [
+        (Role::Foreman, old_capabilities),
+        (Role::Worker, Capabilities::ALL),
+    ] {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
         submit_after(&mut harness, template(0), 1, 1, Succeeded);

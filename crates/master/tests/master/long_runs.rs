@@ -16,20 +16,20 @@ fn f5_the_grace_time_of_a_site_grows_with_the_run_time_at_stake() {
         (minutes, minutes),
         (day, FOREMAN_GRACE_MAX),
     ] {
-        let (mut harness, worker) = cut_off_after(Harness::new(), run_time);
+        let (mut harness, worker) = disconnect_site_after(Harness::new(), run_time);
         assert_moves_after(&mut harness, worker, grace);
     }
 }
 
 #[test]
-fn a_grace_time_that_is_set_holds_for_every_run_time() {
+fn configured_grace_time_ignores_the_run_time() {
     let mut harness = Harness::new();
     let grace = SiteGrace {
         all: Some(Span::secs(500)),
         sites: [("campus".to_owned(), Span::secs(5))].into(),
     };
     harness.master = harness.master.with_site_grace(harness.now, grace);
-    let (mut harness, worker) = cut_off_after(harness, Span::secs(600));
+    let (mut harness, worker) = disconnect_site_after(harness, Span::secs(600));
     assert_moves_after(&mut harness, worker, Span::secs(5));
 }
 
@@ -55,13 +55,16 @@ fn a_short_task_moves_before_a_long_one_of_the_same_site() {
 #[test]
 fn run_with_more_progress_continues() {
     for (original_run_secs, is_kept) in [(80, true), (10, false)] {
-        let (mut harness, worker) = cut_off_after(Harness::new(), Span::secs(1));
+        let (mut harness, worker) = disconnect_site_after(Harness::new(), Span::secs(1));
         harness.advance(FOREMAN_GRACE);
         let replacement = harness.take_assigned(worker)[0];
         harness.advance(Span::secs(20));
 
-        let site =
-            harness.return_with(&peer(Role::Foreman, "f1"), first(1), Span::secs(original_run_secs));
+        let site = harness.return_with(
+            &peer(Role::Foreman, "f1"),
+            first(1),
+            Span::secs(original_run_secs),
+        );
 
         let cancels = [site, worker].map(|link| cancelled(&harness.take_frames(link)));
         assert_eq!(
@@ -95,7 +98,7 @@ fn a_run_that_is_behind_the_checkpoint_is_cancelled() {
 
 /// Runs a task at a site for `run_time`, and then disconnects the site. Also returns the link to an
 /// idle worker.
-fn cut_off_after(mut harness: Harness, run_time: Span) -> (Harness, LinkId) {
+fn disconnect_site_after(mut harness: Harness, run_time: Span) -> (Harness, LinkId) {
     harness.submit_tasks(template(0), 1);
     let site = harness.add_foreman("f1");
     assert_eq!(harness.take_assigned(site), [first(1)]);

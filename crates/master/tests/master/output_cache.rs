@@ -9,8 +9,8 @@ use muster_proto::{LinkId, Span, TaskId};
 use crate::harness::{Harness, digest, file, template};
 
 #[test]
-fn a_task_gets_a_delivered_output_also_after_a_restart() {
-    let (mut harness, _) = with_delivered(u64::MAX, 1);
+fn cached_output_survives_a_restart() {
+    let (mut harness, _) = master_with_delivered_tasks(u64::MAX, 1);
     harness.stored = vec![file(1)];
     let mut harness = harness.restart();
     let worker = harness.add_worker("w1", 1);
@@ -19,7 +19,7 @@ fn a_task_gets_a_delivered_output_also_after_a_restart() {
 
 #[test]
 fn oldest_outputs_are_evicted_above_the_size_limit() {
-    let (mut harness, worker) = with_delivered(2 * DISK_BLOCK_BYTES, 3);
+    let (mut harness, worker) = master_with_delivered_tasks(2 * DISK_BLOCK_BYTES, 3);
     harness.advance(UNNEEDED_GRACE);
     assert_eq!(harness.forgotten, [digest(1)]);
     assert_eq!(
@@ -30,7 +30,7 @@ fn oldest_outputs_are_evicted_above_the_size_limit() {
 
 #[test]
 fn cached_outputs_expire() {
-    let (mut harness, worker) = with_delivered(u64::MAX, 1);
+    let (mut harness, worker) = master_with_delivered_tasks(u64::MAX, 1);
     harness.advance(Span(OUTPUT_CACHE_AGE_MAX.0 - 1));
     assert!(can_read(&mut harness, worker, 1));
     harness.advance(Span(1));
@@ -39,14 +39,14 @@ fn cached_outputs_expire() {
 
 #[test]
 fn an_output_that_the_store_lacks_after_a_restart_is_gone() {
-    let (harness, _) = with_delivered(u64::MAX, 1);
+    let (harness, _) = master_with_delivered_tasks(u64::MAX, 1);
     let mut harness = harness.restart();
     let worker = harness.add_worker("w1", 1);
     assert!(!can_read(&mut harness, worker, 1));
 }
 
 /// Returns a master with delivered tasks, where task `n` has produced sample file `n`.
-fn with_delivered(cache_bytes: u64, tasks: u8) -> (Harness, LinkId) {
+fn master_with_delivered_tasks(cache_bytes: u64, tasks: u8) -> (Harness, LinkId) {
     let mut harness = Harness::new();
     harness.master = harness.master.with_output_cache(cache_bytes);
     let (worker, user) = (harness.add_worker("w1", 1), harness.add_user());

@@ -11,7 +11,7 @@ use muster_testkit::samples::first;
 
 use crate::harness::{Harness, MASTER, template};
 
-fn assigned(harness: &mut Harness, worker: muster_proto::LinkId) -> Vec<u64> {
+fn take_assigned_ids(harness: &mut Harness, worker: muster_proto::LinkId) -> Vec<u64> {
     let attempts = harness.take_assigned(worker);
     attempts.into_iter().map(|(task, _)| task.0).collect()
 }
@@ -27,23 +27,23 @@ fn tasks_of_a_submit_start_at_intervals() {
     };
     harness.submit_tasks(spaced, 3);
     harness.submit_tasks(template(0), 1);
-    assert_eq!(assigned(&mut harness, worker), [1, 4]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [1, 4]);
     assert_eq!(harness.wait_cause(2), Some(WaitCause::Paced));
     // The interval begins when the first task starts, not when it is assigned.
     harness.advance(Span::secs(60));
-    assert_eq!(assigned(&mut harness, worker), []);
+    assert_eq!(take_assigned_ids(&mut harness, worker), []);
     harness.start(worker, &[first(1)]);
     harness.advance(Span::secs(1));
-    assert_eq!(assigned(&mut harness, worker), []);
+    assert_eq!(take_assigned_ids(&mut harness, worker), []);
     harness.advance(Span::secs(1));
-    assert_eq!(assigned(&mut harness, worker), [2]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [2]);
     harness.start(worker, &[first(2)]);
     harness.advance(interval);
-    assert_eq!(assigned(&mut harness, worker), [3]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [3]);
 }
 
 #[test]
-fn equal_submits_have_limits_of_their_own() {
+fn identical_submits_have_separate_limits() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 8);
     let limited = Template {
@@ -54,11 +54,11 @@ fn equal_submits_have_limits_of_their_own() {
         let user = harness.add_user();
         harness.submit_as(user, session, 1, limited.clone(), 2);
     }
-    assert_eq!(assigned(&mut harness, worker), [1, 3]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [1, 3]);
 }
 
 #[test]
-fn only_waiting_tasks_are_cancelled_if_that_is_wanted() {
+fn cancel_waiting_spares_running_tasks() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 2);
     harness.submit_tasks(template(0), 5);
@@ -76,11 +76,11 @@ fn only_waiting_tasks_are_cancelled_if_that_is_wanted() {
 }
 
 #[test]
-fn the_interval_begins_when_a_result_or_a_lost_link_overtakes_the_report_of_a_start() {
+fn interval_begins_at_a_result_or_disconnect_if_no_start_was_reported() {
     for is_disconnected in [false, true] {
         let mut harness = Harness::new();
         let (slow, other) = (harness.add_worker("w1", 1), harness.add_worker("w2", 1));
-        harness.submit_tasks(spaced(), 2);
+        harness.submit_tasks(paced_template(), 2);
         harness.now = harness.now + Span::secs(60);
         if is_disconnected {
             harness.disconnect(slow);
@@ -88,9 +88,9 @@ fn the_interval_begins_when_a_result_or_a_lost_link_overtakes_the_report_of_a_st
             harness.offer(slow, 0);
             harness.succeed(slow, first(1));
         }
-        assert_eq!(assigned(&mut harness, other), []);
+        assert_eq!(take_assigned_ids(&mut harness, other), []);
         harness.advance(Span::secs(2));
-        assert_eq!(assigned(&mut harness, other), [2]);
+        assert_eq!(take_assigned_ids(&mut harness, other), [2]);
     }
 }
 
@@ -98,21 +98,21 @@ fn the_interval_begins_when_a_result_or_a_lost_link_overtakes_the_report_of_a_st
 fn the_interval_holds_for_the_next_template_of_a_submit() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 8);
-    harness.submit_tasks(spaced(), 1);
+    harness.submit_tasks(paced_template(), 1);
     harness.succeed(worker, first(1));
     harness.take_frames(worker);
 
     harness.submit_tasks(
         Template {
             category: "other".to_owned(),
-            ..spaced()
+            ..paced_template()
         },
         1,
     );
 
-    assert_eq!(assigned(&mut harness, worker), []);
+    assert_eq!(take_assigned_ids(&mut harness, worker), []);
     harness.advance(Span::secs(2));
-    assert_eq!(assigned(&mut harness, worker), [2]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [2]);
 }
 
 #[test]
@@ -129,12 +129,14 @@ fn a_speculative_run_at_a_site_counts_for_the_limit() {
         );
         harness.take_frames(site);
 
-        harness.receive(site, speculate());
+        harness.receive(site, speculation_request());
         let worker = harness.add_worker("w1", 1);
 
-        assert_eq!(assigned(&mut harness, worker), []);
+        assert_eq!(take_assigned_ids(&mut harness, worker), []);
         assert_eq!(
-            harness.take_frames(site).contains(&speculate().into()),
+            harness
+                .take_frames(site)
+                .contains(&speculation_request().into()),
             is_permitted
         );
     }
@@ -144,17 +146,17 @@ fn a_speculative_run_at_a_site_counts_for_the_limit() {
 fn the_interval_after_a_speculative_run_at_a_site_begins_with_its_start() {
     let mut harness = Harness::new();
     let site = harness.add_foreman("f1");
-    harness.submit_tasks(spaced(), 2);
+    harness.submit_tasks(paced_template(), 2);
     harness.start(site, &[first(1)]);
     harness.advance(Span::secs(2));
-    harness.receive(site, speculate());
+    harness.receive(site, speculation_request());
     let worker = harness.add_worker("w1", 1);
 
     harness.advance(Span::secs(60));
-    assert_eq!(assigned(&mut harness, worker), []);
+    assert_eq!(take_assigned_ids(&mut harness, worker), []);
     harness.start(site, &[first(1)]);
     harness.advance(Span::secs(2));
-    assert_eq!(assigned(&mut harness, worker), [2]);
+    assert_eq!(take_assigned_ids(&mut harness, worker), [2]);
 }
 
 #[test]
@@ -171,7 +173,7 @@ fn draining_master_becomes_idle_although_a_recall_is_due() {
     assert!(harness.master.is_drained());
 }
 
-fn spaced() -> Template {
+fn paced_template() -> Template {
     Template {
         start_interval: Some(Span::secs(2)),
         submit: Some(SubmitKey([1; 16])),
@@ -179,7 +181,7 @@ fn spaced() -> Template {
     }
 }
 
-fn speculate() -> Speculate {
+fn speculation_request() -> Speculate {
     Speculate {
         master: MASTER,
         attempts: vec![first(1)],

@@ -37,8 +37,8 @@ fn common_inputs_stay_while_their_session_is_connected_or_a_retry_needs_them() {
         sender: 1,
         digest: digest(2),
     });
-    harness.submit(user, 1, with_input(1), 1);
-    harness.submit(user, 2, with_input(2), 1);
+    harness.submit(user, 1, template_with_input(1), 1);
+    harness.submit(user, 2, template_with_input(2), 1);
     let attempts = harness.take_assigned(worker);
     harness.fail(worker, attempts[0]);
     harness.succeed(worker, attempts[1]);
@@ -53,18 +53,18 @@ fn common_inputs_stay_while_their_session_is_connected_or_a_retry_needs_them() {
 }
 
 #[test]
-fn a_session_that_connects_again_goes_on_with_the_template_of_its_open_tasks() {
+fn reconnected_session_reuses_its_template() {
     let mut harness = Harness::new();
-    harness.submit_tasks(with_input(1), 1);
+    harness.submit_tasks(template_with_input(1), 1);
     let mut harness = harness.restart();
-    harness.submit_tasks(with_input(1), 1);
+    harness.submit_tasks(template_with_input(1), 1);
     assert_eq!(harness.master.state().templates.len(), 1);
 }
 
 #[test]
-fn a_file_that_a_user_has_asked_about_waits_a_day_for_the_submit() {
+fn announced_file_is_kept_until_its_grace_period_ends() {
     let mut harness = Harness::new();
-    harness.submit_tasks(with_input(1), 1);
+    harness.submit_tasks(template_with_input(1), 1);
     harness.input(Input::Announced {
         sender: 1,
         digest: digest(1),
@@ -78,7 +78,7 @@ fn a_file_that_a_user_has_asked_about_waits_a_day_for_the_submit() {
     assert_eq!(harness.forgotten, [digest(1)]);
 }
 
-fn with_input(file: u8) -> Template {
+fn template_with_input(file: u8) -> Template {
     Template {
         inputs: vec![input(file)],
         ..template(0)

@@ -14,7 +14,7 @@ use crate::site_outputs::{SITE_OUTPUT, retentions};
 
 /// Returns a master whose foreman has lost the output of task 1, the link to a second foreman, and
 /// the recomputation that is leased to that foreman.
-fn lost() -> (Harness, LinkId, (TaskId, AttemptNo)) {
+fn master_with_lost_output() -> (Harness, LinkId, (TaskId, AttemptNo)) {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.offer(holder, 0);
     harness.submit_needing();
@@ -29,7 +29,7 @@ fn lost() -> (Harness, LinkId, (TaskId, AttemptNo)) {
 
 #[test]
 fn a_lost_site_output_is_recomputed_before_the_task_that_needs_it_runs() {
-    let (mut harness, other_site, recomputation) = lost();
+    let (mut harness, other_site, recomputation) = master_with_lost_output();
     let explanation = harness.explain(2).concat();
     assert!(
         explanation.contains("input in was lost and is computed again"),
@@ -56,7 +56,7 @@ fn a_lost_site_output_is_recomputed_before_the_task_that_needs_it_runs() {
 
 #[test]
 fn a_recomputation_survives_a_restart() {
-    let (harness, _, _) = lost();
+    let (harness, _, _) = master_with_lost_output();
     let mut harness = harness.restart();
     let other_site = harness.add_foreman("f1");
     harness.advance(Span::secs(61));
@@ -110,7 +110,7 @@ fn recomputations_of_equal_tasks_share_a_template() {
 
 #[test]
 fn an_output_that_comes_out_different_is_not_recomputed_again() {
-    let (mut harness, other_site, recomputation) = lost();
+    let (mut harness, other_site, recomputation) = master_with_lost_output();
     harness.finish(other_site, recomputation, &[SITE_OUTPUT + 1]);
     let reader = harness.take_assigned(other_site)[0];
     harness.request_missing();
@@ -138,7 +138,7 @@ fn a_task_waits_for_a_disconnected_site_if_recomputing_fails() {
 }
 
 #[test]
-fn m14_a_task_that_names_lost_contents_fails_if_recomputing_gives_others() {
+fn m14_reader_of_a_fixed_digest_fails_if_the_recomputed_output_differs() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
     harness.submit_needing();
@@ -185,7 +185,11 @@ fn the_wait_for_a_site_counts_from_its_disconnect() {
 
     harness.fail_without_input(other_site, reader);
 
-    assert_eq!(harness.take_assigned(other_site)[0].0, TaskId(3), "the repeat");
+    assert_eq!(
+        harness.take_assigned(other_site)[0].0,
+        TaskId(3),
+        "the repeat"
+    );
 }
 
 #[test]
@@ -201,11 +205,15 @@ fn a_site_that_disconnects_during_a_fetch_is_awaited() {
     );
     harness.disconnect(holder);
     harness.advance(FOREMAN_GRACE);
-    assert_eq!(harness.take_assigned(other_site)[0].0, TaskId(3), "the repeat");
+    assert_eq!(
+        harness.take_assigned(other_site)[0].0,
+        TaskId(3),
+        "the repeat"
+    );
 }
 
 #[test]
-fn a_task_that_waits_for_a_site_takes_an_equal_output_of_another() {
+fn waiting_reader_uses_an_identical_output_from_another_site() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
     harness.submit_needing();
@@ -252,7 +260,7 @@ fn an_output_that_the_master_has_lost_is_recomputed() {
 
 #[test]
 fn a_watcher_of_all_tasks_learns_of_the_end_after_a_recomputation() {
-    let (mut harness, other_site, recomputation) = lost();
+    let (mut harness, other_site, recomputation) = master_with_lost_output();
     let user = harness.add_user();
     harness.watch(user, &[(1, u64::MAX)]);
     harness.take_frames(user);

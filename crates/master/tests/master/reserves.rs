@@ -18,10 +18,10 @@ use muster_testkit::samples::{self, attempt, first, input};
 use crate::harness::{Harness, TaskAttempt, peer, ran, template};
 
 #[test]
-fn reserves_are_dealt_in_turn_and_a_site_takes_its_own_tasks_up_to_one_round_early() {
+fn reserves_are_filled_round_robin_and_a_site_prefers_its_reserved_tasks() {
     let (mut harness, mut north, south) = two_sites();
     assert_eq!(
-        (north.tasks(), south.tasks()),
+        (north.reserved_tasks(), south.reserved_tasks()),
         (vec![3, 5, 7, 9], vec![4, 6, 8, 10])
     );
     assert_eq!(harness.counts().attempts, 2);
@@ -83,7 +83,7 @@ fn results_and_losses_of_a_reserve_are_counted_and_only_an_immediate_failure_run
 }
 
 #[test]
-fn a_backup_from_before_the_deal_accepts_each_result_of_a_reserve_once() {
+fn master_restored_from_an_older_backup_accepts_a_reserve_result_once() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 4);
     let backup = harness.journal.clone();
@@ -99,7 +99,7 @@ fn a_backup_from_before_the_deal_accepts_each_result_of_a_reserve_once() {
     site.update(&mut restored);
 
     assert_eq!(restored.outcomes().len(), 1);
-    assert_eq!(site.tasks(), [3, 4]);
+    assert_eq!(site.reserved_tasks(), [3, 4]);
     assert!(site.reserve.values().all(|number| number.epoch > Epoch(1)));
 }
 
@@ -137,7 +137,7 @@ fn unsuitable_tasks_are_never_in_a_reserve() {
     }
     harness.submit_tasks(template(0), 1);
 
-    assert_eq!(Site::new(&mut harness, "north").tasks(), [2, 9]);
+    assert_eq!(Site::new(&mut harness, "north").reserved_tasks(), [2, 9]);
 }
 
 #[test]
@@ -145,14 +145,17 @@ fn a_higher_priority_replaces_a_full_reserve() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 100);
     let mut site = Site::new(&mut harness, "north");
-    assert_eq!(site.tasks(), Vec::from_iter(2..34));
+    assert_eq!(site.reserved_tasks(), Vec::from_iter(2..34));
 
     let mut urgent = template(0);
     urgent.policy.priority = 1;
     harness.submit_tasks(urgent, 100);
     site.update(&mut harness);
 
-    assert!(site.tasks().ends_with(&Vec::from_iter(101..133)) && site.tasks().len() <= 48);
+    assert!(
+        site.reserved_tasks().ends_with(&Vec::from_iter(101..133))
+            && site.reserved_tasks().len() <= 48
+    );
 }
 
 #[test]
@@ -163,13 +166,13 @@ fn cancelling_and_stopping_withdraw_the_reserve_and_the_status_names_a_lost_site
 
     harness.cancel(user, &[(3, 6)]);
     north.update(&mut harness);
-    assert_eq!(north.tasks(), [7, 9]);
+    assert_eq!(north.reserved_tasks(), [7, 9]);
     assert_eq!(
-        states(&mut harness),
+        reserve_states(&mut harness),
         [ReserveState::Held, ReserveState::Disconnected]
     );
     south.connect(&mut harness, "south");
-    assert_eq!(south.tasks(), [8, 10]);
+    assert_eq!(south.reserved_tasks(), [8, 10]);
 
     harness.receive(user, WithdrawReserves {});
     north.update(&mut harness);
@@ -187,14 +190,14 @@ fn a_restarted_master_remembers_reserves_whose_withdrawal_was_not_confirmed() {
         }
 
         assert_eq!(
-            states(&mut harness.restart()),
+            reserve_states(&mut harness.restart()),
             vec![ReserveState::Disconnected; remembered]
         );
     }
 }
 
 #[test]
-fn a_master_may_give_no_reserves() {
+fn reserves_can_be_disabled() {
     for (policy, state) in [
         (ReservePolicy::SwitchedOff, ReserveState::SwitchedOff),
         (ReservePolicy::NotDurable, ReserveState::NotDurable),
@@ -204,12 +207,12 @@ fn a_master_may_give_no_reserves() {
         harness.submit_tasks(template(0), 5);
 
         assert!(Site::new(&mut harness, "north").reserve.is_empty());
-        assert_eq!(states(&mut harness), [state]);
+        assert_eq!(reserve_states(&mut harness), [state]);
     }
 }
 
 #[test]
-fn a_masters_own_sleep_does_not_use_up_the_grace_of_a_site() {
+fn suspending_the_master_does_not_use_up_a_sites_grace_period() {
     let (mut harness, _, south) = two_sites();
     harness.disconnect(south.link);
 
@@ -296,7 +299,7 @@ impl Site {
         self.leases[0].0.0
     }
 
-    fn tasks(&self) -> Vec<u64> {
+    fn reserved_tasks(&self) -> Vec<u64> {
         self.reserve.keys().map(|task| task.0).collect()
     }
 }
@@ -325,7 +328,7 @@ fn two_sites() -> (Harness, Site, Site) {
     (harness, north, south)
 }
 
-fn states(harness: &mut Harness) -> Vec<ReserveState> {
+fn reserve_states(harness: &mut Harness) -> Vec<ReserveState> {
     harness
         .status()
         .reserves

@@ -11,7 +11,7 @@ use muster_proto::{Role, TaskId};
 use crate::harness::{Harness, acked, attempt_no, cancelled, peer, template};
 
 /// Submits two tasks, leases the first to foreman f1, and restarts the master.
-fn interrupted() -> (Harness, (TaskId, muster_proto::AttemptNo)) {
+fn restarted_with_one_lease() -> (Harness, (TaskId, muster_proto::AttemptNo)) {
     let mut harness = Harness::new();
     harness.submit_tasks(template(1), 2);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
@@ -24,7 +24,7 @@ fn interrupted() -> (Harness, (TaskId, muster_proto::AttemptNo)) {
 
 #[test]
 fn a_restart_has_the_same_queue_under_the_next_epoch() {
-    let (mut harness, _) = interrupted();
+    let (mut harness, _) = restarted_with_one_lease();
     let opened = harness.journal.iter().filter_map(|event| match event {
         MasterEvent::Opened(opened) => Some((opened.master, opened.epoch.0)),
         _ => None,
@@ -42,7 +42,7 @@ fn a_restart_has_the_same_queue_under_the_next_epoch() {
 
 #[test]
 fn an_attempt_that_a_child_still_runs_is_adopted() {
-    let (mut harness, attempt) = interrupted();
+    let (mut harness, attempt) = restarted_with_one_lease();
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.offer(foreman, 2);
     harness.list_held(foreman, &[attempt]);
@@ -60,7 +60,7 @@ fn an_attempt_that_a_child_still_runs_is_adopted() {
 
 #[test]
 fn old_tasks_wait_for_the_inventories_of_lessees_and_new_ones_do_not() {
-    let (mut harness, attempt) = interrupted();
+    let (mut harness, attempt) = restarted_with_one_lease();
     let worker = harness.add_worker("w1", 8);
     assert_eq!(harness.take_assigned(worker), []);
     assert_eq!(
@@ -85,8 +85,8 @@ fn old_tasks_wait_for_the_inventories_of_lessees_and_new_ones_do_not() {
 }
 
 #[test]
-fn a_lessee_that_never_comes_is_awaited_once() {
-    let (mut harness, _) = interrupted();
+fn absent_lessee_is_not_awaited_after_a_second_restart() {
+    let (mut harness, _) = restarted_with_one_lease();
     let worker = harness.add_worker("w1", 8);
     harness.advance(FOREMAN_GRACE);
     assert_eq!(harness.take_assigned(worker).len(), 2);
@@ -108,7 +108,7 @@ fn a_lessee_that_never_comes_is_awaited_once() {
 
 #[test]
 fn an_expired_child_that_came_back_with_work_is_awaited_again() {
-    let (mut harness, attempt) = interrupted();
+    let (mut harness, attempt) = restarted_with_one_lease();
     harness.advance(FOREMAN_GRACE);
     assert!(
         harness
@@ -124,7 +124,7 @@ fn an_expired_child_that_came_back_with_work_is_awaited_again() {
 
 #[test]
 fn result_held_during_a_restart_is_accepted() {
-    let (mut harness, attempt) = interrupted();
+    let (mut harness, attempt) = restarted_with_one_lease();
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.offer(foreman, 1);
     harness.succeed(foreman, attempt);
@@ -138,7 +138,7 @@ fn result_held_during_a_restart_is_accepted() {
 
 #[test]
 fn a_failure_of_an_earlier_epoch_is_tried_again_as_the_policy_says() {
-    let (mut harness, attempt) = interrupted();
+    let (mut harness, attempt) = restarted_with_one_lease();
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.offer(foreman, 2);
     harness.fail(foreman, attempt);
@@ -153,7 +153,7 @@ fn a_failure_of_an_earlier_epoch_is_tried_again_as_the_policy_says() {
 
 #[test]
 fn the_loss_of_an_old_attempt_does_not_end_a_newer_one() {
-    let (mut harness, old) = interrupted();
+    let (mut harness, old) = restarted_with_one_lease();
     let worker = harness.add_worker("w1", 2);
     harness.advance(FOREMAN_GRACE);
     let newer = harness.take_assigned(worker)[0];
@@ -180,7 +180,7 @@ fn the_loss_of_an_old_attempt_does_not_end_a_newer_one() {
 
 #[test]
 fn an_attempt_that_was_leased_again_elsewhere_is_cancelled() {
-    let (mut harness, attempt) = interrupted();
+    let (mut harness, attempt) = restarted_with_one_lease();
     let worker = harness.add_worker("w1", 2);
     harness.advance(FOREMAN_GRACE);
     assert_eq!(harness.take_assigned(worker).len(), 2);
@@ -221,7 +221,7 @@ fn an_outcome_survives_restarts_and_is_made_once() {
 }
 
 #[test]
-fn the_outcome_of_a_batch_job_waits_for_no_user_after_a_crash() {
+fn batch_job_outcome_counts_as_delivered_after_a_crash() {
     let mut harness = Harness::new();
     let mut job = template(0);
     job.batch_job = Some("{}".to_owned());
@@ -241,7 +241,7 @@ fn the_outcome_of_a_batch_job_waits_for_no_user_after_a_crash() {
 }
 
 #[test]
-fn m11_the_numbers_of_a_submit_that_a_crash_has_lost_belong_to_nobody() {
+fn m11_task_numbers_lost_in_a_crash_do_not_keep_their_submitter() {
     let mut harness = Harness::new();
     let carol = harness.connect(&crate::harness::peer(
         muster_proto::Role::Submitter,
@@ -282,7 +282,7 @@ fn an_adopted_attempt_that_lacks_an_input_is_repeated() {
 }
 
 #[test]
-fn a_failure_that_is_reported_again_after_a_later_one_is_not_charged_again() {
+fn repeated_report_of_an_old_failure_uses_no_retry() {
     let mut harness = Harness::new();
     harness.submit_tasks(crate::harness::template(2), 1);
     let worker = harness.add_worker("w1", 1);
@@ -300,7 +300,7 @@ fn a_failure_that_is_reported_again_after_a_later_one_is_not_charged_again() {
 
 #[test]
 fn m7_a_child_that_was_lost_before_its_inventory_is_awaited_after_the_next_restart() {
-    let (mut harness, _) = interrupted();
+    let (mut harness, _) = restarted_with_one_lease();
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.advance(muster_proto::Span::secs(1));
     harness.disconnect(foreman);

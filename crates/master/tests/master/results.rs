@@ -73,7 +73,10 @@ fn late_success_is_accepted_and_cancels_the_newer_attempt() {
     harness.advance(WORKER_GRACE);
     let second = harness.add_worker("w2", 1);
     let new_attempt = harness.take_assigned(second)[0];
-    assert_eq!((old_attempt.1, new_attempt.1), (attempt_no(1, 1), attempt_no(1, 2)));
+    assert_eq!(
+        (old_attempt.1, new_attempt.1),
+        (attempt_no(1, 1), attempt_no(1, 2))
+    );
 
     let first = harness.connect(&peer(Role::Worker, "w1"));
     harness.succeed(first, old_attempt);
@@ -267,7 +270,7 @@ fn a_child_cannot_mark_the_lease_of_another_as_started() {
 
 #[test]
 fn a_straggler_gets_more_time_with_each_abort() {
-    let (mut harness, worker, other, attempts) = eleven_with_fast_abort();
+    let (mut harness, worker, other, attempts) = running_tasks_with_fast_abort();
     let (slow, quick) = attempts.split_at(1);
     for attempt in quick {
         harness.succeed(worker, *attempt);
@@ -291,7 +294,7 @@ fn a_straggler_gets_more_time_with_each_abort() {
 
 #[test]
 fn an_aborted_straggler_is_not_adopted_from_an_inventory_sent_before_its_cancellation() {
-    let (mut harness, worker, other, attempts) = eleven_with_fast_abort();
+    let (mut harness, worker, other, attempts) = running_tasks_with_fast_abort();
     let (slow, quick) = attempts.split_first().expect("all are leased");
     harness.start(worker, &[*slow]);
     for attempt in quick {
@@ -315,7 +318,7 @@ fn an_aborted_straggler_is_not_adopted_from_an_inventory_sent_before_its_cancell
 
 /// Returns a worker that runs eleven tasks, and a second, idle worker. A task is aborted when it
 /// takes 1.5 times as long as others of its category.
-fn eleven_with_fast_abort() -> (Harness, LinkId, LinkId, Vec<(TaskId, AttemptNo)>) {
+fn running_tasks_with_fast_abort() -> (Harness, LinkId, LinkId, Vec<(TaskId, AttemptNo)>) {
     let mut harness = Harness::new();
     let mut fast_abort_template = template(0);
     fast_abort_template.policy.fast_abort_percent = Some(150);
@@ -361,7 +364,11 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
         limit: 100,
     };
     let first = harness.take_assigned(worker)[0];
-    harness.end(worker, first, AttemptEnd::Ran(ran(Err(out_of_memory()), &[])));
+    harness.end(
+        worker,
+        first,
+        AttemptEnd::Ran(ran(Err(out_of_memory()), &[])),
+    );
     let frames = harness.take_frames(worker);
     let assigned = frames.iter().find_map(|frame| match frame {
         Frame::Assign(assign) => assign.templates.first().cloned(),
@@ -373,7 +380,11 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
         "as much as a worker has"
     );
     let second = (first.0, attempt_no(1, 2));
-    harness.end(worker, second, AttemptEnd::Ran(ran(Err(out_of_memory()), &[])));
+    harness.end(
+        worker,
+        second,
+        AttemptEnd::Ran(ran(Err(out_of_memory()), &[])),
+    );
     let outcomes = harness.outcomes();
     assert_eq!((outcomes.len(), outcomes[0].attempts), (1, 2));
 }

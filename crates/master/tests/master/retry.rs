@@ -22,7 +22,7 @@ fn retry(harness: &mut Harness, user: LinkId, tasks: &[(u64, Option<u64>)]) -> V
     tasks.iter().map(|(task, new)| (task.0, new.0)).collect()
 }
 
-fn with_input(n: u8) -> Template {
+fn template_with_input(n: u8) -> Template {
     let mut template = template(0);
     template.inputs.push(InputFile {
         name: RelPath::new("data").expect("a name"),
@@ -33,10 +33,10 @@ fn with_input(n: u8) -> Template {
 }
 
 /// Submits two tasks with an input. The first fails, the second succeeds, and both outcomes are delivered.
-fn half_failed() -> (Harness, LinkId, LinkId) {
+fn master_with_one_failure() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     let user = harness.add_user();
-    harness.submit(user, 1, with_input(7), 2);
+    harness.submit(user, 1, template_with_input(7), 2);
     let worker = harness.add_worker("w1", 2);
     let attempts = harness.take_assigned(worker);
     harness.fail(worker, attempts[0]);
@@ -49,7 +49,7 @@ fn half_failed() -> (Harness, LinkId, LinkId) {
 
 #[test]
 fn a_failed_task_runs_again_under_a_new_number_with_its_input() {
-    let (mut harness, user, worker) = half_failed();
+    let (mut harness, user, worker) = master_with_one_failure();
     assert_eq!(harness.status().failed, 1);
     assert_eq!(retry(&mut harness, user, &[(1, None), (2, None)]), [(1, 3)]);
     assert_eq!(harness.status().failed, 0);
@@ -76,7 +76,7 @@ fn a_failed_task_runs_again_under_a_new_number_with_its_input() {
 
 #[test]
 fn a_restarted_master_keeps_failed_tasks_and_what_was_retried() {
-    let (mut harness, ..) = half_failed();
+    let (mut harness, ..) = master_with_one_failure();
     harness.stored = vec![file(7)];
     let mut harness = harness.restart();
     let user = harness.add_user();
@@ -89,7 +89,7 @@ fn a_restarted_master_keeps_failed_tasks_and_what_was_retried() {
 
 #[test]
 fn a_failed_task_whose_files_are_gone_is_dropped_at_the_start() {
-    let (harness, ..) = half_failed();
+    let (harness, ..) = master_with_one_failure();
     let mut harness = harness.restart();
     assert_eq!(harness.status().failed, 0);
     let user = harness.add_user();
@@ -98,7 +98,7 @@ fn a_failed_task_whose_files_are_gone_is_dropped_at_the_start() {
 
 #[test]
 fn a_task_that_its_user_has_submitted_again_is_not_kept() {
-    let (mut harness, user, _) = half_failed();
+    let (mut harness, user, _) = master_with_one_failure();
     harness.submit(user, 2, template(0), 1);
     assert_eq!(retry(&mut harness, user, &[(1, Some(3))]), [(1, 3)]);
     assert_eq!(harness.status().failed, 0);
@@ -113,7 +113,7 @@ fn a_task_that_its_user_has_submitted_again_is_not_kept() {
 
 #[test]
 fn inputs_of_failed_tasks_stay_for_a_week() {
-    let (mut harness, user, _) = half_failed();
+    let (mut harness, user, _) = master_with_one_failure();
     // After this grace period, an input without references would be deleted.
     harness.advance(UNNEEDED_GRACE);
     harness.tick();
@@ -125,8 +125,8 @@ fn inputs_of_failed_tasks_stay_for_a_week() {
 }
 
 #[test]
-fn failed_tasks_make_room_when_the_disk_is_full() {
-    let (mut harness, user, worker) = half_failed();
+fn failed_tasks_are_dropped_when_the_disk_is_full() {
+    let (mut harness, user, worker) = master_with_one_failure();
     harness.submit(user, 2, template(0), 1);
     let attempt = harness.take_assigned(worker)[0];
     harness.finish(worker, attempt, &[9]);

@@ -153,7 +153,12 @@ fn a_site_output_is_not_fetched_and_is_retained_before_the_result_may_be_dropped
         retentions(&harness.take_frames(holder)),
         [(Retention::Kept, true)]
     );
-    let [.., MasterEvent::Kept(keeper, files), MasterEvent::Accounted(_)] = &harness.journal[..] else {
+    let [
+        ..,
+        MasterEvent::Kept(keeper, files),
+        MasterEvent::Accounted(_),
+    ] = &harness.journal[..]
+    else {
         panic!("{:?}", harness.journal);
     };
     assert_eq!(
@@ -218,7 +223,7 @@ fn outputs_of_workers_are_kept_by_the_master() {
 }
 
 #[test]
-fn a_task_is_placed_where_its_input_stays_also_after_a_restart() {
+fn task_runs_at_its_inputs_site_even_after_a_restart() {
     let (mut harness, holder, other) = Harness::with_output();
     harness.submit_needing();
     assert_eq!(

@@ -8,7 +8,7 @@ use muster_proto::{LinkId, Role, Span};
 use crate::harness::{Harness, TaskAttempt, cancelled, peer, template};
 
 /// Returns a slow worker, a second worker that runs a speculative copy, and their shared attempt.
-fn run_twice() -> (Harness, LinkId, LinkId, TaskAttempt) {
+fn master_with_speculative_run() -> (Harness, LinkId, LinkId, TaskAttempt) {
     let mut harness = Harness::new();
     let mut speculative_template = template(0);
     speculative_template.policy.fast_abort_percent = Some(200);
@@ -29,9 +29,9 @@ fn run_twice() -> (Harness, LinkId, LinkId, TaskAttempt) {
 }
 
 #[test]
-fn the_first_of_two_results_counts_and_the_other_run_ends() {
+fn first_result_wins_and_the_other_run_is_cancelled() {
     for speculative_wins in [false, true] {
-        let (mut harness, slow, quick, straggler) = run_twice();
+        let (mut harness, slow, quick, straggler) = master_with_speculative_run();
         let (winner, loser) = if speculative_wins {
             (quick, slow)
         } else {
@@ -53,7 +53,10 @@ fn s1_a_straggler_at_a_full_site_runs_a_second_time_at_another() {
     for speculation in [true, false] {
         let mut harness = Harness::new();
         let mut speculative_template = template(0);
-        (speculative_template.policy.fast_abort_percent, speculative_template.speculation) = (Some(200), speculation);
+        (
+            speculative_template.policy.fast_abort_percent,
+            speculative_template.speculation,
+        ) = (Some(200), speculation);
         harness.submit_tasks(speculative_template, 11);
         let slow = add_site(&mut harness, "slow", 11);
         let attempts = harness.take_assigned(slow);
@@ -84,8 +87,8 @@ fn add_site(harness: &mut Harness, name: &str, cores: u32) -> LinkId {
 }
 
 #[test]
-fn a_task_is_tried_again_after_both_runs_are_lost_only() {
-    let (mut harness, slow, quick, straggler) = run_twice();
+fn task_is_retried_only_after_both_runs_are_lost() {
+    let (mut harness, slow, quick, straggler) = master_with_speculative_run();
     harness.disconnect(slow);
     harness.advance(WORKER_GRACE);
     assert_eq!(harness.counts().attempts, 12);
@@ -98,8 +101,8 @@ fn a_task_is_tried_again_after_both_runs_are_lost_only() {
 }
 
 #[test]
-fn no_run_is_adopted_of_an_attempt_whose_late_failure_was_acknowledged() {
-    let (mut harness, slow, quick, straggler) = run_twice();
+fn attempt_is_not_adopted_after_its_late_failure_was_acknowledged() {
+    let (mut harness, slow, quick, straggler) = master_with_speculative_run();
     harness.disconnect(slow);
     harness.disconnect(quick);
     harness.advance(WORKER_GRACE);
@@ -112,8 +115,8 @@ fn no_run_is_adopted_of_an_attempt_whose_late_failure_was_acknowledged() {
 }
 
 #[test]
-fn a_worker_that_was_away_brings_the_result_of_its_speculative_run() {
-    let (mut harness, slow, quick, straggler) = run_twice();
+fn speculative_result_is_accepted_after_a_reconnect() {
+    let (mut harness, slow, quick, straggler) = master_with_speculative_run();
     harness.disconnect(quick);
     let quick = harness.connect(&peer(Role::Worker, "quick"));
     harness.succeed(quick, straggler);
@@ -122,8 +125,8 @@ fn a_worker_that_was_away_brings_the_result_of_its_speculative_run() {
 }
 
 #[test]
-fn a_first_run_that_returns_ahead_of_its_speculative_run_goes_on() {
-    let (mut harness, slow, quick, straggler) = run_twice();
+fn reconnected_original_run_continues_if_it_has_run_longer() {
+    let (mut harness, slow, quick, straggler) = master_with_speculative_run();
     harness.disconnect(slow);
     harness.advance(WORKER_GRACE);
 

@@ -51,7 +51,7 @@ fn a_stopped_task_is_cancelled_with_what_it_saved() {
 }
 
 #[test]
-fn a_stopped_task_whose_end_is_not_reported_is_cancelled_in_time() {
+fn stopped_task_is_cancelled_if_it_does_not_report_in_time() {
     let mut harness = Harness::new();
     let (user, worker, attempts) = stop_running(&mut harness);
     harness.lose(worker, attempts[0], Loss::Evicted);

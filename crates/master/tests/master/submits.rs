@@ -21,11 +21,11 @@ fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
         user,
         Submit {
             begins,
-            ..part(1, 2)
+            ..submit_frame(1, 2)
         },
     );
-    send(&mut harness, user, part(1, 1));
-    send(&mut harness, user, part(2, 1));
+    send(&mut harness, user, submit_frame(1, 1));
+    send(&mut harness, user, submit_frame(2, 1));
     send(
         &mut harness,
         user,
@@ -37,7 +37,7 @@ fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
                     digest: row,
                 })
                 .into(),
-            ..part(1, 2)
+            ..submit_frame(1, 2)
         },
     );
     let worker = harness.add_worker("w1", 2);
@@ -65,13 +65,13 @@ fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
 }
 
 #[test]
-fn a_key_names_a_submit_of_one_person_until_it_begins_anew() {
+fn submit_keys_are_per_user_and_can_be_restarted() {
     let mut harness = Harness::new();
     let (owner, carol) = (
         harness.add_user(),
         harness.connect(&peer(Role::Submitter, "carol")),
     );
-    send(&mut harness, owner, part(1, 2));
+    send(&mut harness, owner, submit_frame(1, 2));
     assert_eq!(query(&mut harness, carol, Some(1), 1), None);
     assert_eq!(query(&mut harness, carol, None, 1), None);
     let begins = Some(Vec::new());
@@ -80,7 +80,7 @@ fn a_key_names_a_submit_of_one_person_until_it_begins_anew() {
         carol,
         Submit {
             begins: begins.clone(),
-            ..part(1, 1)
+            ..submit_frame(1, 1)
         },
     );
     assert_eq!(
@@ -92,7 +92,7 @@ fn a_key_names_a_submit_of_one_person_until_it_begins_anew() {
         owner,
         Submit {
             begins,
-            ..part(1, 0)
+            ..submit_frame(1, 0)
         },
     );
     assert_eq!(
@@ -106,7 +106,7 @@ fn the_tasks_of_a_submit_share_its_limit_across_sessions() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     for number in [1, 1, 2] {
-        let mut submit = part(number, 2);
+        let mut submit = submit_frame(number, 2);
         Arc::make_mut(&mut submit.template).running_max = Some(1);
         send(&mut harness, user, submit);
     }
@@ -122,7 +122,7 @@ fn the_tasks_of_a_submit_share_its_limit_across_sessions() {
 fn old_submits_are_forgotten_unless_the_master_has_their_tasks() {
     let mut harness = Harness::new();
     let user = harness.add_user();
-    send(&mut harness, user, part(0, 1));
+    send(&mut harness, user, submit_frame(0, 1));
     let count = (SUBMITS_BYTES_MAX / SUBMIT_NOTE_BYTES_MAX) as u64 + 1;
     for number in 1..=count {
         let begins = Some(vec![0; SUBMIT_NOTE_BYTES_MAX]);
@@ -131,7 +131,7 @@ fn old_submits_are_forgotten_unless_the_master_has_their_tasks() {
             user,
             Submit {
                 begins,
-                ..part(number, 1)
+                ..submit_frame(number, 1)
             },
         );
         harness.cancel(user, &[(number + 1, number + 1)]);
@@ -153,7 +153,7 @@ fn an_outcome_has_the_output_directory_of_its_task() {
             signature,
         }))
     };
-    let mut submit = part(1, 2);
+    let mut submit = submit_frame(1, 2);
     Arc::make_mut(&mut submit.template).output_dir = dir("common");
     submit.tasks[1].output_dir = dir("own");
     send(&mut harness, user, submit);
@@ -171,7 +171,7 @@ fn key(number: u64) -> SubmitKey {
 }
 
 /// Returns a frame that adds `tasks` tasks to the submit with the key `number`.
-fn part(number: u64, tasks: usize) -> Submit {
+fn submit_frame(number: u64, tasks: usize) -> Submit {
     let template = Arc::new(Template {
         submit: Some(key(number)),
         ..template(0)

@@ -14,7 +14,7 @@ fn kill(harness: &mut Harness, worker: LinkId) {
 }
 
 #[test]
-fn a_task_that_ends_worker_after_worker_is_given_up_and_its_neighbours_are_not() {
+fn only_the_task_that_kills_its_workers_fails() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 4);
     for name in ["w1", "w2", "w3"] {

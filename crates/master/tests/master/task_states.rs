@@ -78,7 +78,7 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
 }
 
 #[test]
-fn a_watch_of_all_tasks_gets_those_of_its_person_and_later_ones_too() {
+fn open_ended_watch_covers_the_users_current_and_future_tasks() {
     let mut harness = Harness::new();
     let (owner, carol) = (
         harness.add_user(),

@@ -14,7 +14,7 @@ use muster_proto::{LinkId, Peer, RelPath, Role, TaskId};
 use crate::harness::{Harness, cancelled, failure, peer, template};
 
 /// Takes the outcomes sent to a user, and the count of unfinished tasks in the last frame.
-fn news(harness: &mut Harness, user: LinkId) -> (Vec<Outcome>, Option<u64>) {
+fn take_outcomes(harness: &mut Harness, user: LinkId) -> (Vec<Outcome>, Option<u64>) {
     let mut sent = Vec::new();
     let mut open = None;
     for frame in harness.take_frames(user) {
@@ -74,7 +74,10 @@ fn tasks_are_assigned_only_after_their_submit_is_durable() {
         .position(|event| matches!(event, muster_master::MasterEvent::Submitted(_)));
     let submitted = submitted.expect("it is recorded") as u64 + 1;
     for (frame, gate_lsn) in harness.take_gated_frames(worker) {
-        assert!(gate_lsn.0 >= submitted, "{frame:?} waits only for {gate_lsn}");
+        assert!(
+            gate_lsn.0 >= submitted,
+            "{frame:?} waits only for {gate_lsn}"
+        );
     }
 }
 
@@ -100,12 +103,12 @@ fn a_watcher_gets_each_outcome_once_and_learns_how_many_are_open() {
     harness.submit_tasks(template(0), 3);
     let user = harness.add_user();
     harness.watch(user, &[(1, 3)]);
-    assert_eq!(news(&mut harness, user), (Vec::new(), None));
+    assert_eq!(take_outcomes(&mut harness, user), (Vec::new(), None));
     let worker = harness.add_worker("w1", 3);
     let attempts = harness.take_assigned(worker);
     for (attempt, remaining) in attempts.into_iter().zip([2, 1, 0]) {
         harness.succeed(worker, attempt);
-        let (outcomes, open) = news(&mut harness, user);
+        let (outcomes, open) = take_outcomes(&mut harness, user);
         assert_eq!(
             (outcomes[0].task, outcomes.len(), open),
             (attempt.0, 1, Some(remaining))
@@ -115,7 +118,7 @@ fn a_watcher_gets_each_outcome_once_and_learns_how_many_are_open() {
     assert_eq!(harness.counts().delivered, 3);
     harness.watch(user, &[(1, 3)]);
     assert_eq!(
-        news(&mut harness, user),
+        take_outcomes(&mut harness, user),
         (Vec::new(), Some(0)),
         "a watch of what is all delivered ends at once"
     );
@@ -147,13 +150,13 @@ fn undelivered_outcomes_are_sent_again_after_a_restart() {
     }
     let user = harness.add_user();
     harness.watch(user, &[(1, 2)]);
-    assert_eq!(news(&mut harness, user).0.len(), 2);
+    assert_eq!(take_outcomes(&mut harness, user).0.len(), 2);
     harness.deliver(user, &[1]);
     for _ in 0..2 {
         harness = harness.restart();
         let user = harness.add_user();
         harness.watch(user, &[(1, 2)]);
-        let (outcomes, open) = news(&mut harness, user);
+        let (outcomes, open) = take_outcomes(&mut harness, user);
         assert_eq!(
             (outcomes.len(), outcomes[0].task, open),
             (1, TaskId(2), Some(0))
@@ -175,7 +178,7 @@ fn a_watcher_that_acknowledges_nothing_gets_one_window_and_then_the_rest() {
     harness.cancel(user, &[(1, tasks as u64)]);
     harness.take_frames(user);
     harness.watch(user, &[(1, tasks as u64)]);
-    let (outcomes, open) = news(&mut harness, user);
+    let (outcomes, open) = take_outcomes(&mut harness, user);
     assert_eq!(
         (outcomes.len(), open),
         (OUTCOMES_OUT_MAX, Some(1_000)),
@@ -187,12 +190,16 @@ fn a_watcher_that_acknowledges_nothing_gets_one_window_and_then_the_rest() {
             .all(|outcome| outcome.kind == OutcomeKind::Cancelled)
     );
     harness.tick();
-    assert_eq!(news(&mut harness, user).0.len(), 0, "the window is full");
+    assert_eq!(
+        take_outcomes(&mut harness, user).0.len(),
+        0,
+        "the window is full"
+    );
     let received: Vec<u64> = outcomes.iter().map(|outcome| outcome.task.0).collect();
     for part in received.chunks(4_096) {
         harness.deliver(user, part);
     }
-    let (outcomes, open) = news(&mut harness, user);
+    let (outcomes, open) = take_outcomes(&mut harness, user);
     assert_eq!((outcomes.len(), open), (1_000, Some(0)));
 }
 
@@ -212,7 +219,10 @@ fn waiting_leased_and_arriving_tasks_are_cancelled_alike() {
     cancelled_attempts.sort_unstable();
     let mut held = [vec![arriving, attempts[1]], third].concat();
     held.sort_unstable();
-    assert_eq!(cancelled_attempts, held, "each child that holds one of them is told");
+    assert_eq!(
+        cancelled_attempts, held,
+        "each child that holds one of them is told"
+    );
     assert_eq!(
         harness.take_frames(user),
         [Frame::from(muster_proto::wire::Cancelled { count: 3 })]
@@ -273,7 +283,7 @@ fn unreferenced_files_are_deleted() {
 }
 
 #[test]
-fn the_history_of_a_task_that_failed_a_thousand_times_is_cut() {
+fn long_task_history_is_truncated() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(2_000), 1);
     let worker = harness.add_worker("w1", 1);
@@ -302,7 +312,10 @@ fn the_history_of_a_task_outlives_the_delivery_of_its_outcome() {
         explanations[0].contains("ended: failed: it ended with exit code 1"),
         "{explanations:?}"
     );
-    assert!(explanations[1].contains("ended: done in"), "{explanations:?}");
+    assert!(
+        explanations[1].contains("ended: done in"),
+        "{explanations:?}"
+    );
 }
 
 #[test]
@@ -368,7 +381,7 @@ fn a_submitter_touches_only_tasks_of_their_own() {
         [Frame::from(Cancelled { count: 1 })]
     );
     harness.watch(dave, &[(1, 6)]);
-    let (outcomes, open) = news(&mut harness, dave);
+    let (outcomes, open) = take_outcomes(&mut harness, dave);
     let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
     assert_eq!((tasks, open), (vec![TaskId(6)], Some(0)));
     let owner = harness.connect(&person(Role::User, "olga"));

@@ -51,7 +51,7 @@ fn with_memory(cores: u32, mib: u64) -> Resources {
 }
 
 /// Returns the result of a task that ran for a minute and used `mib` MiB of memory.
-fn used(result: Result<(), Failure>, mib: u64) -> Arc<RunResult> {
+fn result_with_memory(result: Result<(), Failure>, mib: u64) -> Arc<RunResult> {
     let mut ran = ran(result, &[]);
     let measured = &mut Arc::make_mut(&mut ran).measured;
     (measured.wall, measured.cpu) = (Span::secs(60), Span::secs(60));
@@ -79,7 +79,7 @@ fn assigned(frames: &[Frame]) -> Vec<TaskAttempt> {
 }
 
 #[test]
-fn tasks_get_the_memory_that_others_have_used_and_more_if_that_is_too_little() {
+fn allocation_follows_measured_memory_and_grows_when_exceeded() {
     let mut harness = Harness::new();
     let mut measured = template(0);
     measured.resources = with_memory(1, 800);
@@ -90,10 +90,18 @@ fn tasks_get_the_memory_that_others_have_used_and_more_if_that_is_too_little() {
     for _ in 0..4 {
         let assigned = harness.take_assigned(worker);
         assert_eq!(assigned.len(), 1, "there is no room for two");
-        harness.end(worker, assigned[0], AttemptEnd::Ran(used(Ok(()), 100)));
+        harness.end(
+            worker,
+            assigned[0],
+            AttemptEnd::Ran(result_with_memory(Ok(()), 100)),
+        );
     }
     let fifth = harness.take_assigned(worker)[0];
-    harness.end(worker, fifth, AttemptEnd::Ran(used(Ok(()), 100)));
+    harness.end(
+        worker,
+        fifth,
+        AttemptEnd::Ran(result_with_memory(Ok(()), 100)),
+    );
     let frames = harness.take_frames(worker);
     let sent = templates(&frames);
     assert_eq!(
@@ -110,7 +118,7 @@ fn tasks_get_the_memory_that_others_have_used_and_more_if_that_is_too_little() {
     harness.end(
         worker,
         running[0],
-        AttemptEnd::Ran(used(Err(out_of_memory), 110)),
+        AttemptEnd::Ran(result_with_memory(Err(out_of_memory), 110)),
     );
     let larger = templates(&harness.take_frames(worker));
     assert_eq!(
@@ -184,7 +192,7 @@ fn no_template_number_is_used_again_after_a_restart() {
             harness.end(
                 worker,
                 (task.task, task.attempt_no),
-                AttemptEnd::Ran(used(result, 60)),
+                AttemptEnd::Ran(result_with_memory(result, 60)),
             );
         }
         harness = harness.restart();
@@ -193,7 +201,7 @@ fn no_template_number_is_used_again_after_a_restart() {
 }
 
 #[test]
-fn an_allocation_moves_no_task_of_another_submit_with_equal_needs() {
+fn allocation_does_not_affect_another_submit_with_the_same_request() {
     let mut harness = Harness::new();
     let mut plain = template(0);
     plain.resources = with_memory(1, 800);
@@ -213,7 +221,11 @@ fn an_allocation_moves_no_task_of_another_submit_with_equal_needs() {
     offer(&mut harness, worker, with_memory(8, 1_000), 0);
     for _ in 0..5 {
         let assigned = harness.take_assigned(worker);
-        harness.end(worker, assigned[0], AttemptEnd::Ran(used(Ok(()), 100)));
+        harness.end(
+            worker,
+            assigned[0],
+            AttemptEnd::Ran(result_with_memory(Ok(()), 100)),
+        );
     }
     let frames = harness.take_frames(worker);
     assert_eq!(assigned(&frames).len(), 2);
@@ -234,16 +246,16 @@ fn m14_a_second_try_fits_a_worker_with_the_processor_that_the_task_needs() {
         1,
     );
     let attempt = harness.take_assigned(old)[0];
-    let mut illegal = used(Err(Failure::Signal(4)), 1);
+    let mut illegal = result_with_memory(Err(Failure::Signal(4)), 1);
     Arc::make_mut(&mut illegal).measured.processor_level = 2;
     harness.end(old, attempt, AttemptEnd::Ran(illegal));
     let refused = harness.take_assigned(old)[0];
     harness.lose(old, refused, muster_proto::outcome::Loss::NotServed);
     let attempt = harness.take_assigned(new)[0];
 
-    harness.end(new, attempt, exceeded(1_000));
+    harness.end(new, attempt, out_of_memory_at(1_000));
 
-    assert_eq!(memory_given(&mut harness, old), Some(1_500));
+    assert_eq!(last_assigned_memory(&mut harness, old), Some(1_500));
 }
 
 #[test]
@@ -261,16 +273,20 @@ fn a_second_try_gets_more_at_a_worker_that_is_smaller_than_the_request() {
     );
     for _ in 0..5 {
         let attempt = harness.take_assigned(large)[0];
-        harness.end(large, attempt, AttemptEnd::Ran(used(Ok(()), 128)));
+        harness.end(
+            large,
+            attempt,
+            AttemptEnd::Ran(result_with_memory(Ok(()), 128)),
+        );
     }
     harness.offer(large, 0);
     let small = harness.add_worker("small", 0);
     offer(&mut harness, small, with_memory(1, 2_000), 2);
     let attempt = harness.take_assigned(small)[0];
 
-    harness.end(small, attempt, exceeded(128));
+    harness.end(small, attempt, out_of_memory_at(128));
 
-    assert_eq!(memory_given(&mut harness, small), Some(256));
+    assert_eq!(last_assigned_memory(&mut harness, small), Some(256));
 }
 
 #[test]
@@ -288,7 +304,7 @@ fn a_second_try_counts_for_the_limit_of_its_submit() {
     );
     let attempt = harness.take_assigned(worker)[0];
 
-    harness.end(worker, attempt, exceeded(1_000));
+    harness.end(worker, attempt, out_of_memory_at(1_000));
 
     assert_eq!(harness.take_assigned(worker).len(), 1);
 }
@@ -307,24 +323,28 @@ fn a_late_result_gives_a_second_try_to_a_task_that_waits_already() {
     let worker = harness.connect(&crate::harness::peer(muster_proto::Role::Worker, "w1"));
     offer(&mut harness, worker, with_memory(1, 8_000), 2);
 
-    harness.end(worker, muster_testkit::samples::first(1), exceeded(1_000));
+    harness.end(
+        worker,
+        muster_testkit::samples::first(1),
+        out_of_memory_at(1_000),
+    );
     harness.list_held(worker, &[]);
     harness.tick();
 
-    assert_eq!(memory_given(&mut harness, worker), Some(2_000));
+    assert_eq!(last_assigned_memory(&mut harness, worker), Some(2_000));
 }
 
-fn exceeded(mib: u64) -> AttemptEnd {
+fn out_of_memory_at(mib: u64) -> AttemptEnd {
     let failure = Failure::Exhausted {
         resource: Resource::Memory,
         measured: 2 * mib * MIB,
         limit: mib * MIB,
     };
-    AttemptEnd::Ran(used(Err(failure), 2 * mib))
+    AttemptEnd::Ran(result_with_memory(Err(failure), 2 * mib))
 }
 
 /// Returns the memory request of the last template sent to a worker, in MiB.
-fn memory_given(harness: &mut Harness, worker: LinkId) -> Option<u64> {
+fn last_assigned_memory(harness: &mut Harness, worker: LinkId) -> Option<u64> {
     Some(
         templates(&harness.take_frames(worker))
             .pop()?

@@ -8,7 +8,7 @@ use muster_proto::{Resources, TaskId};
 use crate::harness::{Harness, template};
 
 #[test]
-fn tasks_that_fit_no_worker_are_listed_behind_many_other_queues() {
+fn blocked_queue_is_listed_even_behind_many_other_queues() {
     let mut harness = Harness::new();
     harness.add_worker("w1", 1);
     for number in 0..20 {

@@ -47,7 +47,7 @@ impl Player {
         let mut events = read_events(&self.path)?.peekable();
         let (mut replay, mut view) = (Replay::default(), View::new(LiveProject::default()));
         view.keys = "q quit  Space pause  + - speed  w workers  f failed tasks  ? keys";
-        let mut speed = self.length_ms.div_ceil(PLAY_MS).max(1);
+        let mut speed = self.length_ms.div_ceil(PLAYBACK_MS_MAX).max(1);
         let (mut at_ms, mut shown_ms, mut is_paused) = (0, None, false);
         loop {
             if shown_ms.replace(at_ms) != Some(at_ms) {
@@ -128,4 +128,4 @@ fn read_events(path: &Path) -> io::Result<impl Iterator<Item = Event> + use<>> {
 /// The time between two frames.
 const FRAME_MS: u64 = 200;
 /// Longer logs are sped up so that playback takes at most this long.
-const PLAY_MS: u64 = 60_000;
+const PLAYBACK_MS_MAX: u64 = 60_000;

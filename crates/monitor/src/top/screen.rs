@@ -19,7 +19,7 @@ use super::view::{Page, View, name_of};
 
 impl View {
     pub fn draw(&mut self, frame: &mut Frame<'_>) {
-        let header = head_lines(&self.project, frame.area().width.into());
+        let header = header_lines(&self.project, frame.area().width.into());
         let rows = [Length(height_of(&header)), Length(3), Min(3), Length(1)];
         let [top, trend, body, footer] = Layout::vertical(rows).areas(frame.area());
         frame.render_widget(Paragraph::new(header), top);
@@ -270,7 +270,7 @@ impl View {
 }
 
 /// Returns the header lines: the project's name, progress, task counts and warnings.
-fn head_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
+fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
     let bold = |text: &str| {
         Line::styled(
             escape_control(text),
@@ -324,7 +324,7 @@ fn head_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
 fn submit_line(project: &LiveProject, submit: &SubmitProgress) -> String {
     let total = tables::tasks_of(submit);
     let ended = total.saturating_sub(submit.open);
-    let bar = "#".repeat((share(ended as f64, total as f64) * BAR_LETTERS as f64) as usize);
+    let bar = "#".repeat((share(ended as f64, total as f64) * BAR_WIDTH as f64) as usize);
     let command = submit
         .ranges
         .first()
@@ -334,7 +334,7 @@ fn submit_line(project: &LiveProject, submit: &SubmitProgress) -> String {
         command.map_or("", String::as_str),
     );
     format!(
-        "[{bar:BAR_LETTERS$}] {ended}/{total}, {end}; {}: {command}",
+        "[{bar:BAR_WIDTH$}] {ended}/{total}, {end}; {}: {command}",
         submit.person
     )
 }
@@ -389,4 +389,4 @@ const HELP: [&str; 11] = [
 /// Maximum number of warnings on the screen.
 const NOTES_SHOWN: usize = 4;
 const REASONS_SHOWN: usize = 3;
-const BAR_LETTERS: usize = 16;
+const BAR_WIDTH: usize = 16;

@@ -34,7 +34,7 @@ pub(super) struct View {
     pub chosen: WorkerKey,
     pub row: TableState,
     /// The pages that Esc returns to, each with its selected row.
-    earlier: Vec<(Page, Option<usize>)>,
+    back_stack: Vec<(Page, Option<usize>)>,
 }
 
 /// The page shown below the header.
@@ -83,7 +83,7 @@ impl View {
             keys: "q quit  o overview  w workers  f failed  Enter details  / filter  ? keys",
             chosen: WorkerKey::default(),
             row: TableState::default().with_selected(0),
-            earlier: Vec::new(),
+            back_stack: Vec::new(),
         }
     }
 
@@ -94,7 +94,7 @@ impl View {
 
     /// Returns to the previous page or clears the filter. Returns `false` if already at the top.
     fn go_back(&mut self) -> bool {
-        if let Some((page, row)) = self.earlier.pop() {
+        if let Some((page, row)) = self.back_stack.pop() {
             self.page = page;
             self.row.select(row);
         } else if !self.filter.is_empty() {
@@ -111,7 +111,8 @@ impl View {
         if self.is_typing {
             return self.type_filter(key);
         }
-        let is_one_of = |letters: &str| matches!(key, KeyCode::Char(letter) if letters.contains(letter));
+        let is_one_of =
+            |letters: &str| matches!(key, KeyCode::Char(letter) if letters.contains(letter));
         if let Some((_, page)) = PAGE_KEYS.iter().find(|(letters, _)| is_one_of(letters)) {
             self.switch_to(*page);
         } else if is_one_of("s") {
@@ -168,13 +169,13 @@ impl View {
     }
 
     fn open(&mut self, page: Page) {
-        self.earlier.push((self.page, self.row.selected()));
+        self.back_stack.push((self.page, self.row.selected()));
         (self.page, self.row) = (page, TableState::default().with_selected(0));
     }
 
     fn switch_to(&mut self, page: Page) {
         self.open(page);
-        self.earlier.clear();
+        self.back_stack.clear();
     }
 
     fn type_filter(&mut self, key: KeyCode) {
@@ -225,8 +226,15 @@ impl View {
 
     /// The links of the master that pass the filter, in the chosen order.
     pub fn links(&self) -> Vec<&LinkStatus> {
-        let matches_filter = |link: &&LinkStatus| link.is_below && name_of(link).contains(&self.filter);
-        let mut links: Vec<&LinkStatus> = self.project.status.links.iter().filter(matches_filter).collect();
+        let matches_filter =
+            |link: &&LinkStatus| link.is_below && name_of(link).contains(&self.filter);
+        let mut links: Vec<&LinkStatus> = self
+            .project
+            .status
+            .links
+            .iter()
+            .filter(matches_filter)
+            .collect();
         match self.sort {
             Sort::Size => links.sort_by_key(|link| (Reverse(link.slots), &link.peer)),
             Sort::Used => links.sort_by_key(|link| (Reverse(link.leased), &link.peer)),
@@ -267,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn eighty_columns_show_workers_and_what_failed_and_no_control_characters() {
+    fn screen_shows_workers_and_failures_without_control_characters() {
         let link = |name: &str, slots| LinkStatus {
             peer: Peer {
                 role: Role::Worker,
@@ -319,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn enter_leads_from_a_worker_behind_a_foreman_to_its_longest_task_and_esc_back() {
+    fn enter_opens_worker_then_longest_task_and_esc_returns() {
         let task = |task, seconds| WorkerTask {
             task: TaskId(task),
             run_time: Some(Span::secs(seconds)),

@@ -84,7 +84,7 @@ impl Access {
         let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let host = header(HOST).unwrap_or_default();
         let origin = header(ORIGIN).map(|origin| origin.trim_start_matches("http://"));
-        if !self.is_own_name(host) || origin.is_some_and(|origin| origin != host) {
+        if !self.is_server_name(host) || origin.is_some_and(|origin| origin != host) {
             return Err(AccessRefusal::Alien);
         }
         let bearer = header(AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer "));
@@ -107,7 +107,7 @@ impl Access {
 
     /// Whether a `Host` header names this server. Other names are rejected to prevent DNS
     /// rebinding. The port is ignored because it may belong to a tunnel.
-    fn is_own_name(&self, host: &str) -> bool {
+    fn is_server_name(&self, host: &str) -> bool {
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.parse::<u16>().is_ok() => name,
             Some(_) | None => host,
@@ -145,16 +145,16 @@ fn random_token() -> io::Result<String> {
 /// Fails if the token is too short or cannot be used in a URL.
 pub fn parse_token(text: &str) -> Result<String, String> {
     let is_alphanumeric = text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    if is_alphanumeric && text.len() >= TOKEN_MIN {
+    if is_alphanumeric && text.len() >= TOKEN_LENGTH_MIN {
         Ok(text.to_owned())
     } else {
         Err(format!(
-            "the token must have at least {TOKEN_MIN} characters, all letters or digits"
+            "the token must have at least {TOKEN_LENGTH_MIN} characters, all letters or digits"
         ))
     }
 }
 
-const TOKEN_MIN: usize = 16;
+const TOKEN_LENGTH_MIN: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn only_requests_with_the_token_to_the_servers_own_name_are_answered() {
+    fn requests_need_the_token_and_a_matching_host() {
         let cookie = ("cookie", "a=b; muster-p-1=0123456789abcdef");
         let local_host = ("host", "127.0.0.1:80");
         assert_eq!(check("127.0.0.1:80", &[local_host, cookie]), Ok(()));
@@ -188,7 +188,10 @@ mod tests {
             ),
             Ok(())
         );
-        assert_eq!(check("127.0.0.1:80", &[local_host]), Err(AccessRefusal::NoToken));
+        assert_eq!(
+            check("127.0.0.1:80", &[local_host]),
+            Err(AccessRefusal::NoToken)
+        );
         assert_eq!(
             check(
                 "127.0.0.1:80",

@@ -28,13 +28,13 @@ pub struct Server {
     views: ServedProjects,
     access: Access,
     /// Number of open connections.
-    readers: Cell<usize>,
+    connection_count: Cell<usize>,
 }
 
 /// A response without its headers.
 struct Reply {
     status: StatusCode,
-    kind: &'static str,
+    content_type: &'static str,
     body: PageBody,
 }
 
@@ -43,7 +43,7 @@ impl Server {
         Rc::new(Server {
             views,
             access,
-            readers: Cell::new(0),
+            connection_count: Cell::new(0),
         })
     }
 
@@ -55,19 +55,23 @@ impl Server {
                 sleep(ACCEPT_RETRY).await;
                 continue;
             };
-            if self.readers.get() >= READERS_MAX {
+            if self.connection_count.get() >= CONNECTIONS_MAX {
                 continue;
             }
             let server = Rc::clone(&self);
             spawn_local(async move {
-                server.readers.set(server.readers.get() + 1);
+                server
+                    .connection_count
+                    .set(server.connection_count.get() + 1);
                 let service = service_fn(|request| Rc::clone(&server).respond(request));
                 let connection = hyper::server::conn::http1::Builder::new()
                     .max_buf_size(REQUEST_BYTES_MAX)
                     .serve_connection(TokioIo::new(stream), service);
                 // Ignore connection errors, because browsers may disconnect at any time.
                 connection.await.ok();
-                server.readers.set(server.readers.get() - 1);
+                server
+                    .connection_count
+                    .set(server.connection_count.get() - 1);
             });
         }
     }
@@ -78,7 +82,7 @@ impl Server {
     ) -> Result<Response<PageBody>, Infallible> {
         let response = Response::builder()
             .header("cache-control", "no-store")
-            .header("content-security-policy", POLICY)
+            .header("content-security-policy", CONTENT_SECURITY_POLICY)
             .header("referrer-policy", "no-referrer")
             .header("x-content-type-options", "nosniff");
         let (path, query) = (request.uri().path(), request.uri().query());
@@ -97,16 +101,16 @@ impl Server {
             .get(ACCEPT)
             .and_then(|accept| accept.to_str().ok());
         let reply = match refusal {
-            Some(AccessRefusal::Alien) => text(
+            Some(AccessRefusal::Alien) => error_reply(
                 StatusCode::FORBIDDEN,
                 "the Host header does not name this server; open the link that `muster web` printed\n",
             ),
-            Some(AccessRefusal::NoToken) => text(
+            Some(AccessRefusal::NoToken) => error_reply(
                 StatusCode::UNAUTHORIZED,
                 "open the link that `muster web` has printed\n",
             ),
             None if !matches!(*request.method(), Method::GET | Method::HEAD) => {
-                text(StatusCode::METHOD_NOT_ALLOWED, "this server is read-only\n")
+                error_reply(StatusCode::METHOD_NOT_ALLOWED, "this server is read-only\n")
             }
             None => {
                 Rc::clone(&self)
@@ -116,33 +120,33 @@ impl Server {
         };
         let response = response
             .status(reply.status)
-            .header("content-type", reply.kind);
+            .header("content-type", reply.content_type);
         Ok(response.body(reply.body).expect("the headers are valid"))
     }
 
     async fn read(self: Rc<Self>, path: &str, query: &str, accept: &str) -> Reply {
         match path {
-            "/page.css" => whole("text/css; charset=utf-8", STYLES.to_owned()),
-            "/live.js" => whole("text/javascript; charset=utf-8", SCRIPT.to_owned()),
+            "/page.css" => ok_reply("text/css; charset=utf-8", STYLES.to_owned()),
+            "/live.js" => ok_reply("text/javascript; charset=utf-8", SCRIPT.to_owned()),
             "/live" => {
                 let address = format!("/{}", value_of(query, "page").unwrap_or_default());
                 let (sender, events) = mpsc::channel(EVENTS_WAITING_MAX);
                 spawn_local(self.send_events(address, sender));
                 Reply {
                     status: StatusCode::OK,
-                    kind: "text/event-stream",
+                    content_type: "text/event-stream",
                     body: PageBody::Events(events),
                 }
             }
             _ => {
                 let format = MetricsFormat::accepted(accept);
                 if let Some(metrics) = self.views.metrics(path, format).await {
-                    whole(format.content_type(), metrics)
+                    ok_reply(format.content_type(), metrics)
                 } else if let Some(page) = self.views.page(path, query).await {
                     let page = live_page(&page.title, page.navigation, page.sections);
-                    whole("text/html; charset=utf-8", page)
+                    ok_reply("text/html; charset=utf-8", page)
                 } else {
-                    text(StatusCode::NOT_FOUND, "not found; try /\n")
+                    error_reply(StatusCode::NOT_FOUND, "not found; try /\n")
                 }
             }
         }
@@ -171,27 +175,27 @@ impl Server {
     }
 }
 
-fn whole(kind: &'static str, text: String) -> Reply {
+fn ok_reply(kind: &'static str, text: String) -> Reply {
     Reply {
         status: StatusCode::OK,
-        kind,
+        content_type: kind,
         body: PageBody::Whole(Some(text.into())),
     }
 }
 
-fn text(status: StatusCode, message: &'static str) -> Reply {
+fn error_reply(status: StatusCode, message: &'static str) -> Reply {
     Reply {
         status,
-        kind: "text/plain; charset=utf-8",
+        content_type: "text/plain; charset=utf-8",
         body: PageBody::Whole(Some(message.into())),
     }
 }
 
 const SCRIPT: &str = include_str!("live.js");
 /// Allows pages to load only this server's styles, script and events.
-const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 /// The maximum number of concurrent connections.
-const READERS_MAX: usize = 100;
+const CONNECTIONS_MAX: usize = 100;
 /// The maximum number of events buffered for one browser.
 const EVENTS_WAITING_MAX: usize = 2;
 const REQUEST_BYTES_MAX: usize = 16 << 10;

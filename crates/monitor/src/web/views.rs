@@ -48,7 +48,7 @@ impl ServedProjects {
         home: Option<ProjectFollower>,
         catalog: Option<(CatalogFollower, MasterLocation)>,
     ) -> ServedProjects {
-        let home = home.map(|home| start(home).0);
+        let home = home.map(|home| spawn_follower(home).0);
         let catalog = catalog.map(|(catalog, location)| (Rc::new(catalog), location));
         if let Some((catalog, _)) = catalog.clone() {
             spawn_local(async move { catalog.run().await });
@@ -163,7 +163,7 @@ impl ServedProjects {
                     project: Some(name.clone()),
                     ..location.clone()
                 };
-                let follower = start(ProjectFollower::new(name.clone(), location, None));
+                let follower = spawn_follower(ProjectFollower::new(name.clone(), location, None));
                 self.others.borrow_mut().insert(name.clone(), follower);
             }
         }
@@ -196,7 +196,8 @@ impl ServedProjects {
         let is_truncated = catalog
             .as_ref()
             .is_some_and(|view| view.projects.len() > PROJECTS_MAX);
-        let truncation_alert = is_truncated.then(|| pages::alert(&format!("Only {PROJECTS_MAX} projects are shown.")));
+        let truncation_alert =
+            is_truncated.then(|| pages::alert(&format!("Only {PROJECTS_MAX} projects are shown.")));
         let page = pages::federation(&Federation::new(catalog.as_deref(), distinct));
         Page {
             title: "Federation".to_owned(),
@@ -207,7 +208,7 @@ impl ServedProjects {
     }
 }
 
-fn start(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandle) {
+fn spawn_follower(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandle) {
     let follower = Rc::new(follower);
     let running = Rc::clone(&follower);
     (

@@ -47,9 +47,12 @@ impl NodePlan {
 /// Whether an environment variable has the same value on every node of the job.
 pub fn is_same_on_all_nodes(name: &str) -> bool {
     // Slurm needs no entries here, because it sets all its variables on each node itself.
-    const OF_WHOLE_JOB: &str =
+    const JOB_WIDE_PREFIXES: &str =
         "PBS_O_ PBS_JOBID PBS_JOBNAME PBS_ARRAY SGE_O_ SGE_TASK_ JOB_ID JOB_NAME";
-    !is_job_variable(name) || OF_WHOLE_JOB.split(' ').any(|prefix| name.starts_with(prefix))
+    !is_job_variable(name)
+        || JOB_WIDE_PREFIXES
+            .split(' ')
+            .any(|prefix| name.starts_with(prefix))
 }
 
 /// The shared directory that holds the plan, the keys and one file per node.

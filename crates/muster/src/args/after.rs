@@ -118,8 +118,12 @@ impl AfterArgs {
         let producers = Vec::from_iter(self.input_from.iter().map(|(task, _)| TaskId(*task)));
         check_single_tasks(&producers, name, &numbering)?;
         dependencies.extend(self.outputs());
-        let predecessors = dependencies.iter().flat_map(TaskDependency::successes).collect();
-        master.with_client(async |client| warn_of_failed_predecessors(client, &predecessors).await)?;
+        let predecessors = dependencies
+            .iter()
+            .flat_map(TaskDependency::successes)
+            .collect();
+        master
+            .with_client(async |client| warn_of_failed_predecessors(client, &predecessors).await)?;
         Ok(dependencies)
     }
 }

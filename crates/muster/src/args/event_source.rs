@@ -61,8 +61,11 @@ impl EventSource {
         let name = match self.of.as_deref() {
             Some("last") => return Ok(last_run()),
             // Ignore a directory that contains no log, because it may just share a project's name.
-            Some(path) if Path::new(path).exists() && !log_in(Path::new(path)).is_dir() => {
-                return Ok((path.to_owned(), LogLocation::File(log_in(Path::new(path)))));
+            Some(path) if Path::new(path).exists() && !find_log(Path::new(path)).is_dir() => {
+                return Ok((
+                    path.to_owned(),
+                    LogLocation::File(find_log(Path::new(path))),
+                ));
             }
             Some(project) => master.project.insert(project.to_owned()).clone(),
             None => match master.name() {
@@ -72,7 +75,7 @@ impl EventSource {
             },
         };
         let default_dir = || state.join("masters").join(&name);
-        let log = log_in(&state_dir_here(&name).unwrap_or_else(default_dir));
+        let log = find_log(&state_dir_here(&name).unwrap_or_else(default_dir));
         let has_catalog = master
             .catalog
             .replicas_or_joined(master.keys.as_deref())
@@ -170,7 +173,8 @@ async fn download(client: &Client) -> Result<Option<NamedTempFile>, CommandError
         if lines.is_restart {
             copy = NamedTempFile::new().map_err(to_file_error)?;
         }
-        copy.write_all(lines.text.as_bytes()).map_err(to_file_error)?;
+        copy.write_all(lines.text.as_bytes())
+            .map_err(to_file_error)?;
         if lines.is_last {
             return Ok(Some(copy));
         }
@@ -189,7 +193,7 @@ pub fn read_history(path: &Path) -> Result<History, FileError> {
 
 /// Finds the log in a state directory or a directory printed by `run --keep`. Falls back to `path`
 /// itself.
-fn log_in(path: &Path) -> PathBuf {
+fn find_log(path: &Path) -> PathBuf {
     let inner = ["events.jsonl", "federation/master/events.jsonl"];
     let mut inner = inner.iter().map(|inner| path.join(inner));
     inner

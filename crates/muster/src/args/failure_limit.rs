@@ -27,9 +27,13 @@ impl FailureLimit {
 /// # Errors
 /// Returns a usage message if `text` is neither.
 pub fn parse_failure_limit(text: &str) -> Result<FailureLimit, String> {
-    let syntax_error = || "expected a number such as 0 or 10, or a percentage such as 5%".to_owned();
+    let syntax_error =
+        || "expected a number such as 0 or 10, or a percentage such as 5%".to_owned();
     match text.strip_suffix('%') {
-        None => text.parse().map(FailureLimit::Count).map_err(|_| syntax_error()),
+        None => text
+            .parse()
+            .map(FailureLimit::Count)
+            .map_err(|_| syntax_error()),
         Some(part) => {
             let percent = part
                 .parse()

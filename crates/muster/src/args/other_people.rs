@@ -30,7 +30,8 @@ pub async fn confirm_others(
         .filter(|tasks| tasks.state == KnownState::Open);
     let [own_tasks, other_tasks] = [true, false].map(|is_own| {
         Vec::from_iter(
-            unfinished.clone()
+            unfinished
+                .clone()
                 .filter(|tasks| tasks.is_own == is_own)
                 .map(|tasks| tasks.range),
         )

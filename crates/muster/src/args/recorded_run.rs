@@ -135,7 +135,9 @@ fn find_task(run: &mut RunRecord, text: &str) -> Result<Option<TaskEntry>, Comma
     let entries = run.read_ends(&|entry| entry.number == number || entry.task.0 == number)?;
     let by_position = entries.iter().rfind(|entry| entry.number == number);
     let is_local = is_local(run)?;
-    let by_id = entries.iter().rfind(|entry| is_local && entry.task.0 == number);
+    let by_id = entries
+        .iter()
+        .rfind(|entry| is_local && entry.task.0 == number);
     if text.starts_with('t') {
         return Ok(by_id.or(by_position).cloned());
     }

@@ -101,7 +101,8 @@ impl TaskSelector {
                 submit.write(client)
             })?;
         }
-        let is_from_other_directory = !submit.directory.is_empty() && submit.directory != current_directory();
+        let is_from_other_directory =
+            !submit.directory.is_empty() && submit.directory != current_directory();
         if selector == TaskSelector::Last
             && (is_from_other_directory
                 || LastSubmit::all(&name)?

@@ -398,7 +398,8 @@ impl TaskArgs {
                 self.time_limit.as_ref().and_then(RowValue::text),
             ),
         ];
-        let keep_if_set = |(option, text): (RowOption, Option<&str>)| Some((option, text?.to_owned()));
+        let keep_if_set =
+            |(option, text): (RowOption, Option<&str>)| Some((option, text?.to_owned()));
         texts.into_iter().filter_map(keep_if_set).collect()
     }
 
@@ -488,16 +489,16 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         tasks: TaskArgs,
     }
 
     #[test]
-    fn options_say_what_tasks_need_and_how_they_are_scheduled() {
+    fn options_set_resources_and_policy() {
         let line = "muster --cores 0.5 --memory 2G --time-limit 90s --retries 3 --fast-abort 1.5 --prefer site-b \
                     --priority -2 --env A=b=c -- /bin/true";
-        let tasks = Line::parse_from(line.split_whitespace()).tasks;
+        let tasks = TestCli::parse_from(line.split_whitespace()).tasks;
         let spec = tasks.spec(TaskHosts::Own, None);
         assert_eq!(spec.settings.resources.cores_milli, 500);
         assert_eq!(spec.settings.resources.memory_bytes, 2 << 30);
@@ -536,7 +537,7 @@ mod tests {
                 args.push(format!("--{option}"));
             }
             args.push("true".to_owned());
-            assert_eq!(Line::parse_from(args).tasks.options(), options);
+            assert_eq!(TestCli::parse_from(args).tasks.options(), options);
         }
     }
 
@@ -548,7 +549,7 @@ mod tests {
             "--speculate --fast-abort=2",
         ] {
             let line = format!("muster {options} true");
-            let error = Line::try_parse_from(line.split(' ')).err();
+            let error = TestCli::try_parse_from(line.split(' ')).err();
             assert_eq!(
                 error.map(|error| error.kind()),
                 Some(ErrorKind::ArgumentConflict)

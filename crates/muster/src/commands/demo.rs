@@ -22,7 +22,7 @@ use crate::runtime::{Interrupt, runtime};
 pub struct DemoArgs {
     /// Name of the example, or `list`
     #[arg(default_value = "replica-exchange")]
-    name: Name,
+    name: DemoName,
     /// Number of sites, each with a foreman
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=PROCESSES_MAX))]
     sites: u32,
@@ -41,7 +41,7 @@ pub struct DemoArgs {
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-enum Name {
+enum DemoName {
     /// List the examples
     List,
     /// Ubiquitin at eight temperatures that exchange replicas
@@ -51,11 +51,11 @@ enum Name {
 /// Runs an example, or lists the examples. Failed tasks are reported through the exit code.
 pub fn demo(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     match args.name {
-        Name::List => {
+        DemoName::List => {
             println!("replica-exchange  ubiquitin at eight temperatures that trade replicas");
             Ok(ExitCode::Success)
         }
-        Name::ReplicaExchange => runtime()?.block_on(replica_exchange(args)),
+        DemoName::ReplicaExchange => runtime()?.block_on(replica_exchange(args)),
     }
 }
 
@@ -65,7 +65,7 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     print_introduction(args, &exchange);
     let mut interrupt = Interrupt::listen()?;
     let clock = Clock::start();
-    let home = federation_home(&dir)?;
+    let home = create_federation_dir(&dir)?;
     let tasks = DemoTasks::new(home.path())?;
     let mut record = Record::new(&exchange, args.workers);
     let federation = EmbeddedFederation::start(FederationPlan {
@@ -147,7 +147,7 @@ fn create_dir(dir: &Path) -> Result<PathBuf, FileError> {
 }
 
 /// Creates a new directory for the federation. It is removed unless the run fails.
-fn federation_home(dir: &Path) -> Result<TempDir, FileError> {
+fn create_federation_dir(dir: &Path) -> Result<TempDir, FileError> {
     let home = tempfile::Builder::new()
         .prefix("federation-")
         .tempdir_in(dir);

@@ -61,7 +61,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     if kind == SiteKind::OfProject && master.installed.is_none() && !master.state_dir.exists() {
         return Err(DownError::Unknown(name).into());
     }
-    let restart_command = restoring_commands(&site, kind, &master, &foreman)?;
+    let restart_command = build_restart_command(&site, kind, &master, &foreman)?;
     // Contact the standby first, so that nothing has changed if this step fails.
     let other_master = hold_back_standby(&master)?;
     if other_master != OtherMaster::KeepsRunning {
@@ -85,9 +85,9 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     }
     master.uninstall()?;
     remove_unused_catalog()?;
-    note_results_of_others(&site);
+    warn_of_other_projects_files(&site);
     if kind == SiteKind::OfProject {
-        sign_off(&site)?;
+        deregister_site(&site)?;
     }
     if other_master == OtherMaster::KeepsRunning {
         return print(&format!(
@@ -120,7 +120,7 @@ fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
     if master.has_argument("--standby") {
         return Ok(OtherMaster::KeepsRunning);
     }
-    if master.installed.is_none() || !may_have_partner(master) {
+    if master.installed.is_none() || !may_have_standby(master) {
         return Ok(OtherMaster::None);
     }
     let _waiting = Waiting::for_event("the standby to be told that the project stops");
@@ -145,7 +145,7 @@ fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
     Ok(OtherMaster::HeldBack)
 }
 
-fn may_have_partner(master: &Daemon) -> bool {
+fn may_have_standby(master: &Daemon) -> bool {
     let has_standby = || {
         primary::status(&primary::of_project(&master.name))
             .is_some_and(|status| status.standby.is_some())
@@ -154,7 +154,7 @@ fn may_have_partner(master: &Daemon) -> bool {
 }
 
 /// Returns the shell command that brings back the services and pools with all their options.
-fn restoring_commands(
+fn build_restart_command(
     site: &Site,
     kind: SiteKind,
     master: &Daemon,
@@ -216,7 +216,7 @@ fn remove_unused_catalog() -> Result<(), CommandError> {
 
 /// Tells this user's other projects that the site was stopped on purpose. Skips projects whose
 /// files the site still holds.
-fn sign_off(site: &Site) -> Result<(), CommandError> {
+fn deregister_site(site: &Site) -> Result<(), CommandError> {
     let spool = read_spool(&site.state_dir).unwrap_or_default();
     for project in services::projects()? {
         if spool
@@ -239,7 +239,7 @@ fn sign_off(site: &Site) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn note_results_of_others(site: &Site) {
+fn warn_of_other_projects_files(site: &Site) {
     let spool = read_spool(&site.state_dir).unwrap_or_default();
     for project in spool
         .projects_with_files()

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_says_when_drains_begin_and_end() {
+    fn table_shows_when_drains_begin_and_end() {
         let hour = 3_600_000;
         let window = |name: &str, begins_ms, ends_ms| DrainWindow {
             name: name.to_owned(),

@@ -42,7 +42,7 @@ pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
                 CONNECT_TIMEOUT
             };
             let client = master.connect(timeout).await?;
-            let result = print_served(args, &client, name).await;
+            let result = print_from_master(args, &client, name).await;
             client.close().await;
             result
         }),
@@ -50,7 +50,7 @@ pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Prints the events that a master sends.
-async fn print_served(
+async fn print_from_master(
     args: &EventsArgs,
     client: &Client,
     name: String,

@@ -67,7 +67,10 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
                     Span::millis(entry.wall_ms)
                 );
                 return print(&to_text(&[
-                    muster_frontend::records::run_record::with_shell(&entry.command, entry.is_in_bash),
+                    muster_frontend::records::run_record::with_shell(
+                        &entry.command,
+                        entry.is_in_bash,
+                    ),
                     describe_delivery(run, &entry),
                     outcome,
                 ]));
@@ -100,7 +103,9 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         let mut lines: Vec<String> = command.into_iter().chain(history).collect();
         if let Some(record) = record.filter(|record| record.ended_ms.is_some()) {
             let retry = record.retried_as;
-            let retry = retry.map_or_else(String::new, |new_task| format!("; runs again as {new_task}"));
+            let retry = retry.map_or_else(String::new, |new_task| {
+                format!("; runs again as {new_task}")
+            });
             // Keep the task's current state as the last line.
             let last = lines.len().saturating_sub(1);
             lines.insert(last, format!("{}{retry}", describe_end(record)));
@@ -108,7 +113,10 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         if let Some((run, entry)) =
             RecordedTasks::open(client.master_id())?.find_end(client, *first)?
         {
-            lines.insert(lines.len().saturating_sub(1), describe_delivery(run, &entry));
+            lines.insert(
+                lines.len().saturating_sub(1),
+                describe_delivery(run, &entry),
+            );
         }
         return Ok(to_text(&lines));
     }
@@ -250,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_in_either_case_is_a_page_about_an_error() {
+    fn error_codes_are_case_insensitive() {
         for code in ["MU0504", "mu0504"] {
             let Ok(Subject::Error(page)) = parse_subject(code) else {
                 panic!("{code} has no page")

@@ -113,18 +113,20 @@ impl Owner {
 
     fn event(self, bytes: &[u8]) -> Result<Value, InvalidRecord> {
         match self {
-            Owner::Master => master::MasterEvent::decode(bytes).and_then(|event| of_master(&event)),
+            Owner::Master => {
+                master::MasterEvent::decode(bytes).and_then(|event| master_event_json(&event))
+            }
             Owner::Foreman => {
-                foreman::SpoolEvent::decode(bytes).and_then(|event| of_foreman(&event))
+                foreman::SpoolEvent::decode(bytes).and_then(|event| foreman_event_json(&event))
             }
             Owner::Catalog => {
-                catalog::CatalogRecord::decode(bytes).and_then(|event| of_catalog(&event))
+                catalog::CatalogRecord::decode(bytes).and_then(|event| catalog_record_json(&event))
             }
         }
     }
 }
 
-fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
+fn master_event_json(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
     match event {
         master::MasterEvent::Opened(opened) => event_json("opened", opened),
         master::MasterEvent::NewIncarnation(new) => event_json("new_incarnation", new),
@@ -179,7 +181,7 @@ fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
     }
 }
 
-fn of_foreman(event: &foreman::SpoolEvent) -> Result<Value, InvalidRecord> {
+fn foreman_event_json(event: &foreman::SpoolEvent) -> Result<Value, InvalidRecord> {
     match event {
         foreman::SpoolEvent::Met(master, parent) => event_json("met", &(master, parent)),
         foreman::SpoolEvent::Spooled(results) => event_json("spooled", results),
@@ -197,7 +199,7 @@ fn of_foreman(event: &foreman::SpoolEvent) -> Result<Value, InvalidRecord> {
     }
 }
 
-fn of_catalog(event: &catalog::CatalogRecord) -> Result<Value, InvalidRecord> {
+fn catalog_record_json(event: &catalog::CatalogRecord) -> Result<Value, InvalidRecord> {
     match event {
         catalog::CatalogRecord::Created(node, founder) => event_json("born", &(node, founder)),
         catalog::CatalogRecord::LogUpdated(update) => event_json("kept", update),
@@ -255,7 +257,7 @@ mod tests {
     use muster_proto::{Digest, Epoch, MasterId};
 
     #[test]
-    fn a_journal_is_known_by_its_first_record() {
+    fn first_record_identifies_the_journal_owner() {
         let mut bytes = Vec::new();
         let opened = master::Opened {
             master: MasterId(7),

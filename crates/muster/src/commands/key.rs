@@ -121,7 +121,7 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
     eprintln!(
         "On the other host, run `muster join` and paste this token when it asks. It can be used \
          {times} within {valid}, for {}, by anyone who has it: send it as you would a password.",
-        described(&invitation)
+        describe_invitee(&invitation)
     );
     if addresses.iter().all(|address| address.starts_with("127.")) {
         eprintln!("The masters here accept connections from this host only.");
@@ -130,7 +130,7 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Describes whom an invitation is for.
-fn described(invitation: &Invitation) -> String {
+fn describe_invitee(invitation: &Invitation) -> String {
     match &invitation.name {
         Some(name) => format!("{}/{}/{name}", invitation.site, invitation.role),
         None => format!("role {} at site {}", invitation.role, invitation.site),

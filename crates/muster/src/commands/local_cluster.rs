@@ -63,7 +63,7 @@ pub fn local_cluster(args: &LocalClusterArgs) -> Result<(), CommandError> {
         let children = ChildProcesses::start_below(args.parent, &args.keys, &plan, true).await?;
         println!("ready");
         let kill = tokio::select! {
-            kill = read_command() => kill,
+            kill = read_kill_request() => kill,
             () = interrupt.received() => false,
         };
         if kill {
@@ -80,7 +80,7 @@ pub fn local_cluster(args: &LocalClusterArgs) -> Result<(), CommandError> {
 }
 
 /// Waits for a line or EOF on standard input. Returns whether the line is `kill`.
-async fn read_command() -> bool {
+async fn read_kill_request() -> bool {
     let (sender, receiver) = oneshot::channel();
     spawn_thread(move || {
         let mut text = String::new();

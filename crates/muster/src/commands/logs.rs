@@ -70,10 +70,10 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     let name = master.name()?;
     let ranges = TaskSelector::parse_at(&args.task, &master)?.ranges(&name)?;
     let [(task, last)] = ranges[..] else {
-        return Err(not_one(&args.task).into());
+        return Err(not_single_task_error(&args.task).into());
     };
     if task != last {
-        return Err(not_one(&args.task).into());
+        return Err(not_single_task_error(&args.task).into());
     }
     runtime()?.block_on(async {
         let client = master.connect(RECONNECT_TIMEOUT).await?;
@@ -93,20 +93,21 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
                 .await?;
         }
         // Subscribe early, because the submitter may collect the outcome before this command does.
-        let subscribes_early = args.follow && client.stores_submits() && task <= numbering.last_used;
+        let subscribes_early =
+            args.follow && client.stores_submits() && task <= numbering.last_used;
         let mut reader = Reader {
             outcomes: if subscribes_early {
                 Some(client.follow(task).await?)
             } else {
                 None
             },
-            is_continued: has_checkpoints,
+            uses_checkpoints: has_checkpoints,
             client: &client,
             task,
             source,
             attempt_no: None,
             from: 0,
-            is_shorter: false,
+            was_last_read_short: false,
         };
         match reader.read(args.follow).await {
             // A closed pipe, as in `muster logs | head`, is not an error.
@@ -158,7 +159,8 @@ fn print_recorded(
         );
     }
     print(
-        saved.get(from.saturating_sub(start) as usize..)
+        saved
+            .get(from.saturating_sub(start) as usize..)
             .unwrap_or_default(),
     )?;
     stderr.map_or(Ok(()), |bytes| {
@@ -166,7 +168,7 @@ fn print_recorded(
     })
 }
 
-fn not_one(text: &str) -> BadSelector {
+fn not_single_task_error(text: &str) -> BadSelector {
     BadSelector::NotOne {
         text: text.to_owned(),
     }
@@ -184,10 +186,10 @@ struct Reader<'a> {
     /// Number of bytes printed from the current attempt.
     from: u64,
     /// Whether the last read found fewer bytes than were printed.
-    is_shorter: bool,
+    was_last_read_short: bool,
     /// Whether the task resumes from checkpoints. If so, each attempt begins with output that was
     /// already printed.
-    is_continued: bool,
+    uses_checkpoints: bool,
 }
 
 /// Whether more output is available at once.
@@ -239,12 +241,12 @@ impl Reader<'_> {
         if chunk.at < self.from {
             // Either the file was truncated, or it was removed because the task has ended. Start
             // over only if the next read is short too.
-            if std::mem::replace(&mut self.is_shorter, true) && !self.is_continued {
+            if std::mem::replace(&mut self.was_last_read_short, true) && !self.uses_checkpoints {
                 self.from = 0;
             }
             return Ok(Progress::CaughtUp);
         }
-        self.is_shorter = false;
+        self.was_last_read_short = false;
         let mut out = io::stdout().lock();
         out.write_all(&chunk.bytes)?;
         out.flush()?;
@@ -260,7 +262,7 @@ impl Reader<'_> {
         let is_new_attempt = self
             .attempt_no
             .replace(attempt_no)
-            .is_some_and(|last| last != attempt_no && !self.is_continued);
+            .is_some_and(|last| last != attempt_no && !self.uses_checkpoints);
         if is_new_attempt {
             self.from = 0;
             eprintln!("muster: {} runs again, attempt {attempt_no}", self.task);
@@ -292,8 +294,7 @@ impl Reader<'_> {
                 self.source_name()
             )));
         };
-        self.print_complete(output, self.from, io::stdout())
-            .await?;
+        self.print_complete(output, self.from, io::stdout()).await?;
         if ran.result.is_err() && self.source == OutputSource::Stdout {
             self.print_complete(CompleteOutput::of(&ran.stderr), 0, io::stderr())
                 .await?;

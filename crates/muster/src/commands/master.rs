@@ -116,7 +116,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
     let listen = any_address(MASTER_PORT);
     let options = args.daemon.options_with_scratch(state_dir, listen)?;
     if let Some(address) = args.web {
-        serve_pages(project, &options.keys_dir, address)?;
+        spawn_web_server(project, &options.keys_dir, address)?;
     }
     let discovery = args.discovery.discovery(&options.keys_dir);
     if register.is_some() {
@@ -163,7 +163,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
 }
 
 /// Runs `muster web` as a child process that exits with this master.
-fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), CommandError> {
+fn spawn_web_server(project: &str, keys: &Path, address: SocketAddr) -> Result<(), CommandError> {
     let mut web = Command::new(env::current_exe().map_err(DaemonError::System)?);
     web.args([
         "web",

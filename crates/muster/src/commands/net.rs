@@ -206,7 +206,7 @@ async fn check_path(
     keys: &Path,
     steps: &mut Steps,
 ) -> Result<(), CommandError> {
-    match own_address(address) {
+    match source_address(address) {
         Ok(source) => steps.add("route", true, format!("packets leave from {}", source.ip())),
         Err(error) => {
             steps.add(
@@ -220,7 +220,7 @@ async fn check_path(
     let proxy = Proxy::for_peer(address);
     if let Some(proxy) = &proxy {
         check_proxy(proxy, address, steps).await;
-    } else if is_refused(address).await {
+    } else if is_port_closed(address).await {
         let port = address.port();
         let text = format!(
             "no process listens at port {port} of {}: start it there, or check the port (there, `ss -lun` lists them)",
@@ -250,7 +250,7 @@ async fn check_path(
         Carrier::Tcp => {
             let text = format!(
                 "no UDP reply arrives, so TCP is used. {}",
-                request_for(address)
+                firewall_request(address)
             );
             steps.warn("UDP", text);
             steps.add("TCP", true, success_text);
@@ -302,7 +302,7 @@ async fn check_clock(keys: &Path, address: SocketAddr, steps: &mut Steps) {
 }
 
 /// Returns the local address that packets to `remote` would use, without sending any.
-fn own_address(remote: SocketAddr) -> std::io::Result<SocketAddr> {
+fn source_address(remote: SocketAddr) -> std::io::Result<SocketAddr> {
     let bind_address = if remote.is_ipv4() {
         "0.0.0.0:0"
     } else {
@@ -314,7 +314,7 @@ fn own_address(remote: SocketAddr) -> std::io::Result<SocketAddr> {
 }
 
 /// Whether the remote host reports the port as closed. A firewall may suppress this reply.
-async fn is_refused(remote: SocketAddr) -> bool {
+async fn is_port_closed(remote: SocketAddr) -> bool {
     let tcp = timeout(REFUSAL_TIMEOUT, tokio::net::TcpStream::connect(remote)).await;
     if matches!(tcp, Ok(Ok(_))) {
         return false;
@@ -345,7 +345,7 @@ fn explain_dial_error(address: SocketAddr, error: &DialError, steps: &mut Steps)
                 "nothing answers by UDP or TCP. Either no Muster process listens at port \
                  {port} of {ip} (there, `ss -lun` lists ports), or a firewall drops the packets. \
                  {}",
-                request_for(address)
+                firewall_request(address)
             );
             steps.add("UDP", false, text);
         }
@@ -364,7 +364,7 @@ fn explain_dial_error(address: SocketAddr, error: &DialError, steps: &mut Steps)
 }
 
 /// Returns a request that the user can send to the network administrators.
-fn request_for(address: SocketAddr) -> String {
+fn firewall_request(address: SocketAddr) -> String {
     let (ip, port) = (address.ip(), address.port());
     format!(
         "Text for your network administrators: \"Please let UDP packets pass to {ip}, port {port}, and the answers back. They carry QUIC \
@@ -407,7 +407,7 @@ async fn measure(link: &Link, steps: &mut Steps) {
         {
             return steps.add("requests", false, "an answer did not come within 5 s");
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
     }
     let statistics = link.statistics();
     let (sent, lost) = (statistics.sent_packets, statistics.lost_packets);
@@ -427,4 +427,4 @@ async fn measure(link: &Link, steps: &mut Steps) {
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of requests sent to measure the network path.
 const REQUESTS: usize = 20;
-const PAUSE: Duration = Duration::from_millis(50);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);

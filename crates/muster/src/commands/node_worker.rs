@@ -41,7 +41,7 @@ pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
     let parse_variable = |name: &str| env::var(name).ok()?.parse().ok();
     let node = args
         .node
-        .or_else(|| NODE_NUMBERS.into_iter().find_map(parse_variable));
+        .or_else(|| NODE_INDEX_VARIABLES.into_iter().find_map(parse_variable));
     let name = format!("{}-{}", host_name(), node.unwrap_or_else(std::process::id));
     // Only the first process on a node starts a worker, because with `mpiprocs`, `pbsdsh` starts
     // several processes per node.
@@ -93,7 +93,7 @@ fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::R
 }
 
 /// Environment variables that hold this node's index within the batch job.
-const NODE_NUMBERS: [&str; 3] = ["SLURM_NODEID", "SLURM_PROCID", "PBS_NODENUM"];
+const NODE_INDEX_VARIABLES: [&str; 3] = ["SLURM_NODEID", "SLURM_PROCID", "PBS_NODENUM"];
 /// Polling interval for the plan, which is on a file server.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long the worker outlives a `muster run` that was killed.

@@ -119,11 +119,12 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     let runtime = runtime()?;
     let client = runtime.block_on(master.connect(RECONNECT_TIMEOUT))?;
     if args.changes() != OptionChanges::default() && !client.supports_task_keys() {
-        return Err(NoChanges.into());
+        return Err(OptionChangesUnsupported.into());
     }
     let numbering = runtime.block_on(client.numbering())?;
     let (mut submits, mut submitted_again) = legacy::submits(&name, &numbering);
-    let (undownloaded, download_exit) = runtime.block_on(place_kept_results(&client, &filter))?;
+    let (undownloaded, download_exit) =
+        runtime.block_on(download_pending_results(&client, &filter))?;
     let mut records = RecordedTasks::open(numbering.master)?;
     submitted_again.extend(records.submitted.retried(&client));
     let selection = RetrySelection::find(
@@ -135,7 +136,9 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         &mut records,
     );
     let mut selection = runtime.block_on(selection)?;
-    selection.tasks.retain(|task, _| !undownloaded.contains(*task));
+    selection
+        .tasks
+        .retain(|task, _| !undownloaded.contains(*task));
     let count = selection.tasks.len() as u64;
     if count == 0 && undownloaded.is_empty() {
         eprintln!(" no tasks to retry");
@@ -147,7 +150,12 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     if args.run.is_none() {
         print_commands(&submits, &selected);
         let is_unselected = |task| !selected.contains(task);
-        runtime.block_on(report_overlaps(&client, download_exit, is_unselected, print_note));
+        runtime.block_on(report_overlaps(
+            &client,
+            download_exit,
+            is_unselected,
+            print_note,
+        ));
     }
     let command = RecordedCommands::new::<Run>(master, &name);
     let retry = Retry {
@@ -189,7 +197,7 @@ fn discard_stdin() -> Result<(), SystemError> {
 
 /// Downloads the outputs of selected successful tasks that an earlier command could not write.
 /// Returns these tasks, which need no retry, and the exit code of the download.
-async fn place_kept_results(
+async fn download_pending_results(
     client: &Client,
     filter: &TaskFilter,
 ) -> Result<(TaskSet, ExitCode), CommandError> {
@@ -388,9 +396,9 @@ fn report(
     "the master runs an earlier release, which cannot change options in a retry: restart the \
      master with this release"
 )]
-struct NoChanges;
+struct OptionChangesUnsupported;
 
-impl Diagnostic for NoChanges {
+impl Diagnostic for OptionChangesUnsupported {
     fn code(&self) -> &'static str {
         "MU0303"
     }

@@ -243,7 +243,7 @@ async fn execute(
         error = backend.failure() => Err(error),
     };
     let (run, printer) = supervisor.into_parts();
-    let events = args.keep_events(client, master_use, &scratch).await;
+    let events = args.save_event_log(client, master_use, &scratch).await;
     if args.keep {
         eprintln!(" logs and journals: {}", scratch.path().display());
     }
@@ -260,7 +260,8 @@ async fn execute(
     let number = run.number();
     let mut record_result = run.finish(exit).await;
     if matches!(completion, Ok(Completion::Interrupted)) && !args.quiet {
-        record_result = record_result.and_then(|()| summary::print_continuation(args, number, &start));
+        record_result =
+            record_result.and_then(|()| summary::print_continuation(args, number, &start));
     }
     tokio::select! {
         () = backend.stop(&completion) => {}
@@ -354,7 +355,7 @@ impl RunArgs {
     }
 
     /// Saves an embedded master's event log for `muster report last`, and returns the copy's path.
-    async fn keep_events(
+    async fn save_event_log(
         &self,
         client: &Client,
         master_use: MasterUse,

@@ -34,7 +34,7 @@ pub struct RunsArgs {
 struct RunSummary<'a> {
     run: &'a RecordedRun,
     /// The latest outcome of each task, by task number.
-    ends: BTreeMap<u64, &'a TaskEntry>,
+    outcomes: BTreeMap<u64, &'a TaskEntry>,
     ok: u64,
     failed: u64,
 }
@@ -65,11 +65,11 @@ fn list(state: &Path, args: &RunsArgs) -> Result<ExitCode, CommandError> {
             continue;
         };
         let (start, run) = (&run.start, RunSummary::of(&run));
-        let mut command = shown(&run.command_line());
+        let mut command = printable(&run.command_line());
         if let Some((end, _)) = command.char_indices().nth(COMMAND_CHARS_MAX) {
             command.replace_range(end.., " ...");
         }
-        let (started, directory) = (local_time(start.started_ms), shown(&start.directory));
+        let (started, directory) = (local_time(start.started_ms), printable(&start.directory));
         table.row([
             &number,
             &started,
@@ -97,7 +97,7 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
         let mut shown = summary.to_json();
         shown["schema"] = json!("muster.runs/1");
         shown["ended"] = summary
-            .ends
+            .outcomes
             .values()
             .map(|task| task_json(run, task))
             .collect();
@@ -109,7 +109,7 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
         .values()
         .map(|task| (task.number, (&task.command, None)));
     let ended = summary
-        .ends
+        .outcomes
         .iter()
         .map(|(number, task)| (*number, (&task.command, Some(*task))));
     let mut table = TextTable::new([Right, Left, Right, Right, Left]);
@@ -129,7 +129,7 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
             &escape_control(outcome),
             &seconds,
             &memory,
-            &shown(&with_shell(
+            &printable(&with_shell(
                 command,
                 entry.map_or(prefers_bash, |entry| entry.is_in_bash),
             )),
@@ -166,7 +166,7 @@ fn task_json(run: &RecordedRun, task: &TaskEntry) -> Value {
     })
 }
 
-fn shown(text: &str) -> String {
+fn printable(text: &str) -> String {
     escape_control(&os_text::display(text))
 }
 
@@ -180,7 +180,7 @@ impl RunSummary<'_> {
             run,
             ok: count(|task| task.failure.is_none()),
             failed: count(|task| task.failure.is_some() && !task.is_cancelled),
-            ends,
+            outcomes: ends,
         }
     }
 

@@ -102,7 +102,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     let parsed = command_line.try_get_matches_from(argv);
     let parsed = parsed.unwrap_or_else(|error| error.exit());
     crate::key_choice::select(&parsed);
-    let mut name = name_of(&parsed).ok_or(NoDaemon)?;
+    let mut name = service_name_for(&parsed).ok_or(NotADaemon)?;
     let daemon = match name.strip_prefix(&services::master_name("")) {
         Some(project) => Some(Daemon::master(project)?),
         None if name == CATALOG_SERVICE => Some(Daemon::catalog()?),
@@ -144,7 +144,12 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     }
     match parsed.subcommand_name() {
         Some("web") => text += &format!("{address}\n"),
-        Some("catalog") if !args.words.iter().any(|argument| argument.starts_with("--keys")) => {
+        Some("catalog")
+            if !args
+                .words
+                .iter()
+                .any(|argument| argument.starts_with("--keys")) =>
+        {
             text += &describe_steps(own_catalog::adopt(manager, &address)?)
         }
         Some(_) | None => warn_of_missing_link(&definition, &address),
@@ -210,7 +215,7 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
 }
 
 /// Returns the service name for a command line, or `None` if the command is not a daemon.
-fn name_of(parsed: &ArgMatches) -> Option<String> {
+fn service_name_for(parsed: &ArgMatches) -> Option<String> {
     let (role, args) = parsed.subcommand()?;
     let value_of = |option: &str| args.get_one::<String>(option).cloned();
     // Use the alternative name if it is already installed, or if the default name belongs to
@@ -294,9 +299,9 @@ impl Diagnostic for NoManager {
 #[error(
     "a service is a `master`, a `foreman`, `catalog start` or `web`; workers are started by the batch system"
 )]
-struct NoDaemon;
+struct NotADaemon;
 
-impl Diagnostic for NoDaemon {
+impl Diagnostic for NotADaemon {
     fn code(&self) -> &'static str {
         "MU0204"
     }

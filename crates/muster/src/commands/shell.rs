@@ -36,10 +36,10 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
     let task = match TaskSelector::parse(&args.task)? {
         TaskSelector::Ranges(ranges) => match ranges[..] {
             [(first, last)] if first == last => first,
-            _ => return Err(not_one(&args.task).into()),
+            _ => return Err(not_single_task_error(&args.task).into()),
         },
         TaskSelector::All | TaskSelector::Last | TaskSelector::Here => {
-            return Err(not_one(&args.task).into());
+            return Err(not_single_task_error(&args.task).into());
         }
     };
     let master = args.master.with_runs();
@@ -51,7 +51,7 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
         .and_then(|status| find_running(status.master, task));
     let context = match running {
         Some(context) => context,
-        None => find_kept(task)?.ok_or_else(|| args.not_here(task))?,
+        None => find_kept(task)?.ok_or_else(|| args.no_directory_error(task))?,
     };
     let default_shell = env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into());
     let (program, arguments) = match args.command.split_first() {
@@ -69,20 +69,20 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
     Ok(status.code().or(signal).unwrap_or(1))
 }
 
-fn not_one(text: &str) -> BadSelector {
+fn not_single_task_error(text: &str) -> BadSelector {
     BadSelector::NotOne {
         text: text.to_owned(),
     }
 }
 
 /// A task's working directory and environment.
-struct TaskPlace {
+struct TaskContext {
     directory: PathBuf,
     variables: Vec<(OsString, OsString)>,
 }
 
 /// Finds a process of the task on this host.
-fn find_running(master: MasterId, task: TaskId) -> Option<TaskPlace> {
+fn find_running(master: MasterId, task: TaskId) -> Option<TaskContext> {
     let own_pid = std::process::id();
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -98,7 +98,7 @@ fn find_running(master: MasterId, task: TaskId) -> Option<TaskPlace> {
         };
         let is_task = value("MUSTER_TASK_ID") == Some(OsStr::new(&task.0.to_string()))
             && value("MUSTER_MASTER") == Some(OsStr::new(&format!("{:016x}", master.0)));
-        is_task.then(|| TaskPlace {
+        is_task.then(|| TaskContext {
             // `/proc/PID/cwd` resolves inside the task's mount namespace.
             directory: process.join("cwd"),
             variables,
@@ -117,11 +117,11 @@ fn read_environment(file: &Path) -> Option<Vec<(OsString, OsString)>> {
     Some(variables.collect())
 }
 
-fn find_kept(task: TaskId) -> Result<Option<TaskPlace>, CommandError> {
+fn find_kept(task: TaskId) -> Result<Option<TaskContext>, CommandError> {
     let dir = dirs::state()?.join(KEPT_SANDBOXES);
     remove_expired(&dir);
     let found = find_kept_sandbox(&dir, task.0);
-    Ok(found.map(|directory| TaskPlace {
+    Ok(found.map(|directory| TaskContext {
         variables: read_environment(&kept_variables(&directory)).unwrap_or_default(),
         directory,
     }))
@@ -129,7 +129,7 @@ fn find_kept(task: TaskId) -> Result<Option<TaskPlace>, CommandError> {
 
 impl ShellArgs {
     /// Builds the error for a task without a directory here, naming its last host if known.
-    fn not_here(&self, task: TaskId) -> NoDirectory {
+    fn no_directory_error(&self, task: TaskId) -> NoDirectory {
         let master = self.master.with_runs();
         let records = master.with_client(async |client| Ok(client.list_tasks(task, task).await?));
         let record = records.ok().flatten().and_then(|mut list| list.pop());
@@ -143,13 +143,13 @@ impl ShellArgs {
 
 /// The task has no directory on this host.
 #[derive(Debug, thiserror::Error)]
-#[error("{task} does not run on this host, and its directory was not kept{}", elsewhere(*task, host.as_deref()))]
+#[error("{task} does not run on this host, and its directory was not kept{}", ssh_hint(*task, host.as_deref()))]
 struct NoDirectory {
     task: TaskId,
     host: Option<String>,
 }
 
-fn elsewhere(task: TaskId, host: Option<&str>) -> String {
+fn ssh_hint(task: TaskId, host: Option<&str>) -> String {
     host.map_or_else(String::new, |host| {
         format!(
             "; it last ran on {host}: try ssh -t {host} muster shell {}",

@@ -94,7 +94,7 @@ pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
                 },
                 reason: args.reason.clone(),
             };
-            set_order(&args.site, Some(&order))?;
+            write_stop_order(&args.site, Some(&order))?;
             print(if args.now {
                 "The site stops within seconds. Its tasks run elsewhere, or when it starts again.\n"
             } else {
@@ -102,7 +102,7 @@ pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
             })
         }
         SiteCommand::Start(args) => {
-            set_order(&args.site, None)?;
+            write_stop_order(&args.site, None)?;
             print("Tasks start at this site again.\n")
         }
         SiteCommand::Rules(args) => rules(&args.site),
@@ -117,7 +117,7 @@ fn ssh_host(explicit_host: Option<&String>, record: &SiteRecord) -> Result<Strin
     })
 }
 
-fn set_order(site: &SiteArgs, order: Option<&StopOrder>) -> Result<(), CommandError> {
+fn write_stop_order(site: &SiteArgs, order: Option<&StopOrder>) -> Result<(), CommandError> {
     let dir = site.dir()?;
     let written = StopOrder::write(order, &dir);
     Ok(written.map_err(|source| muster_frontend::FileError::new(&dir, source))?)

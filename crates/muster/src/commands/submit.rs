@@ -48,7 +48,8 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     print_warnings(plan.ensemble.warn_of_spare_predecessors());
     plan.start.context = Some(context);
     let has_tasks = plan.ensemble.task_count() > 0;
-    let kept_tasks = planning.complete(&mut plan, &args.master, &args.after, &LoggedEnds::default())?;
+    let kept_tasks =
+        planning.complete(&mut plan, &args.master, &args.after, &LoggedEnds::default())?;
     if planning.dry_run {
         report_kept(&kept_tasks, ExitCode::Success);
         return planning.print_tasks(plan, &spec, &args.master);
@@ -111,7 +112,7 @@ async fn send(
             print_submitted(args, &ranges)?;
         }
         if let Some(command) = &args.on_done {
-            submit_last(client, command, &ranges).await?;
+            submit_on_done_task(client, command, &ranges).await?;
         }
     }
     submitted?;
@@ -155,7 +156,7 @@ fn print_submitted(args: &SubmitArgs, ranges: &[TaskRange]) -> Result<(), Comman
 }
 
 /// Submits the `--on-done` task, which runs once the tasks in `ranges` have ended.
-async fn submit_last(
+async fn submit_on_done_task(
     client: &Client,
     command: &str,
     ranges: &[TaskRange],

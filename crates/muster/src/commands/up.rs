@@ -95,7 +95,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
         }
     }));
     print_steps(repairs)?;
-    print(&describe_use(
+    print(&describe_next_steps(
         name,
         &not_ready,
         site.as_ref().and_then(SitePlan::pool),
@@ -121,19 +121,19 @@ fn prepare_catalog(name: &str, manager: Manager) -> Result<ExitCode, CommandErro
             for project in joined::projects(None) {
                 primary::status(&primary::of_project(&project));
             }
-        } else if has_other_project && !names_catalog() {
+        } else if has_other_project && !has_catalog_variable() {
             return print_steps(start_catalog(manager)?);
         }
     }
     print_steps(Daemon::catalog()?.start_if_installed(manager)?)
 }
 
-fn names_catalog() -> bool {
+fn has_catalog_variable() -> bool {
     std::env::var_os("MUSTER_CATALOG").is_some_and(|value| !value.is_empty())
 }
 
 fn note_missing_site(name: &str) -> Result<ExitCode, CommandError> {
-    if joined::catalog(None).is_none() && !names_catalog() {
+    if joined::catalog(None).is_none() && !has_catalog_variable() {
         eprintln!(
             "muster: warning: no site can find {name}, because the federation has no catalog. Ask its \
              owner to run `muster service install catalog start`, and then repeat this command"
@@ -145,7 +145,7 @@ fn note_missing_site(name: &str) -> Result<ExitCode, CommandError> {
 }
 
 /// Returns the commands to try next.
-fn describe_use(name: &str, not_ready: &[String], pool: Option<&Definition>) -> String {
+fn describe_next_steps(name: &str, not_ready: &[String], pool: Option<&Definition>) -> String {
     let state = if not_ready.is_empty() {
         "is ready".to_owned()
     } else {
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_site_without_a_master_gets_the_options_of_up() {
+    fn pool_options_are_captured_as_given() {
         let matches = UpArgs::augment_args(Command::new("up")).get_matches_from([
             "up",
             "b",

@@ -86,7 +86,7 @@ type Sums = BTreeMap<Vec<String>, Sum>;
 pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
     let (since_ms, mut sums) = (wall_ms().saturating_sub(args.since.0 / 1_000), Sums::new());
     if args.all_sites || args.on.is_some() {
-        for (account, usage) in args.ask_masters(since_ms)? {
+        for (account, usage) in args.fetch_from_masters(since_ms)? {
             let UsageAccount {
                 site,
                 project,
@@ -187,7 +187,10 @@ impl UsageArgs {
 
     /// Fetches usage from the selected projects' masters. Batch jobs are counted once, although
     /// every master that uses their site reports them.
-    fn ask_masters(&self, since_ms: u64) -> Result<BTreeMap<UsageAccount, Usage>, CommandError> {
+    fn fetch_from_masters(
+        &self,
+        since_ms: u64,
+    ) -> Result<BTreeMap<UsageAccount, Usage>, CommandError> {
         if let Some(column) = self
             .by
             .iter()

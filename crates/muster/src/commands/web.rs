@@ -56,13 +56,15 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
     runtime.block_on(LocalSet::new().run_until(async {
         let mut interrupt = Interrupt::listen()?;
         let to_bind_error = |source| FileError::new(args.listen.to_string(), source);
-        let (earlier_address, earlier_token) = earlier_link()
+        let (earlier_address, earlier_token) = previous_address_and_token()
             .filter(|_| args.with_parent.is_none())
             .unzip();
         let earlier_address = earlier_address
             .filter(|address| args.listen.port() == 0 && address.ip() == args.listen.ip());
         let candidates = Vec::from_iter(earlier_address.into_iter().chain([args.listen]));
-        let listener = TcpListener::bind(&candidates[..]).await.map_err(to_bind_error)?;
+        let listener = TcpListener::bind(&candidates[..])
+            .await
+            .map_err(to_bind_error)?;
         let address = listener.local_addr().map_err(to_bind_error)?;
         let name = project.as_deref().unwrap_or("federation");
         let access = Access::new(name, address, args.token.clone().or(earlier_token))?;
@@ -82,7 +84,7 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
 
 /// If this process is a service, returns its previous address and token, so that its URL stays
 /// valid.
-fn earlier_link() -> Option<(SocketAddr, String)> {
+fn previous_address_and_token() -> Option<(SocketAddr, String)> {
     let (_, link) = service_dir::last_ready(&service_dir::own()?)?;
     let (address, token) = link.strip_prefix("http://")?.split_once("/?token=")?;
     Some((address.parse().ok()?, token.to_owned()))

@@ -223,7 +223,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         clock,
         ends,
         people: ServedPeople {
-            served: args.served()?,
+            served: args.served_people()?,
             banned: Vec::new(),
         },
         user_namespace: args.user_namespace,
@@ -341,9 +341,11 @@ impl WorkerArgs {
             }
         };
         if let Some(timeout) = self.idle_timeout {
-            let (stay_while_connected, parent_state) = (self.stay_while_connected, Arc::clone(&parent_state));
+            let (stay_while_connected, parent_state) =
+                (self.stay_while_connected, Arc::clone(&parent_state));
             timed_exit::exit_after(extend_for_results(timeout), move || {
-                stay_while_connected && parent_state.is_connected.load(Ordering::Relaxed) || timed_exit::has_task()
+                stay_while_connected && parent_state.is_connected.load(Ordering::Relaxed)
+                    || timed_exit::has_task()
             });
         }
         if let Some(timeout) = self.parent_timeout {
@@ -381,7 +383,7 @@ impl WorkerArgs {
     }
 
     /// Returns the person to whom the worker is restricted, or an empty list if it serves everyone.
-    fn served(&self) -> Result<Vec<String>, CommandError> {
+    fn served_people(&self) -> Result<Vec<String>, CommandError> {
         let keys = self.daemon.keys_dir().unwrap_or_default();
         Ok(self.person.person(&keys)?.into_iter().collect())
     }

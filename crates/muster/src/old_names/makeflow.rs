@@ -26,7 +26,7 @@ pub fn expand_arguments(args: Vec<OsString>) -> Vec<OsString> {
             None => None,
         };
         match (file, text.strip_prefix("-c")) {
-            (Some(file), _) => expanded.extend(options_of_file(&PathBuf::from(file), 0)),
+            (Some(file), _) => expanded.extend(read_options_file(&PathBuf::from(file), 0)),
             (None, Some("")) => expanded.push("--clean".into()),
             (None, Some(scope)) => expanded.push(format!("--clean={scope}").into()),
             (None, None) => expanded.push(arg),
@@ -37,7 +37,7 @@ pub fn expand_arguments(args: Vec<OsString>) -> Vec<OsString> {
 
 /// Reads options from a JSON file. For an unreadable file, returns an unknown option, so that clap
 /// reports an error.
-fn options_of_file(file: &PathBuf, depth: usize) -> Vec<OsString> {
+fn read_options_file(file: &PathBuf, depth: usize) -> Vec<OsString> {
     let unreadable = || vec![OsString::from(format!("--argv-of-{}", file.display()))];
     let contents = fs::read(file).ok().filter(|_| depth < ARGV_DEPTH_MAX);
     let value = contents.and_then(|text| serde_json::from_str::<Value>(&plain_text(&text)).ok());
@@ -50,7 +50,7 @@ fn options_of_file(file: &PathBuf, depth: usize) -> Vec<OsString> {
             .as_str()
             .map_or_else(|| value.to_string(), str::to_owned);
         match (name.as_str(), &value) {
-            ("argv", _) => args.extend(options_of_file(&PathBuf::from(text), depth + 1)),
+            ("argv", _) => args.extend(read_options_file(&PathBuf::from(text), depth + 1)),
             ("MAKEFLOW", _) => args.push(text.into()),
             (name, Value::Null) => args.push(format!("--{name}").into()),
             (name, _) => args.push(format!("--{name}={text}").into()),

@@ -58,7 +58,8 @@ pub fn outcome_json(
             .outputs
             .iter()
             .filter(|output| output.location.is_at_site());
-        let site_outputs = site_outputs.map(|output| (output.name.as_str(), output.file.reference()));
+        let site_outputs =
+            site_outputs.map(|output| (output.name.as_str(), output.file.reference()));
         line["staying"] = json!(site_outputs.collect::<BTreeMap<_, _>>());
         if !ran.stored_at.is_empty() {
             let stored = ran.stored().map(|(output, location)| {

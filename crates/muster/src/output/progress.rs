@@ -190,7 +190,11 @@ fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
     let name_width = tally.sites().map(|(name, _)| name.chars().count()).max();
     let name_width = name_width.unwrap_or(0).clamp(3, 20);
     let has_several_sites = tally.sites().count() > 1;
-    for (name, site) in tally.sites().filter(|_| has_several_sites).take(SITES_SHOWN_MAX) {
+    for (name, site) in tally
+        .sites()
+        .filter(|_| has_several_sites)
+        .take(SITES_SHOWN_MAX)
+    {
         let assigned = site.done + site.running;
         let bar = bar(site.done, assigned);
         lines.push(format!(

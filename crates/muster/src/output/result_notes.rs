@@ -23,7 +23,7 @@ pub fn describe_unplaced(unsaved: &UnplacedResults, can_resume: bool) -> String 
                 } else {
                     ""
                 },
-                shown(dir)
+                display_path(dir)
             ),
             None => format!(
                 "the master keeps the results, and `muster wait {}` tries again",
@@ -34,7 +34,7 @@ pub fn describe_unplaced(unsaved: &UnplacedResults, can_resume: bool) -> String 
             text,
             " {} could not be saved ({}: {}); {advice}",
             counted(unsaved.count, "result"),
-            shown(&first.path),
+            display_path(&first.path),
             first.error
         );
     }
@@ -42,7 +42,7 @@ pub fn describe_unplaced(unsaved: &UnplacedResults, can_resume: bool) -> String 
         let _ = writeln!(
             text,
             " {} of {} is lost: {}; submit the task again",
-            shown(&lost.path),
+            display_path(&lost.path),
             lost.task,
             lost.error
         );
@@ -57,9 +57,9 @@ pub fn describe_set_aside(notes: &ResultNotes) -> Option<String> {
     Some(format!(
         "several tasks wrote {}, and this directory has only the first task's file. Kept elsewhere: \
          {}, such as {}. If these are results, add --output-dir 'run{{#}}'",
-        shown(&first.wanted),
+        display_path(&first.wanted),
         counted(count, "file"),
-        shown(&first.path)
+        display_path(&first.path)
     ))
 }
 
@@ -81,8 +81,8 @@ pub fn describe_renamed_results(notes: &ResultNotes) -> String {
         text += &describe_renamed(group[0]);
         if let others @ [_, ..] = &group[1..] {
             let count = counted(others.len(), "more result");
-            let names = list(
-                others.iter().map(|result| shown(&result.path)),
+            let names = join_names(
+                others.iter().map(|result| display_path(&result.path)),
                 others.len(),
             );
             let _ = write!(text, " ({count} renamed for the same reason: {names})");
@@ -97,7 +97,7 @@ pub fn describe_renamed_results(notes: &ResultNotes) -> String {
 pub fn describe_notes(notes: &ResultNotes) -> String {
     let mut text = String::new();
     if let (count @ 1.., paths) = &notes.replaced {
-        let names = list(paths.iter().map(|path| shown(path)), *count);
+        let names = join_names(paths.iter().map(|path| display_path(path)), *count);
         let _ = writeln!(
             text,
             " results of tasks submitted through a library or from another computer have replaced {}: {names}",
@@ -113,7 +113,7 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
     }
     if !notes.left_out.is_empty() {
         let names = notes.left_out.iter().map(|name| escape_control(name));
-        let names = list(names, notes.left_out.len());
+        let names = join_names(names, notes.left_out.len());
         let _ = writeln!(
             text,
             " not sent, because they are sockets, pipes, devices or symbolic links that lead elsewhere: {names}"
@@ -123,14 +123,20 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
 }
 
 fn describe_renamed(result: &RenamedResult) -> String {
-    let (task, intended_path, path) = (result.task.0, shown(&result.wanted), shown(&result.path));
+    let (task, intended_path, path) = (
+        result.task.0,
+        display_path(&result.wanted),
+        display_path(&result.path),
+    );
     let reason = match result.reason {
         RenameReason::SameName(TaskId(other)) => {
             format!("tasks {other} and {task} both returned {intended_path}")
         }
         RenameReason::LaterRun => format!("{intended_path} is the result of a later run"),
         RenameReason::OtherDirectory => {
-            format!("{intended_path} exists here, and task {task} was submitted in another directory")
+            format!(
+                "{intended_path} exists here, and task {task} was submitted in another directory"
+            )
         }
         RenameReason::UnknownOrigin => format!(
             "{intended_path} may be the better result, because task {task} was submitted through a library or from another computer"
@@ -146,13 +152,13 @@ fn describe_renamed(result: &RenamedResult) -> String {
 }
 
 /// Joins the first `NAMES_SHOWN_MAX` of `count` names, adding an ellipsis if there are more.
-fn list(names: impl Iterator<Item = String>, count: usize) -> String {
+fn join_names(names: impl Iterator<Item = String>, count: usize) -> String {
     let shown: Vec<String> = names.take(NAMES_SHOWN_MAX).collect();
     let rest = if count > shown.len() { ", ..." } else { "" };
     format!("{}{rest}", shown.join(", "))
 }
 
-fn shown(path: &Path) -> String {
+fn display_path(path: &Path) -> String {
     let path = path.strip_prefix("./").unwrap_or(path);
     escape_control(&path.to_string_lossy())
 }

@@ -69,9 +69,9 @@ pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<S
 /// Returns a warning if a remote shell command uses a local variable that is not passed to tasks.
 pub fn warn_of_variables(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<String> {
     // Each host or task sets its own values for these variables.
-    const OWN: &str =
+    const PER_HOST_VARIABLES: &str =
         "HOME PATH PWD OLDPWD USER LOGNAME SHELL SHLVL TERM TMPDIR LANG HOST HOSTNAME SCRATCH _";
-    const OWN_PREFIXES: &str = "MUSTER_ WORK_QUEUE_ SLURM_ PBS_ SGE_ LC_ LD_ XDG_ OMP_ CUDA_";
+    const PER_HOST_PREFIXES: &str = "MUSTER_ WORK_QUEUE_ SLURM_ PBS_ SGE_ LC_ LD_ XDG_ OMP_ CUDA_";
     let is_missing = |name: &String| {
         std::env::var_os(name).is_some()
             && !spec
@@ -79,8 +79,10 @@ pub fn warn_of_variables(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<Str
                 .environment
                 .iter()
                 .any(|(passed, _)| passed == name)
-            && !OWN.split(' ').any(|variable| variable == name)
-            && !OWN_PREFIXES
+            && !PER_HOST_VARIABLES
+                .split(' ')
+                .any(|variable| variable == name)
+            && !PER_HOST_PREFIXES
                 .split(' ')
                 .any(|prefix| name.starts_with(prefix))
     };

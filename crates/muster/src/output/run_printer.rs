@@ -71,12 +71,12 @@ pub struct RunPrinter {
     /// retries.
     superseded: [TaskSet; 2],
     /// The description of this command's own submit.
-    own: Option<SubmitDescription>,
+    own_submit: Option<SubmitDescription>,
     /// Whether each one-time warning was printed: discarded files (index 0), and a worker
     /// environment that differs from the user's (index 1).
     has_warned: [bool; 2],
     /// Whether an error other than a task failure has occurred.
-    has_fault: bool,
+    has_error: bool,
     /// The last byte that was printed since the last flush.
     last_byte: Option<u8>,
 }
@@ -96,9 +96,9 @@ impl RunPrinter {
             watched: TaskSet::default(),
             patterns: BTreeMap::new(),
             superseded: Default::default(),
-            own: None,
+            own_submit: None,
             has_warned: [false; 2],
-            has_fault: false,
+            has_error: false,
             last_byte: None,
             tally,
             style,
@@ -109,7 +109,7 @@ impl RunPrinter {
 
     /// Takes the task count and output patterns from a plan.
     pub fn expect(&mut self, plan: &RunPlan) {
-        self.own.clone_from(&plan.start.description);
+        self.own_submit.clone_from(&plan.start.description);
         self.tally.total = plan.ensemble.task_count();
         self.patterns.extend(
             plan.start
@@ -122,7 +122,7 @@ impl RunPrinter {
     /// Returns the exit code for what has happened so far.
     pub fn exit_code(&self) -> ExitCode {
         match (
-            self.tally.failed > 0 || self.has_fault,
+            self.tally.failed > 0 || self.has_error,
             self.tally.cancelled > 0,
         ) {
             (true, _) => ExitCode::Failed,
@@ -194,13 +194,13 @@ impl RunPrinter {
                 escape_control(error)
             );
         }
-        self.has_fault = true;
+        self.has_error = true;
         Ok(())
     }
 
     fn add_ended(&mut self, task: &DeliveredTask<'_>, mut output: TaskStreams) -> io::Result<()> {
         let outcome = task.outcome;
-        self.has_fault |= !task.is_placed;
+        self.has_error |= !task.is_placed;
         let retry = task.listed.and_then(|record| record.retried_as);
         if let Some(retry) =
             retry.filter(|retry| !outcome.is_done() && self.watched.contains(*retry))
@@ -299,7 +299,10 @@ impl RunPrinter {
     /// Warns immediately about problems that will affect all later tasks, so that the user can stop
     /// the run.
     fn warn_at_once(&mut self, task: &DeliveredTask<'_>, ran: &RunResult) {
-        let submit = task.submit.map(|(_, submit)| submit).or(self.own.as_ref());
+        let submit = task
+            .submit
+            .map(|(_, submit)| submit)
+            .or(self.own_submit.as_ref());
         let row = task
             .row
             .as_ref()
@@ -358,7 +361,7 @@ impl RunPrinter {
 
 impl RunObserver for RunPrinter {
     fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
-        self.has_fault |= matches!(event, RunEvent::Diverged(_)) && self.style == PrintStyle::Wait;
+        self.has_error |= matches!(event, RunEvent::Diverged(_)) && self.style == PrintStyle::Wait;
         match event {
             RunEvent::Note(note) => eprintln!(" {note}"),
             RunEvent::Warning(warning) | RunEvent::Diverged(warning) => {
@@ -372,9 +375,7 @@ impl RunObserver for RunPrinter {
                 .streams
                 .add(row, TaggedStreams::default())
                 .map_err(stdout_error)?,
-            RunEvent::Ended(task, output) => {
-                self.add_ended(task, output).map_err(stdout_error)?
-            }
+            RunEvent::Ended(task, output) => self.add_ended(task, output).map_err(stdout_error)?,
             RunEvent::Flush => {
                 if let Some(last) = self.last_byte.take() {
                     self.progress.restore(last == b'\n');

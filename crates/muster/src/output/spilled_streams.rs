@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_and_long_streams_come_back_by_row_and_leave_no_file() {
+    fn streams_round_trip_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let mut spilled = SpilledStreams::new(dir.path());
         for row in [9_u8, 2] {

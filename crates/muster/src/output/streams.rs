@@ -120,7 +120,7 @@ impl Streams {
             return spilled.insert(row, output);
         }
         early.insert(row, output);
-        while let Some(output) = self.take_due()? {
+        while let Some(output) = self.take_next_row()? {
             self.print(output)?;
         }
         Ok(())
@@ -144,7 +144,7 @@ impl Streams {
     }
 
     /// Takes the streams of the next row, if its task has ended.
-    fn take_due(&mut self) -> io::Result<Option<TaggedStreams>> {
+    fn take_next_row(&mut self) -> io::Result<Option<TaggedStreams>> {
         let Order::Submitted {
             next,
             early,

@@ -250,7 +250,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_summary_counts_every_outcome_once_and_names_the_causes_of_retries() {
+    fn summary_counts_outcomes_and_retry_causes() {
         let mut tally = Tally::new(4);
         tally.count(&outcome(1, ran(Ok(()), ""), 1), Some(Vec::new));
         tally.count(&outcome(2, ran(Ok(()), ""), 3), Some(Vec::new));

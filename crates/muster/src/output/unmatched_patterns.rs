@@ -17,7 +17,7 @@ use muster_report::escape::escape_control;
 /// outcome, and call [`warn`](UnmatchedPatterns::warn) at the end.
 #[derive(Debug, Default)]
 pub struct UnmatchedPatterns {
-    patterns: Vec<OpenPattern>,
+    patterns: Vec<PendingPattern>,
     /// The working directory, if the tasks use `--in-place`. These tasks return no files, so the
     /// directory is searched at the end instead.
     in_place: Option<PathBuf>,
@@ -26,13 +26,13 @@ pub struct UnmatchedPatterns {
 }
 
 #[derive(Debug)]
-struct OpenPattern {
+struct PendingPattern {
     /// The pattern as the user wrote it, including placeholders.
     text: String,
     /// Whether the pattern applies to failed tasks instead of successful tasks.
     is_for_failures: bool,
     /// The expansions of `text` for the tasks that were expected to match it.
-    filled: BTreeSet<String>,
+    expansions: BTreeSet<String>,
 }
 
 impl UnmatchedPatterns {
@@ -40,10 +40,10 @@ impl UnmatchedPatterns {
     pub fn new(outputs: &OutputPatterns) -> UnmatchedPatterns {
         let lists = [(&outputs.on_success, false), (&outputs.on_failure, true)];
         let patterns = lists.into_iter().flat_map(|(texts, is_for_failures)| {
-            texts.iter().map(move |text| OpenPattern {
+            texts.iter().map(move |text| PendingPattern {
                 text: text.clone(),
                 is_for_failures,
-                filled: BTreeSet::new(),
+                expansions: BTreeSet::new(),
             })
         });
         UnmatchedPatterns {
@@ -84,8 +84,8 @@ impl UnmatchedPatterns {
             let expanded = fill(&pattern.text);
             let parsed = PathPattern::new(&expanded);
             if pattern.is_for_failures != outcome.is_done() {
-                let is_below_limit = pattern.filled.len() < FILLED_MAX;
-                pattern.filled.insert(if is_below_limit {
+                let is_below_limit = pattern.expansions.len() < EXPANSIONS_MAX;
+                pattern.expansions.insert(if is_below_limit {
                     expanded
                 } else {
                     widen_placeholders(&pattern.text)
@@ -113,12 +113,12 @@ impl UnmatchedPatterns {
         }
     }
 
-    fn is_unmatched(&self, pattern: &OpenPattern) -> bool {
+    fn is_unmatched(&self, pattern: &PendingPattern) -> bool {
         let mut steps_left = SEARCH_STEPS_MAX;
-        !pattern.filled.is_empty()
+        !pattern.expansions.is_empty()
             && self.in_place.as_ref().is_none_or(|dir| {
                 pattern
-                    .filled
+                    .expansions
                     .iter()
                     .all(|text| PathPattern::new(text).matches_nothing_in(dir, &mut steps_left))
             })
@@ -143,7 +143,7 @@ fn widen_placeholders(pattern: &str) -> String {
 
 /// Maximum number of expansions stored per pattern. Further ones are replaced by a wildcard
 /// pattern.
-const FILLED_MAX: usize = 100;
+const EXPANSIONS_MAX: usize = 100;
 
 #[cfg(test)]
 mod tests {
@@ -157,7 +157,10 @@ mod tests {
             ("{1}-{2}/*/x", "a-b/c/x", "a-b/c/y"),
         ] {
             let widened = PathPattern::new(&widen_placeholders(pattern));
-            assert!(widened.covers(matching) && !widened.covers(non_matching), "{pattern}");
+            assert!(
+                widened.covers(matching) && !widened.covers(non_matching),
+                "{pattern}"
+            );
         }
     }
 }

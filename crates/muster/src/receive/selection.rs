@@ -82,13 +82,15 @@ impl WaitSelection {
         } else {
             selection.awaited = existing_tasks(text, name, &numbering)?;
         }
-        for (failed, retry) in store_kept_outputs(client, &selection.awaited).await? {
+        for (failed, retry) in retry_site_writes(client, &selection.awaited).await? {
             selection.awaited.remove(failed);
             selection.awaited.insert(retry);
             selection.last_known = retry;
         }
         let states = client.durable_states(&selection.awaited).await?;
-        let pending = states.as_deref().map(|states| pending_of(states, people));
+        let pending = states
+            .as_deref()
+            .map(|states| pending_tasks(states, people));
         if matches!(TaskSelector::parse(text), Ok(TaskSelector::All)) {
             note_results_of_others(client, &states.unwrap_or_default(), people);
             selection.watched = pending.clone().unwrap_or(selection.awaited);
@@ -116,7 +118,7 @@ impl WaitSelection {
         let new_tasks: TaskSet = new_tasks.map(|issued| issued.range()).collect();
         *last_known = numbering.last_used.max(*last_known);
         let states = client.durable_states(&new_tasks).await?;
-        Ok(states.map_or(new_tasks, |states| pending_of(&states, self.people)))
+        Ok(states.map_or(new_tasks, |states| pending_tasks(&states, self.people)))
     }
 
     /// Reports the tasks of a category that could not be selected. Returns the exit code.
@@ -156,7 +158,7 @@ impl WaitSelection {
         TaskFilter::of(vec![(TaskId(1), TaskId(u64::MAX))])
             .for_each(client, add)
             .await?;
-        self.uncategorized = pending_of(&client.task_states(&partial).await?, people);
+        self.uncategorized = pending_tasks(&client.task_states(&partial).await?, people);
         if self.awaited.is_empty() && self.uncategorized.is_empty() && self.lost.is_empty() {
             let name = name.to_owned();
             return Err(BadSelector::NoCategory { name }.into());
@@ -170,7 +172,7 @@ impl WaitSelection {
 ///
 /// # Errors
 /// Fails if the master cannot be reached.
-async fn store_kept_outputs(
+async fn retry_site_writes(
     client: &Client,
     tasks: &TaskSet,
 ) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
@@ -182,7 +184,7 @@ async fn store_kept_outputs(
 }
 
 /// Returns the tasks submitted by `people` that are unfinished or have undelivered results.
-fn pending_of(states: &[StateRange], people: People) -> TaskSet {
+fn pending_tasks(states: &[StateRange], people: People) -> TaskSet {
     let included = states.iter().filter(|entry| people.include(entry));
     let pending = included.filter(|entry| entry.is_undelivered || entry.state == KnownState::Open);
     pending.map(|entry| entry.range).collect()

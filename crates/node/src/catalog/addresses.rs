@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_addresses_and_bare_names_are_passed_on_only_for_lack_of_others() {
+    fn loopback_addresses_and_unqualified_names_are_a_last_resort() {
         let select =
             |texts: &str| for_other_hosts(texts.split(' ').map(str::to_owned).collect()).join(" ");
         assert_eq!(
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn own_addresses_are_those_of_this_host_with_the_own_port() {
+    fn own_address_requires_a_local_ip_and_the_listening_port() {
         for (text, is_own) in [
             ("127.0.0.1:9097", true),
             ("127.0.1.1:9097", true),

@@ -21,8 +21,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::connection::{
-    self, ClientConnection, ClientScope, LearnedFacts, PendingRequest, RequestLost, allowance,
-    to_span,
+    self, ClientConnection, ClientScope, ConnectionInfo, PendingRequest, RequestLost,
+    latency_allowance, to_span,
 };
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
@@ -36,7 +36,7 @@ pub struct CatalogClient {
     requests: mpsc::Sender<PendingRequest>,
     clock: Clock,
     sessions: Arc<Mutex<Vec<Session>>>,
-    learned: Arc<LearnedFacts>,
+    learned: Arc<ConnectionInfo>,
     connection: Arc<Tasks>,
 }
 
@@ -131,7 +131,7 @@ impl CatalogClient {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let clock = Clock::start();
         let mut tasks = Tasks::new();
-        let learned = Arc::<LearnedFacts>::default();
+        let learned = Arc::<ConnectionInfo>::default();
         let connection = ClientConnection::new(
             members,
             scope,
@@ -259,7 +259,9 @@ impl CatalogClient {
         time_limit: Duration,
     ) -> Result<(Option<Item>, ItemPage), CatalogError> {
         let deadline = self.deadline_after(time_limit);
-        let mut page = self.fetch_page(Query::Get(key), freshness, deadline).await?;
+        let mut page = self
+            .fetch_page(Query::Get(key), freshness, deadline)
+            .await?;
         let item = page.items.pop().map(|named| named.item);
         Ok((item, page))
     }
@@ -417,9 +419,9 @@ impl CatalogClient {
             loop {
                 let now = self.clock.now();
                 // Allow three round trips: to connect, to open a session and to run the command.
-                let deadline = deadline + Span(3 * allowance(&self.learned).0);
+                let deadline = deadline + Span(3 * latency_allowance(&self.learned).0);
                 let result = self
-                    .request_once(operation.clone(), deadline.min(now + TRY_TIMEOUT))
+                    .request_once(operation.clone(), deadline.min(now + ATTEMPT_TIMEOUT))
                     .await;
                 let error = match result {
                     Ok(Response::Error(
@@ -440,7 +442,7 @@ impl CatalogClient {
                 if may_be_applied && !may_retry {
                     return Err(CatalogError::OutcomeUnknown);
                 }
-                let pause = backoff.next_wait().min(PAUSE_MAX);
+                let pause = backoff.next_wait().min(RETRY_DELAY_MAX);
                 if self.clock.now() + to_span(pause) >= deadline {
                     return Err(if may_be_applied {
                         CatalogError::OutcomeUnknown
@@ -466,7 +468,10 @@ impl CatalogClient {
             deadline,
             reply,
         };
-        self.requests.send(request).await.map_err(|_| closed_error())?;
+        self.requests
+            .send(request)
+            .await
+            .map_err(|_| closed_error())?;
         reply_receiver.await.unwrap_or_else(|_| Err(closed_error()))
     }
 }
@@ -522,8 +527,8 @@ fn refusal_reason(refusal: Refusal) -> String {
 /// Maximum number of requests waiting to be sent.
 const REQUESTS_MAX: usize = 4_096;
 /// Time limit for one attempt, after which the client switches to another replica.
-const TRY_TIMEOUT: Span = Span::secs(2);
+const ATTEMPT_TIMEOUT: Span = Span::secs(2);
 /// How long `close` waits for the connection task to finish.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum delay between attempts.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);

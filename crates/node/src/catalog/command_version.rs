@@ -29,16 +29,16 @@ pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Ar
     loop {
         sleep(INTERVAL).await;
         match try_to_raise(&client, &credentials).await {
-            Ok(Step::Raised) | Err(CatalogError::Refused(Refusal::Outdated)) => {
+            Ok(RaiseOutcome::Raised) | Err(CatalogError::Refused(Refusal::Outdated)) => {
                 return client.close().await;
             }
-            Ok(Step::NotUpgraded) => sleep(UPGRADE_INTERVAL).await,
-            Ok(Step::NotNeeded) | Err(_) => {}
+            Ok(RaiseOutcome::NotUpgraded) => sleep(UPGRADE_INTERVAL).await,
+            Ok(RaiseOutcome::NotNeeded) | Err(_) => {}
         }
     }
 }
 
-enum Step {
+enum RaiseOutcome {
     NotNeeded,
     NotUpgraded,
     Raised,
@@ -47,7 +47,7 @@ enum Step {
 async fn try_to_raise(
     client: &CatalogClient,
     credentials: &Credentials,
-) -> Result<Step, CatalogError> {
+) -> Result<RaiseOutcome, CatalogError> {
     let match_all = |kind| Filter {
         kind,
         names: Pattern::All,
@@ -58,17 +58,21 @@ async fn try_to_raise(
         .0
         .is_empty()
     {
-        return Ok(Step::NotNeeded);
+        return Ok(RaiseOutcome::NotNeeded);
     }
     for entry in client
-        .list(&match_all(KeyKind::Member), Freshness::Linearizable, TIMEOUT)
+        .list(
+            &match_all(KeyKind::Member),
+            Freshness::Linearizable,
+            TIMEOUT,
+        )
         .await?
         .0
     {
         if let Value::Member(member) = &entry.item.value
             && wire_version_of(member, credentials).await <= Some(LAST_VERSION)
         {
-            return Ok(Step::NotUpgraded);
+            return Ok(RaiseOutcome::NotUpgraded);
         }
     }
     client
@@ -83,7 +87,7 @@ async fn try_to_raise(
         version = CLAIMS_VERSION,
         "all replicas are upgraded: the catalog has a new command version"
     );
-    Ok(Step::Raised)
+    Ok(RaiseOutcome::Raised)
 }
 
 /// Returns a replica's wire protocol version, or `None` if it does not answer.

@@ -54,7 +54,7 @@ pub(super) enum RequestLost {
 
 /// Information that the connection learns from the replica, shared by all clones of the client.
 #[derive(Debug, Default)]
-pub(super) struct LearnedFacts {
+pub(super) struct ConnectionInfo {
     /// Network round-trip time of a request: to the replica, and from there to a majority.
     pub(super) round_trip: watch::Sender<Span>,
     /// The address from which the replica sees this process.
@@ -73,20 +73,20 @@ pub(super) enum ClientScope {
 }
 
 /// A new connection, and its streams.
-type Dialled = (Link, (SendStream, FrameReader));
+type NewConnection = (Link, (SendStream, FrameReader));
 
 /// Connection attempts in progress. A distant replica may answer after later rounds have begun.
-struct OpenDials {
+struct PendingDials {
     tasks: Tasks,
-    sender: mpsc::Sender<(usize, Result<Dialled, String>)>,
-    results: mpsc::Receiver<(usize, Result<Dialled, String>)>,
+    sender: mpsc::Sender<(usize, Result<NewConnection, String>)>,
+    results: mpsc::Receiver<(usize, Result<NewConnection, String>)>,
     count: usize,
 }
 
-impl Default for OpenDials {
-    fn default() -> OpenDials {
+impl Default for PendingDials {
+    fn default() -> PendingDials {
         let (sender, results) = mpsc::channel(1);
-        OpenDials {
+        PendingDials {
             tasks: Tasks::new(),
             sender,
             results,
@@ -117,12 +117,12 @@ pub(super) struct ClientConnection {
     next_request: u64,
     /// Lower bound on the deadlines in `sent`.
     next_timeout: Time,
-    dials: OpenDials,
+    dials: PendingDials,
     /// How long to wait for a round of dials before starting the next round.
     dial_timeout: Duration,
     /// How long to wait for `leader_hint` to answer before dialling the other replicas.
     leader_timeout: Duration,
-    learned: Arc<LearnedFacts>,
+    learned: Arc<ConnectionInfo>,
     last_error: String,
     /// The wire version of the connection.
     version: u16,
@@ -148,7 +148,7 @@ impl ClientConnection {
         credentials: Arc<Credentials>,
         clock: Clock,
         requests: mpsc::Receiver<PendingRequest>,
-        learned: Arc<LearnedFacts>,
+        learned: Arc<ConnectionInfo>,
     ) -> ClientConnection {
         let (known, route) = (
             KnownReplicas::of(&credentials, &replicas),
@@ -171,9 +171,9 @@ impl ClientConnection {
             sent: BTreeMap::new(),
             next_request: 1,
             next_timeout: Time(0),
-            dials: OpenDials::default(),
-            dial_timeout: DIAL_MIN,
-            leader_timeout: DIAL_MIN,
+            dials: PendingDials::default(),
+            dial_timeout: DIAL_TIMEOUT_MIN,
+            leader_timeout: DIAL_TIMEOUT_MIN,
             learned,
             version: 0,
             last_error: "no replica was tried yet".to_owned(),
@@ -190,7 +190,7 @@ impl ClientConnection {
         loop {
             match self.connect_any().await {
                 Some((link, (send_stream, frames))) => {
-                    (self.dials, self.dial_timeout) = (OpenDials::default(), DIAL_MIN);
+                    (self.dials, self.dial_timeout) = (PendingDials::default(), DIAL_TIMEOUT_MIN);
                     let connected_at = self.clock.now();
                     let close_reason = self.exchange(&link, send_stream, frames).await;
                     self.fail_sent();
@@ -207,7 +207,7 @@ impl ClientConnection {
                     }
                 }
                 None => {
-                    self.dial_timeout = (self.dial_timeout * 2).min(DIAL_MAX);
+                    self.dial_timeout = (self.dial_timeout * 2).min(DIAL_TIMEOUT_MAX);
                     self.fail_expired();
                     self.add_other_members();
                 }
@@ -242,7 +242,7 @@ impl ClientConnection {
             if let Some(connection) = self.dial_first(dials.collect(), self.leader_timeout).await {
                 return Some(connection);
             }
-            self.leader_timeout = (self.leader_timeout * 2).min(DIAL_MAX);
+            self.leader_timeout = (self.leader_timeout * 2).min(DIAL_TIMEOUT_MAX);
         }
         let mut dials = Vec::new();
         for offset in 1..=self.replicas.len() {
@@ -271,7 +271,7 @@ impl ClientConnection {
         &mut self,
         dials: Vec<(usize, Duration, SocketAddr)>,
         time_limit: Duration,
-    ) -> Option<Dialled> {
+    ) -> Option<NewConnection> {
         for (replica, delay, address) in dials {
             let (sender, credentials) = (self.dials.sender.clone(), Arc::clone(&self.credentials));
             self.last_error = format!("no answer from {address}");
@@ -315,7 +315,7 @@ impl ClientConnection {
         self.learned.round_trip.send_replace(round_trip);
         let mut bytes = Vec::new();
         let mut tick = Box::pin(sleep_until(next_slow_tick()));
-        self.ask_for_members(&mut bytes);
+        self.request_members(&mut bytes);
         for request in std::mem::take(&mut self.unsent) {
             self.send_request(request, &mut bytes);
         }
@@ -349,7 +349,7 @@ impl ClientConnection {
                 () = &mut tick => {
                     tick.set(sleep_until(next_slow_tick()));
                     self.cancel_abandoned(&mut bytes);
-                    self.ask_for_members(&mut bytes);
+                    self.request_members(&mut bytes);
                 }
                 () = sleep(self.clock.until(self.next_timeout + TIMEOUT_SLACK)), if !self.sent.is_empty() => {
                     if self.has_timed_out(&mut bytes) {
@@ -376,7 +376,7 @@ impl ClientConnection {
     }
 
     /// Requests the member list if this client tracks it.
-    fn ask_for_members(&self, bytes: &mut Vec<u8>) {
+    fn request_members(&self, bytes: &mut Vec<u8>) {
         let is_daemon = matches!(self.credentials.peer().role, Role::Master | Role::Foreman);
         if is_daemon || self.known.is_some() || self.learned.members.receiver_count() > 0 {
             let query = Query::List {
@@ -419,14 +419,14 @@ impl ClientConnection {
             .map(|known| known.update(members.iter().cloned()));
         (self.learned.members)
             .send_if_modified(|current| std::mem::replace(current, members.clone()) != members);
-        seen_members::note(self.credentials.federation(), &self.replicas, &members);
+        seen_members::record(self.credentials.federation(), &self.replicas, &members);
         self.add_replicas(known.unwrap_or(members));
     }
 
     /// Adds the replicas that other clients in this process or on this host have discovered.
     fn add_other_members(&mut self) {
         let remembered = self.known.iter().flat_map(KnownReplicas::list);
-        let learned = seen_members::beside(self.credentials.federation(), &self.replicas);
+        let learned = seen_members::lookup(self.credentials.federation(), &self.replicas);
         self.add_replicas(learned.into_iter().chain(remembered).collect());
     }
 
@@ -455,7 +455,7 @@ impl ClientConnection {
         }
         let request = self.next_request;
         self.next_request += 1;
-        let deadline = deadline + allowance(&self.learned);
+        let deadline = deadline + latency_allowance(&self.learned);
         let timeout = deadline.since(self.clock.now());
         Frame::from(CatalogRequest {
             id: request,
@@ -509,7 +509,10 @@ impl ClientConnection {
 
     /// Cancels the requests whose callers are gone.
     fn cancel_abandoned(&mut self, bytes: &mut Vec<u8>) {
-        let abandoned = self.sent.iter().filter(|(_, pending)| pending.reply.is_closed());
+        let abandoned = self
+            .sent
+            .iter()
+            .filter(|(_, pending)| pending.reply.is_closed());
         for request in abandoned.map(|(request, _)| *request).collect::<Vec<_>>() {
             self.sent.remove(&request);
             Frame::from(CatalogCancel { id: request }).encode(bytes);
@@ -589,7 +592,7 @@ fn needs_upgrade(operation: &CatalogOperation) -> bool {
 }
 
 /// Returns the extra time that each attempt gets for network latency.
-pub(super) fn allowance(learned: &LearnedFacts) -> Span {
+pub(super) fn latency_allowance(learned: &ConnectionInfo) -> Span {
     let round_trip = (*learned.round_trip.borrow()).min(ROUND_TRIP_MAX);
     Span(round_trip.0 * 3 / 2)
 }
@@ -608,9 +611,9 @@ const MEMBERS_MAX: u32 = 32;
 const ROUND_TRIP_MAX: Span = Span::secs(4);
 /// Initial timeout for a round of dials. It is short because QUIC resends a lost first packet only
 /// after one second, which would delay the clients of a replica that has just started.
-const DIAL_MIN: Duration = Duration::from_millis(300);
+const DIAL_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 /// Maximum timeout for a round of dials.
-const DIAL_MAX: Duration = Duration::from_secs(3);
+const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// Delay before the next replica is dialled in parallel. It covers several round trips within a
 /// site.
 const STAGGER: Duration = Duration::from_millis(50);

@@ -91,7 +91,7 @@ async fn respond(
     local_requests: mpsc::Sender<LocalReplicaRequest>,
 ) -> Result<HttpResponse<Full<Bytes>>, Infallible> {
     let (status, content_type, text) = if matches!(*request.method(), Method::GET | Method::HEAD) {
-        read(request.uri().path(), &local_requests).await
+        render_resource(request.uri().path(), &local_requests).await
     } else {
         let message = "this server is read-only\n".to_owned();
         (StatusCode::METHOD_NOT_ALLOWED, TEXT, message)
@@ -106,7 +106,7 @@ async fn respond(
 }
 
 /// Returns the status, content type and body for `path`.
-async fn read(
+async fn render_resource(
     path: &str,
     local_requests: &mpsc::Sender<LocalReplicaRequest>,
 ) -> (StatusCode, &'static str, String) {

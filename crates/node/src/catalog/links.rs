@@ -79,7 +79,7 @@ pub(super) struct ReplicaLink {
     pub(super) link: Link,
     number: ReplicaLinkId,
     outbox: Arc<LinkOutbox>,
-    is_dialled: bool,
+    is_outgoing: bool,
 }
 
 /// The data shared by all link tasks.
@@ -122,7 +122,7 @@ struct ActiveLink {
 struct Dial {
     at: Time,
     backoff: Backoff,
-    is_busy: bool,
+    is_in_progress: bool,
 }
 
 impl ReplicaLinks {
@@ -138,7 +138,7 @@ impl ReplicaLinks {
 
     /// Returns when the next replica must be dialled.
     pub(super) fn deadline(&self) -> Option<Time> {
-        let waiting = self.dials.values().filter(|dial| !dial.is_busy);
+        let waiting = self.dials.values().filter(|dial| !dial.is_in_progress);
         waiting.map(|dial| dial.at).min()
     }
 
@@ -153,19 +153,20 @@ impl ReplicaLinks {
         let members = || members.into_iter().flatten();
         let is_missing =
             |node: &NodeId| *node != self.context.own_id && !self.links.contains_key(node);
-        self.dials
-            .retain(|node, dial| dial.is_busy || is_missing(node) && members().any(|w| w == node));
+        self.dials.retain(|node, dial| {
+            dial.is_in_progress || is_missing(node) && members().any(|w| w == node)
+        });
         for node in members().filter(|node| is_missing(node)) {
             let dial = self.dials.entry(*node).or_insert_with(|| Dial {
                 at: now,
                 backoff: Backoff::default(),
-                is_busy: false,
+                is_in_progress: false,
             });
-            if dial.is_busy || dial.at > now {
+            if dial.is_in_progress || dial.at > now {
                 continue;
             }
             if let Some(member) = catalog.member(*node) {
-                dial.is_busy = true;
+                dial.is_in_progress = true;
                 let task = dial_replica(self.context.clone(), member.clone(), dial.backoff.clone());
                 self.tasks.spawn("catalog dial", task);
             }
@@ -175,7 +176,7 @@ impl ReplicaLinks {
     /// Schedules the next dial of a replica that was not reached.
     pub(super) fn dial_failed(&mut self, now: Time, node: NodeId) {
         if let Some(dial) = self.dials.get_mut(&node) {
-            dial.is_busy = false;
+            dial.is_in_progress = false;
             let pause = dial.backoff.next_wait().min(PAUSE_MAX);
             dial.at = now + Span(u64::try_from(pause.as_micros()).unwrap_or(u64::MAX));
         }
@@ -184,16 +185,16 @@ impl ReplicaLinks {
     /// Adds a link, unless the existing one is preferred.
     pub(super) fn insert(&mut self, now: Time, new_link: ReplicaLink) -> InsertResult {
         let node = new_link.node;
-        if new_link.is_dialled {
+        if new_link.is_outgoing {
             self.dials.remove(&node);
         }
         let is_preferred =
-            |new_link: &ReplicaLink| new_link.is_dialled == (self.context.own_id < node);
+            |new_link: &ReplicaLink| new_link.is_outgoing == (self.context.own_id < node);
         let existing = self.links.get(&node);
         if let Some(existing) = existing
             && is_preferred(&existing.link)
             && !is_preferred(&new_link)
-            && now.since(existing.since) < CROSSED_DIALS_WITHIN
+            && now.since(existing.since) < SIMULTANEOUS_DIAL_WINDOW
         {
             new_link.link.close(CloseCode::Superseded);
             return InsertResult::Rejected;
@@ -347,7 +348,8 @@ pub(super) async fn accept_links(context: LinkContext, mut listener: Listener) {
 impl LinkContext {
     /// Handles an incoming link. The first frame shows whether the peer is a replica or a client.
     async fn handle_incoming(self, link: Link) {
-        let Ok((mut send_stream, mut frames)) = exchange_hello(&link, LinkSide::Listener).await else {
+        let Ok((mut send_stream, mut frames)) = exchange_hello(&link, LinkSide::Listener).await
+        else {
             return;
         };
         let role = link.peer().role;
@@ -391,7 +393,7 @@ impl LinkContext {
             link: link.clone(),
             number,
             outbox,
-            is_dialled,
+            is_outgoing: is_dialled,
         };
         if self
             .events
@@ -476,7 +478,7 @@ fn next_link_number() -> u64 {
 }
 
 /// Two links between the same replicas that open within this time count as simultaneous dials.
-const CROSSED_DIALS_WITHIN: Span = Span::secs(2);
+const SIMULTANEOUS_DIAL_WINDOW: Span = Span::secs(2);
 /// The time limit for the first frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum delay between dials. It is short so that a restarted replica can vote soon and writes

@@ -16,7 +16,7 @@ use super::{CatalogClient, CatalogError};
 
 /// A replica's node id and configured addresses.
 #[derive(Debug)]
-pub(crate) struct ReplicaPlace {
+pub(crate) struct ReplicaAddresses {
     pub node: NodeId,
     /// The listening address.
     pub local: SocketAddr,
@@ -25,7 +25,10 @@ pub(crate) struct ReplicaPlace {
 }
 
 /// Runs in a replica, and registers its addresses again whenever the listed ones are outdated.
-pub(crate) async fn keep_addresses_current(replica: ReplicaPlace, credentials: Arc<Credentials>) {
+pub(crate) async fn keep_addresses_current(
+    replica: ReplicaAddresses,
+    credentials: Arc<Credentials>,
+) {
     let local_addresses = vec![near_address(replica.local).to_string()];
     let client = CatalogClient::of_replica(local_addresses, Arc::clone(&credentials));
     let mut logged_error = None;
@@ -43,7 +46,7 @@ pub(crate) async fn keep_addresses_current(replica: ReplicaPlace, credentials: A
 }
 
 async fn update(
-    replica: &ReplicaPlace,
+    replica: &ReplicaAddresses,
     client: &CatalogClient,
     credentials: &Credentials,
 ) -> Result<(), CatalogError> {
@@ -83,7 +86,7 @@ async fn update(
 
 /// Returns the addresses to register, if the listed ones are outdated. Host names are kept.
 async fn new_addresses(
-    replica: &ReplicaPlace,
+    replica: &ReplicaAddresses,
     this_member: &Member,
     others: &[Member],
 ) -> Option<Vec<String>> {
@@ -118,7 +121,10 @@ async fn new_addresses(
     addresses.splice(..0, names.cloned());
     // Keep one old address after the new ones, because an operator may have added the replica under
     // a router's address.
-    let old_address = this_member.addresses.iter().find(|address| !is_still_valid(address));
+    let old_address = this_member
+        .addresses
+        .iter()
+        .find(|address| !is_still_valid(address));
     addresses.extend(old_address.cloned());
     addresses.truncate(muster_proto::limits::ADDRESSES_MAX);
     (addresses != this_member.addresses).then_some(addresses)

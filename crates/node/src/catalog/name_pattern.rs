@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_matches_whole_or_not_at_all() {
+    fn pattern_must_match_the_whole_name() {
         let names: NamePattern = "fold|folding-.*".parse().expect("an expression");
         assert!(names.matches("fold"));
         assert!(names.matches("folding-1"));

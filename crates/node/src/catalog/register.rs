@@ -71,7 +71,7 @@ pub async fn keep_registered(
         is_registered: false,
         published: None,
         epoch: None,
-        unclaimed: 0,
+        unsupported_claims: 0,
     };
     let mut logged_error = None;
     loop {
@@ -100,7 +100,7 @@ pub async fn keep_registered(
                 logged_error = None;
                 // Retry a rejected claim quickly, because a new catalog enables claims one second
                 // after its first project registers.
-                if (1..=CLAIM_TRIES).contains(&registration.unclaimed) {
+                if (1..=FAST_CLAIM_RETRIES).contains(&registration.unsupported_claims) {
                     CLAIM_PAUSE
                 } else {
                     RENEW_INTERVAL
@@ -118,7 +118,7 @@ pub async fn keep_registered(
         };
         let is_closed = tokio::select! {
             is_closed = wait_for_change(&mut values, delay) => is_closed,
-            () = wait_for_move(own_addresses.as_ref(), addresses) => false,
+            () = wait_for_address_change(own_addresses.as_ref(), addresses) => false,
         };
         if is_closed {
             return registration.remove().await;
@@ -135,7 +135,10 @@ fn set_addresses(value: &mut Value, addresses: &[String]) {
 }
 
 /// Waits until the daemon's addresses differ from `registered`.
-async fn wait_for_move(own_addresses: Option<&OwnAddresses>, registered: Option<Vec<String>>) {
+async fn wait_for_address_change(
+    own_addresses: Option<&OwnAddresses>,
+    registered: Option<Vec<String>>,
+) {
     loop {
         next_tick().await;
         if own_addresses.map(OwnAddresses::current) != registered {
@@ -154,14 +157,14 @@ struct Registration {
     /// The epoch with which a project was last registered.
     epoch: Option<Epoch>,
     /// Consecutive claims rejected because the catalog does not support claims yet.
-    unclaimed: u32,
+    unsupported_claims: u32,
 }
 
 impl Registration {
     async fn update(&mut self, value: Value) -> Result<(), CatalogError> {
         let result = self.send(&value).await;
-        self.is_registered =
-            result.is_ok() || self.is_registered && !matches!(result, Err(CatalogError::Refused(_)));
+        self.is_registered = result.is_ok()
+            || self.is_registered && !matches!(result, Err(CatalogError::Refused(_)));
         if let (Value::Project(project), Ok(())) = (&value, &result) {
             self.epoch = Some(project.epoch);
         }
@@ -199,10 +202,10 @@ impl Registration {
                 .await
             {
                 Err(CatalogError::Refused(Refusal::NeedsUpgrade)) => {
-                    self.unclaimed = self.unclaimed.saturating_add(1)
+                    self.unsupported_claims = self.unsupported_claims.saturating_add(1)
                 }
                 result => {
-                    self.unclaimed = 0;
+                    self.unsupported_claims = 0;
                     return result.map(drop);
                 }
             }
@@ -277,7 +280,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(8);
 /// The shortest interval between two updates.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of fast retries of a claim, `CLAIM_PAUSE` apart.
-const CLAIM_TRIES: u32 = 20;
+const FAST_CLAIM_RETRIES: u32 = 20;
 const CLAIM_PAUSE: Duration = Duration::from_millis(300);
 /// Delay before a failed registration is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);

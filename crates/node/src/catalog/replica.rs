@@ -82,7 +82,7 @@ struct Replica {
     peer: Peer,
     journal: JournalWriter,
     out: Vec<ReplicaOutput>,
-    gates: PendingEffects<(NodeId, Message)>,
+    awaiting_durability: PendingEffects<(NodeId, Message)>,
     replica_links: ReplicaLinks,
     clients: BTreeMap<ClientId, ClientState>,
     requesters: BTreeMap<RequestId, Requester>,
@@ -96,7 +96,7 @@ struct Replica {
     measured_at: Time,
     wants_compaction: bool,
     halt: Option<HaltReason>,
-    is_leaving: bool,
+    is_stopping: bool,
     tasks: Tasks,
 }
 
@@ -143,7 +143,7 @@ impl Replica {
             clock: resources.clock,
             peer: resources.credentials.peer().clone(),
             out: Vec::new(),
-            gates: PendingEffects::default(),
+            awaiting_durability: PendingEffects::default(),
             replica_links: ReplicaLinks::new(context),
             clients: BTreeMap::new(),
             requesters: BTreeMap::new(),
@@ -155,14 +155,14 @@ impl Replica {
             measured_at: Time(0),
             wants_compaction: false,
             halt: None,
-            is_leaving: false,
+            is_stopping: false,
             tasks,
         })
     }
 
     async fn run(mut self) -> Result<Option<HaltReason>, DriverError> {
         self.end_turn()?;
-        while self.halt.is_none() && !self.is_leaving {
+        while self.halt.is_none() && !self.is_stopping {
             let wake = self.next_wake().await?;
             self.handle_wake(wake);
             self.handle_queued();
@@ -176,8 +176,13 @@ impl Replica {
     /// Waits for the next input; every branch is cancel safe.
     async fn next_wake(&mut self) -> Result<ReplicaWake, JournalLost> {
         let raft_deadline = self.catalog.deadline().map(|deadline| deadline.at);
-        let wake_at = raft_deadline.into_iter().chain(self.replica_links.deadline()).min();
-        let sleep_time = wake_at.map_or(SLEEP_MAX, |wake_at| self.clock.until(wake_at).min(SLEEP_MAX));
+        let wake_at = raft_deadline
+            .into_iter()
+            .chain(self.replica_links.deadline())
+            .min();
+        let sleep_time = wake_at.map_or(SLEEP_MAX, |wake_at| {
+            self.clock.until(wake_at).min(SLEEP_MAX)
+        });
         let is_full = self.journal.is_full();
         Ok(tokio::select! {
             changed = self.journal.changed() => {
@@ -199,9 +204,9 @@ impl Replica {
                 let reply_to = Requester::Local(local.response);
                 self.start_request(reply_to, peer, local.timeout, local.operation);
             }
-            ReplicaWake::Journal => self.journal_advanced(),
+            ReplicaWake::Journal => self.handle_journal_progress(),
             ReplicaWake::Deadline => {}
-            ReplicaWake::Stop => self.is_leaving = true,
+            ReplicaWake::Stop => self.is_stopping = true,
         }
     }
 
@@ -259,7 +264,7 @@ impl Replica {
                 gate,
             } => match gate {
                 Gate::Durable(lsn) if lsn > self.journal.durable() => {
-                    self.gates.push(lsn, (node, message));
+                    self.awaiting_durability.push(lsn, (node, message));
                 }
                 Gate::Durable(_) | Gate::Now => self.send_message(node, message),
             },
@@ -289,17 +294,17 @@ impl Replica {
 
     /// Tells the state machine which records are durable, then sends the messages that were waiting
     /// for those records.
-    fn journal_advanced(&mut self) {
+    fn handle_journal_progress(&mut self) {
         let lsn = self.journal.state().durable;
         self.handle_input(ReplicaInput::Durable { lsn });
-        while let Some((node, message)) = self.gates.pop_durable(lsn) {
+        while let Some((node, message)) = self.awaiting_durability.pop_durable(lsn) {
             self.send_message(node, message);
         }
     }
 
     fn handle_link_event(&mut self, event: CatalogLinkEvent) {
         match event {
-            CatalogLinkEvent::ReplicaLinked(new_link) => self.replica_linked(*new_link),
+            CatalogLinkEvent::ReplicaLinked(new_link) => self.handle_replica_link(*new_link),
             CatalogLinkEvent::RaftMessage {
                 node,
                 link,
@@ -355,7 +360,7 @@ impl Replica {
     }
 
     /// Handles a new link to a replica, keeping at most one link per replica.
-    fn replica_linked(&mut self, new_link: ReplicaLink) {
+    fn handle_replica_link(&mut self, new_link: ReplicaLink) {
         let (node, peer) = (new_link.node, new_link.link.peer().clone());
         match self.replica_links.insert(self.clock.now(), new_link) {
             links::InsertResult::Rejected => return,
@@ -488,7 +493,7 @@ impl Replica {
         });
         if let Some(lsn) = self.journal.rewrite(encoded.collect()).await? {
             self.handle_input(ReplicaInput::Rewritten { lsn });
-            self.journal_advanced();
+            self.handle_journal_progress();
             self.end_turn()?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 static SEEN: Mutex<BTreeMap<(String, String), Vec<String>>> = Mutex::new(BTreeMap::new());
 
 /// Records the `members` reported to a client that is configured with `replicas`.
-pub(super) fn note(federation: &str, replicas: &[String], members: &[String]) {
+pub(super) fn record(federation: &str, replicas: &[String], members: &[String]) {
     let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
     for replica in replicas {
         seen.insert((federation.to_owned(), replica.clone()), members.to_vec());
@@ -20,7 +20,7 @@ pub(super) fn note(federation: &str, replicas: &[String], members: &[String]) {
 }
 
 /// Returns the member addresses last recorded for any of `replicas`.
-pub(super) fn beside(federation: &str, replicas: &[String]) -> Vec<String> {
+pub(super) fn lookup(federation: &str, replicas: &[String]) -> Vec<String> {
     let seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
     let lists = replicas
         .iter()

@@ -55,7 +55,9 @@ async fn list_and_watch(
         .list(filter, Freshness::Linearizable, LIST_TIMEOUT)
         .await?;
     *logged_error = None;
-    let names = entries.into_iter().map(|entry| (entry.key.name, entry.item));
+    let names = entries
+        .into_iter()
+        .map(|entry| (entry.key.name, entry.item));
     items.send_replace(Some(names.collect()));
     loop {
         let clock = Clock::start();

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::{DaemonError, DaemonOptions, open_listener, report_ready, runtime, state};
 use crate::catalog::addresses::{advertised_addresses, any_address, is_own_address, resolve};
 use crate::catalog::command_version::raise_when_upgraded;
-use crate::catalog::moved_replica::{ReplicaPlace, keep_addresses_current};
+use crate::catalog::moved_replica::{ReplicaAddresses, keep_addresses_current};
 use crate::catalog::replica::{self, ReplicaResources};
 use crate::catalog::{CatalogClient, CatalogError, gateway};
 use crate::driver::listen_for_prompt_shutdown;
@@ -76,7 +76,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
             configured => configured.to_vec(),
         };
         let is_new = events.is_empty();
-        let join = find_others(options, is_new, address.port(), &credentials).await?;
+        let join = find_catalog_to_join(options, is_new, address.port(), &credentials).await?;
         let role = if join.is_empty() && !options.waits_to_be_added {
             InitialRole::Founder {
                 addresses: addresses.clone(),
@@ -88,8 +88,8 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         let catalog = CatalogReplica::new(clock.now(), config, events);
         let catalog = catalog.map_err(|_| DaemonError::Misfit(common.state_dir.clone()))?;
         let stop = listen_for_prompt_shutdown().map_err(DaemonError::System)?;
-        let mut tasks = start_upkeep(options, &credentials, address).await;
-        let replica_addresses = ReplicaPlace {
+        let mut tasks = start_maintenance_tasks(options, &credentials, address).await;
+        let replica_addresses = ReplicaAddresses {
             node: catalog.id(),
             local: address,
             given: options.advertise.clone(),
@@ -133,7 +133,7 @@ async fn open_gateway(address: SocketAddr) -> Result<gateway::Gateway, DaemonErr
 }
 
 /// Starts the tasks that keep the replica's certificate, trusted keys and command version current.
-async fn start_upkeep(
+async fn start_maintenance_tasks(
     options: &CatalogOptions,
     credentials: &Arc<Credentials>,
     address: SocketAddr,
@@ -167,7 +167,7 @@ fn report_halt(halt: HaltReason) -> Result<(), DaemonError> {
 
 /// Returns the addresses of the catalog that this replica should join. The list is empty if it
 /// creates a new catalog or is already a member. `port` is this replica's listening port.
-async fn find_others(
+async fn find_catalog_to_join(
     options: &CatalogOptions,
     is_new: bool,
     port: u16,
@@ -259,7 +259,10 @@ async fn join_step(client: &CatalogClient, this_member: &Member) -> Result<JoinS
     }
     if !status.learners.contains(&this_member.node) {
         client
-            .change_membership(MembershipChange::AddLearner(this_member.clone()), JOIN_STEP_TIMEOUT)
+            .change_membership(
+                MembershipChange::AddLearner(this_member.clone()),
+                JOIN_STEP_TIMEOUT,
+            )
             .await?;
         return Ok(JoinStep::Progressed);
     }
@@ -274,7 +277,8 @@ async fn join_step(client: &CatalogClient, this_member: &Member) -> Result<JoinS
         let Value::Member(member) = &entry.item.value else {
             return None;
         };
-        let is_predecessor = member.peer == this_member.peer && status.voters.contains(&member.node);
+        let is_predecessor =
+            member.peer == this_member.peer && status.voters.contains(&member.node);
         is_predecessor.then_some(member.node)
     });
     let new = this_member.node;

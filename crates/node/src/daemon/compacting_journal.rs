@@ -72,9 +72,9 @@ pub(super) struct CompactingJournal<S> {
     journal: Journal,
     /// Journal size in bytes at which the next compaction starts.
     compact_at: u64,
-    running: Option<JoinHandle<Result<CompactedRecords, JournalError>>>,
+    compaction_thread: Option<JoinHandle<Result<CompactedRecords, JournalError>>>,
     /// A file that is synced before records are dropped.
-    synced_first: Option<PathBuf>,
+    history_file: Option<PathBuf>,
     state: PhantomData<fn() -> S>,
 }
 
@@ -82,9 +82,9 @@ impl<S: RecordedState> CompactingJournal<S> {
     pub(super) fn new(journal: Journal, history_file: Option<PathBuf>) -> Self {
         Self {
             journal,
-            compact_at: COMPACTED_BYTES_MIN,
-            running: None,
-            synced_first: history_file,
+            compact_at: COMPACTION_THRESHOLD_BYTES,
+            compaction_thread: None,
+            history_file,
             state: PhantomData,
         }
     }
@@ -96,16 +96,16 @@ impl<S: RecordedState> CompactingJournal<S> {
 
     /// Replaces all records with another journal's records, the last of which is numbered `last`.
     pub(super) fn replace(&mut self, records: Vec<Vec<u8>>, last: Lsn) -> Result<(), JournalError> {
-        if let Some(thread) = self.running.take() {
+        if let Some(thread) = self.compaction_thread.take() {
             self.finish(thread);
         }
-        self.compact_at = COMPACTED_BYTES_MIN;
+        self.compact_at = COMPACTION_THRESHOLD_BYTES;
         self.journal.replace(records, last)
     }
 
     /// Starts a compaction thread. On failure, keeps the journal unchanged and retries later.
     fn begin(&mut self) {
-        let history_file = self.synced_first.clone();
+        let history_file = self.history_file.clone();
         let spawn_result = self.journal.begin_compaction().and_then(|compaction| {
             let thread = thread::Builder::new().name("compaction".to_owned());
             Ok(thread.spawn(move || {
@@ -115,7 +115,7 @@ impl<S: RecordedState> CompactingJournal<S> {
             })?)
         });
         match spawn_result {
-            Ok(thread) => self.running = Some(thread),
+            Ok(thread) => self.compaction_thread = Some(thread),
             Err(error) => self.postpone(&error),
         }
     }
@@ -130,7 +130,7 @@ impl<S: RecordedState> CompactingJournal<S> {
         match self.journal.finish_compaction(compacted) {
             Ok(()) => {
                 let after = self.journal.live_bytes();
-                self.compact_at = COMPACTED_BYTES_MIN.max(2 * after);
+                self.compact_at = COMPACTION_THRESHOLD_BYTES.max(2 * after);
                 tracing::debug!(before, after, "the journal is compacted");
             }
             Err(error) => self.postpone(&error),
@@ -138,7 +138,7 @@ impl<S: RecordedState> CompactingJournal<S> {
     }
 
     fn postpone(&mut self, error: &JournalError) {
-        self.compact_at = self.journal.live_bytes() + COMPACTED_BYTES_MIN;
+        self.compact_at = self.journal.live_bytes() + COMPACTION_THRESHOLD_BYTES;
         tracing::warn!(%error, "cannot compact the journal; continuing with the uncompacted journal");
     }
 }
@@ -161,19 +161,22 @@ impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
     }
 
     fn maintain(&mut self) -> bool {
-        if let Some(thread) = self.running.take_if(|thread| thread.is_finished()) {
+        if let Some(thread) = self
+            .compaction_thread
+            .take_if(|thread| thread.is_finished())
+        {
             self.finish(thread);
         }
-        if self.running.is_none() && self.journal.live_bytes() >= self.compact_at {
+        if self.compaction_thread.is_none() && self.journal.live_bytes() >= self.compact_at {
             self.begin();
         }
-        self.running.is_some()
+        self.compaction_thread.is_some()
     }
 }
 
 impl<S> Drop for CompactingJournal<S> {
     fn drop(&mut self) {
-        if let Some(thread) = self.running.take() {
+        if let Some(thread) = self.compaction_thread.take() {
             // Wait for the thread, so that it cannot write to the directory after the lock is
             // released.
             let _ = thread.join();
@@ -200,15 +203,16 @@ fn compact<S: RecordedState>(
     // Free this second copy of the state before waiting for the disk.
     let records = state.to_encoded_records();
     drop(state);
-    if let Some(file) = synced_first {
-        // The file's entries for these records were written while the records were read.
+    if let Some(file) = history_file {
+        // Sync the history file before the records are dropped. Its entries for them were written
+        // while this thread read the journal.
         File::open(file)?.sync_data()?;
     }
     compaction.write(records)
 }
 
 /// Minimum journal size for compaction. A smaller journal can be read in a few milliseconds.
-const COMPACTED_BYTES_MIN: u64 = 3 << 20;
+const COMPACTION_THRESHOLD_BYTES: u64 = 3 << 20;
 
 #[cfg(test)]
 mod tests;

@@ -71,7 +71,7 @@ impl CatalogSession {
         own_addresses: OwnAddresses,
         book: AddressBook,
     ) {
-        let foremen = self.known(client, KeyKind::Foreman);
+        let foremen = self.watch_kind(client, KeyKind::Foreman);
         self.watch_tasks
             .spawn("expected sites", expect_sites(foremen, own_addresses, book));
     }
@@ -108,9 +108,10 @@ impl CatalogSession {
                 };
                 let mut all = configured.clone();
                 for item in &matching {
-                    all.extend(parent_of(item).await);
+                    all.extend(resolve_parent(item).await);
                 }
-                selected_parents.send_if_modified(|selected_parents| replace(selected_parents, all));
+                selected_parents
+                    .send_if_modified(|selected_parents| replace_parents(selected_parents, all));
             }
         });
         Parents {
@@ -136,16 +137,17 @@ impl CatalogSession {
         let parent_search = ParentSearch {
             site,
             projects,
-            foremen: self.known(client, KeyKind::Foreman),
-            masters: self.known(client, KeyKind::Project),
-            weights: self.known(client, KeyKind::Weight),
+            foremen: self.watch_kind(client, KeyKind::Foreman),
+            masters: self.watch_kind(client, KeyKind::Project),
+            weights: self.watch_kind(client, KeyKind::Weight),
             linked: linked.subscribe(),
             idle,
             clock: Clock::start(),
             unlinked_since: None,
             avoided: None,
         };
-        self.watch_tasks.spawn("finder", parent_search.run(selected_parents));
+        self.watch_tasks
+            .spawn("finder", parent_search.run(selected_parents));
         Parents {
             wanted: parents,
             closes_unwanted: true,
@@ -156,7 +158,7 @@ impl CatalogSession {
     }
 
     /// Starts watching the catalog's entries of the given kind.
-    pub(super) fn known(
+    pub(super) fn watch_kind(
         &mut self,
         client: &CatalogClient,
         kind: KeyKind,
@@ -199,11 +201,13 @@ impl ParentSearch {
                 Some(_) | None => {
                     let choice = self.choose_foreman().or_else(|| self.choose_master());
                     let parent = match choice {
-                        Some(item) => parent_of(&item).await,
+                        Some(item) => resolve_parent(&item).await,
                         None => None,
                     };
                     let parent = parent.into_iter().collect();
-                    selected_parents.send_if_modified(|selected_parents| replace(selected_parents, parent));
+                    selected_parents.send_if_modified(|selected_parents| {
+                        replace_parents(selected_parents, parent)
+                    });
                 }
             }
             let is_searching = self.linked.borrow().is_empty();
@@ -237,11 +241,13 @@ impl ParentSearch {
             .borrow()
             .first()
             .and_then(|chosen| chosen.peer.clone());
-        let item = chosen.and_then(|peer| self.item_of(&peer));
+        let item = chosen.and_then(|peer| self.find_entry(&peer));
         if let Some(item) = item
-            && let Some(parent) = parent_of(&item).await
+            && let Some(parent) = resolve_parent(&item).await
         {
-            selected_parents.send_if_modified(|selected_parents| replace(selected_parents, vec![parent]));
+            selected_parents.send_if_modified(|selected_parents| {
+                replace_parents(selected_parents, vec![parent])
+            });
         }
     }
 
@@ -271,7 +277,7 @@ impl ParentSearch {
     }
 
     fn addresses_of(&self, peer: &Peer) -> Vec<String> {
-        match self.item_of(peer).map(|item| item.value) {
+        match self.find_entry(peer).map(|item| item.value) {
             Some(Value::Project(project)) => project.addresses,
             Some(Value::Foreman(foreman)) => foreman.addresses,
             Some(_) | None => Vec::new(),
@@ -283,10 +289,10 @@ impl ParentSearch {
             return false;
         };
         let is_linked = self.linked.borrow().contains(peer);
-        is_linked || !self.is_avoided(peer) && self.item_of(peer).is_some()
+        is_linked || !self.is_avoided(peer) && self.find_entry(peer).is_some()
     }
 
-    fn item_of(&self, peer: &Peer) -> Option<Item> {
+    fn find_entry(&self, peer: &Peer) -> Option<Item> {
         let catalog_items = match peer.role {
             Role::Foreman => &self.foremen,
             Role::Master
@@ -365,7 +371,7 @@ fn choose_weighted<'a>(choices: impl Iterator<Item = (u64, &'a Item)>) -> Option
 }
 
 /// Replaces `list` and returns whether it changed.
-fn replace(list: &mut Vec<Parent>, other: Vec<Parent>) -> bool {
+fn replace_parents(list: &mut Vec<Parent>, other: Vec<Parent>) -> bool {
     let is_new = *list != other;
     *list = other;
     is_new
@@ -373,7 +379,7 @@ fn replace(list: &mut Vec<Parent>, other: Vec<Parent>) -> bool {
 
 /// Converts the catalog entry of a master or foreman to a `Parent`. Returns `None` if the entry has
 /// no address or its owner has the wrong role.
-async fn parent_of(item: &Item) -> Option<Parent> {
+async fn resolve_parent(item: &Item) -> Option<Parent> {
     let texts = match (&item.value, item.owner.role) {
         (Value::Project(project), Role::Master) => &project.addresses,
         (Value::Foreman(foreman), Role::Foreman) => &foreman.addresses,
@@ -412,7 +418,8 @@ pub(super) async fn open(
     for address in resolve(&discovery.catalog).await {
         credentials.add_parent(address);
     }
-    let own_addresses = OwnAddresses::new(&discovery.advertise, local, &discovery.catalog, &client).await;
+    let own_addresses =
+        OwnAddresses::new(&discovery.advertise, local, &discovery.catalog, &client).await;
     (client, own_addresses)
 }
 
@@ -420,7 +427,11 @@ pub(super) async fn open(
 ///
 /// If the master is behind NAT, these are all sites that have been registered for a while.
 /// Otherwise, they are the sites that serve no project.
-async fn expect_sites(foremen: watch::Receiver<KnownItems>, own_addresses: OwnAddresses, book: AddressBook) {
+async fn expect_sites(
+    foremen: watch::Receiver<KnownItems>,
+    own_addresses: OwnAddresses,
+    book: AddressBook,
+) {
     let mut previous_sites = BTreeSet::new();
     loop {
         for _ in 0..EXPECT_TICKS {
@@ -437,7 +448,10 @@ async fn expect_sites(foremen: watch::Receiver<KnownItems>, own_addresses: OwnAd
                 .collect()
         };
         book.expected.send_replace(ExpectedSites {
-            sites: current_sites.intersection(&previous_sites).cloned().collect(),
+            sites: current_sites
+                .intersection(&previous_sites)
+                .cloned()
+                .collect(),
             addresses: own_addresses.current(),
             translated: nat_address,
         });

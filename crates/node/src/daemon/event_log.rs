@@ -149,12 +149,20 @@ impl EventLog {
             self.bytes += line.len() as u64;
             self.begin_record(Lsn(parsed.lsn));
             first = first.or(parsed.at_ms());
-            match (parsed.event.as_str(), parsed.task, parsed.first, parsed.count) {
+            match (
+                parsed.event.as_str(),
+                parsed.task,
+                parsed.first,
+                parsed.count,
+            ) {
                 (TASK_ENDED, Some(task), ..) => {
                     self.index.add_ended(task, &(start..self.bytes));
                     self.logged_tasks.insert(task);
-                    self.core_times
-                        .add(parsed.submitter.as_deref(), parsed.cores_milli, parsed.wall);
+                    self.core_times.add(
+                        parsed.submitter.as_deref(),
+                        parsed.cores_milli,
+                        parsed.wall,
+                    );
                     if parsed.state == Some(TaskState::Failed) {
                         self.summary.add_line(&line);
                     } else if parsed.state == Some(TaskState::Done) {
@@ -303,7 +311,11 @@ impl EventLog {
             .iter()
             .map(|pool| ((pool.site.clone(), pool.name.clone()), pool.size));
         let sizes: BTreeMap<_, _> = sizes.collect();
-        for key @ (site, pool) in old_sizes.keys().chain(sizes.keys()).collect::<BTreeSet<_>>() {
+        for key @ (site, pool) in old_sizes
+            .keys()
+            .chain(sizes.keys())
+            .collect::<BTreeSet<_>>()
+        {
             let size = sizes.get(key).copied().unwrap_or_default();
             if old_sizes.get(key).copied().unwrap_or_default() != size {
                 self.append(
@@ -367,7 +379,8 @@ impl EventLog {
         let mut writer = BufWriter::new(File::create(&new_path)?);
         let mut reader = BufReader::new(File::open(&self.path)?);
         let (mut line, mut offset) = (Vec::new(), 0);
-        let (mut old_samples, cutoff_ms) = (LoadHistory::default(), wall_ms().saturating_sub(AGE_MAX_MS));
+        let (mut old_samples, cutoff_ms) =
+            (LoadHistory::default(), wall_ms().saturating_sub(AGE_MAX_MS));
         while reader.read_until(b'\n', &mut line)? > 0 {
             let parsed = parse(&line);
             let at_ms = parsed.as_ref().and_then(IndexedLine::at_ms);
@@ -420,7 +433,7 @@ impl EventLog {
         };
         let positions = self.index.ended(first..=last).take(LISTED_MAX);
         positions
-            .map(|(task, line)| Ok((task, self.index.complete(read(line)?))))
+            .map(|(task, line)| Ok((task, self.index.fill_in_record(read(line)?))))
             .collect()
     }
 }
@@ -474,7 +487,7 @@ mod tests {
     use super::*;
     use crate::driver::LocalEffects;
 
-    fn ended(lsn: u64, tasks: std::ops::Range<u64>) -> LogEntry {
+    fn ended_entry(lsn: u64, tasks: std::ops::Range<u64>) -> LogEntry {
         let tasks = tasks.map(|task| {
             let outcome = Outcome {
                 task: TaskId(task),
@@ -511,7 +524,7 @@ mod tests {
         }
     }
 
-    fn found(log: &EventLog) -> Vec<u64> {
+    fn logged_task_ids(log: &EventLog) -> Vec<u64> {
         let records = log.find(TaskId(1), TaskId(u64::MAX)).expect("lines");
         assert!(records.iter().all(|(task, record)| record.task == *task));
         let lines = requests::to_lines(records.values().cloned());
@@ -520,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_task_is_logged_only_when_its_record_is_durable() {
+    fn finished_task_is_logged_only_once_its_record_is_durable() {
         let dir = tempfile::tempdir().expect("a directory");
         let open = || EventLog::open(dir.path(), BYTES_MAX).expect("a log");
         let (replies, _receiver) = tokio::sync::mpsc::channel(1);
@@ -531,35 +544,38 @@ mod tests {
         )
         .expect("a thread");
 
-        handle.perform(LogRequest::Add(ended(3, 1..3)));
-        handle.perform(LogRequest::Add(ended(4, 3..5)));
+        handle.perform(LogRequest::Add(ended_entry(3, 1..3)));
+        handle.perform(LogRequest::Add(ended_entry(4, 3..5)));
         handle.release(Lsn(3));
         drop(handle);
         thread.join().expect("no panic");
 
-        assert_eq!(found(&open()), [1, 2]);
+        assert_eq!(logged_task_ids(&open()), [1, 2]);
     }
 
     #[test]
-    fn whole_lines_outlive_a_crash() {
+    fn complete_lines_survive_a_crash() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
-        log.add(&ended(3, 1..4), wall_ms()).expect("a disk");
-        log.add(&ended(5, 4..6), wall_ms()).expect("a disk");
-        assert_eq!(found(&log), [1, 2, 3, 4, 5]);
+        log.add(&ended_entry(3, 1..4), wall_ms()).expect("a disk");
+        log.add(&ended_entry(5, 4..6), wall_ms()).expect("a disk");
+        assert_eq!(logged_task_ids(&log), [1, 2, 3, 4, 5]);
         let path = dir.path().join("events.jsonl");
         let mut text = fs::read(&path).expect("the file");
         text.truncate(text.len() - 9);
         text.extend([0; 20]);
         fs::write(&path, text).expect("a disk");
         let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
-        assert_eq!((found(&log), log.logged()), (vec![1, 2, 3, 4], Lsn(4)));
+        assert_eq!(
+            (logged_task_ids(&log), log.logged()),
+            (vec![1, 2, 3, 4], Lsn(4))
+        );
         let replayed = LogEntry {
             is_replayed: true,
-            ..ended(5, 4..6)
+            ..ended_entry(5, 4..6)
         };
         log.add(&replayed, wall_ms()).expect("a disk");
-        assert_eq!(found(&log), [1, 2, 3, 4, 5]);
+        assert_eq!(logged_task_ids(&log), [1, 2, 3, 4, 5]);
         let text = fs::read_to_string(path).expect("the file");
         assert_eq!(text.lines().count(), 5);
     }
@@ -585,7 +601,7 @@ mod tests {
             );
             log.add(&submitted, wall_ms()).expect("a disk");
         }
-        log.add(&ended(3, 2..9), wall_ms()).expect("a disk");
+        log.add(&ended_entry(3, 2..9), wall_ms()).expect("a disk");
         let retried = LogEvent::Retried(vec![(TaskId(3), TaskId(8))]);
         log.add(&entry(4, retried), wall_ms()).expect("a disk");
         let records = log.find(TaskId(1), TaskId(99)).expect("lines");
@@ -608,11 +624,11 @@ mod tests {
         sample.add_run_time("campus", 700);
         log.append_sample(1, &sample);
         let (mut read, mut position) = (String::new(), LogPosition::default());
-        log.add(&ended(1, 1..2), wall_ms()).expect("a disk");
+        log.add(&ended_entry(1, 1..2), wall_ms()).expect("a disk");
         let early_position = log.read_lines(position).expect("a file").end;
 
         for task in 2..=400 {
-            log.add(&ended(task, task..task + 1), wall_ms())
+            log.add(&ended_entry(task, task..task + 1), wall_ms())
                 .expect("a disk");
             let lines = log.read_lines(position).expect("a file");
             assert!(!lines.is_restart);
@@ -621,7 +637,7 @@ mod tests {
         }
 
         assert_eq!(read.lines().count(), 401);
-        assert!(found(&log)[0] > 200);
+        assert!(logged_task_ids(&log)[0] > 200);
         assert!(log.read_lines(early_position).expect("a file").is_restart);
         let reopened = EventLog::open(dir.path(), 20_000).expect("a log");
         let samples = reopened.summary.history.samples();
@@ -630,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_that_has_left_while_the_master_was_down_is_logged_as_empty() {
+    fn pool_removed_during_downtime_is_logged_as_empty() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut pool = PoolSummary::default();
         pool.size.workers = 2;
@@ -646,15 +662,15 @@ mod tests {
     }
 
     #[test]
-    fn a_long_log_loses_its_older_half() {
+    fn oversized_log_drops_its_older_half() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut log = EventLog::open(dir.path(), 4_000).expect("a log");
         for task in 1..=100 {
-            log.add(&ended(task, task..task + 1), wall_ms())
+            log.add(&ended_entry(task, task..task + 1), wall_ms())
                 .expect("a disk");
             assert!(log.bytes <= 4_000);
         }
-        let tasks = found(&log);
+        let tasks = logged_task_ids(&log);
         assert_eq!((tasks.last(), log.logged()), (Some(&100), Lsn(99)));
         assert!(tasks.len() > 5 && tasks.len() < 50, "{tasks:?}");
         let first = tasks[0];

@@ -16,7 +16,7 @@ use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 
 use super::compacting_journal::{JournalHistory, open_state};
-use super::foreman_discovery::{ForemanDiscovery, FoundInCatalog};
+use super::foreman_discovery::{CatalogChannels, ForemanDiscovery};
 use super::offered_data::{ForemanEffects, OfferedData};
 use super::task_log::TaskLog;
 use super::task_log::{read_task_log, task_log_files};
@@ -83,13 +83,13 @@ fn follow_rules(
     let (projects, project_rules) = watch::channel(rules.borrow().projects.clone());
     tasks.spawn(
         "site rules",
-        pass_on_rules(rules, weights, inputs, projects),
+        forward_rules(rules, weights, inputs, projects),
     );
     project_rules
 }
 
 /// Forwards changes in the site's rules and in the catalog's project weights to the foreman.
-async fn pass_on_rules(
+async fn forward_rules(
     mut rules: watch::Receiver<ForemanRules>,
     mut weights: watch::Receiver<KnownItems>,
     inputs: mpsc::Sender<ForemanInput>,
@@ -105,7 +105,7 @@ async fn pass_on_rules(
         site.projects = project_rules.for_tasks();
         projects.send_replace(project_rules);
         let site_weights = std::mem::take(&mut site.weights);
-        site.weights = weights_of(&weights.borrow_and_update());
+        site.weights = catalog_weights(&weights.borrow_and_update());
         site.weights.extend(site_weights);
         if site != last_sent {
             last_sent.clone_from(&site);
@@ -123,7 +123,7 @@ async fn pass_on_rules(
 }
 
 /// Returns the project weights in the catalog, which apply unless the site overrides them.
-fn weights_of(items: &KnownItems) -> BTreeMap<String, u32> {
+fn catalog_weights(items: &KnownItems) -> BTreeMap<String, u32> {
     let items = items.iter().flatten();
     let weights = items.filter_map(|(name, item)| {
         let Value::Weight(weight) = item.value else {
@@ -186,7 +186,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let address = listener.map(|listener| listener.local_address());
         let credentials = Arc::new(credentials);
         let (discovery, channels) = ForemanDiscovery::start(options, &credentials, address);
-        let FoundInCatalog {
+        let CatalogChannels {
             parents,
             observer,
             weights,
@@ -288,7 +288,7 @@ fn open_store(
             .map(|file| file.digest)
             .filter(|digest| !spooled.contains(digest)),
     );
-    store_dir::warn_of_network(&store, Some(options.cache_bytes_max));
+    store_dir::warn_if_on_network_fs(&store, Some(options.cache_bytes_max));
     Ok((store, files))
 }
 

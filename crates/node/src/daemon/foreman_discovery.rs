@@ -12,7 +12,7 @@ use muster_transport::tasks::Tasks;
 use tokio::sync::{oneshot, watch};
 
 use super::discovery::{self, CatalogSession};
-use super::{Discovery, ForemanOptions, OBSERVE_INTERVAL};
+use super::{Discovery, ForemanOptions, REGISTRATION_UPDATE_INTERVAL};
 use crate::catalog::NamePattern;
 use crate::catalog::watch::KnownItems;
 use crate::driver::{AddressBook, Observer, Parent, Parents};
@@ -25,7 +25,7 @@ pub(super) struct ForemanDiscovery {
 }
 
 /// The channels between the catalog task and the foreman's driver.
-pub(super) struct FoundInCatalog {
+pub(super) struct CatalogChannels {
     /// The configured parents, and the parents found in the catalog.
     pub parents: Parents,
     /// Updates the registration as the workers change.
@@ -35,14 +35,14 @@ pub(super) struct FoundInCatalog {
 }
 
 /// The state of the task that talks to the catalog.
-struct CatalogUser {
+struct CatalogTask {
     /// The name to register, in the form `SITE/FOREMAN`.
     name: String,
     advertise: Vec<String>,
     projects: Option<NamePattern>,
     credentials: Arc<Credentials>,
     local: Option<SocketAddr>,
-    book: AddressBook,
+    address_book: AddressBook,
     entry: watch::Receiver<Value>,
     parents: watch::Sender<Vec<Parent>>,
     weights: watch::Sender<KnownItems>,
@@ -54,7 +54,7 @@ impl ForemanDiscovery {
         options: &ForemanOptions,
         credentials: &Arc<Credentials>,
         local: Option<SocketAddr>,
-    ) -> (ForemanDiscovery, FoundInCatalog) {
+    ) -> (ForemanDiscovery, CatalogChannels) {
         let roles = [Role::Master, Role::Foreman];
         let configured_parents = options
             .parents
@@ -63,7 +63,7 @@ impl ForemanDiscovery {
         let (parents, wanted) = watch::channel(Vec::from_iter(configured_parents));
         let (weights, known_weights) = watch::channel(KnownItems::None);
         let ((stop, stopped), mut tasks) = (oneshot::channel(), Tasks::new());
-        let mut channels = FoundInCatalog {
+        let mut channels = CatalogChannels {
             parents: Parents {
                 wanted,
                 ..Parents::fixed(Vec::new())
@@ -74,15 +74,19 @@ impl ForemanDiscovery {
         if let Some((discovery, projects)) = &options.discovery {
             let (entries, entry) = watch::channel(describe(&SiteCapacity::default()));
             let describe = |foreman: &Foreman| describe(&foreman.capacity());
-            channels.observer = Some(Observer::publishing(OBSERVE_INTERVAL, entries, describe));
+            channels.observer = Some(Observer::publishing(
+                REGISTRATION_UPDATE_INTERVAL,
+                entries,
+                describe,
+            ));
             channels.parents.addresses = AddressBook::of_catalog(discovery.catalog.clone());
-            let task = CatalogUser {
+            let task = CatalogTask {
                 name: format!("{}/{}", options.site, credentials.peer().name),
                 advertise: discovery.advertise.clone(),
                 projects: projects.clone(),
                 credentials: Arc::clone(credentials),
                 local,
-                book: channels.parents.addresses.clone(),
+                address_book: channels.parents.addresses.clone(),
                 entry,
                 parents,
                 weights,
@@ -106,11 +110,11 @@ impl ForemanDiscovery {
     }
 }
 
-impl CatalogUser {
+impl CatalogTask {
     /// Waits until a catalog is known and registers the foreman. Then keeps its entry up to date,
     /// and forwards changes in masters and weights to the driver.
     async fn run(mut self, session: &mut CatalogSession) {
-        let mut replicas = self.book.catalog.subscribe();
+        let mut replicas = self.address_book.catalog.subscribe();
         let Ok(catalog) = replicas
             .wait_for(|replicas| !replicas.is_empty())
             .await
@@ -122,20 +126,25 @@ impl CatalogUser {
             catalog,
             advertise: self.advertise,
         };
-        let (client, own_addresses) = discovery::open(&discovery, &self.credentials, self.local).await;
+        let (client, own_addresses) =
+            discovery::open(&discovery, &self.credentials, self.local).await;
         let key = Key {
             kind: KeyKind::Foreman,
             name: self.name,
         };
         let entry = self.entry.borrow().clone();
         let registration = session.announce(&client, key, None, entry, own_addresses);
-        session.follow_members(&client, self.book);
+        session.follow_members(&client, self.address_book);
         let configured_parents = self.parents.borrow().clone();
         let mut masters = match self.projects {
-            Some(projects) => session.find_masters(&client, projects, configured_parents).wanted,
+            Some(projects) => {
+                session
+                    .find_masters(&client, projects, configured_parents)
+                    .wanted
+            }
             None => Parents::fixed(configured_parents).wanted,
         };
-        let mut weights = session.known(&client, KeyKind::Weight);
+        let mut weights = session.watch_kind(&client, KeyKind::Weight);
         loop {
             tokio::select! {
                 Ok(()) = self.entry.changed() => drop(registration.send_replace(self.entry.borrow().clone())),

@@ -92,7 +92,7 @@ pub(super) enum PrimaryEnd {
 }
 
 /// Capacity of the channel for replies from the event log.
-const LISTS_MAX: usize = 16;
+const LOG_REPLIES_MAX: usize = 16;
 
 /// The roles that may connect, and their relations to a master.
 pub(super) const RELATIONS: [(Role, Relation); 5] = [
@@ -120,7 +120,10 @@ impl AddressFile {
         // lists the addresses to put in join tokens.
         let text = |address| {
             let external = advertised_addresses(address, &[]).join(",");
-            format!("{address}\n{host}\n{}\n{external}\n{advertised}\n", dir.display())
+            format!(
+                "{address}\n{host}\n{}\n{external}\n{advertised}\n",
+                dir.display()
+            )
         };
         let entry = options.register.clone().zip(address.map(text));
         if let Some((path, text)) = &entry {
@@ -217,7 +220,7 @@ pub(super) async fn run_primary(
     };
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
     let (mut session, mut observer) = (CatalogSession::default(), None);
-    let addresses = catalog.as_ref().map(|catalog| catalog.book.clone());
+    let addresses = catalog.as_ref().map(|catalog| catalog.address_book.clone());
     if let Some(catalog) = catalog {
         let (name, kind) = (&options.project, process.kind);
         let registration = catalog.register(&mut session, name, owner, &master, &tasks, kind);
@@ -266,12 +269,12 @@ async fn serve(
     let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
     let address = listener.map(|listener| listener.local_address());
     report_skipped_tasks(&master);
-    super::store_dir::warn_of_network(&store, None);
+    super::store_dir::warn_if_on_network_fs(&store, None);
     let _address_file = AddressFile::write(options, address)?;
     let host_share = { common.share_dir.as_ref().zip(address) }
         .and_then(|(dir, address)| dir.register_master(&store, &credentials, address.port()));
-    process.report(report_ready(common, &credentials, listener)?, address);
-    let (log_replies, local_inputs) = mpsc::channel(LISTS_MAX);
+    process.mark_ready(report_ready(common, &credentials, listener)?, address);
+    let (log_replies, local_inputs) = mpsc::channel(LOG_REPLIES_MAX);
     let (effects, log_thread) =
         EventLogHandle::start(opened.event_log, Disk::of(&common.state_dir), log_replies)
             .map_err(DaemonError::System)?;

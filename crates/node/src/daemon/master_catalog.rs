@@ -14,9 +14,9 @@ use muster_transport::identity::Credentials;
 use super::discovery::{self, CatalogSession};
 use super::master::{MasterOptions, PrimaryStart};
 use super::master_roles::MasterKind;
-use super::project_name::{self, ANSWER_TIMEOUT, Registered};
+use super::project_name::{self, ANSWER_TIMEOUT, NameLookup};
 use super::standby_driver::primary::PrimaryTasks;
-use super::{DaemonError, OBSERVE_INTERVAL};
+use super::{DaemonError, REGISTRATION_UPDATE_INTERVAL};
 use crate::catalog::CatalogClient;
 use crate::catalog::find_project::{find_primary, has_standby};
 use crate::catalog::own_addresses::OwnAddresses;
@@ -29,9 +29,9 @@ pub(super) struct MasterCatalog {
     /// The addresses to register.
     addresses: OwnAddresses,
     /// The replica addresses, which the master passes on to its foremen and workers.
-    pub book: AddressBook,
+    pub address_book: AddressBook,
     /// The catalog's entry under the project's name at startup.
-    registered: Registered,
+    registered: NameLookup,
     is_promoted: bool,
 }
 
@@ -50,7 +50,7 @@ impl MasterCatalog {
         let (client, addresses) = discovery::open(discovery, credentials, address).await;
         let is_promoted = matches!(start, PrimaryStart::Promoted(_));
         let registered = if is_promoted {
-            Registered::default()
+            NameLookup::default()
         } else {
             project_name::look_up(
                 &client,
@@ -63,7 +63,7 @@ impl MasterCatalog {
         Ok(Some(MasterCatalog {
             client,
             addresses,
-            book: AddressBook::of_catalog(discovery.catalog.clone()),
+            address_book: AddressBook::of_catalog(discovery.catalog.clone()),
             registered,
             is_promoted,
         }))
@@ -121,7 +121,7 @@ impl MasterCatalog {
         let MasterCatalog {
             client,
             addresses: own_addresses,
-            book,
+            address_book: book,
             registered,
             is_promoted,
         } = self;
@@ -142,7 +142,7 @@ impl MasterCatalog {
         let report_epoch = tasks.epoch_observer();
         let build_entry = move |master: &Master| {
             report_epoch(master.epoch());
-            describe(master, &addresses)
+            project_entry(master, &addresses)
         };
         if kind == MasterKind::Daemon {
             registered
@@ -151,16 +151,20 @@ impl MasterCatalog {
         }
         let values = session.announce(
             &client,
-            project_name::key_of(name),
+            project_name::project_key(name),
             Some(claim),
             build_entry(master),
             own_addresses,
         );
-        Ok(Observer::publishing(OBSERVE_INTERVAL, values, build_entry))
+        Ok(Observer::publishing(
+            REGISTRATION_UPDATE_INTERVAL,
+            values,
+            build_entry,
+        ))
     }
 }
 
-fn describe(master: &Master, addresses: &[String]) -> Value {
+fn project_entry(master: &Master, addresses: &[String]) -> Value {
     let counts = master.counts();
     let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
     let (unfinished, slots) = (counts.waiting + counts.leased, master.slots());

@@ -84,7 +84,7 @@ impl RoleContext<'_> {
 
     /// Called once the current role accepts connections. Keeps the port file, and calls the `ready`
     /// callback the first time.
-    pub fn report(&mut self, port_file: PortFile, address: Option<SocketAddr>) {
+    pub fn mark_ready(&mut self, port_file: PortFile, address: Option<SocketAddr>) {
         self.port_file.replace(port_file);
         if let Some((ready, address)) = self.ready.take().zip(address) {
             ready(address);
@@ -123,7 +123,7 @@ fn run(
         ready: Some(ready),
         port_file: PortFile(None),
     };
-    let mut role = first_role(options)?;
+    let mut role = initial_role(options)?;
     loop {
         let forward_shutdown = async {
             shutdown.as_mut().await;
@@ -169,7 +169,7 @@ async fn run_role(
     })
 }
 
-fn first_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
+fn initial_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
     let mut file = RoleFile::load(&options.common.state_dir)?;
     match (options.start, file.role().clone()) {
         (MasterStart::TakeOver, CopyRole::Paired | CopyRole::Mirror(_)) if file.took_over() => {

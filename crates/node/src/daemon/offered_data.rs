@@ -123,7 +123,8 @@ impl OfferedData {
                     .await;
                 let (path, writer_data) = (request.frame.place.path.clone(), Arc::clone(&shared));
                 let write = move || {
-                    (!abort.load(Ordering::Relaxed)).then(|| writer_data.storage.write(&request, &abort))
+                    (!abort.load(Ordering::Relaxed))
+                        .then(|| writer_data.storage.write(&request, &abort))
                 };
                 shared
                     .storage
@@ -134,7 +135,10 @@ impl OfferedData {
             };
             lock(&shared.aborts).remove(&request_id);
             inputs
-                .send(ForemanInput::Written(DataWritten { ask: request_id, result }))
+                .send(ForemanInput::Written(DataWritten {
+                    ask: request_id,
+                    result,
+                }))
                 .await
                 .ok();
         });
@@ -157,7 +161,11 @@ impl SharedData {
         expected: Option<FileRef>,
     ) -> Result<FileRef, DataUnavailable> {
         let (shared, import_path) = (Arc::clone(&self), path.clone());
-        let import = move || shared.storage.import(&import_path, expected, &shared.is_closed);
+        let import = move || {
+            shared
+                .storage
+                .import(&import_path, expected, &shared.is_closed)
+        };
         self.storage
             .run(&path, import)
             .await

@@ -16,7 +16,7 @@ use crate::catalog::{CatalogClient, CatalogError};
 
 /// The result of looking up a project's name in the catalog.
 #[derive(Debug, Default)]
-pub(super) struct Registered {
+pub(super) struct NameLookup {
     /// The entry, if the catalog answers and has one.
     pub project: Option<Project>,
     /// Whether another master answers at the entry's addresses.
@@ -35,21 +35,23 @@ pub(super) async fn look_up(
     credentials: &Credentials,
     own_addresses: &[String],
     takes_over: bool,
-) -> Result<Registered, DaemonError> {
+) -> Result<NameLookup, DaemonError> {
     let response = client
         .get(
-            key_of(&credentials.peer().name),
+            project_key(&credentials.peer().name),
             Freshness::Linearizable,
             ANSWER_TIMEOUT,
         )
         .await;
     let has_answered = response.is_ok();
-    let Some(Value::Project(project)) =
-        response.ok().and_then(|(item, _)| item).map(|item| item.value)
+    let Some(Value::Project(project)) = response
+        .ok()
+        .and_then(|(item, _)| item)
+        .map(|item| item.value)
     else {
-        return Ok(Registered {
+        return Ok(NameLookup {
             has_answered,
-            ..Registered::default()
+            ..NameLookup::default()
         });
     };
     let mut is_running = false;
@@ -71,14 +73,14 @@ pub(super) async fn look_up(
             is_running |= link.peer().name == credentials.peer().name;
         }
     }
-    Ok(Registered {
+    Ok(NameLookup {
         project: Some(project),
         is_running,
         has_answered,
     })
 }
 
-impl Registered {
+impl NameLookup {
     /// Claims the name for this master if the catalog already has an entry for it.
     ///
     /// # Errors
@@ -95,7 +97,7 @@ impl Registered {
         };
         let is_refused = self.is_running
             || client
-                .command(claim.command(key_of(name), value), ANSWER_TIMEOUT)
+                .command(claim.command(project_key(name), value), ANSWER_TIMEOUT)
                 .await
                 == Err(CatalogError::Refused(Refusal::OwnedByOther));
         if is_refused {
@@ -109,7 +111,7 @@ impl Registered {
     }
 }
 
-pub(super) fn key_of(project: &str) -> Key {
+pub(super) fn project_key(project: &str) -> Key {
     Key {
         kind: KeyKind::Project,
         name: project.to_owned(),

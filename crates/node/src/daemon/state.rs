@@ -42,7 +42,7 @@ pub(super) fn create_dir(dir: &Path) -> Result<(), DaemonError> {
 }
 
 /// Warns if a worker's state directory is on a file system mounted `noexec`.
-pub(super) fn warn_of_noexec(dir: &Path) {
+pub(super) fn warn_if_noexec(dir: &Path) {
     if rustix::fs::statvfs(dir).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::NOEXEC))
     {
         tracing::warn!(

@@ -147,7 +147,7 @@ fn finish_relocation(dir: &Path) -> io::Result<()> {
 
 /// Warns if the store is on a network file system, and says how much space it may use. A master's
 /// store has no limit.
-pub(super) fn warn_of_network(store: &ContentStore, cache_bytes_max: Option<u64>) {
+pub(super) fn warn_if_on_network_fs(store: &ContentStore, cache_bytes_max: Option<u64>) {
     if let FileSystemKind::Network(name) = store.file_system().kind {
         let amount = match cache_bytes_max {
             Some(bytes) => format!(

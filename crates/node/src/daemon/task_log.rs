@@ -26,7 +26,7 @@ impl TaskLog {
         let (tasks, receiver) = mpsc::channel(QUEUED_MAX);
         let path = dir.join(TASK_LOG);
         let thread = thread::Builder::new().name("task log".to_owned());
-        thread.spawn(move || write_all(&path, receiver))?;
+        thread.spawn(move || run_writer(&path, receiver))?;
         Ok(TaskLog { tasks, site })
     }
 
@@ -100,14 +100,14 @@ fn rotate(path: &Path, now_ms: u64) -> io::Result<()> {
     }
     files.sort();
     for (newer_count, (modified_s, file)) in files.iter().rev().enumerate() {
-        if newer_count >= FULL_FILES_MAX || modified_s + AGE_MAX_S < now_ms / 1_000 {
+        if newer_count >= ROTATED_FILES_MAX || modified_s + AGE_MAX_S < now_ms / 1_000 {
             fs::remove_file(file)?;
         }
     }
     Ok(())
 }
 
-fn write_all(path: &Path, mut tasks: Receiver<SiteTask>) {
+fn run_writer(path: &Path, mut tasks: Receiver<SiteTask>) {
     let (mut is_failing, mut batch) = (false, Vec::new());
     while tasks.blocking_recv_many(&mut batch, BATCH_MAX) > 0 {
         let mut lines = Vec::new();
@@ -140,7 +140,7 @@ const TASK_LOG: &str = "tasks.jsonl";
 /// Size at which a file is rotated: about 250,000 tasks.
 const BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of rotated files, 4 GiB in total.
-const FULL_FILES_MAX: usize = 64;
+const ROTATED_FILES_MAX: usize = 64;
 /// How long a rotated file is kept.
 const AGE_MAX_S: u64 = 90 * 24 * 60 * 60;
 /// Maximum number of tasks per write.
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_files_are_kept_for_ninety_days() {
+    fn rotated_files_are_kept_for_ninety_days() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join(TASK_LOG);
         let files_after = |days: u64| {

@@ -29,8 +29,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::discovery::{self, CatalogSession};
 use super::{
-    DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, OBSERVE_INTERVAL, open_acceptor,
-    report_ready, runtime, state,
+    DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, REGISTRATION_UPDATE_INTERVAL,
+    open_acceptor, report_ready, runtime, state,
 };
 use crate::catalog::NamePattern;
 use crate::driver::{
@@ -171,7 +171,8 @@ impl ParentSource {
                 let (client, _) = discovery::open(&discovery, credentials, None).await;
                 let site = credentials.peer().site.clone();
                 let (sender, idle) = watch::channel(true);
-                let observer = Observer::publishing(OBSERVE_INTERVAL, sender, Worker::is_idle);
+                let observer =
+                    Observer::publishing(REGISTRATION_UPDATE_INTERVAL, sender, Worker::is_idle);
                 let parents = session.find_parent(&client, projects, site, idle);
                 (parents, Some(observer))
             }
@@ -214,7 +215,7 @@ impl FileSource {
 /// See [`DaemonError`].
 pub fn lock_state_dir(dir: &Path) -> Result<DirLock, DaemonError> {
     state::create_dir(dir)?;
-    state::warn_of_noexec(dir);
+    state::warn_if_noexec(dir);
     DirLock::acquire(dir).map_err(|source| DaemonError::Locked {
         path: dir.to_owned(),
         source,
@@ -334,7 +335,7 @@ fn observe_parent(
         }
     };
     Some(Observer {
-        interval: OBSERVE_INTERVAL,
+        interval: REGISTRATION_UPDATE_INTERVAL,
         observe: Box::new(observe),
     })
 }
@@ -347,7 +348,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
         muster_store::Durability::Unsynced,
         SmallFiles::InSegments,
     )?;
-    super::store_dir::warn_of_network(&store, Some(options.cache_bytes_max));
+    super::store_dir::warn_if_on_network_fs(&store, Some(options.cache_bytes_max));
     let host_share = common.host_share(&store, &credentials);
     let worker = new_worker(options, &credentials, files);
     let base_env = BaseEnv::new(&options.site, options.env_source);

@@ -68,7 +68,7 @@ impl AddressBook {
 
     /// Sends the known addresses to the peer of an accepted link, now and after each change. Never
     /// completes.
-    pub(super) async fn tell(&self, link: &Link, outbox: &LinkOutbox) {
+    pub(super) async fn send_updates(&self, link: &Link, outbox: &LinkOutbox) {
         let mut catalog = self.catalog.subscribe();
         while outbox.version() >= TENTH_VERSION {
             let ip = link.remote_address().ip().to_canonical();

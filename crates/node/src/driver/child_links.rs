@@ -18,7 +18,7 @@ pub(super) struct ChildLinks {
 pub(super) struct ChildLinkGuard {
     children: ChildLinks,
     peer: Peer,
-    number: u64,
+    generation: u64,
 }
 
 impl ChildLinks {
@@ -27,7 +27,7 @@ impl ChildLinks {
     /// take one keep-alive interval.
     pub async fn admit(&self, link: &Link) -> Option<ChildLinkGuard> {
         let peer = link.peer().clone();
-        let existing = self.with(|links| links.get(&peer).cloned());
+        let existing = self.with_links(|links| links.get(&peer).cloned());
         let previous_generation = existing.as_ref().map(|(generation, _)| *generation);
         if let Some((_, existing)) = &existing
             && !existing.is_closed()
@@ -35,7 +35,7 @@ impl ChildLinks {
         {
             return None;
         }
-        self.with(|links| {
+        self.with_links(|links| {
             let current = links.get(&peer).map(|(generation, _)| *generation);
             // Refuse if another child with this name connected during the liveness check. When this
             // child retries, that new connection is checked.
@@ -47,21 +47,21 @@ impl ChildLinks {
             Some(ChildLinkGuard {
                 children: self.clone(),
                 peer,
-                number: generation,
+                generation,
             })
         })
     }
 
-    fn with<T>(&self, access: impl FnOnce(&mut BTreeMap<Peer, (u64, Link)>) -> T) -> T {
+    fn with_links<T>(&self, access: impl FnOnce(&mut BTreeMap<Peer, (u64, Link)>) -> T) -> T {
         access(&mut self.links.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Drop for ChildLinkGuard {
     fn drop(&mut self) {
-        self.children.with(|links| {
+        self.children.with_links(|links| {
             let current = links.get(&self.peer);
-            if current.is_some_and(|(generation, _)| *generation == self.number) {
+            if current.is_some_and(|(generation, _)| *generation == self.generation) {
                 links.remove(&self.peer);
             }
         });

@@ -85,7 +85,7 @@ pub(super) struct Driver<M, L, E, C, H> {
     /// The time at which the observer is called next.
     next_observation: Time,
     /// Whether the machine has had an input since the observer was last called.
-    is_unobserved: bool,
+    needs_observation: bool,
     transfers: Tasks,
     link_tasks: Tasks,
     /// Whether a parent has reported that another process uses this process's name.
@@ -191,7 +191,7 @@ where
             },
             observer: setup.observer,
             next_observation: Time(0),
-            is_unobserved: true,
+            needs_observation: true,
             transfers: Tasks::new(),
             link_tasks,
             is_name_taken: false,
@@ -199,8 +199,8 @@ where
     }
 
     /// Starts the background tasks that renew certificates and monitor the disk.
-    pub(super) fn with_upkeep(mut self) -> Self {
-        self.transfers = start_upkeep(&self.credentials, &self.store);
+    pub(super) fn with_maintenance(mut self) -> Self {
+        self.transfers = start_maintenance(&self.credentials, &self.store);
         self
     }
 
@@ -246,7 +246,7 @@ where
     async fn wait(&mut self) -> Result<WakeReason<L>, JournalLost> {
         let due = self.machine.deadline().map(|deadline| deadline.at);
         let observe_at =
-            (self.is_unobserved && self.observer.is_some()).then_some(self.next_observation);
+            (self.needs_observation && self.observer.is_some()).then_some(self.next_observation);
         let due = due
             .into_iter()
             .chain(self.shutdown.deadline)
@@ -447,7 +447,8 @@ where
         }
         // During shutdown, accept only links to parents, for which this process may still have
         // results.
-        let is_shutting_down = self.shutdown.deadline.is_some() && new_link.relation != Relation::Parent;
+        let is_shutting_down =
+            self.shutdown.deadline.is_some() && new_link.relation != Relation::Parent;
         if self.links.len() >= LINKS_MAX || is_shutting_down {
             new_link.link.close(if is_shutting_down {
                 CloseCode::Leaving
@@ -504,7 +505,7 @@ where
             self.perform(output);
         }
         self.outputs = outputs;
-        self.is_unobserved = true;
+        self.needs_observation = true;
     }
 
     /// Starts to perform an output, without waiting.
@@ -545,11 +546,12 @@ where
     fn send(&mut self, link: LinkId, mut frame: Frame, gate: Gate) {
         // Drop `Activity` frames for a parent that runs an older release, which neither understands
         // nor needs them.
-        let is_unsupported = matches!(frame, Frame::Activity(_)) && self.links.is_earlier_release(link);
+        let is_unsupported =
+            matches!(frame, Frame::Activity(_)) && self.links.is_earlier_release(link);
         if !self.links.contains(link) || is_unsupported {
             return;
         }
-        if let Some(reply) = status::status_in(&mut frame) {
+        if let Some(reply) = status::status_reply_mut(&mut frame) {
             // Put the disk space warning first, because a parent forwards only a site's first few
             // notes.
             let space = self
@@ -581,7 +583,7 @@ where
         {
             push_files(&frame, &pushes);
         }
-        if self.is_open(gate) {
+        if self.is_gate_open(gate) {
             if self.links.send(link, &frame).is_err() {
                 self.close_slow_link(link);
             }
@@ -611,7 +613,9 @@ where
     /// Applies `effect` at once, or when its record is durable.
     fn apply_when_durable(&mut self, gate: Gate, effect: Effect) {
         match gate {
-            Gate::Durable(lsn) if !self.is_open(gate) => self.pending_effects.push(lsn, effect),
+            Gate::Durable(lsn) if !self.is_gate_open(gate) => {
+                self.pending_effects.push(lsn, effect)
+            }
             Gate::Durable(_) | Gate::Now => self.apply(effect),
         }
     }
@@ -627,19 +631,19 @@ where
         }
     }
 
-    fn is_open(&self, gate: Gate) -> bool {
+    fn is_gate_open(&self, gate: Gate) -> bool {
         match gate {
             Gate::Now => true,
             Gate::Durable(lsn) => self.journal.as_ref().is_none_or(|journal| {
                 self.pending_effects
-                    .may_skip(lsn, self.mirrored(journal.durable()))
+                    .may_skip(lsn, self.replicated_lsn(journal.durable()))
             }),
         }
     }
 
     /// Returns the last record that is durable both on the local disk and on the standby, if a
     /// standby is in sync.
-    fn mirrored(&self, durable: Lsn) -> Lsn {
+    fn replicated_lsn(&self, durable: Lsn) -> Lsn {
         self.feed
             .as_ref()
             .map_or(durable, |feed| durable.min(feed.limit()))
@@ -675,7 +679,7 @@ where
         };
         let state = journal.state();
         self.journal_error = state.error;
-        let durable = self.mirrored(state.durable);
+        let durable = self.replicated_lsn(state.durable);
         self.submit_guard.discard_durable(durable);
         while let Some(effect) = self.pending_effects.pop_durable(durable) {
             self.apply(effect);
@@ -708,7 +712,7 @@ where
             self.start_transfer(batch);
         }
         if self.fetch_queue.has_forgotten() && self.may_delete() {
-            self.delete_forgotten();
+            self.start_deletions();
         }
         if let Some((feed, journal)) = self.feed.as_ref().zip(self.journal.as_ref()) {
             feed.flush(journal.durable());
@@ -716,7 +720,7 @@ where
         Ok(())
     }
 
-    fn delete_forgotten(&mut self) {
+    fn start_deletions(&mut self) {
         // A turn must not block. If the store's queue is full, `wait` wakes up when it has capacity
         // again.
         let deletions = self.fetch_queue.take_forgotten();
@@ -743,7 +747,10 @@ where
             let mut report = |digests| events.try_send(LinkEvent::Stored { link, digests }).is_ok();
             let results = fetch(&connections, &store, &peer, &mut batch, &mut report).await;
             // Ignore the error, which means that the event loop has stopped.
-            events.send(LinkEvent::Fetched { batch, results }).await.ok();
+            events
+                .send(LinkEvent::Fetched { batch, results })
+                .await
+                .ok();
         });
     }
 
@@ -752,7 +759,7 @@ where
         let now = self.clock.now();
         if let Some(observer) = &mut self.observer
             && now >= self.next_observation
-            && std::mem::take(&mut self.is_unobserved)
+            && std::mem::take(&mut self.needs_observation)
         {
             (observer.observe)(&self.machine);
             self.next_observation = now + span(observer.interval);
@@ -761,7 +768,7 @@ where
 }
 
 /// Starts the background tasks that renew certificates and monitor the disk.
-fn start_upkeep(credentials: &Credentials, store: &StoreHandle) -> Tasks {
+fn start_maintenance(credentials: &Credentials, store: &StoreHandle) -> Tasks {
     let mut tasks = Tasks::new();
     tasks.spawn("certificate", keep_renewed(credentials.clone()));
     if credentials.peer().role != Role::Worker {

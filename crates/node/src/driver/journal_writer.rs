@@ -371,8 +371,13 @@ fn commit(
         batch.records().for_each(|record| backend.append(record));
     }
     disks.journal.watch(|| backend.commit()).or_else(|message| {
-        let has_freed_space = store.is_some_and(|store| store.note_full_disk() && store.release_reserve());
-        if has_freed_space { backend.commit() } else { Err(message) }
+        let has_freed_space =
+            store.is_some_and(|store| store.note_full_disk() && store.release_reserve());
+        if has_freed_space {
+            backend.commit()
+        } else {
+            Err(message)
+        }
     })
 }
 

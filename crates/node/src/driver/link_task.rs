@@ -91,14 +91,14 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             _ = context.shutting_down.wait_for(|is_set| *is_set) => None,
         };
         let Some(link) = link else { break };
-        let link = with_rights(link, &context, acceptor.owner.as_deref());
+        let link = apply_owner_rights(link, &context, acceptor.owner.as_deref());
         let role = link.peer().role;
         let relation = acceptor
             .relations
             .iter()
             .find(|(allowed, _)| *allowed == role);
         match (link.kind(), relation) {
-            (LinkKind::Copies, _) => context.pass_on_copy_link(link),
+            (LinkKind::Copies, _) => context.forward_replication_link(link),
             (_, None) => link.close(CloseCode::WrongRole),
             (LinkKind::Control, Some((_, relation))) => {
                 let (context, relation) = (context.clone(), *relation);
@@ -159,7 +159,7 @@ async fn write_until_exit(
 
 /// Upgrades a submitter to owner rights if they own the project or are a deputy, that is, an
 /// account that runs the project's standby.
-fn with_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
+fn apply_owner_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
     // Do not upgrade a deputy on replication links, because a deputy may not appoint standbys or
     // other deputies. Those requests have their own check.
     let is_deputy = link.kind() != LinkKind::Copies
@@ -195,7 +195,7 @@ impl LinkContext {
         tasks
     }
 
-    fn pass_on_copy_link(&self, link: Link) {
+    fn forward_replication_link(&self, link: Link) {
         match self
             .copies
             .as_ref()
@@ -255,11 +255,16 @@ impl LinkContext {
         let shutting_down = self.shutting_down.clone();
         tasks.spawn(
             "link writer",
-            write_until_exit(Arc::clone(&outbox), send_stream, link.clone(), shutting_down),
+            write_until_exit(
+                Arc::clone(&outbox),
+                send_stream,
+                link.clone(),
+                shutting_down,
+            ),
         );
         tokio::select! {
             () = self.read_frames(id, frames, &link, relation) => {}
-            () = self.addresses.tell(&link, &outbox), if side == LinkSide::Listener => {}
+            () = self.addresses.send_updates(&link, &outbox), if side == LinkSide::Listener => {}
             () = self.maintain_bulk_connection(&link, parent) => {}
         }
         if self
@@ -271,7 +276,7 @@ impl LinkContext {
             return Ok(());
         }
         let reason = outbox.close_after_peer(&link).await;
-        self.report_end(&peer, relation, &reason).await;
+        self.report_close(&peer, relation, &reason).await;
         if side == LinkSide::Dialer && *self.shutting_down.borrow() {
             timeout(CLOSE_TIMEOUT, link.finish(CloseCode::Leaving))
                 .await
@@ -281,7 +286,7 @@ impl LinkContext {
     }
 
     /// Logs why a link has ended, and tells the event loop if a foreman has refused this process.
-    async fn report_end(&self, peer: &Peer, relation: Relation, reason: &CloseReason) {
+    async fn report_close(&self, peer: &Peer, relation: Relation, reason: &CloseReason) {
         if relation == Relation::User {
             return tracing::debug!(%peer, why = %reason, "user link closed");
         }
@@ -325,7 +330,7 @@ impl LinkContext {
                 }
                 Ok(frame) => {
                     if let (Frame::MasterProcess(process), Role::Master) = (&frame, peer.role) {
-                        self.masters.note(link, *process);
+                        self.masters.record_process(link, *process);
                     }
                     if matches!(frame, Frame::Reports(_) | Frame::Submit(_))
                         && *self.is_journal_full.borrow()
@@ -376,7 +381,9 @@ impl LinkContext {
                     backoff = Backoff::default();
                 }
                 Ok(link) => link.close(CloseCode::Done),
-                Err(error) => tracing::debug!(peer = %control.peer(), why = %error, "no bulk connection yet"),
+                Err(error) => {
+                    tracing::debug!(peer = %control.peer(), why = %error, "no bulk connection yet")
+                }
             }
             sleep(backoff.next_wait()).await;
         }

@@ -44,7 +44,7 @@ impl LinkedMasters {
     }
 
     /// Records which master process is at the other end of `link`.
-    pub fn note(&self, link: &Link, process: MasterProcess) {
+    pub fn record_process(&self, link: &Link, process: MasterProcess) {
         let mut known = self.lock();
         let previous = known
             .get(link.peer())
@@ -90,7 +90,8 @@ impl LinkedMasters {
         let mut rival = ask(address, credentials, &CopyRequest::Identify)
             .await
             .ok()?;
-        let (Reply::Process(rival_process), true) = (&rival.reply, rival.link.peer() == peer) else {
+        let (Reply::Process(rival_process), true) = (&rival.reply, rival.link.peer() == peer)
+        else {
             return None;
         };
         // Wait until the connected master has identified its process, which a new link may not have

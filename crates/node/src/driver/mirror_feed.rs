@@ -238,7 +238,7 @@ impl MirrorFeed {
         if let Some((_, host, key)) = feed
             .refused
             .as_ref()
-            .filter(|(at, ..)| now.since(*at) < REFUSAL_SHOWN)
+            .filter(|(at, ..)| now.since(*at) < REFUSAL_DISPLAY_TIME)
         {
             let (host, key) = (host.clone(), key.to_string());
             reply
@@ -259,11 +259,11 @@ impl MirrorFeed {
     /// Returns the sites that have recently reported that their rules exclude this project.
     pub(super) fn excluding_sites(&self, now: Time) -> Vec<String> {
         let sites = &mut self.lock().excluding_sites;
-        sites.retain(|_, reported_at| now.since(*reported_at) < REFUSAL_SHOWN);
+        sites.retain(|_, reported_at| now.since(*reported_at) < REFUSAL_DISPLAY_TIME);
         sites.keys().cloned().collect()
     }
 }
 
 /// How long the status shows a refused standby or a site that excludes the project. Both repeat
 /// their requests more often than this.
-const REFUSAL_SHOWN: Span = Span::secs(15);
+const REFUSAL_DISPLAY_TIME: Span = Span::secs(15);

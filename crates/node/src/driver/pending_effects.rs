@@ -52,7 +52,8 @@ impl<E> PendingEffects<E> {
             Some((last, _)) if *last > lsn => {
                 // Insert after other effects that wait for the same record, to preserve their
                 // order.
-                self.waiting.partition_point(|(queued_lsn, _)| *queued_lsn <= lsn)
+                self.waiting
+                    .partition_point(|(queued_lsn, _)| *queued_lsn <= lsn)
             }
             Some(_) | None => self.waiting.len(),
         };
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn effects_happen_by_record_and_then_by_arrival() {
+    fn effects_are_ordered_by_record_then_arrival() {
         let frame = |link: u32| Effect::Frame {
             link: LinkId(link),
             bytes: Vec::new(),
@@ -118,7 +119,7 @@ mod tests {
     /// queue, because an `Assign` that overtook an earlier one would arrive before the task
     /// template that it refers to.
     #[test]
-    fn an_effect_does_not_overtake_those_whose_record_has_just_become_durable() {
+    fn new_effect_does_not_overtake_queued_effects() {
         let mut pending = PendingEffects::<u8>::default();
         pending.push(Lsn(3), 1);
 
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn contents_that_are_fetched_again_are_not_forgotten() {
+    fn refetching_a_file_cancels_its_deletion() {
         let forget = |n: u8| Effect::Forget(Digest([n; 32]));
         let mut pending = PendingEffects::<Effect>::default();
         for (lsn, n) in [(3, 1), (3, 2), (4, 1)] {

@@ -99,7 +99,7 @@ async fn maintain_link(
         };
         let started = clock.now();
         if address_index > 0 {
-            look_up_again(&mut addresses, &parent).await;
+            refresh_addresses(&mut addresses, &parent).await;
         }
         let mut candidates = if addresses.is_empty() {
             parent.addresses.clone()
@@ -111,10 +111,13 @@ async fn maintain_link(
             .filter(|_| !last_error.is_empty() && parent.peer.is_none())
         {
             rules
-                .add_registered(&mut candidates, project, &context.credentials)
+                .add_catalog_addresses(&mut candidates, project, &context.credentials)
                 .await;
         }
-        let Some(address) = candidates.get(address_index % candidates.len().max(1)).copied() else {
+        let Some(address) = candidates
+            .get(address_index % candidates.len().max(1))
+            .copied()
+        else {
             return;
         };
         context.credentials.add_parent(address);
@@ -159,7 +162,7 @@ async fn maintain_link(
 
 /// Resolves an unreachable parent's host name again. Leaves `addresses` unchanged if the lookup
 /// fails.
-async fn look_up_again(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
+async fn refresh_addresses(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
     if let Some(name) = &parent.name {
         let mut found = resolve(std::slice::from_ref(name)).await;
         // Try IPv4 first, because older releases do not listen on IPv6.
@@ -181,7 +184,7 @@ struct LinkRules {
 
 impl LinkRules {
     /// Adds the project's addresses from the catalog, in case its master has moved.
-    async fn add_registered(
+    async fn add_catalog_addresses(
         &self,
         addresses: &mut Vec<SocketAddr>,
         project: &str,

@@ -26,7 +26,7 @@ pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Sen
     // Under PBS, also listen for SIGURG. PBS can only signal a whole job, so a pool stops its
     // worker with this signal, which tasks ignore.
     let pbs_signal = crate::host::variable("PBS_JOBID").map(|_| Signal::URG);
-    let signals = ENDING_SIGNALS
+    let signals = SHUTDOWN_SIGNALS
         .into_iter()
         .chain(pbs_signal)
         .map(Signal::as_raw);
@@ -77,7 +77,7 @@ fn ignored_signals(status: &str) -> u64 {
 
 /// The signals that start a shutdown. SIGHUP arrives when a terminal closes. Batch systems send
 /// SIGUSR1, SIGUSR2 or SIGXCPU shortly before a job reaches its limit.
-pub(crate) const ENDING_SIGNALS: [Signal; 6] = [
+pub(crate) const SHUTDOWN_SIGNALS: [Signal; 6] = [
     Signal::TERM,
     Signal::INT,
     Signal::HUP,

@@ -12,7 +12,7 @@ use super::journal_writer::JournalWriter;
 /// Polls for stalled disks, and remembers what was last reported to the state machine.
 #[derive(Debug, Default)]
 pub(super) struct StallWatch {
-    told: DiskStalls,
+    reported: DiskStalls,
     was_behind: bool,
     next_check: Time,
     /// While true, links hold back results and submissions. Queries such as `status` still get
@@ -45,22 +45,22 @@ impl StallWatch {
                 || store.is_stalled()
                 || journal.is_some_and(JournalWriter::is_stalled),
         };
-        let mut has_changed = current.holds_work != self.told.holds_work;
-        for dir in dirs_only_in(&current, &self.told) {
+        let mut has_changed = current.holds_work != self.reported.holds_work;
+        for dir in dirs_only_in(&current, &self.reported) {
             tracing::warn!(dir, "a disk does not answer; waiting for it");
             has_changed = true;
         }
-        for dir in dirs_only_in(&self.told, &current) {
+        for dir in dirs_only_in(&self.reported, &current) {
             tracing::info!(dir, "the disk answers again");
             has_changed = true;
         }
-        self.told = current;
-        has_changed.then(|| self.told.clone())
+        self.reported = current;
+        has_changed.then(|| self.reported.clone())
     }
 
     /// Returns how soon to check again, or `None` if nothing is stalled.
     pub fn poll_interval(&self) -> Option<Duration> {
-        (self.told != DiskStalls::default()).then(|| Duration::from_micros(CHECK_INTERVAL.0))
+        (self.reported != DiskStalls::default()).then(|| Duration::from_micros(CHECK_INTERVAL.0))
     }
 }
 

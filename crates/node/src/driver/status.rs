@@ -16,7 +16,7 @@ use super::address_book::NAMED_SITES_MAX;
 use super::link_table::LinkTable;
 
 /// Returns the status reply inside a frame, if any.
-pub(super) fn status_in(frame: &mut Frame) -> Option<&mut StatusReply> {
+pub(super) fn status_reply_mut(frame: &mut Frame) -> Option<&mut StatusReply> {
     if let Frame::StatusReply(reply) = frame {
         Some(reply)
     } else if let Frame::InspectReply(reply) = frame
@@ -52,7 +52,7 @@ pub(super) fn fill_status(
         }));
         // Only report links to children, because each parent reports its own links.
         if status.is_below {
-            notes.extend(notes_of_path(peer, link));
+            notes.extend(link_quality_notes(peer, link));
         }
     }
     // Limit the notes, because thousands of links may fail at once and would not fit in a reply.
@@ -122,10 +122,10 @@ pub(super) fn add_certificates(reply: &mut StatusReply, credentials: &Credential
 }
 
 /// Returns notes if the link to a peer uses TCP or loses many packets.
-fn notes_of_path(peer: &Peer, link: &Link) -> impl Iterator<Item = NoteKind> {
+fn link_quality_notes(peer: &Peer, link: &Link) -> impl Iterator<Item = NoteKind> {
     let statistics = link.statistics();
     let loss_rate = statistics.lost_packets as f64 / statistics.sent_packets.max(1) as f64;
-    let is_lossy = statistics.sent_packets >= LOSS_PACKETS_MIN && loss_rate > LOSS_NOTED;
+    let is_lossy = statistics.sent_packets >= LOSS_PACKETS_MIN && loss_rate > LOSS_RATE_THRESHOLD;
     let lossy = is_lossy.then(|| NoteKind::LinkLossy {
         peer: peer.clone(),
         lost_per_mille: (1e3 * loss_rate).round() as u32,
@@ -140,7 +140,7 @@ const NOTES_MAX: usize = 20;
 /// The minimum number of sent packets for a meaningful loss rate.
 const LOSS_PACKETS_MIN: u64 = 1_000;
 /// The loss rate above which a note is shown. Congestion alone causes less loss.
-const LOSS_NOTED: f64 = 0.02;
+const LOSS_RATE_THRESHOLD: f64 = 0.02;
 
 fn fill_link_status(status: &mut LinkStatus, links: &LinkTable, connections: &ConnectionPool) {
     let control = links.link_to(&status.peer).map(|link| link.statistics());
@@ -176,7 +176,7 @@ pub(super) fn add_host_notes(reply: &mut StatusReply, this_peer: &Peer) {
     let notes = stalls::stalled_disks()
         .into_iter()
         .map(|disk| NoteKind::DiskStalled { worker: None, disk })
-        .chain(crate::host_notes::of(&this_peer.name));
+        .chain(crate::host_notes::for_project(&this_peer.name));
     reply.notes.splice(..0, notes.map(Sentence::from));
 }
 

@@ -39,7 +39,7 @@ impl SpaceNote {
         let (space, dir) = (self.last?, store.root().display().to_string());
         if self
             .over_quota_at
-            .is_some_and(|at| now.since(at) < QUOTA_SHOWN)
+            .is_some_and(|at| now.since(at) < QUOTA_WARNING_TIME)
         {
             return Some(NoteKind::QuotaExceeded { dir });
         }
@@ -93,7 +93,7 @@ pub(super) async fn watch_space(store: StoreHandle) {
         if contents.file_system().is_remote() {
             REMOTE_INTERVAL
         } else if reported.free_bytes < AMPLE_BYTES || reported.was_full {
-            SHORT_INTERVAL
+            LOW_SPACE_INTERVAL
         } else {
             housekeeping::INTERVAL
         }
@@ -146,7 +146,7 @@ fn load(store: &ContentStore, digest: Digest) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Polling interval for a disk with less than [`AMPLE_BYTES`] of free space.
-const SHORT_INTERVAL: Span = Span::secs(1);
+const LOW_SPACE_INTERVAL: Span = Span::secs(1);
 const AMPLE_BYTES: u64 = 4 << 30;
 
 /// Polling interval for a network file system, which thousands of workers may be polling.
@@ -156,4 +156,4 @@ const REMOTE_INTERVAL: Span = Span::secs(4);
 const TOUCH_INTERVAL_MS: u64 = 10_000;
 
 /// How long the status keeps showing an exceeded quota.
-const QUOTA_SHOWN: Span = Span::secs(60);
+const QUOTA_WARNING_TIME: Span = Span::secs(60);

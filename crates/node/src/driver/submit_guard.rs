@@ -10,11 +10,11 @@ use muster_proto::wire::{Frame, Submit, SubmitRefusal, Submitted};
 /// Remembers the submissions that were passed to the state machine and may not be durable yet.
 #[derive(Debug, Default)]
 pub(super) struct SubmitGuard {
-    taken: VecDeque<TakenSubmit>,
+    accepted: VecDeque<AcceptedSubmit>,
 }
 
 #[derive(Debug)]
-struct TakenSubmit {
+struct AcceptedSubmit {
     id: SubmitId,
     /// The earliest journal record that may belong to this submission.
     first_record: Lsn,
@@ -31,9 +31,9 @@ impl SubmitGuard {
     /// Returns a refusal if `frame` is a new submission and the journal is failing. Returns `None`
     /// if the frame may go to the state machine.
     pub(super) fn refuse(&self, frame: &Frame, is_journal_failing: bool) -> Option<Frame> {
-        let submit = submit_in(frame).filter(|_| is_journal_failing)?;
+        let submit = as_submit(frame).filter(|_| is_journal_failing)?;
         let id = SubmitId::of(submit);
-        let is_accepted = self.taken.iter().any(|accepted| accepted.id == id);
+        let is_accepted = self.accepted.iter().any(|accepted| accepted.id == id);
         (!is_accepted).then(|| {
             Frame::from(Submitted {
                 sequence: submit.sequence,
@@ -45,24 +45,24 @@ impl SubmitGuard {
     /// Remembers `frame` if it is a submission. Call this just before the state machine handles the
     /// frame. `last` is the journal's last record so far.
     pub(super) fn record(&mut self, frame: &Frame, last: Lsn) {
-        if let Some(submit) = submit_in(frame) {
-            self.taken.push_back(TakenSubmit {
+        if let Some(submit) = as_submit(frame) {
+            self.accepted.push_back(AcceptedSubmit {
                 id: SubmitId::of(submit),
                 first_record: Lsn(last.0 + 1),
             });
         }
         // Cap the queue, because a submission that the state machine refuses writes no record and
         // so may never be discarded.
-        if self.taken.len() > SESSIONS_MAX {
-            self.taken.pop_front();
+        if self.accepted.len() > SESSIONS_MAX {
+            self.accepted.pop_front();
         }
     }
 
     /// Forgets the submissions whose records are durable.
     pub(super) fn discard_durable(&mut self, durable: Lsn) {
-        let is_durable = |accepted: &TakenSubmit| accepted.first_record <= durable;
-        while self.taken.front().is_some_and(is_durable) {
-            self.taken.pop_front();
+        let is_durable = |accepted: &AcceptedSubmit| accepted.first_record <= durable;
+        while self.accepted.front().is_some_and(is_durable) {
+            self.accepted.pop_front();
         }
     }
 }
@@ -76,7 +76,7 @@ impl SubmitId {
     }
 }
 
-fn submit_in(frame: &Frame) -> Option<&Submit> {
+fn as_submit(frame: &Frame) -> Option<&Submit> {
     if let Frame::Submit(submit) = frame {
         Some(submit)
     } else {

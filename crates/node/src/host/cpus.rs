@@ -30,7 +30,7 @@ pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
     if pinning == Pinning::OnRequest && !owns_all() {
         return Topology::default();
     }
-    let mut cpus = Vec::from_iter(allowed_cpus.into_iter().map(locate));
+    let mut cpus = Vec::from_iter(allowed_cpus.into_iter().map(read_cpu_topology));
     let is_single_node = cpus.windows(2).all(|pair| pair[0].node == pair[1].node);
     let gpu_nodes = if is_single_node {
         Vec::new()
@@ -68,7 +68,7 @@ pub(super) fn online_count() -> u32 {
     list.split(',').filter_map(count).sum()
 }
 
-fn locate(number: u32) -> Cpu {
+fn read_cpu_topology(number: u32) -> Cpu {
     let dir = format!("/sys/devices/system/cpu/cpu{number}");
     let siblings =
         fs::read_to_string(format!("{dir}/topology/thread_siblings_list")).unwrap_or_default();

@@ -9,21 +9,22 @@ use muster_proto::features::{LIBRARY, PROCESSOR};
 pub fn host_features() -> Vec<String> {
     let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output();
     // If `getconf` is missing, assume that glibc is too.
-    let glibc_version = output.map_or_else(|_| String::new(), |output| lossy(&output.stdout));
+    let glibc_version =
+        output.map_or_else(|_| String::new(), |output| to_string_lossy(&output.stdout));
     let levels = (1..=processor_level()).map(|level| format!("{PROCESSOR}{level}"));
-    levels.chain(library_versions(&glibc_version)).collect()
+    levels.chain(glibc_features(&glibc_version)).collect()
 }
 
-fn lossy(text: &[u8]) -> String {
+fn to_string_lossy(text: &[u8]) -> String {
     String::from_utf8_lossy(text).into_owned()
 }
 
 /// Parses text such as `glibc 2.36`. Returns a feature for that version and each older one, because
 /// glibc is backward compatible.
-fn library_versions(text: &str) -> Vec<String> {
+fn glibc_features(text: &str) -> Vec<String> {
     let version = text.trim().strip_prefix("glibc 2.");
     let newest = version.and_then(|minor| minor.split('.').next()?.parse::<u32>().ok());
-    let versions = newest.map(|newest| OLDEST_LIBRARY..=newest.min(NEWEST_LIBRARY));
+    let versions = newest.map(|newest| GLIBC_MINOR_MIN..=newest.min(GLIBC_MINOR_MAX));
     { versions.into_iter().flatten() }
         .map(|minor| format!("{LIBRARY}{minor}"))
         .collect()
@@ -62,9 +63,9 @@ fn processor_level() -> u32 {
 }
 
 /// The oldest glibc minor version still in use, on systems from 2014.
-const OLDEST_LIBRARY: u32 = 17;
+const GLIBC_MINOR_MIN: u32 = 17;
 /// Caps the minor version, in case `getconf` reports nonsense.
-const NEWEST_LIBRARY: u32 = 99;
+const GLIBC_MINOR_MAX: u32 = 99;
 
 #[cfg(test)]
 mod tests {
@@ -73,8 +74,8 @@ mod tests {
     #[test]
     fn glibc_features_include_older_versions() {
         let versions = ["glibc-2.17", "glibc-2.18", "glibc-2.19"];
-        assert_eq!(library_versions("glibc 2.19\n"), versions);
-        assert_eq!(library_versions("glibc 2.19.1"), versions);
-        assert_eq!(library_versions("musl"), [""; 0]);
+        assert_eq!(glibc_features("glibc 2.19\n"), versions);
+        assert_eq!(glibc_features("glibc 2.19.1"), versions);
+        assert_eq!(glibc_features("musl"), [""; 0]);
     }
 }

@@ -36,7 +36,9 @@ fn nvidia_generations(text: &str) -> Vec<String> {
         .into_iter()
         .filter(|older| *older < oldest);
     let supported = older.chain((oldest > 0).then_some(oldest));
-    supported.map(|generation| format!("sm_{generation}")).collect()
+    supported
+        .map(|generation| format!("sm_{generation}"))
+        .collect()
 }
 
 /// Parses `gfx_target_version 90010`: the major version, two digits for the minor version, and two
@@ -59,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_has_the_generation_of_its_oldest_device_and_those_before() {
+    fn features_cover_the_oldest_device_and_earlier_generations() {
         assert_eq!(
             nvidia_generations("7.5\n7.0\n"),
             ["sm_50", "sm_52", "sm_60", "sm_61", "sm_70"]

@@ -111,7 +111,7 @@ impl Grant {
     }
 
     /// Returns the indices of this process's GPUs among the `visible` GPUs.
-    pub(crate) fn own_gpus(&self, visible: u32) -> std::ops::Range<u32> {
+    pub(crate) fn gpu_range(&self, visible: u32) -> std::ops::Range<u32> {
         if self.has_bound_gpus {
             0..visible
         } else {
@@ -216,7 +216,10 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     // the node file has a line for each rank.
     let (hosts, mut seen) = (read_named_file(variable, "PBS_NODEFILE"), BTreeSet::new());
     let this_host = hosts.lines().filter(|host| seen.insert(*host)).nth(index);
-    let ranks = hosts.lines().filter(|host| Some(*host) == this_host).count() as u32;
+    let ranks = hosts
+        .lines()
+        .filter(|host| Some(*host) == this_host)
+        .count() as u32;
     let cores = number("NCPUS")
         .or_else(|| number("PBS_NUM_PPN"))
         .map_or(0, |threads| threads.max(ranks));
@@ -322,7 +325,7 @@ const PBS_TIMEOUT: Duration = Duration::from_secs(10);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::tests::among;
+    use crate::host::tests::fake_env;
 
     fn grant(variables: &str, requested: Option<Resources>) -> Grant {
         let variables = Vec::from_iter(
@@ -330,7 +333,7 @@ mod tests {
                 .split(' ')
                 .filter_map(|entry| entry.split_once('=')),
         );
-        Grant::read(&among(&variables), requested)
+        Grant::read(&fake_env(&variables), requested)
     }
 
     #[test]
@@ -367,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_request_replaces_a_pbs_server_that_cannot_be_queried() {
+    fn requested_size_is_used_when_pbs_cannot_be_queried() {
         let requested = resources(8, Some(500), Some(2));
         assert_eq!(
             grant("PBS_JOBID=7.head NCPUS=1", Some(requested)).size,
@@ -376,14 +379,14 @@ mod tests {
     }
 
     #[test]
-    fn the_tasks_of_a_step_divide_their_node() {
+    fn slurm_step_tasks_split_the_node() {
         let step = "SLURM_CPUS_ON_NODE=2 SLURM_MEM_PER_NODE=600 SLURM_STEP_TASKS_PER_NODE=4(x2),2 SLURM_NODEID=2";
         let shares = [0, 1].map(|rank| {
             let rank_grant = grant(&format!("{step} SLURM_LOCALID={rank}"), None);
             (
                 rank_grant.usable_cores(),
                 rank_grant.usable_memory_bytes() >> 20,
-                rank_grant.own_gpus(3),
+                rank_grant.gpu_range(3),
             )
         });
         assert_eq!(shares, [(1, 300, 0..2), (1, 300, 2..3)]);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use muster_store::{FileSystem, FileSystemKind, measure_space};
 use rustix::fs::StatVfsMountFlags;
 
-use super::{scratch_of, variable};
+use super::{job_scratch_dir, variable};
 
 /// Lists candidate directories for caches and sandboxes, best first.
 ///
@@ -16,7 +16,7 @@ pub fn job_scratch_dirs() -> Vec<PathBuf> {
     let mut usable = Vec::from_iter(
         temporary_dirs()
             .into_iter()
-            .filter_map(|dir| Some((examine(&dir)?.is_remote(), dir))),
+            .filter_map(|dir| Some((usable_file_system(&dir)?.is_remote(), dir))),
     );
     usable.sort_by_key(|(is_remote, _)| *is_remote);
     usable.into_iter().map(|(_, dir)| dir).collect()
@@ -27,7 +27,7 @@ pub fn temporary_dirs() -> Vec<PathBuf> {
     let tmpdir = variable("TMPDIR")
         .map(PathBuf::from)
         .filter(|dir| dir.is_absolute());
-    scratch_of(&variable)
+    job_scratch_dir(&variable)
         .into_iter()
         .chain(tmpdir)
         .chain(["/tmp", "/var/tmp"].map(PathBuf::from))
@@ -36,16 +36,16 @@ pub fn temporary_dirs() -> Vec<PathBuf> {
 
 /// Returns a directory's file system, unless it is in memory, has too little free space, or is
 /// mounted `noexec`.
-fn examine(dir: &Path) -> Option<FileSystem> {
+fn usable_file_system(dir: &Path) -> Option<FileSystem> {
     let dir = File::open(dir).ok()?;
     let may_execute = !rustix::fs::fstatvfs(&dir)
         .ok()?
         .f_flag
         .contains(StatVfsMountFlags::NOEXEC);
     let has_space = measure_space(&dir).ok()?.free_bytes >= FREE_BYTES_MIN;
-    FileSystem::of(&dir)
-        .ok()
-        .filter(|file_system| file_system.kind != FileSystemKind::Memory && may_execute && has_space)
+    FileSystem::of(&dir).ok().filter(|file_system| {
+        file_system.kind != FileSystemKind::Memory && may_execute && has_space
+    })
 }
 
 /// The minimum free space, which rules out the system partition of a diskless node, for example.

@@ -99,13 +99,13 @@ fn try_run(
         .map(|(name, _)| name)
         .chain(environment.keys().map(Into::into));
     for name in names.filter(|name| {
-        FILTERS
+        REMOVED_PREFIXES
             .iter()
             .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
     }) {
         command.env_remove(name);
     }
-    for name in ESCAPES {
+    for name in REMOVED_VARIABLES {
         command.env_remove(name);
     }
     super::job_variables::remove_job_variables(&mut command, line, environment);
@@ -127,13 +127,13 @@ fn try_run(
                 "the command timed out after {seconds} s"
             )));
         }
-        thread::sleep(STEP);
-        waited += STEP;
+        thread::sleep(POLL_INTERVAL);
+        waited += POLL_INTERVAL;
     };
-    Ok((code, text_of(&mut stdout)?, text_of(&mut stderr)?))
+    Ok((code, read_output(&mut stdout)?, read_output(&mut stderr)?))
 }
 
-fn text_of(file: &mut File) -> io::Result<String> {
+fn read_output(file: &mut File) -> io::Result<String> {
     if file.metadata()?.len() > OUTPUT_BYTES_MAX {
         // Fail instead of truncating, because jobs missing from a truncated listing would look
         // finished.
@@ -150,11 +150,11 @@ fn text_of(file: &mut File) -> io::Result<String> {
 
 /// Prefixes of variables to remove. The Slurm variables change which jobs a command lists or
 /// cancels. The rclone variables may hold site credentials, which jobs must not inherit.
-const FILTERS: [&str; 4] = ["RCLONE_", "SQUEUE_", "SCANCEL_", "SINFO_"];
+const REMOVED_PREFIXES: [&str; 4] = ["RCLONE_", "SQUEUE_", "SCANCEL_", "SINFO_"];
 /// Variables to remove because they would make `sbatch` submit an array or block.
-const ESCAPES: [&str; 2] = ["SBATCH_ARRAY_INX", "SBATCH_WAIT"];
+const REMOVED_VARIABLES: [&str; 2] = ["SBATCH_ARRAY_INX", "SBATCH_WAIT"];
 /// Time limit for one command. It is generous because large clusters' schedulers can be slow.
 const TIMEOUT: Duration = Duration::from_secs(45);
-const STEP: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum size of a command's output, enough for 20,000 jobs at 6 kB each.
 const OUTPUT_BYTES_MAX: u64 = 128 << 20;

@@ -64,13 +64,13 @@ impl PoolDir {
 
     /// Returns whether the batch system has confirmed that it would accept the pool's jobs.
     pub fn is_tried(&self) -> bool {
-        self.0.join(TRIED).exists()
+        self.0.join(TRIAL_PASSED_FILE).exists()
     }
 
     /// Records that the batch system would accept the pool's jobs.
     pub fn mark_tried(&self) {
         // Ignore errors, because the only consequence is another test submission.
-        fs::write(self.0.join(TRIED), "").ok();
+        fs::write(self.0.join(TRIAL_PASSED_FILE), "").ok();
     }
 
     /// Reads the pool's state, or returns an initial state if none is stored.
@@ -198,7 +198,7 @@ const OLD_EVENTS: &str = "events.old.jsonl";
 /// four hours.
 const EVENTS_BYTES_MAX: u64 = 64 << 20;
 const JOBS: &str = "jobs";
-const TRIED: &str = "tried";
+const TRIAL_PASSED_FILE: &str = "tried";
 
 /// Returns the directory that holds a foreman's pools.
 pub fn pools_of(state_dir: &Path) -> PathBuf {

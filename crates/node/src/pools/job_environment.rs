@@ -21,8 +21,9 @@ pub(super) fn export_script(definition: &Definition) -> Option<String> {
     if is_in_batch_job() {
         variables.retain(|name, _| !is_job_variable(name));
     }
-    variables
-        .retain(|name, value| is_shell_name(name) && !is_secret(name, value) && !is_of_host(name));
+    variables.retain(|name, value| {
+        is_shell_name(name) && !is_secret(name, value) && !is_host_specific(name)
+    });
     let mut script = String::new();
     for (name, value) in variables {
         if exported_by_user.contains(&name.as_str()) || may_be_set_by_job(&name) {
@@ -49,7 +50,7 @@ fn is_shell_name(name: &str) -> bool {
 }
 
 /// Returns whether a variable is only valid on the foreman's host, or is maintained by the shell.
-fn is_of_host(name: &str) -> bool {
+fn is_host_specific(name: &str) -> bool {
     const NAMES: &str = "_ PWD OLDPWD SHLVL IFS OPTIND UID EUID PPID SHELLOPTS BASHOPTS BASH_VERSINFO \
         HOSTNAME TMPDIR NCPUS XDG_RUNTIME_DIR DBUS_SESSION_BUS_ADDRESS DISPLAY SSH_AUTH_SOCK \
         GPU_DEVICE_ORDINAL ZE_AFFINITY_MASK";

@@ -17,11 +17,13 @@ pub fn job_output(dir: &PoolDir, definition: &Definition, number: u64, job: &Job
         return local_output(dir, definition, number);
     };
     let command_result = run_command(&command, &definition.environment);
-    command_result.result().map_or_else(|error| error, ToOwned::to_owned)
+    command_result
+        .result()
+        .map_or_else(|error| error, ToOwned::to_owned)
 }
 
 /// Records in `pool` which prologs failed, and why jobs ended before their worker connected.
-pub(super) fn explain_starts(
+pub(super) fn diagnose_start_failures(
     dir: &PoolDir,
     definition: &Definition,
     pool: &mut Pool,
@@ -69,7 +71,8 @@ pub(super) fn explain_starts(
         if let (JobChange::Ended { .. }, Some(job)) = (&event.change, ended.filter(has_failed)) {
             let output = job_output(dir, definition, event.job, job);
             let last_line = output.lines().map(str::trim).rfind(|line| !line.is_empty());
-            let no_output_message = "the job ended before its worker connected, and printed nothing";
+            let no_output_message =
+                "the job ended before its worker connected, and printed nothing";
             let connect_failure = connect_error(&output);
             let failure = (prolog_failure(&output).or(connect_failure.as_deref()))
                 .or(last_line)
@@ -126,7 +129,7 @@ pub(super) fn connect_error(output: &str) -> Option<String> {
 
 /// Returns the tail of the output file in a job's directory, which is empty before the job starts.
 pub(super) fn local_output(dir: &PoolDir, definition: &Definition, number: u64) -> String {
-    read_end(&output_path(dir, definition, number), 0).unwrap_or_default()
+    read_tail(&output_path(dir, definition, number), 0).unwrap_or_default()
 }
 
 /// Returns the tail of a job's output after the first `start` bytes, followed by PBS's own output
@@ -138,8 +141,8 @@ pub(super) fn local_output_after(
     start: u64,
 ) -> String {
     let path = output_path(dir, definition, number);
-    let pbs_output = read_end(&path.with_file_name("pbs-output"), 0);
-    read_end(&path, start).unwrap_or_default() + &pbs_output.unwrap_or_default()
+    let pbs_output = read_tail(&path.with_file_name("pbs-output"), 0);
+    read_tail(&path, start).unwrap_or_default() + &pbs_output.unwrap_or_default()
 }
 
 /// Returns the size of a job's output file.
@@ -151,7 +154,7 @@ fn output_path(dir: &PoolDir, definition: &Definition, number: u64) -> PathBuf {
     (dir.job(definition, &definition.job_name(number))).join("output")
 }
 
-fn read_end(path: &Path, start: u64) -> io::Result<String> {
+fn read_tail(path: &Path, start: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     let size = file.metadata()?.len();
     // Ignore `start` if the file has shrunk, because the batch system may truncate it when it

@@ -16,12 +16,12 @@ use super::{PoolDir, run_command};
 pub(super) struct JobWatch {
     /// The size of each job's output when its worker connected. Earlier output is ignored, because
     /// a requeued job appends to the same file.
-    connected_at: BTreeMap<u64, u64>,
-    unconnected: BTreeMap<u64, Unconnected>,
+    output_offsets: BTreeMap<u64, u64>,
+    unconnected: BTreeMap<u64, UnconnectedJob>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Unconnected {
+struct UnconnectedJob {
     next_check_ms: WallMs,
     looks: u64,
     /// When a connection error first appeared in the output. The worker may still reach another
@@ -30,8 +30,8 @@ struct Unconnected {
 }
 
 impl JobWatch {
-    /// Updates the pool with diagnoses of its jobs. Stops starting new commands after [`TURN_MS`].
-    pub fn look(
+    /// Updates the pool with diagnoses of its jobs. Stops starting new commands after [`TIME_BUDGET_MS`].
+    pub fn check_jobs(
         &mut self,
         dir: &PoolDir,
         definition: &Definition,
@@ -43,17 +43,23 @@ impl JobWatch {
             .filter(|event| event.change == JobChange::Connected)
         {
             let bytes = output_bytes(dir, definition, event.job);
-            self.connected_at.insert(event.job, bytes);
+            self.output_offsets.insert(event.job, bytes);
         }
-        let deadline = wall_ms() + TURN_MS;
-        self.explain_ends(dir, definition, pool, deadline);
+        let deadline = wall_ms() + TIME_BUDGET_MS;
+        self.diagnose_ended_jobs(dir, definition, pool, deadline);
         self.diagnose_unconnected_jobs(dir, definition, pool, deadline);
-        (self.connected_at).retain(|number, _| {
+        (self.output_offsets).retain(|number, _| {
             pool.jobs.contains_key(number) || pool.ended.iter().any(|ended| ended.number == *number)
         });
     }
 
-    fn explain_ends(&self, dir: &PoolDir, definition: &Definition, pool: &mut Pool, deadline: WallMs) {
+    fn diagnose_ended_jobs(
+        &self,
+        dir: &PoolDir,
+        definition: &Definition,
+        pool: &mut Pool,
+        deadline: WallMs,
+    ) {
         let system = &definition.system;
         for question in pool.end_questions(wall_ms()) {
             let output = self.output_since_connected(dir, definition, question.number);
@@ -103,7 +109,7 @@ impl JobWatch {
                 now + CHECK_INTERVAL_MS * checks.looks.saturating_sub(4).clamp(1, 30);
             if let Some(error) = connect_error(&output) {
                 let since = *checks.failing_ms.get_or_insert(now);
-                if since + PATIENCE_MS <= now {
+                if since + CONNECT_GRACE_MS <= now {
                     job.connect_error = error;
                 }
             }
@@ -116,15 +122,19 @@ impl JobWatch {
         definition: &Definition,
         number: u64,
     ) -> String {
-        let start = self.connected_at.get(&number).copied().unwrap_or_default();
+        let start = self
+            .output_offsets
+            .get(&number)
+            .copied()
+            .unwrap_or_default();
         local_output_after(dir, definition, number, start)
     }
 }
 
 /// Time budget for one round of checks, so that diagnosis does not hold up job submission.
-const TURN_MS: u64 = 2_000;
+const TIME_BUDGET_MS: u64 = 2_000;
 /// Base interval between checks of a job. It grows for remote jobs, where each check runs a
 /// command.
 const CHECK_INTERVAL_MS: u64 = 3_000;
 /// How long a worker must fail to connect before the error is shown.
-const PATIENCE_MS: u64 = 5_000;
+const CONNECT_GRACE_MS: u64 = 5_000;

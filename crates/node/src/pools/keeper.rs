@@ -21,7 +21,7 @@ use muster_store::{DirLock, FileError, create_private};
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::limits::spawn_thread;
 
-use super::job_output::explain_starts;
+use super::job_output::diagnose_start_failures;
 use super::job_watch::JobWatch;
 use super::pace::Pace;
 use super::site_state::SiteLoad;
@@ -119,7 +119,7 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, should_stop: i
     let Ok(runtime) = runtime() else {
         return tracing::error!("pools start no workers: cannot create an async runtime");
     };
-    let mut backoff = Failures::default();
+    let mut backoff = RequestBackoff::default();
     while !should_stop() {
         let had_pools = !keepers.is_empty();
         keepers.retain(|_, keeper| !keeper.is_finished());
@@ -127,7 +127,7 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, should_stop: i
             if !keepers.contains_key(dir.path()) {
                 let (path, site_state) = (dir.path().to_owned(), Arc::clone(&site_state));
                 let parent = parent.clone();
-                let keeper = spawn_thread(move || keep(&parent, &dir, &site_state));
+                let keeper = spawn_thread(move || manage_pool(&parent, &dir, &site_state));
                 keepers.insert(path, keeper);
             }
         }
@@ -139,11 +139,11 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, should_stop: i
                 lock(&site_state).jobs_max = rules.jobs;
             }
             if backoff.is_due() {
-                backoff.note(runtime.block_on(update(parent, &site_state, &mut link)));
+                backoff.record(runtime.block_on(update(parent, &site_state, &mut link)));
             }
         }
         if link.pace().is_some() && lock(&site_state).is_idle() {
-            pace.note_idle_round();
+            pace.record_idle_round();
         } else {
             pace.wake();
         }
@@ -166,29 +166,29 @@ async fn update(
 
 /// Exponential back-off after failed requests to a factory's master.
 #[derive(Default)]
-struct Failures {
-    in_a_row: u32,
+struct RequestBackoff {
+    consecutive_failures: u32,
     /// Rounds until the next request.
     wait: u32,
 }
 
-impl Failures {
+impl RequestBackoff {
     fn is_due(&mut self) -> bool {
         self.wait = self.wait.saturating_sub(1);
         self.wait == 0
     }
 
-    fn note(&mut self, result: Result<(), CommandError>) {
+    fn record(&mut self, result: Result<(), CommandError>) {
         let Err(error) = result else {
-            return *self = Failures::default();
+            return *self = RequestBackoff::default();
         };
-        self.in_a_row += 1;
-        if self.in_a_row == QUICK_TRIES {
+        self.consecutive_failures += 1;
+        if self.consecutive_failures == QUICK_TRIES {
             tracing::warn!(%error,
                 "pools start no workers: cannot ask which tasks are waiting; trying again"
             );
         }
-        self.wait = 1 << self.in_a_row.saturating_sub(QUICK_TRIES).min(5);
+        self.wait = 1 << self.consecutive_failures.saturating_sub(QUICK_TRIES).min(5);
     }
 }
 
@@ -197,9 +197,9 @@ fn lock(site_state: &SharedSite) -> MutexGuard<'_, SiteLoad> {
 }
 
 /// Manages one pool until it is removed.
-fn keep(parent: &PoolParent, dir: &PoolDir, site_state: &SharedSite) {
+fn manage_pool(parent: &PoolParent, dir: &PoolDir, site_state: &SharedSite) {
     let mut name = String::new();
-    match try_keep(parent, dir, site_state, &mut name) {
+    match try_manage_pool(parent, dir, site_state, &mut name) {
         Ok(()) => {}
         // Just log the error, because `keep_pools` restarts this thread in its next round.
         Err(error) => {
@@ -209,7 +209,7 @@ fn keep(parent: &PoolParent, dir: &PoolDir, site_state: &SharedSite) {
     lock(site_state).remove(&name);
 }
 
-fn try_keep(
+fn try_manage_pool(
     parent: &PoolParent,
     dir: &PoolDir,
     site_state: &SharedSite,
@@ -225,10 +225,10 @@ fn try_keep(
         let before = pool.clone();
         let now = wall_ms();
         let plan = lock(site_state).plan(now, &definition, &mut pool);
-        carry_out(parent, dir, &definition, &mut pool, &plan)?;
+        execute_plan(parent, dir, &definition, &mut pool, &plan)?;
         let events = pool.take_events();
-        explain_starts(dir, &definition, &mut pool, &events);
-        watch.look(dir, &definition, &mut pool, &events);
+        diagnose_start_failures(dir, &definition, &mut pool, &events);
+        watch.check_jobs(dir, &definition, &mut pool, &events);
         dir.log(&definition, &events)?;
         if !pool.is_like(&before) {
             dir.store(&definition, &pool)?;
@@ -249,11 +249,11 @@ fn try_keep(
 /// Cancels the jobs of a pool that is being removed while no foreman runs. Returns once the batch
 /// system lists none of its jobs.
 pub fn finish_removal(parent: &PoolParent, dir: &PoolDir) -> Result<(), FileError> {
-    try_keep(parent, dir, &SharedSite::default(), &mut String::new())
+    try_manage_pool(parent, dir, &SharedSite::default(), &mut String::new())
 }
 
 /// Runs the submit, cancel and list commands in `plan`, and records their results in `pool`.
-fn carry_out(
+fn execute_plan(
     parent: &PoolParent,
     dir: &PoolDir,
     definition: &Definition,
@@ -299,7 +299,7 @@ fn carry_out(
         }
     }
     if plan.list {
-        let listing = list(definition, pool);
+        let listing = list_jobs(definition, pool);
         pool.listed(wall_ms(), definition, listing);
     }
     Ok(())
@@ -314,8 +314,15 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     };
     let is_default_request =
         job.request() == JobRequest::smallest(submitter.definition) && job.excluded.is_empty();
-    if !submitter.dir.is_tried() || submitter.definition.system.needs_trial(&job, is_default_request) {
-        match trial(submitter, &job).map(|command_result| command_result.map(|command_result| command_result.result().map(drop))) {
+    if !submitter.dir.is_tried()
+        || submitter
+            .definition
+            .system
+            .needs_trial(&job, is_default_request)
+    {
+        match trial(submitter, &job).map(|command_result| {
+            command_result.map(|command_result| command_result.result().map(drop))
+        }) {
             Ok(Some(Err(refusal))) => {
                 tracing::warn!(pool = name, %refusal, "the batch system refuses jobs");
                 return pool.refused(wall_ms(), submitter.definition, number, &refusal);
@@ -332,7 +339,7 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
 }
 
 /// Asks the batch system for the jobs of a pool.
-fn list(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> {
+fn list_jobs(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> {
     let system = &definition.system;
     let mut listing = JobListing::default();
     for ListCommand {

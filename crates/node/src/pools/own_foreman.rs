@@ -49,7 +49,7 @@ impl OwnPools {
             "pool definitions",
             housekeeping::repeat(Disk::of(&parent.pools), poll),
         );
-        let link = OwnForeman {
+        let link = InProcessLink {
             inputs: inputs.clone(),
             answers,
             pace: Arc::clone(&pace),
@@ -63,13 +63,13 @@ impl OwnPools {
     }
 }
 
-struct OwnForeman {
+struct InProcessLink {
     pace: Arc<Pace>,
     inputs: mpsc::Sender<ForemanInput>,
     answers: mpsc::Receiver<SiteAnswer>,
 }
 
-impl ParentLink for OwnForeman {
+impl ParentLink for InProcessLink {
     fn pace(&self) -> Option<Arc<Pace>> {
         Some(Arc::clone(&self.pace))
     }
@@ -82,7 +82,10 @@ impl ParentLink for OwnForeman {
     ) -> Result<SiteAnswer, CommandError> {
         let stopped = || DaemonError::System(io::Error::other("the foreman has stopped"));
         self.inputs
-            .send(ForemanInput::OwnPools { pools, room: spare_capacity })
+            .send(ForemanInput::OwnPools {
+                pools,
+                room: spare_capacity,
+            })
             .await
             .map_err(|_| stopped())?;
         Ok(self.answers.recv().await.ok_or_else(stopped)?)

@@ -14,7 +14,7 @@ pub struct Pace {
 
 impl Pace {
     /// Records a round in which the pools had nothing to do.
-    pub(super) fn note_idle_round(&self) {
+    pub(super) fn record_idle_round(&self) {
         let mut rounds = self.lock();
         *rounds = rounds.saturating_add(1);
     }

@@ -5,8 +5,10 @@ pub fn is_secret(name: &str, value: &str) -> bool {
     let upper = name.to_ascii_uppercase();
     let is_secret_word = |word: &str| {
         let word = word.trim_end_matches(|letter: char| letter.is_ascii_digit());
-        WORDS.split(' ').any(|known| word == known)
-            || ENDINGS.split(' ').any(|suffix| word.ends_with(suffix))
+        SECRET_WORDS.split(' ').any(|known| word == known)
+            || SECRET_SUFFIXES
+                .split(' ')
+                .any(|suffix| word.ends_with(suffix))
     };
     // Let proxy variables through even if they contain a login, because a daemon behind a proxy
     // cannot start without it.
@@ -36,9 +38,10 @@ fn has_url_with_login(value: &str) -> bool {
 }
 
 /// Underscore-separated words that mark a variable name as secret.
-const WORDS: &str =
+const SECRET_WORDS: &str =
     "AUTH AUTHORIZATION COOKIE CONNECTION CREDS DSN JWT PAT PW PWD PASS SAS SSHPASS WEBHOOK";
-const ENDINGS: &str = "KEY TOKEN SECRET SECRETS PASSWORD PASSWD PASSPHRASE CREDENTIAL CREDENTIALS";
+const SECRET_SUFFIXES: &str =
+    "KEY TOKEN SECRET SECRETS PASSWORD PASSWD PASSPHRASE CREDENTIAL CREDENTIALS";
 const HARMLESS: [&str; 5] = [
     "PWD",
     "SSH_AUTH_SOCK",
@@ -54,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_told_from_settings() {
+    fn secrets_are_distinguished_from_settings() {
         let check = |variable: &str| {
             variable
                 .split_once('=')

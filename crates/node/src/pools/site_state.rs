@@ -31,7 +31,7 @@ pub struct SiteLoad {
     /// The site's limit on the total number of jobs across all pools.
     pub jobs_max: Option<u32>,
     /// Whether the site has used up its core-hour budget.
-    is_spent: bool,
+    is_budget_spent: bool,
     pub(super) pace: Arc<super::pace::Pace>,
 }
 
@@ -50,8 +50,8 @@ impl SiteLoad {
     /// Plans a pool's jobs for the tasks that no other pool covers. Without a recent answer from
     /// the foreman, only a paused or removed pool acts, by cancelling its jobs.
     pub fn plan(&mut self, now: WallMs, definition: &Definition, pool: &mut Pool) -> PoolPlan {
-        let is_fresh =
-            (self.since_answer.as_ref()).is_some_and(|clock| clock.now().since(Time(0)) < FRESH);
+        let is_fresh = (self.since_answer.as_ref())
+            .is_some_and(|clock| clock.now().since(Time(0)) < ANSWER_MAX_AGE);
         if !is_fresh {
             pool.jobs
                 .values_mut()
@@ -84,7 +84,7 @@ impl SiteLoad {
 
             ..definition.clone()
         };
-        pool.is_spent = self.is_spent;
+        pool.is_spent = self.is_budget_spent;
         let plan = pool.plan(now, &capped_definition, &waiting);
         let snapshot = (definition.clone(), pool.clone());
         self.pools.insert(definition.name.clone(), snapshot);
@@ -104,7 +104,10 @@ impl SiteLoad {
                 0
             }
         };
-        self.pools.values().map(spare_capacity).fold(0, u32::saturating_add)
+        self.pools
+            .values()
+            .map(spare_capacity)
+            .fold(0, u32::saturating_add)
     }
 
     /// Builds the pools' report for the foreman, including queued jobs, time usage, and the reasons
@@ -237,7 +240,7 @@ impl SiteLoad {
             children,
             is_spent,
         } = answer;
-        self.is_spent = is_spent;
+        self.is_budget_spent = is_spent;
         let workers = children.into_iter().map(|link| {
             (
                 link.peer.name,
@@ -285,4 +288,4 @@ fn pending_jobs(now: WallMs, definition: &Definition, pool: &Pool) -> Option<Pen
 const PENDING_MIN: Span = Span::secs(30);
 const REASON_CHARS_MAX: usize = 200;
 /// How long the foreman's answer stays valid.
-const FRESH: Span = Span::secs(10);
+const ANSWER_MAX_AGE: Span = Span::secs(10);

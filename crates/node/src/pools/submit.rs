@@ -32,7 +32,7 @@ pub struct Submitter<'a> {
 }
 
 /// The files of a job that is ready to be submitted.
-struct Prepared {
+struct PreparedJob {
     files: JobFiles,
     script: String,
     identity: String,
@@ -63,7 +63,7 @@ impl Submitter<'_> {
             }
         }
         // Only `muster pool log` needs this file, so errors are ignored.
-        fs::write(self.place(&prepared.files.name).join(SUBMISSION), log).ok();
+        fs::write(self.job_dir(&prepared.files.name).join(SUBMISSION), log).ok();
         match failure {
             Some(error) => Err(error),
             None => system
@@ -72,11 +72,11 @@ impl Submitter<'_> {
         }
     }
 
-    fn place(&self, name: &str) -> PathBuf {
+    fn job_dir(&self, name: &str) -> PathBuf {
         self.dir.job(self.definition, name)
     }
 
-    fn submission<'a>(&'a self, job: &'a Job, prepared: &'a Prepared) -> JobSubmission<'a> {
+    fn submission<'a>(&'a self, job: &'a Job, prepared: &'a PreparedJob) -> JobSubmission<'a> {
         JobSubmission {
             definition: self.definition,
             job,
@@ -89,10 +89,10 @@ impl Submitter<'_> {
     }
 
     /// Writes a job's script and its workers' credentials.
-    fn prepare(&self, number: u64, job: &Job) -> Result<Prepared, CommandError> {
+    fn prepare(&self, number: u64, job: &Job) -> Result<PreparedJob, CommandError> {
         let definition = self.definition;
         let name = definition.job_name(number);
-        let job_dir = self.place(&name);
+        let job_dir = self.job_dir(&name);
         // Nodes may access `job_dir` as another user, so it cannot be private.
         let created = match definition.job_dir {
             Some(_) => fs::create_dir_all(&job_dir),
@@ -115,19 +115,22 @@ impl Submitter<'_> {
         let remote_paths = system.own_files(&version);
         let (program, identity) = match remote_paths {
             Some(remote_paths) => remote_paths,
-            None => (text_of(&program), text_of(&job_dir.join(IDENTITY))),
+            None => (
+                path_to_string(&program),
+                path_to_string(&job_dir.join(IDENTITY)),
+            ),
         };
         let files = JobFiles {
             installed_program: std::env::current_exe()
                 .ok()
                 .filter(|_| Path::new(&program).is_absolute() && Path::new(&program).is_symlink())
-                .map(|path| text_of(&path)),
+                .map(|path| path_to_string(&path)),
             site: self.parent.site.clone(),
             parent: self.parent.parent_for(definition),
-            directory: text_of(&job_dir),
+            directory: path_to_string(&job_dir),
             hidden: [&self.parent.keys, &self.dir.place(definition)]
                 .into_iter()
-                .filter_map(|path| Some(text_of(&std::path::absolute(path).ok()?)))
+                .filter_map(|path| Some(path_to_string(&std::path::absolute(path).ok()?)))
                 .collect(),
             program,
             identity,
@@ -140,7 +143,7 @@ impl Submitter<'_> {
             self.issue_identities(&job_dir, &files.name, job)?
         };
         let script = job_script(definition, job, &files);
-        let prepared = Prepared {
+        let prepared = PreparedJob {
             files,
             script,
             identity,
@@ -155,7 +158,7 @@ impl Submitter<'_> {
         Ok(prepared)
     }
 
-    fn write_files(&self, job_dir: &Path, job: &Job, prepared: &Prepared) -> io::Result<()> {
+    fn write_files(&self, job_dir: &Path, job: &Job, prepared: &PreparedJob) -> io::Result<()> {
         let write =
             |name: &str, text: &str, mode: u32| write_private(&job_dir.join(name), text, mode);
         write(SCRIPT, &prepared.script, 0o700)?;
@@ -262,7 +265,8 @@ impl Submitter<'_> {
         static VERSION: OnceLock<String> = OnceLock::new();
         let executable = Path::new("/proc/self/exe");
         if VERSION.get().is_none() {
-            let contents = fs::read(executable).map_err(|source| FileError::new(executable, source))?;
+            let contents =
+                fs::read(executable).map_err(|source| FileError::new(executable, source))?;
             let version = blake3::hash(&contents).to_hex()[..12].to_owned();
             // Ignore the error, which means that another pool's thread set the same value first.
             VERSION.set(version).ok();
@@ -304,7 +308,10 @@ pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Ve
     };
     let command_result = run_command(&command, &definition.environment);
     // If the query fails, exclude nothing, because a job that excludes an unknown host is refused.
-    let nodes = command_result.result().unwrap_or_default().split_whitespace();
+    let nodes = command_result
+        .result()
+        .unwrap_or_default()
+        .split_whitespace();
     let short = |name: &str| name.split('.').next().map(str::to_lowercase);
     let is_drained = |node: &&str| drained.iter().any(|host| short(host) == short(node));
     let nodes: BTreeSet<&str> = nodes.filter(is_drained).collect();
@@ -317,11 +324,14 @@ pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, Comman
     let prepared = submitter.prepare(TRIAL_JOB, job)?;
     let submission = submitter.submission(job, &prepared);
     let command = submitter.definition.system.trial(&submission);
-    let mut command_result = command.map(|command| run_command(&command, &submitter.definition.environment));
-    if let Some(command_result) = command_result
-        .as_mut()
-        .filter(|command_result| submitter.definition.system.is_trial_success(&command_result.stderr))
-    {
+    let mut command_result =
+        command.map(|command| run_command(&command, &submitter.definition.environment));
+    if let Some(command_result) = command_result.as_mut().filter(|command_result| {
+        submitter
+            .definition
+            .system
+            .is_trial_success(&command_result.stderr)
+    }) {
         command_result.code = Some(0);
     }
     if let Some(command_result) = &command_result
@@ -358,7 +368,11 @@ pub fn describe(command_result: &Ran) -> String {
         Some(code) => format!("exit code {code}"),
         None => "no exit code".to_owned(),
     };
-    let lines = format!("{}\n{}", command_result.stdout.trim_end(), command_result.stderr.trim_end());
+    let lines = format!(
+        "{}\n{}",
+        command_result.stdout.trim_end(),
+        command_result.stderr.trim_end()
+    );
     format!(
         "$ {}\n{}\n[{code}]\n",
         command_result.command,
@@ -392,7 +406,7 @@ fn write_private(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     muster_store::publish::flush(&file, muster_store::Durability::Unsynced)
 }
 
-fn text_of(path: &Path) -> String {
+fn path_to_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
@@ -411,7 +425,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_is_copied_again_after_a_purge_of_its_directory() {
+    fn copy_program_recreates_a_purged_directory() {
         let dir = tempfile::tempdir().unwrap();
         let (program, copy) = (
             dir.path().join("muster"),

@@ -7,7 +7,7 @@ use std::env;
 use muster_pool::BatchSystem;
 
 /// Variables needed to find executables and to connect to their servers.
-const GENERAL: [&str; 17] = [
+const COMMON_VARIABLES: [&str; 17] = [
     "PATH",
     "LD_LIBRARY_PATH",
     "SSH_AUTH_SOCK",
@@ -70,7 +70,7 @@ fn select(is_extra: impl Fn(&str) -> bool) -> BTreeMap<String, String> {
         }
         let begins_with =
             |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-        GENERAL.contains(&name)
+        COMMON_VARIABLES.contains(&name)
             || is_extra(name)
             || begins_with(&BATCH_PREFIXES) && !begins_with(&JOB_PREFIXES)
     };

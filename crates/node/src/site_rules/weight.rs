@@ -29,7 +29,7 @@ impl TryFrom<f64> for Weight {
     type Error = BadWeight;
 
     fn try_from(weight: f64) -> Result<Weight, BadWeight> {
-        if VALID.contains(&weight) {
+        if VALID_RANGE.contains(&weight) {
             Ok(Weight((weight * 1_000.0).round() as u32))
         } else {
             Err(BadWeight(weight.to_string()))
@@ -47,4 +47,4 @@ impl FromStr for Weight {
     }
 }
 
-const VALID: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
+const VALID_RANGE: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;

@@ -72,7 +72,7 @@ impl Backend for Directory {
         if !missing.is_empty() {
             return Ok(None);
         }
-        let existing = find_in(&dir, name_of(path)?)?;
+        let existing = find_in(&dir, file_name_of(path)?)?;
         if existing.is_some() {
             // Sync the directory, because a foreman may have crashed after renaming the file but
             // before syncing.
@@ -92,7 +92,10 @@ impl Backend for Directory {
     fn list(&self, dir: &Path, _: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>> {
         let base_dir = self.resolve(dir).ok_or(io::ErrorKind::NotFound)?;
         let mut files = BTreeMap::new();
-        for entry in walkdir::WalkDir::new(&base_dir).min_depth(1).follow_links(true) {
+        for entry in walkdir::WalkDir::new(&base_dir)
+            .min_depth(1)
+            .follow_links(true)
+        {
             let entry = entry.map_err(io::Error::other)?;
             if entry.path_is_symlink() && self.resolve(entry.path()).is_none() {
                 return Err(io::Error::other(format!(
@@ -103,7 +106,10 @@ impl Backend for Directory {
             let name = entry.file_name().as_encoded_bytes();
             let is_draft = name.starts_with(b".muster-") && name.ends_with(b".part");
             if entry.file_type().is_file() && !is_draft {
-                let path = entry.path().strip_prefix(&base_dir).map_err(io::Error::other)?;
+                let path = entry
+                    .path()
+                    .strip_prefix(&base_dir)
+                    .map_err(io::Error::other)?;
                 let metadata = entry.metadata()?;
                 files.insert(
                     path.to_owned(),
@@ -134,7 +140,7 @@ impl Backend for Directory {
             replaces: new.replaces,
         };
         let source = File::open(new.source)?;
-        while io::copy(&mut (&source).take(COPIED_BYTES), &mut &draft.file)? > 0 {
+        while io::copy(&mut (&source).take(COPY_CHUNK_BYTES), &mut &draft.file)? > 0 {
             check_abort(abort)?;
         }
         // Flush first, because a file server sets the modification time only once it has all
@@ -169,7 +175,7 @@ impl Directory {
             }
             dir = open_in(&dir, part, OFlags::DIRECTORY)?;
         }
-        Ok((dir, name_of(path)?))
+        Ok((dir, file_name_of(path)?))
     }
 
     /// Opens the deepest existing ancestor of `path`, and returns it with the names of the missing
@@ -230,7 +236,7 @@ impl Drop for OutputDraft<'_> {
     }
 }
 
-fn name_of(path: &Path) -> io::Result<&OsStr> {
+fn file_name_of(path: &Path) -> io::Result<&OsStr> {
     Ok(path.file_name().ok_or(io::ErrorKind::InvalidFilename)?)
 }
 
@@ -283,4 +289,4 @@ fn stamp_of(metadata: &Metadata) -> String {
 const MARK_ATTRIBUTE: &str = "user.muster.written";
 const MARK_BYTES_MAX: usize = 1_024;
 /// Number of bytes to copy between checks of the abort flag.
-const COPIED_BYTES: u64 = 64 << 20;
+const COPY_CHUNK_BYTES: u64 = 64 << 20;

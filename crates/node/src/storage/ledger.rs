@@ -22,16 +22,16 @@ impl Ledger {
     /// Returns the mark for `path`, or `None` if there is none or the file's current `stamp` (its
     /// metadata fingerprint) shows that it has changed.
     pub fn find(&self, path: &RelPath, stamp: &str) -> Option<Mark> {
-        StampedMark::decode(&fs::read(self.entry_of(path)).ok()?, stamp)
+        StampedMark::decode(&fs::read(self.entry_path(path)).ok()?, stamp)
     }
 
     pub fn add(&self, path: &RelPath, stamp: &str, mark: &Mark) -> io::Result<()> {
-        let (entry, bytes) = (self.entry_of(path), StampedMark::encode(stamp, mark)?);
+        let (entry, bytes) = (self.entry_path(path), StampedMark::encode(stamp, mark)?);
         create_dirs(entry.parent().unwrap_or(&self.0), Durability::Synced)?;
         write_file(&entry, Durability::Synced, |file| file.write_all(&bytes))
     }
 
-    fn entry_of(&self, path: &RelPath) -> PathBuf {
+    fn entry_path(&self, path: &RelPath) -> PathBuf {
         let name = blake3::hash(path.as_str().as_bytes()).to_hex();
         self.0.join(&name[..2]).join(&name[2..])
     }

@@ -20,7 +20,7 @@ use muster_proto::wire::{DataUnavailable, StorageKind};
 use muster_store::ContentStore;
 use serde::Deserialize;
 
-use super::rclone_command::{output_of, rclone, run};
+use super::rclone_command::{capture_output, rclone, run};
 use super::{Backend, ExistingFile, ListedFile, Mark, NewFile};
 
 /// A configured rclone remote and a path in it, written as `REMOTE:BUCKET/PATH`.
@@ -68,7 +68,7 @@ pub fn rclone_configuration<'a>(
     remotes: impl Iterator<Item = &'a Remote>,
 ) -> io::Result<Option<PathBuf>> {
     let run_rclone = |args: &[&str]| {
-        let stdout = output_of(rclone().args(args), &AtomicBool::new(false))?;
+        let stdout = capture_output(rclone().args(args), &AtomicBool::new(false))?;
         io::Result::Ok(String::from_utf8_lossy(&stdout).into_owned())
     };
     let configured = run_rclone(&["listremotes"])?;
@@ -92,7 +92,7 @@ pub fn rclone_configuration<'a>(
 /// An object as `rclone lsjson` prints it.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Listed {
+struct ListedObject {
     path: PathBuf,
     size: u64,
     mod_time: String,
@@ -134,7 +134,7 @@ impl Backend for Remote {
         let copy = || {
             let (mut writer, mut received) = (store.writer(bytes)?, 0);
             run(
-                rclone().arg("cat").arg(self.object(path)),
+                rclone().arg("cat").arg(self.object_path(path)),
                 abort,
                 &mut |chunk| {
                     received += chunk.len() as u64;
@@ -169,7 +169,7 @@ impl Backend for Remote {
 
     fn read(&self, path: &Path, out: &mut dyn io::Write, abort: &AtomicBool) -> io::Result<()> {
         run(
-            rclone().arg("cat").arg(self.object(path)),
+            rclone().arg("cat").arg(self.object_path(path)),
             abort,
             &mut |chunk| out.write_all(chunk),
         )
@@ -184,8 +184,8 @@ impl Backend for Remote {
             "--no-modtime",
             "--no-mimetype",
         ];
-        let stdout = output_of(rclone().args(args).arg(self.object(dir)), abort)?;
-        let files = serde_json::from_slice::<Vec<Listed>>(&stdout)?.into_iter();
+        let stdout = capture_output(rclone().args(args).arg(self.object_path(dir)), abort)?;
+        let files = serde_json::from_slice::<Vec<ListedObject>>(&stdout)?.into_iter();
         Ok(files
             .map(|file| {
                 (
@@ -226,7 +226,7 @@ impl Backend for Remote {
                 rustix::process::getegid().as_raw()
             ))
             .env("RCLONE_DISABLE", "ReadDirMetadata,WriteDirMetadata")
-            .arg(self.object(dir))
+            .arg(self.object_path(dir))
             .arg(std::path::absolute(target)?);
         run(&mut command, abort, &mut |_| Ok(()))
     }
@@ -249,7 +249,7 @@ impl Backend for Remote {
                     .map_or("--ignore-existing", |_| "--ignore-times"),
             )
             .arg(std::path::absolute(new.source)?)
-            .arg(self.object(path));
+            .arg(self.object_path(path));
         run(&mut command, abort, &mut |_| Ok(()))
     }
 }
@@ -272,19 +272,19 @@ impl Remote {
                 "--low-level-retries=1",
             ])
             .arg(self.to_string());
-        output_of(&mut command, &AtomicBool::new(false)).map(drop)
+        capture_output(&mut command, &AtomicBool::new(false)).map(drop)
     }
 
-    fn stat(&self, path: &Path, abort: &AtomicBool) -> io::Result<Option<Listed>> {
+    fn stat(&self, path: &Path, abort: &AtomicBool) -> io::Result<Option<ListedObject>> {
         let args = ["lsjson", "--stat", "--files-only", "--metadata"];
-        let stdout = match output_of(rclone().args(args).arg(self.object(path)), abort) {
+        let stdout = match capture_output(rclone().args(args).arg(self.object_path(path)), abort) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             stdout => stdout?,
         };
         Ok(serde_json::from_slice(&stdout)?)
     }
 
-    fn object(&self, path: &Path) -> OsString {
+    fn object_path(&self, path: &Path) -> OsString {
         let mut object = OsString::from(format!("{}:", self.name));
         object.push(Path::new(&self.path).join(path));
         object

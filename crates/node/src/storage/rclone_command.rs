@@ -33,7 +33,7 @@ pub(super) fn rclone() -> Command {
     command
 }
 
-pub(super) fn output_of(command: &mut Command, abort: &AtomicBool) -> io::Result<Vec<u8>> {
+pub(super) fn capture_output(command: &mut Command, abort: &AtomicBool) -> io::Result<Vec<u8>> {
     let mut stdout = Vec::new();
     run(command, abort, &mut |chunk| {
         io::Write::write_all(&mut stdout, chunk)
@@ -72,14 +72,14 @@ pub(super) fn run(command: &mut Command, abort: &AtomicBool, sink: Sink<'_>) -> 
             let line = Vec::from_iter(args.map(|argument| format!("{argument:?}"))).join(" ");
             Err(io::Error::other(format!(
                 "`rclone {line}` has failed ({status}): {}",
-                cause_in(messages)?
+                last_error_line(messages)?
             )))
         }
     }
 }
 
 /// Returns the last line of rclone's standard error, with secrets redacted.
-fn cause_in(mut messages: File) -> io::Result<String> {
+fn last_error_line(mut messages: File) -> io::Result<String> {
     let start = messages.metadata()?.len().saturating_sub(MESSAGE_BYTES_MAX);
     let mut tail = Vec::new();
     messages.seek(SeekFrom::Start(start))?;
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_has_no_url_and_no_credential() {
+    fn redact_hides_urls_and_credentials() {
         let line = r#"Get "https://me:pw@host/key?Signature=abc": key AKIA17 is unknown"#;
 
         assert_eq!(

@@ -11,7 +11,7 @@ use muster_proto::{Epoch, MasterId, TaskId};
 use super::*;
 
 #[test]
-fn only_files_of_an_offered_directory_are_found() {
+fn imports_stay_inside_the_offered_directory() {
     let site = Site::new();
     fs::write(site.path("../secret"), "a key").unwrap();
     fs::write(site.path("x"), "a genome").unwrap();
@@ -33,7 +33,7 @@ fn only_files_of_an_offered_directory_are_found() {
 }
 
 #[test]
-fn a_directory_is_refused_if_a_file_does_not_have_its_listed_length() {
+fn archiving_fails_if_a_file_size_differs_from_the_listing() {
     let site = Site::new();
     // These files report a size of 0 but are not empty.
     let backend = Directory {
@@ -53,7 +53,7 @@ fn a_directory_is_refused_if_a_file_does_not_have_its_listed_length() {
 }
 
 #[test]
-fn nothing_is_written_through_a_link() {
+fn writes_do_not_follow_symlinks() {
     let site = Site::new();
     fs::create_dir(site.path("../outside")).unwrap();
     symlink("../outside", site.path("dir")).unwrap();
@@ -73,7 +73,7 @@ fn nothing_is_written_through_a_link() {
 /// Applies random writes, edits and deletions, and compares the result with a model of each file's
 /// last writer, task and contents. Each group of ten tasks counts as one submission.
 #[test]
-fn a_file_is_replaced_only_by_a_later_submit_of_its_writer() {
+fn only_a_later_submission_by_the_same_person_replaces_a_file() {
     let (site, mut rng) = (Site::new(), Rng::new(1));
     let mut model: BTreeMap<&str, (&str, u64, String)> = BTreeMap::new();
     for task in 1..300 {
@@ -96,11 +96,7 @@ fn a_file_is_replaced_only_by_a_later_submit_of_its_writer() {
             if is_replaced {
                 model.insert(name, (actor, task, text.clone()));
             }
-            assert_eq!(
-                result.is_ok(),
-                model[name].2 == text,
-                "{task}: {result:?}"
-            );
+            assert_eq!(result.is_ok(), model[name].2 == text, "{task}: {result:?}");
         }
         assert_eq!(
             fs::read_to_string(site.path(name)).ok().as_ref(),

@@ -9,11 +9,11 @@ use crate::host::{Grant, claim_name, is_batch_job, read_output, variable};
 
 /// Workers with the same value of this variable divide the host's GPUs among themselves, without a
 /// batch system.
-const GROUP: &str = "MUSTER_GPU_GROUP";
+const GROUP_VARIABLE: &str = "MUSTER_GPU_GROUP";
 const CUDA: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR: &str = "ROCR_VISIBLE_DEVICES";
 /// On AMD GPUs, these variables index into the devices selected by [`ROCR`].
-const AFTER_ROCR: [&str; 3] = [CUDA, "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
+const RELATIVE_TO_ROCR: [&str; 3] = [CUDA, "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
 /// The values that Slurm and HTCondor set for a job without GPUs.
 const NO_DEVICE: [&str; 4] = ["", "-1", "NoDevFiles", "10000"];
 
@@ -34,20 +34,20 @@ impl Gpus {
     /// allocation.
     pub fn detect(grant: &Grant, requested: Option<u32>) -> Gpus {
         let devices = Path::new("/dev");
-        let all = Gpus::of(&variable, devices, None);
-        if let Some(group) = variable(GROUP)
+        let all = Gpus::discover(&variable, devices, None);
+        if let Some(group) = variable(GROUP_VARIABLE)
             && all.count() > 0
         {
             return all.claim(&group, requested.unwrap_or(u32::MAX));
         }
-        let has_assigned_devices = !Gpus::given(&variable, false).variables.is_empty();
+        let has_assigned_devices = !Gpus::from_variables(&variable, false).variables.is_empty();
         if let Some(host) = &grant.gpu_host
             && !has_assigned_devices
         {
             // The batch system grants a number of GPUs without naming them, so lock devices that no
             // other worker on the node has taken.
             let requested = requested.unwrap_or_else(|| Gpus::count_usable(grant));
-            let device_count = Gpus::of(&|_| None, devices, None).count();
+            let device_count = Gpus::discover(&|_| None, devices, None).count();
             return all
                 .with_count(if device_count == 0 {
                     DEVICES_MAX
@@ -57,9 +57,9 @@ impl Gpus {
                 .claim(host, requested);
         }
         let visible = Gpus::visible(grant);
-        let own_indices = grant.own_gpus(visible.count());
+        let own_indices = grant.gpu_range(visible.count());
         if requested > Some(own_indices.len() as u32) {
-            return Gpus::of(&variable, devices, requested);
+            return Gpus::discover(&variable, devices, requested);
         }
         visible.select(&Vec::from_iter(
             own_indices.take(requested.unwrap_or(u32::MAX) as usize),
@@ -68,12 +68,12 @@ impl Gpus {
 
     /// Returns the number of GPUs that a worker would offer by default, without claiming them.
     pub fn count_usable(grant: &Grant) -> u32 {
-        grant.own_gpus(Gpus::visible(grant).count()).len() as u32
+        grant.gpu_range(Gpus::visible(grant).count()).len() as u32
     }
 
     /// Returns the job's GPUs on this node or, outside a job, the host's GPUs.
     fn visible(grant: &Grant) -> Gpus {
-        Gpus::of(
+        Gpus::discover(
             &variable,
             Path::new("/dev"),
             Some(grant.gpus_on_node()).filter(|count| *count > 0),
@@ -83,7 +83,8 @@ impl Gpus {
     /// Takes host-wide locks on up to `requested` devices that no other worker in `group` holds,
     /// and keeps only those devices.
     fn claim(self, group: &str, requested: u32) -> Gpus {
-        let free = (0..self.count()).filter(|index| claim_name(&format!("muster-gpu-{group}-{index}")));
+        let free =
+            (0..self.count()).filter(|index| claim_name(&format!("muster-gpu-{group}-{index}")));
         self.select(&Vec::from_iter(free.take(requested as usize)))
     }
 
@@ -125,7 +126,11 @@ impl Gpus {
         names.iter().map(node_of).collect()
     }
 
-    fn of(variable: &impl Fn(&str) -> Option<String>, devices: &Path, requested: Option<u32>) -> Gpus {
+    fn discover(
+        variable: &impl Fn(&str) -> Option<String>,
+        devices: &Path,
+        requested: Option<u32>,
+    ) -> Gpus {
         let (nvidia, has_amd) = (
             count_devices(devices, "nvidia"),
             devices.join("kfd").exists(),
@@ -135,7 +140,7 @@ impl Gpus {
                 .any(|dir| dir.join("nvidia-smi").exists())
         };
         let is_amd = nvidia == 0 && (has_amd || variable(ROCR).is_some() && !has_nvidia_program());
-        let mut gpus = Gpus::given(variable, is_amd);
+        let mut gpus = Gpus::from_variables(variable, is_amd);
         if let Some(given) = gpus
             .variables
             .iter()
@@ -160,7 +165,7 @@ impl Gpus {
     }
 
     /// Returns the devices listed in the environment variables.
-    fn given(variable: &impl Fn(&str) -> Option<String>, is_amd: bool) -> Gpus {
+    fn from_variables(variable: &impl Fn(&str) -> Option<String>, is_amd: bool) -> Gpus {
         let from_grid_engine = || {
             Some(
                 variable("SGE_HGR_gpu")?
@@ -170,11 +175,11 @@ impl Gpus {
         };
         let cuda = variable(CUDA)
             .or_else(from_grid_engine)
-            .map(|value| (CUDA, names(&value)));
-        match variable(ROCR).map(|value| (ROCR, names(&value))) {
+            .map(|value| (CUDA, parse_device_list(&value)));
+        match variable(ROCR).map(|value| (ROCR, parse_device_list(&value))) {
             Some(rocr) if is_amd => Gpus {
                 variables: vec![rocr],
-                relative: AFTER_ROCR
+                relative: RELATIVE_TO_ROCR
                     .into_iter()
                     .filter(|name| variable(name).is_some())
                     .collect(),
@@ -280,7 +285,7 @@ fn count_devices(dir: &Path, prefix: &str) -> u32 {
 }
 
 /// Parses a device list such as `CUDA_VISIBLE_DEVICES`, stopping at the first `NO_DEVICE` entry.
-fn names(value: &str) -> Vec<String> {
+fn parse_device_list(value: &str) -> Vec<String> {
     let names = value.split(',').map(str::trim);
     names
         .take_while(|name| !NO_DEVICE.contains(name))
@@ -293,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_workers_of_a_group_divide_the_devices_of_their_host() {
+    fn workers_in_a_group_get_disjoint_gpus() {
         let group = format!("test-{}", std::process::id());
         let claim = || gpus(&[(CUDA, "4,5,6")], &[], None).claim(&group, 2);
         assert_eq!(claim().environment(&[0, 1]), [(CUDA, "4,5".to_owned())]);
@@ -312,11 +317,11 @@ mod tests {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        Gpus::of(&variable, dir.path(), requested)
+        Gpus::discover(&variable, dir.path(), requested)
     }
 
     #[test]
-    fn a_worker_has_the_devices_of_its_job_or_else_of_its_host() {
+    fn job_gpus_take_precedence_over_host_gpus() {
         let count =
             |variables: &[(&str, &str)], devices: &[&str]| gpus(variables, devices, None).count();
         let host = ["nvidia0", "nvidia1", "nvidiactl", "nvidia-uvm"];

@@ -62,17 +62,17 @@ pub(super) struct KnownConfinements {
 
 impl KnownConfinements {
     /// Records the confinement that a new supervisor obtained.
-    pub fn note(&mut self, namespace: UserNamespace, confinement: Confinement) {
-        *self.of(namespace) = Some(confinement);
+    pub fn record(&mut self, namespace: UserNamespace, confinement: Confinement) {
+        *self.entry_mut(namespace) = Some(confinement);
     }
 
     /// Returns whether a supervisor with the confinement `current` must be replaced for a run that
     /// wants `namespace`.
-    pub fn needs_other(&mut self, namespace: UserNamespace, current: Confinement) -> bool {
-        current != Confinement::MountNamespace && *self.of(namespace) != Some(current)
+    pub fn needs_new_supervisor(&mut self, namespace: UserNamespace, current: Confinement) -> bool {
+        current != Confinement::MountNamespace && *self.entry_mut(namespace) != Some(current)
     }
 
-    fn of(&mut self, namespace: UserNamespace) -> &mut Option<Confinement> {
+    fn entry_mut(&mut self, namespace: UserNamespace) -> &mut Option<Confinement> {
         match namespace {
             UserNamespace::AsConfigured => &mut self.as_configured,
             UserNamespace::ForOverlay => &mut self.for_overlay,

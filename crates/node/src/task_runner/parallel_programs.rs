@@ -110,11 +110,11 @@ impl Launchers {
 /// removed, because `PyTorch` Lightning and MPI libraries, for example, would mistake them for
 /// their own.
 pub(super) fn remove_launcher(variables: &mut Vec<(String, String)>) {
-    const STARTS: &str = "PMI_ PMIX_ OMPI_COMM_WORLD_ OMPI_UNIVERSE_ MV2_COMM_WORLD_ MPI_LOCAL PALS_ ALPS_APP_ \
+    const PREFIXES: &str = "PMI_ PMIX_ OMPI_COMM_WORLD_ OMPI_UNIVERSE_ MV2_COMM_WORLD_ MPI_LOCAL PALS_ ALPS_APP_ \
         JSM_NAMESPACE_ FLUX_TASK_ SLURM_STEP SLURM_SRUN_COMM_ SLURM_PMI SLURM_CPU_BIND SLURM_LAUNCH_NODE_ \
         SLURM_PROCID SLURM_LOCALID SLURM_NODEID SLURM_GTIDS SLURM_TASK_PID SLURM_NTASKS SLURM_NPROCS \
         PBS_NODENUM PBS_TASKNUM PBS_VNODENUM";
-    variables.retain(|(name, _)| !STARTS.split(' ').any(|prefix| name.starts_with(prefix)));
+    variables.retain(|(name, _)| !PREFIXES.split(' ').any(|prefix| name.starts_with(prefix)));
     // Set the node count to 1, because a login shell may put the real `srun` back at the front of
     // `PATH`, and it would then run the program on every node.
     for (name, count) in variables {

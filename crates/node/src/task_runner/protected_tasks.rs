@@ -18,7 +18,7 @@ pub struct TaskProtection {
 
 impl TaskProtection {
     /// Returns the restrictions for tasks that use `template`, or `None` if they are unrestricted.
-    pub(super) fn of(&self, template: &Template) -> Option<Arc<FileAccess>> {
+    pub(super) fn access_for(&self, template: &Template) -> Option<Arc<FileAccess>> {
         let is_limited = match self.access.protection {
             Protection::None => false,
             Protection::Landlock | Protection::Namespace => {

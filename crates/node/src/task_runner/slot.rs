@@ -23,7 +23,7 @@ use tokio::time::sleep;
 
 use super::overlay::{KnownConfinements, OverlayRule};
 use super::translate::run_end;
-use crate::driver::ENDING_SIGNALS;
+use crate::driver::SHUTDOWN_SIGNALS;
 
 /// Size of the buffer for reading from a supervisor. A typical result takes a few hundred bytes.
 const READ_BYTES: usize = 16 << 10;
@@ -55,7 +55,7 @@ struct SupervisorConnection {
     /// Whether the supervisor has a user namespace only to mount an overlay.
     is_for_overlay: bool,
     /// A pending run that needs a supervisor with a different namespace.
-    unsuited: Option<ToSupervisor>,
+    deferred_run: Option<ToSupervisor>,
     decoder: Decoder,
     buffer: Vec<u8>,
     /// Buffer for encoded requests.
@@ -84,7 +84,7 @@ impl SlotTask {
         loop {
             let deferred = supervisor
                 .as_mut()
-                .and_then(|connection| connection.unsuited.take());
+                .and_then(|connection| connection.deferred_run.take());
             let result = match (&mut supervisor, deferred) {
                 (_, Some(request)) => {
                     supervisor = None;
@@ -117,7 +117,7 @@ impl SlotTask {
                     let Some(SupervisorConnection { runs, server, .. }) = supervisor.take() else {
                         continue;
                     };
-                    let loss = self.explain_death(server).await;
+                    let loss = self.diagnose_supervisor_death(server).await;
                     tracing::warn!(slot = self.number, lost = runs.len(), %loss, %error, "a slot supervisor died");
                     if self.report_lost(runs, loss).await.is_err() {
                         return;
@@ -137,7 +137,7 @@ impl SlotTask {
         let namespace = namespace.unwrap_or(UserNamespace::AsConfigured);
         match self.connect(namespace).await {
             Ok((stream, server, confinement)) => {
-                self.confinements.note(namespace, confinement);
+                self.confinements.record(namespace, confinement);
                 // Reset the reported size, because a new supervisor removes its predecessor's input
                 // copies.
                 self.report_copies(0).await;
@@ -147,7 +147,7 @@ impl SlotTask {
                     confinement,
                     is_for_overlay: namespace == UserNamespace::ForOverlay
                         && confinement == Confinement::UserNamespace,
-                    unsuited: None,
+                    deferred_run: None,
                     decoder: Decoder::default(),
                     buffer: vec![0; READ_BYTES],
                     frame: Vec::new(),
@@ -203,9 +203,9 @@ impl SlotTask {
             }
             request = self.requests.recv() => {
                 let Some(request) = request else { return Ok(Err(RunnerGone)) };
-                let is_unsuited = connection.runs.is_empty() && self.needs_other(connection, &request);
+                let is_unsuited = connection.runs.is_empty() && self.needs_new_supervisor(connection, &request);
                 if is_unsuited {
-                    connection.unsuited = Some(request);
+                    connection.deferred_run = Some(request);
                     return Ok(Ok(()));
                 }
                 connection.send(request, &self.store).await?;
@@ -247,7 +247,7 @@ impl SlotTask {
                         Arc::make_mut(run_result).failed_in_user_namespace = true;
                     }
                     if self.shares_signals
-                        && let Some(delay) = signal_spread(end.as_ref())
+                        && let Some(delay) = report_delay(end.as_ref())
                     {
                         // Delay the report. If the worker receives the same signal, it then returns
                         // the attempt to its parent instead of reporting a failure.
@@ -299,7 +299,7 @@ impl SlotTask {
 
     /// Determines whether a supervisor died because of a host problem or because of its task.
     /// `server` identifies the fork server that started it.
-    async fn explain_death(&self, server: u32) -> Loss {
+    async fn diagnose_supervisor_death(&self, server: u32) -> Loss {
         let fork_server = Arc::clone(&self.fork_server);
         match self
             .threads
@@ -321,10 +321,14 @@ impl SlotTask {
     }
 
     /// Returns whether `request` needs a supervisor with a different user namespace setting.
-    fn needs_other(&mut self, connection: &SupervisorConnection, request: &ToSupervisor) -> bool {
+    fn needs_new_supervisor(
+        &mut self,
+        connection: &SupervisorConnection,
+        request: &ToSupervisor,
+    ) -> bool {
         let current = connection.confinement;
         (self.namespace_for(request))
-            .is_some_and(|namespace| self.confinements.needs_other(namespace, current))
+            .is_some_and(|namespace| self.confinements.needs_new_supervisor(namespace, current))
     }
 
     async fn connect(
@@ -347,7 +351,7 @@ impl SlotTask {
 
 /// Returns how long to delay reporting a run that a job-wide signal may have killed: long enough
 /// for the signal to reach this worker too. Returns `None` for other runs.
-fn signal_spread(end: Option<&AttemptEnd>) -> Option<Duration> {
+fn report_delay(end: Option<&AttemptEnd>) -> Option<Duration> {
     let AttemptEnd::Ran(run_result) = end? else {
         return None;
     };
@@ -360,7 +364,7 @@ fn signal_spread(end: Option<&AttemptEnd>) -> Option<Duration> {
         _ => return None,
     };
     Some(
-        if ENDING_SIGNALS
+        if SHUTDOWN_SIGNALS
             .iter()
             .any(|signal| signal.as_raw() == number)
         {
@@ -383,7 +387,10 @@ fn is_no_space(error: &io::Error) -> bool {
 
 /// Returns all files that a run reads from the store.
 fn all_inputs(run: &RunSpec) -> Vec<InputFile> {
-    let packs = run.made_inputs.iter().filter_map(|input| input.pack.as_ref());
+    let packs = run
+        .made_inputs
+        .iter()
+        .filter_map(|input| input.pack.as_ref());
     let checkpoint_files = run
         .checkpoint
         .iter()
@@ -451,10 +458,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_that_a_signal_to_the_whole_job_may_have_caused_is_held_back() {
+    fn possible_job_wide_signal_delays_the_report() {
         let delay = |result| {
             let run_result = RunResult::without_run("w".to_owned(), result);
-            signal_spread(Some(&AttemptEnd::Ran(Arc::new(run_result))))
+            report_delay(Some(&AttemptEnd::Ran(Arc::new(run_result))))
         };
         let held_back = |ms| Some(Duration::from_millis(ms));
         // SIGTERM and SIGXCPU, and the exit statuses that shells report for them.

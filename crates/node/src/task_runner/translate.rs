@@ -23,7 +23,7 @@ use rustix::io::Errno;
 use super::parallel_programs::{Launchers, THREAD_COUNTS, remove_launcher};
 
 /// The variables that every program needs.
-const USUAL_VARIABLES: [&str; 8] = [
+const ESSENTIAL_VARIABLES: [&str; 8] = [
     "PATH", "HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ", "SHELL",
 ];
 
@@ -57,7 +57,7 @@ impl BaseEnv {
         let text = |text: OsString| os_text::encode(text.as_encoded_bytes()).into_owned();
         let merged = env::vars_os().map(|(name, value)| (text(name), text(value)));
         let is_inherited = |name: &str| match source {
-            EnvSource::Clean => USUAL_VARIABLES.contains(&name),
+            EnvSource::Clean => ESSENTIAL_VARIABLES.contains(&name),
             EnvSource::Worker => !name.starts_with("MUSTER_"),
             EnvSource::Command => true,
         };
@@ -128,11 +128,11 @@ pub(super) fn shared_spec(
         base_env.launchers.extend_path(&mut shared.user_environment);
     }
     for (name, value) in gpus {
-        set(&mut shared.environment, name, value.clone());
+        set_variable(&mut shared.environment, name, value.clone());
         // Override the user's value too, because the shell environment of an in-place task may list
         // all GPUs.
         if start.in_place.is_some() {
-            set(&mut shared.user_environment, name, value);
+            set_variable(&mut shared.user_environment, name, value);
         }
     }
     shared
@@ -253,8 +253,11 @@ fn attempt_variables(start: &StartRun) -> Vec<(String, String)> {
     names.into_iter().zip(values).collect()
 }
 
-fn set(environment: &mut Vec<(String, String)>, name: &str, value: String) {
-    match environment.iter_mut().find(|(existing, _)| existing == name) {
+fn set_variable(environment: &mut Vec<(String, String)>, name: &str, value: String) {
+    match environment
+        .iter_mut()
+        .find(|(existing, _)| existing == name)
+    {
         Some(existing) => existing.1 = value,
         None => environment.push((name.to_owned(), value)),
     }
@@ -294,7 +297,7 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         ExitReason::TimedOut => Err(Failure::TimeLimit),
         ExitReason::NotFound => Err(Failure::NotFound),
         ExitReason::NotExecutable => Err(Failure::NotExecutable),
-        ExitReason::CannotStart(errno) if lacks_resources(errno) => {
+        ExitReason::CannotStart(errno) if is_host_error(errno) => {
             let error = std::io::Error::from_raw_os_error(errno);
             tracing::warn!(%error, "this host cannot start a task; look at `ulimit -u` and `ulimit -n`");
             return Some(AttemptEnd::Lost(Loss::WorkerFault));
@@ -324,11 +327,17 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         ExitReason::Overlapped => Err(Failure::Overlapped),
         ExitReason::DirectoryFull => Err(Failure::DirectoryFull),
         ExitReason::DiskFull => return Some(AttemptEnd::Lost(Loss::DiskFull)),
-        ExitReason::StagingFailed { name, reason: cause } => {
+        ExitReason::StagingFailed {
+            name,
+            reason: cause,
+        } => {
             tracing::warn!(%name, why = cause, "an input could not be placed in a sandbox");
             return Some(AttemptEnd::Lost(Loss::NotStaged));
         }
-        ExitReason::CollectingFailed { name, reason: cause } => {
+        ExitReason::CollectingFailed {
+            name,
+            reason: cause,
+        } => {
             tracing::warn!(%name, why = cause, "an output could not be added to the content store");
             return Some(AttemptEnd::Lost(Loss::WorkerFault));
         }
@@ -377,7 +386,7 @@ fn missing_output(missing: &MissingOutput) -> Failure {
 
 /// Returns whether `errno` indicates a host problem, so that the program may start elsewhere:
 /// exhausted memory, processes or file descriptors, or a failing disk or file server.
-fn lacks_resources(errno: i32) -> bool {
+fn is_host_error(errno: i32) -> bool {
     let host_errors = [
         Errno::NOMEM,
         Errno::AGAIN,

@@ -16,7 +16,7 @@ use quinn::ReadExactError;
 use super::toy::{Node, World, digest_of, hold, pattern};
 
 #[tokio::test]
-async fn a_worker_fetches_inputs_and_a_master_outputs_small_and_large() {
+async fn small_and_large_files_transfer_in_both_directions() {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
@@ -32,8 +32,8 @@ async fn a_worker_fetches_inputs_and_a_master_outputs_small_and_large() {
         .map(|bytes| hold(&master.store, bytes))
         .collect();
     fetch(&worker, to_master, &files, &inputs).await;
-    hear_ends(&mut worker, to_master, &inputs, FetchResult::Stored).await;
-    all_there(&worker.store, &files);
+    expect_fetch_results(&mut worker, to_master, &inputs, FetchResult::Stored).await;
+    assert_all_stored(&worker.store, &files);
 
     let outputs = [pattern(4, 2 << 20), pattern(5, 10)];
     let digests: Vec<Digest> = outputs
@@ -41,12 +41,12 @@ async fn a_worker_fetches_inputs_and_a_master_outputs_small_and_large() {
         .map(|bytes| hold(&worker.store, bytes))
         .collect();
     fetch(&master, to_worker, &outputs, &digests).await;
-    hear_ends(&mut master, to_worker, &digests, FetchResult::Stored).await;
-    all_there(&master.store, &outputs);
+    expect_fetch_results(&mut master, to_worker, &digests, FetchResult::Stored).await;
+    assert_all_stored(&master.store, &outputs);
 }
 
 #[tokio::test]
-async fn what_is_absent_or_longer_than_announced_does_not_arrive() {
+async fn missing_or_oversized_files_are_not_stored() {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
@@ -55,18 +55,18 @@ async fn what_is_absent_or_longer_than_announced_does_not_arrive() {
 
     let missing = digest_of(b"nowhere");
     fetch_one(&worker, to_master, missing, 100).await;
-    hear_ends(&mut worker, to_master, &[missing], FetchResult::Absent).await;
+    expect_fetch_results(&mut worker, to_master, &[missing], FetchResult::Absent).await;
 
     for bytes in [pattern(1, 100), pattern(1, 2 << 20)] {
         let oversized = hold(&master.store, &bytes);
         fetch_one(&worker, to_master, oversized, bytes.len() as u64 - 1).await;
-        hear_ends(&mut worker, to_master, &[oversized], FetchResult::Failed).await;
+        expect_fetch_results(&mut worker, to_master, &[oversized], FetchResult::Failed).await;
         assert_eq!(worker.store.contains(oversized), None);
     }
 }
 
 #[tokio::test]
-async fn forgotten_contents_are_removed_and_may_be_fetched_again() {
+async fn deleted_file_can_be_fetched_again() {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
@@ -87,7 +87,7 @@ async fn forgotten_contents_are_removed_and_may_be_fetched_again() {
     for _ in 0..20 {
         // Requests take effect in the order in which they were made, even if they overlap. The last one wins.
         worker.does(vec![fetch(), forget(), fetch()]).await;
-        hear_ends(
+        expect_fetch_results(
             &mut worker,
             to_master,
             &[digest, digest],
@@ -97,7 +97,7 @@ async fn forgotten_contents_are_removed_and_may_be_fetched_again() {
         assert_eq!(worker.store.contains(digest), Some(1_000));
         worker.does(vec![forget()]).await;
         worker.does(vec![fetch()]).await;
-        hear_ends(&mut worker, to_master, &[digest], FetchResult::Stored).await;
+        expect_fetch_results(&mut worker, to_master, &[digest], FetchResult::Stored).await;
         assert_eq!(worker.store.contains(digest), Some(1_000));
     }
 }
@@ -116,20 +116,20 @@ async fn only_users_may_upload_and_contents_must_match_their_digest() {
         None,
         "not a worker"
     );
-    assert_eq!(have(&user, &digests).await, [0, 0]);
+    assert_eq!(query_stored(&user, &digests).await, [0, 0]);
     assert_eq!(
         put(&user, &digests, &[&large, &small]).await,
         None,
         "not under another name"
     );
-    assert_eq!(have(&user, &digests).await, [0, 0]);
+    assert_eq!(query_stored(&user, &digests).await, [0, 0]);
     assert_eq!(put(&user, &digests, &[&small, &large]).await, Some(1));
-    assert_eq!(have(&worker, &digests).await, [1, 1]);
-    all_there(&master.store, &[small, large]);
+    assert_eq!(query_stored(&worker, &digests).await, [1, 1]);
+    assert_all_stored(&master.store, &[small, large]);
 }
 
 #[tokio::test]
-async fn hostile_requests_cost_a_stream_and_nothing_else() {
+async fn malformed_request_resets_its_stream_but_not_the_connection() {
     let world = World::new();
     let master = world.master();
     let user = world.dial(Role::User, "u", &master, LinkKind::Bulk).await;
@@ -160,7 +160,11 @@ async fn hostile_requests_cost_a_stream_and_nothing_else() {
             "{result:?}"
         );
     }
-    assert_eq!(have(&user, &[digest]).await, [0], "the connection lives on");
+    assert_eq!(
+        query_stored(&user, &[digest]).await,
+        [0],
+        "the connection lives on"
+    );
 }
 
 async fn fetch(node: &Node, link: LinkId, files: &[Vec<u8>], digests: &[Digest]) {
@@ -187,7 +191,12 @@ async fn fetch_one(node: &Node, link: LinkId, digest: Digest, bytes: u64) {
 }
 
 /// Waits until the fetch of each digest has finished with `expected`, in any order.
-async fn hear_ends(node: &mut Node, from: LinkId, digests: &[Digest], expected: FetchResult) {
+async fn expect_fetch_results(
+    node: &mut Node,
+    from: LinkId,
+    digests: &[Digest],
+    expected: FetchResult,
+) {
     let mut pending = digests.to_vec();
     while !pending.is_empty() {
         match node.hears().await {
@@ -201,7 +210,7 @@ async fn hear_ends(node: &mut Node, from: LinkId, digests: &[Digest], expected: 
     }
 }
 
-fn all_there(store: &Arc<ContentStore>, files: &[Vec<u8>]) {
+fn assert_all_stored(store: &Arc<ContentStore>, files: &[Vec<u8>]) {
     for bytes in files {
         let digest = digest_of(bytes);
         assert_eq!(store.contains(digest), Some(bytes.len() as u64));
@@ -209,7 +218,7 @@ fn all_there(store: &Arc<ContentStore>, files: &[Vec<u8>]) {
     }
 }
 
-async fn have(bulk: &Link, digests: &[Digest]) -> Vec<u8> {
+async fn query_stored(bulk: &Link, digests: &[Digest]) -> Vec<u8> {
     let (mut send_stream, mut recv_stream) = bulk.open().await.expect("a stream");
     let request = BulkRequest::Have(digests.to_vec()).encode();
     send_stream.write_all(&request).await.expect("written");

@@ -31,7 +31,7 @@ use super::toy::{Plan, World, digest_of, hold, pattern};
 
 /// What the firewall does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rule {
+enum FirewallRule {
     Open,
     NoUdp,
     /// Stalls a TCP connection at its first jumbo frame.
@@ -74,7 +74,7 @@ async fn users_upload_through_any_firewall() {
 async fn a_path_that_loses_full_size_packets_gets_no_tcp_stream() {
     let world = World::new();
     let master = world.master();
-    let firewall = Firewall::start(master.address.unwrap(), Rule::SmallTcpPackets);
+    let firewall = Firewall::start(master.address.unwrap(), FirewallRule::SmallTcpPackets);
     let user = world.credentials(Role::User, "u");
     let link = dial(firewall.address, &user, LinkKind::Bulk, &[Role::Master])
         .await
@@ -117,7 +117,7 @@ async fn uploads_over_tcp_need_the_right_role_and_contents() {
 /// Revoking a certificate closes the QUIC link, which must also close the TCP streams that belong
 /// to it.
 #[tokio::test]
-async fn a_tcp_stream_ends_with_its_link() {
+async fn closing_a_link_closes_its_tcp_streams() {
     let world = World::new();
     let master = world.master();
     let request = BulkRequest::Get(vec![hold(&master.store, &pattern(1, 2 << 20))]);
@@ -135,25 +135,28 @@ async fn check_route(route: Route) {
     let mut rng = Rng::new(route as u64);
     let offset = 20_000 + rng.below(4_000_000) as usize;
     for rule in [
-        Rule::Open,
-        Rule::NoUdp,
-        Rule::CutTcp(1),
-        Rule::CutTcp(offset),
-        Rule::CorruptTcp(offset),
+        FirewallRule::Open,
+        FirewallRule::NoUdp,
+        FirewallRule::CutTcp(1),
+        FirewallRule::CutTcp(offset),
+        FirewallRule::CorruptTcp(offset),
     ] {
         let contents = pattern(1, (4 << 20) + rng.below(100_000) as usize);
         let expected = match rule {
-            Rule::CutTcp(offset) | Rule::CorruptTcp(offset) => offset,
+            FirewallRule::CutTcp(offset) | FirewallRule::CorruptTcp(offset) => offset,
             _ => contents.len(),
         };
         let tcp_bytes = transfer(route, rule, &contents).await;
-        assert!(tcp_bytes >= expected, "{rule:?}: {tcp_bytes} bytes over TCP");
+        assert!(
+            tcp_bytes >= expected,
+            "{rule:?}: {tcp_bytes} bytes over TCP"
+        );
     }
 }
 
 /// Transfers a file and checks its contents. Returns the number of bytes that went over TCP file
 /// streams.
-async fn transfer(route: Route, rule: Rule, contents: &[u8]) -> usize {
+async fn transfer(route: Route, rule: FirewallRule, contents: &[u8]) -> usize {
     let world = World::new();
     let mut master = world.master();
     let firewall = Firewall::start(master.address.expect("it listens"), rule);
@@ -238,7 +241,7 @@ struct Firewall {
 }
 
 impl Firewall {
-    fn start(target: SocketAddr, rule: Rule) -> Firewall {
+    fn start(target: SocketAddr, rule: FirewallRule) -> Firewall {
         let (udp, listener) = (0..100)
             .find_map(|_| {
                 let udp = UdpProxy::start_at(NEARBY_HOST, target, 1, NetworkConditions::GOOD)
@@ -263,7 +266,7 @@ impl Firewall {
         Firewall {
             address: udp.address(),
             stream_bytes,
-            _udp: (rule != Rule::NoUdp).then_some(udp),
+            _udp: (rule != FirewallRule::NoUdp).then_some(udp),
             _tcp: tcp,
         }
     }
@@ -272,7 +275,7 @@ impl Firewall {
 async fn relay(
     mut client: TcpStream,
     target: SocketAddr,
-    rule: Rule,
+    rule: FirewallRule,
     count: &AtomicUsize,
 ) -> std::io::Result<()> {
     let socket = TcpSocket::new_v4()?;
@@ -290,15 +293,15 @@ async fn relay(
     }
     let (client, server) = (client.split(), server.split());
     tokio::select! {
-        end = pass(client.0, server.1, rule, count) => end,
-        end = pass(server.0, client.1, rule, count) => end,
+        end = forward(client.0, server.1, rule, count) => end,
+        end = forward(server.0, client.1, rule, count) => end,
     }
 }
 
-async fn pass(
+async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    rule: Rule,
+    rule: FirewallRule,
     count: &AtomicUsize,
 ) -> std::io::Result<()> {
     let (mut buffer, mut forwarded_bytes) = (vec![0; 64 << 10], 0);
@@ -306,9 +309,9 @@ async fn pass(
         count.fetch_add(length, Relaxed);
         forwarded_bytes += length;
         match rule {
-            Rule::CutTcp(offset) if forwarded_bytes > offset => break,
-            Rule::CorruptTcp(offset) if forwarded_bytes > offset => buffer[length / 2] ^= 1,
-            Rule::SmallTcpPackets if length > 8_000 => std::future::pending().await,
+            FirewallRule::CutTcp(offset) if forwarded_bytes > offset => break,
+            FirewallRule::CorruptTcp(offset) if forwarded_bytes > offset => buffer[length / 2] ^= 1,
+            FirewallRule::SmallTcpPackets if length > 8_000 => std::future::pending().await,
             _ => {}
         }
         to.write_all(&buffer[..length]).await?;

@@ -22,7 +22,7 @@ use muster_transport::endpoint::DialError;
 use super::toy::{Node, Plan, World, anywhere, digest_of, hold, pattern};
 
 #[tokio::test]
-async fn a_submit_is_cut_into_frames_and_its_tasks_stay_in_order() {
+async fn large_submit_is_split_into_ordered_frames() {
     let world = World::new();
     let mut master = world.master();
     let client = connect(&world, &master).await;
@@ -32,12 +32,12 @@ async fn a_submit_is_cut_into_frames_and_its_tasks_stay_in_order() {
     let serve = async {
         let mut received = Vec::new();
         for sequence in 1..=2 {
-            let submit = hear_submit(&mut master, link).await;
+            let submit = expect_submit(&mut master, link).await;
             assert_eq!(submit.sequence, sequence);
             let first = TaskId(1 + received.len() as u64);
             let count = submit.tasks.len() as u32;
             received.extend(submit.tasks);
-            answer(&master, link, sequence, Ok((first, count))).await;
+            reply_to_submit(&master, link, sequence, Ok((first, count))).await;
         }
         received
     };
@@ -49,8 +49,8 @@ async fn a_submit_is_cut_into_frames_and_its_tasks_stay_in_order() {
     assert_eq!(received, tasks);
 
     let serve = async {
-        let submit = hear_submit(&mut master, link).await;
-        answer(&master, link, submit.sequence, Err(SubmitRefusal::NoSpace)).await;
+        let submit = expect_submit(&mut master, link).await;
+        reply_to_submit(&master, link, submit.sequence, Err(SubmitRefusal::NoSpace)).await;
     };
     let (result, ()) = tokio::join!(client.submit(&shared_template, vec![task(1)]), serve);
     assert!(matches!(
@@ -59,7 +59,8 @@ async fn a_submit_is_cut_into_frames_and_its_tasks_stay_in_order() {
     ));
 
     let mut oversized_template = template();
-    oversized_template.environment = vec![("X".into(), "x".repeat(muster_proto::limits::TASK_BYTES_MAX))];
+    oversized_template.environment =
+        vec![("X".into(), "x".repeat(muster_proto::limits::TASK_BYTES_MAX))];
     let result = client.submit(&oversized_template, vec![task(1)]).await;
     assert!(matches!(result, Err(ClientError::TooLarge { .. })));
 }
@@ -72,12 +73,12 @@ async fn interrupted_submit_is_resent_with_the_same_sequence() {
     let (link, ..) = master.hears_up().await;
     let shared_template = template();
     let crash = async {
-        let first = hear_submit(&mut master, link).await;
+        let first = expect_submit(&mut master, link).await;
         let mut master = restart(&world, master).await;
         let (link, ..) = master.hears_up().await;
-        let second = hear_submit(&mut master, link).await;
+        let second = expect_submit(&mut master, link).await;
         assert_eq!(first, second);
-        answer(&master, link, second.sequence, Ok((TaskId(5), 1))).await;
+        reply_to_submit(&master, link, second.sequence, Ok((TaskId(5), 1))).await;
         master
     };
     let (ranges, _master) = tokio::join!(client.submit(&shared_template, vec![task(1)]), crash);
@@ -85,33 +86,36 @@ async fn interrupted_submit_is_resent_with_the_same_sequence() {
 }
 
 #[tokio::test]
-async fn an_outcome_is_handed_over_once_however_often_the_master_restarts() {
+async fn outcome_is_delivered_once_across_master_restarts() {
     let world = World::new();
     let mut master = world.master();
     let client = connect(&world, &master).await;
     let (link, ..) = master.hears_up().await;
     let all = vec![(TaskId(1), TaskId(3))];
     let mut outcome_stream = client.watch(all.clone()).await.expect("a watch");
-    hear_watch(&mut master, link, &all).await;
+    expect_watch(&mut master, link, &all).await;
     send_outcomes(&master, link, &[1, 2], 1).await;
-    assert_eq!(next(&mut outcome_stream).await, ([1, 2].to_vec(), 1));
+    assert_eq!(
+        next_outcomes(&mut outcome_stream).await,
+        ([1, 2].to_vec(), 1)
+    );
     client.mark_delivered(&[TaskId(1)]).await.expect("said");
-    assert_eq!(hear_delivered(&mut master, link).await, [TaskId(1)]);
+    assert_eq!(expect_delivered(&mut master, link).await, [TaskId(1)]);
 
     // The master lost the last acknowledgement, and sends all outcomes again.
     let mut master = restart(&world, master).await;
     let (link, ..) = master.hears_up().await;
-    hear_watch(&mut master, link, &all).await;
+    expect_watch(&mut master, link, &all).await;
     send_outcomes(&master, link, &[1, 2, 3], 0).await;
-    assert_eq!(next(&mut outcome_stream).await, ([3].to_vec(), 0));
+    assert_eq!(next_outcomes(&mut outcome_stream).await, ([3].to_vec(), 0));
     assert_eq!(
-        hear_delivered(&mut master, link).await,
+        expect_delivered(&mut master, link).await,
         [TaskId(1)],
         "said again"
     );
 
     let replaced = client.watch(vec![]).await.expect("a watch");
-    hear_watch(&mut master, link, &[]).await;
+    expect_watch(&mut master, link, &[]).await;
     assert!(
         matches!(outcome_stream.next().await, Ok(None)),
         "another watch took its place"
@@ -162,7 +166,7 @@ async fn concurrent_requests_get_their_replies() {
     client.mark_delivered(&[TaskId(1)]).await.expect("said");
     client.close().await;
     assert_eq!(
-        hear_delivered(&mut master, link).await,
+        expect_delivered(&mut master, link).await,
         [TaskId(1)],
         "closing loses nothing"
     );
@@ -170,7 +174,7 @@ async fn concurrent_requests_get_their_replies() {
 }
 
 #[tokio::test]
-async fn files_go_up_and_come_back_under_their_names() {
+async fn files_are_uploaded_and_downloaded() {
     let world = World::new();
     let master = world.master();
     let outputs: Vec<Vec<u8>> = (0..300)
@@ -227,14 +231,14 @@ async fn files_go_up_and_come_back_under_their_names() {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_no_master_is_refused_at_once() {
+async fn connecting_to_a_non_master_fails_immediately() {
     let world = World::new();
     let plan = Plan {
         listens_at: Some(anywhere()),
         ..Plan::default()
     };
     let foreman = world.node(Role::Foreman, "f", plan);
-    let result = Client::connect(master_at(&world, &foreman)).await;
+    let result = Client::connect(client_options(&world, &foreman)).await;
     let Err(ClientError::Unreachable { source, .. }) = result else {
         panic!("{result:?}");
     };
@@ -254,7 +258,7 @@ fn target(master: &Node, n: usize, bytes: &[u8]) -> DownloadTarget {
     }
 }
 
-fn master_at(world: &World, node: &Node) -> ClientOptions {
+fn client_options(world: &World, node: &Node) -> ClientOptions {
     ClientOptions {
         durability: muster_store::Durability::Synced,
         relocation: muster_frontend::Relocation::None,
@@ -268,7 +272,7 @@ fn master_at(world: &World, node: &Node) -> ClientOptions {
 }
 
 async fn connect(world: &World, master: &Node) -> Client {
-    let connected = Client::connect(master_at(world, master)).await;
+    let connected = Client::connect(client_options(world, master)).await;
     connected.expect("a client")
 }
 
@@ -283,28 +287,28 @@ async fn restart(world: &World, master: Node) -> Node {
     world.node(Role::Master, "m", plan)
 }
 
-async fn hear_submit(master: &mut Node, link: LinkId) -> Submit {
+async fn expect_submit(master: &mut Node, link: LinkId) -> Submit {
     match master.hears_frame(link).await {
         Frame::Submit(submit) => submit,
         other => panic!("no submit but {other:?}"),
     }
 }
 
-async fn hear_watch(master: &mut Node, link: LinkId, ranges: &[(TaskId, TaskId)]) {
+async fn expect_watch(master: &mut Node, link: LinkId, ranges: &[(TaskId, TaskId)]) {
     match master.hears_frame(link).await {
         Frame::Watch(watch) => assert_eq!(watch.ranges, ranges),
         other => panic!("no watch but {other:?}"),
     }
 }
 
-async fn hear_delivered(master: &mut Node, link: LinkId) -> Vec<TaskId> {
+async fn expect_delivered(master: &mut Node, link: LinkId) -> Vec<TaskId> {
     match master.hears_frame(link).await {
         Frame::Delivered(Delivered { tasks }) => tasks,
         other => panic!("no delivery but {other:?}"),
     }
 }
 
-async fn answer(
+async fn reply_to_submit(
     master: &Node,
     link: LinkId,
     sequence: u64,
@@ -328,7 +332,7 @@ async fn send_outcomes(master: &Node, link: LinkId, tasks: &[u64], open: u64) {
 }
 
 /// Returns the task ids in the next batch of outcomes, and the number of unfinished tasks.
-async fn next(outcome_stream: &mut OutcomeStream) -> (Vec<u64>, u64) {
+async fn next_outcomes(outcome_stream: &mut OutcomeStream) -> (Vec<u64>, u64) {
     let outcomes = outcome_stream
         .next()
         .await

@@ -19,7 +19,7 @@ use super::toy::{Node, Raw, World, down, heavy};
 /// proxy.
 const FRAMES: usize = 3;
 /// Length of the simulated outage, which exceeds every fixed timeout in closing a link.
-const PAUSE: Duration = Duration::from_secs(2);
+const OUTAGE: Duration = Duration::from_secs(2);
 
 #[tokio::test]
 async fn a_closed_link_still_sends_earlier_frames() {
@@ -42,7 +42,7 @@ async fn a_closed_link_outlasts_a_short_outage() {
     pair.master.sends(pair.link, down(1)).await;
 
     pair.close().await;
-    sleep(PAUSE).await;
+    sleep(OUTAGE).await;
     pair.proxy.restore();
 
     assert_eq!(pair.user.frame().await, down(1));

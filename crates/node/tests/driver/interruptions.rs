@@ -25,10 +25,10 @@ use super::toy::{Node, Plan, Raw, World, anywhere, hold, pattern};
 const FILE_BYTES: u64 = 32 << 20;
 /// Size of the file on the wire. It is sent in groups (chunks) with hashes that verify each group,
 /// which add 0.4 %.
-const PROVED_BYTES: u64 = FILE_BYTES + FILE_BYTES / 250;
+const WIRE_BYTES: u64 = FILE_BYTES + FILE_BYTES / 250;
 
 #[tokio::test]
-async fn a_transfer_that_is_cut_five_times_sends_little_again() {
+async fn repeatedly_interrupted_transfer_resends_little_data() {
     let world = World::new();
     let mut relay = Relay::start(&world, &pattern(1, FILE_BYTES as usize)).await;
     let (mut receiver, _control) = start_receiver(&world, "receiver", relay.digest).await;
@@ -43,7 +43,7 @@ async fn a_transfer_that_is_cut_five_times_sends_little_again() {
     relay.serve_rest(&world, &mut receiver).await;
 
     // Each cut loses the group that it interrupts, and the next request repeats a few hashes.
-    let bytes_max = PROVED_BYTES + 5 * 2 * GROUP_BYTES;
+    let bytes_max = WIRE_BYTES + 5 * 2 * GROUP_BYTES;
     assert!(relay.sent_bytes <= bytes_max, "{}", relay.sent_bytes);
 }
 
@@ -71,7 +71,7 @@ async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
     let (mut second, _control) = start_receiver(&world, "second", relay.digest).await;
     relay.serve_rest(&world, &mut second).await;
 
-    let bytes_max = PROVED_BYTES / 100 + (1 << 20);
+    let bytes_max = WIRE_BYTES / 100 + (1 << 20);
     assert!(relay.sent_bytes <= bytes_max, "{}", relay.sent_bytes);
 }
 

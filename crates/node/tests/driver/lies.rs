@@ -20,20 +20,20 @@ use super::toy::{Node, World, digest_of, hold, pattern};
 
 /// A test case: its name, the file size, a function that corrupts the correct reply, and the
 /// expected fetch result.
-type Lie = (&'static str, usize, fn(&mut Said), FetchResult);
+type BadReplyCase = (&'static str, usize, fn(&mut Reply), FetchResult);
 
 /// A hostile peer's reply to a file request.
-struct Said {
+struct Reply {
     length: u64,
     bytes: Vec<u8>,
     /// The bytes of a valid reply for a different file.
-    alien: Vec<u8>,
-    end: Tail,
+    other_file: Vec<u8>,
+    end: ReplyEnd,
 }
 
 /// How a hostile peer ends its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tail {
+enum ReplyEnd {
     Finish,
     /// Reset the stream.
     Reset,
@@ -44,7 +44,7 @@ enum Tail {
 const SMALL: usize = 10_000;
 const LARGE: usize = 3 << 20;
 
-const LIES: [Lie; 22] = [
+const BAD_REPLIES: [BadReplyCase; 22] = [
     (
         "bulk/small-absent",
         SMALL,
@@ -84,7 +84,7 @@ const LIES: [Lie; 22] = [
     (
         "bulk/small-other-contents",
         SMALL,
-        |said| said.bytes = said.alien.clone(),
+        |said| said.bytes = said.other_file.clone(),
         FetchResult::Failed,
     ),
     (
@@ -98,14 +98,14 @@ const LIES: [Lie; 22] = [
         SMALL,
         |said| {
             said.bytes.truncate(100);
-            said.end = Tail::Reset;
+            said.end = ReplyEnd::Reset;
         },
         FetchResult::Failed,
     ),
     (
         "bulk/small-and-endless",
         SMALL,
-        |said| said.end = Tail::Endless,
+        |said| said.end = ReplyEnd::Endless,
         FetchResult::Stored,
     ),
     (
@@ -153,7 +153,7 @@ const LIES: [Lie; 22] = [
     (
         "bulk/large-parts-of-other-contents",
         LARGE,
-        |said| said.bytes = said.alien.clone(),
+        |said| said.bytes = said.other_file.clone(),
         FetchResult::Failed,
     ),
     (
@@ -173,14 +173,14 @@ const LIES: [Lie; 22] = [
         LARGE,
         |said| {
             said.bytes.truncate(100_000);
-            said.end = Tail::Reset;
+            said.end = ReplyEnd::Reset;
         },
         FetchResult::Failed,
     ),
     (
         "bulk/large-and-endless",
         LARGE,
-        |said| said.end = Tail::Endless,
+        |said| said.end = ReplyEnd::Endless,
         FetchResult::Stored,
     ),
 ];
@@ -196,8 +196,8 @@ async fn no_wrong_contents_get_into_a_store() {
     let bulk = world
         .dial(Role::Worker, "liar", &master, LinkKind::Bulk)
         .await;
-    let liar = Liar::new(world.dir.path());
-    for (n, (case, bytes, corrupt, end)) in LIES.into_iter().enumerate() {
+    let liar = HostilePeer::new(world.dir.path());
+    for (n, (case, bytes, corrupt, end)) in BAD_REPLIES.into_iter().enumerate() {
         // Use different contents for each case, so that no case resumes another's partial download.
         let contents = pattern(n + 2, bytes);
         let wanted = hold(&liar.store, &contents);
@@ -208,7 +208,7 @@ async fn no_wrong_contents_get_into_a_store() {
             urgency: Urgency::Staging,
         };
         master.does(vec![fetch()]).await;
-        let fetch_ended = hears_end(&mut master, to_liar, wanted, case, end);
+        let fetch_ended = expect_fetch_result(&mut master, to_liar, wanted, case, end);
         liar.answer(&bulk, corrupt, fetch_ended).await;
         let stored_size = master.store.contains(wanted);
         assert_eq!(stored_size.is_some(), end == FetchResult::Stored, "{case}");
@@ -226,23 +226,27 @@ async fn no_wrong_contents_get_into_a_store() {
         );
         // Check that a correct reply is still accepted afterwards.
         master.does(vec![fetch()]).await;
-        let fetch_ended = hears_end(&mut master, to_liar, wanted, case, FetchResult::Stored);
+        let fetch_ended =
+            expect_fetch_result(&mut master, to_liar, wanted, case, FetchResult::Stored);
         liar.answer(&bulk, |_| {}, fetch_ended).await;
         assert_eq!(master.store.contains(wanted), Some(bytes as u64), "{case}");
         protected.assert_untouched(case);
     }
     drop(control);
-    let puts = put_lies(&world, &master).await;
+    let puts = check_invalid_uploads(&world, &master).await;
     protected.assert_untouched("what users put");
-    assert_listed("bulk", LIES.iter().map(|(case, ..)| *case).chain(puts));
+    assert_listed(
+        "bulk",
+        BAD_REPLIES.iter().map(|(case, ..)| *case).chain(puts),
+    );
 }
 
 /// A peer that corrupts its replies.
-struct Liar {
+struct HostilePeer {
     store: ContentStore,
 }
 
-impl Liar {
+impl HostilePeer {
     fn new(dir: &Path) -> Self {
         let store = ContentStore::open(&dir.join("liar")).expect("a store");
         for bytes in [SMALL, LARGE] {
@@ -251,25 +255,30 @@ impl Liar {
         Self { store }
     }
 
-    async fn answer(&self, bulk: &Link, corrupt: fn(&mut Said), fetch_ended: impl Future<Output = ()>) {
+    async fn answer(
+        &self,
+        bulk: &Link,
+        corrupt: fn(&mut Reply),
+        fetch_ended: impl Future<Output = ()>,
+    ) {
         let mut fetch_ended = std::pin::pin!(fetch_ended);
         loop {
             let (send_stream, mut recv_stream) = tokio::select! {
                 () = &mut fetch_ended => return,
                 stream = bulk.accept() => stream.expect("a request"),
             };
-            let reply = self.truth(&request(&mut recv_stream).await);
+            let reply = self.correct_reply(&read_request(&mut recv_stream).await);
             // Stop sending once the fetch has ended, because the master stops reading when it
             // detects the error.
             tokio::select! {
                 () = &mut fetch_ended => return,
-                () = say(send_stream, reply, corrupt) => {}
+                () = send_reply(send_stream, reply, corrupt) => {}
             }
         }
     }
 
     /// Returns the correct reply to `request`.
-    fn truth(&self, request: &BulkRequest) -> Said {
+    fn correct_reply(&self, request: &BulkRequest) -> Reply {
         let (bytes, other_file, length) = match request {
             BulkRequest::Get(digests) => {
                 let read = |digest| fs::read(self.store.path(digest)).expect("it has them");
@@ -289,34 +298,40 @@ impl Liar {
             }
             other => panic!("nothing is put or asked for but {other:?}"),
         };
-        Said {
+        Reply {
             length: length as u64,
             bytes,
-            alien: other_file,
-            end: Tail::Finish,
+            other_file,
+            end: ReplyEnd::Finish,
         }
     }
 }
 
-async fn say(mut send_stream: SendStream, mut reply: Said, corrupt: fn(&mut Said)) {
+async fn send_reply(mut send_stream: SendStream, mut reply: Reply, corrupt: fn(&mut Reply)) {
     corrupt(&mut reply);
-    send_stream.write_all(&reply.length.to_le_bytes()).await.ok();
+    send_stream
+        .write_all(&reply.length.to_le_bytes())
+        .await
+        .ok();
     send_stream.write_all(&reply.bytes).await.ok();
     match reply.end {
-        Tail::Finish => send_stream.finish().ok(),
-        Tail::Reset => send_stream.reset(7_u32.into()).ok(),
-        Tail::Endless => {
+        ReplyEnd::Finish => send_stream.finish().ok(),
+        ReplyEnd::Reset => send_stream.reset(7_u32.into()).ok(),
+        ReplyEnd::Endless => {
             while send_stream.write_all(&[0xa5; 10_000]).await.is_ok() {}
             None
         }
     };
 }
 
-async fn request(recv_stream: &mut RecvStream) -> BulkRequest {
+async fn read_request(recv_stream: &mut RecvStream) -> BulkRequest {
     let mut length = [0; 4];
     recv_stream.read_exact(&mut length).await.expect("a length");
     let mut request = vec![0; u32::from_le_bytes(length) as usize];
-    recv_stream.read_exact(&mut request).await.expect("a request");
+    recv_stream
+        .read_exact(&mut request)
+        .await
+        .expect("a request");
     BulkRequest::decode(&request).expect("well formed")
 }
 
@@ -328,7 +343,13 @@ fn ranges(groups: &[Groups]) -> Vec<std::ops::Range<u64>> {
     groups.iter().map(range).collect()
 }
 
-async fn hears_end(node: &mut Node, from: LinkId, wanted: Digest, case: &str, expected: FetchResult) {
+async fn expect_fetch_result(
+    node: &mut Node,
+    from: LinkId,
+    wanted: Digest,
+    case: &str,
+    expected: FetchResult,
+) {
     loop {
         match node.hears().await {
             Input::Arriving { .. } => {}
@@ -342,7 +363,7 @@ async fn hears_end(node: &mut Node, from: LinkId, wanted: Digest, case: &str, ex
 
 /// Sends invalid uploads as a user, and checks that each is refused and stores nothing. Returns the
 /// case names.
-async fn put_lies(world: &World, master: &Node) -> Vec<&'static str> {
+async fn check_invalid_uploads(world: &World, master: &Node) -> Vec<&'static str> {
     let user = world.dial(Role::User, "u", master, LinkKind::Bulk).await;
     let contents = pattern(100, SMALL);
     let digest = digest_of(&contents);
@@ -351,20 +372,23 @@ async fn put_lies(world: &World, master: &Node) -> Vec<&'static str> {
     let cases = [
         (
             "bulk/put-length-of-2-to-63",
-            put_of(digest, &[&(1_u64 << 63).to_le_bytes(), &contents]),
+            encode_put(digest, &[&(1_u64 << 63).to_le_bytes(), &contents]),
         ),
         (
             "bulk/put-length-of-absent",
-            put_of(digest, &[&ABSENT.to_le_bytes(), &contents]),
+            encode_put(digest, &[&ABSENT.to_le_bytes(), &contents]),
         ),
-        ("bulk/put-wrong-bytes", put_of(digest, &[&length, &wrong])),
+        (
+            "bulk/put-wrong-bytes",
+            encode_put(digest, &[&length, &wrong]),
+        ),
         (
             "bulk/put-fewer-bytes",
-            put_of(digest, &[&length, &contents[..SMALL - 1]]),
+            encode_put(digest, &[&length, &contents[..SMALL - 1]]),
         ),
         (
             "bulk/put-more-bytes",
-            put_of(digest, &[&(SMALL as u64 - 1).to_le_bytes(), &contents]),
+            encode_put(digest, &[&(SMALL as u64 - 1).to_le_bytes(), &contents]),
         ),
     ];
     for (case, bytes) in &cases {
@@ -379,16 +403,16 @@ async fn put_lies(world: &World, master: &Node) -> Vec<&'static str> {
     cases.map(|(case, _)| case).into()
 }
 
-fn put_of(digest: Digest, parts: &[&[u8]]) -> Vec<u8> {
+fn encode_put(digest: Digest, parts: &[&[u8]]) -> Vec<u8> {
     [BulkRequest::Put(vec![digest]).encode(), parts.concat()].concat()
 }
 
 /// A test case: its name, and a function that replaces the user's file after it was hashed.
-type Turn = (&'static str, fn(&Path, &Path));
+type FileChangeCase = (&'static str, fn(&Path, &Path));
 
 #[tokio::test]
 async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
-    let cases: [Turn; 7] = [
+    let cases: [FileChangeCase; 7] = [
         ("send/pipe", |path, _| {
             let status = Command::new("mkfifo").arg(path).status();
             assert!(status.expect("mkfifo").success());

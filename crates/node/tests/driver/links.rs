@@ -53,7 +53,7 @@ async fn frames_go_both_ways_between_link_up_and_link_down() {
 #[tokio::test]
 async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
     let world = World::new();
-    let (mut master, commit_results, committed) = stalled(&world);
+    let (mut master, commit_results, committed) = start_master_with_manual_journal(&world);
     let mut worker = world.worker("w", &master);
     let (to_worker, ..) = master.hears_up().await;
     let (to_master, ..) = worker.hears_up().await;
@@ -82,7 +82,7 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
         down(9),
         "others are not held up"
     );
-    while notes(&master, &mut worker, to_worker, to_master).await == 0 {}
+    while count_status_notes(&master, &mut worker, to_worker, to_master).await == 0 {}
     commit_results.send(Ok(())).expect("a journal");
     assert_eq!(worker.hears_frame(to_master).await, down(1));
     assert_eq!(worker.hears_frame(to_master).await, down(2));
@@ -97,9 +97,9 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
 /// No new submission succeeds while the journal cannot be written (guarantee M6). A submission that
 /// was accepted earlier is not refused when it is resent.
 #[tokio::test]
-async fn a_submit_is_refused_at_once_while_the_disk_refuses() {
+async fn submit_is_refused_while_the_journal_fails() {
     let world = World::new();
-    let (mut master, commit_results, _committed) = stalled(&world);
+    let (mut master, commit_results, _committed) = start_master_with_manual_journal(&world);
     let mut worker = world.worker("w", &master);
     let (to_worker, ..) = master.hears_up().await;
     let (to_master, ..) = worker.hears_up().await;
@@ -114,7 +114,7 @@ async fn a_submit_is_refused_at_once_while_the_disk_refuses() {
     commit_results
         .send(Err("the disk is full".to_owned()))
         .expect("a journal");
-    while notes(&master, &mut worker, to_worker, to_master).await == 0 {}
+    while count_status_notes(&master, &mut worker, to_worker, to_master).await == 0 {}
     user.sends(&encoded(&submit(3))).await;
     let refused = Submitted {
         sequence: 3,
@@ -128,7 +128,7 @@ async fn a_submit_is_refused_at_once_while_the_disk_refuses() {
         "the state machine has it, and may not deny it"
     );
     commit_results.send(Ok(())).expect("a journal");
-    while notes(&master, &mut worker, to_worker, to_master).await > 0 {}
+    while count_status_notes(&master, &mut worker, to_worker, to_master).await > 0 {}
     user.sends(&encoded(&submit(3))).await;
     assert_eq!(master.hears_frame(to_user).await, submit(3));
     master.stop().await;
@@ -158,7 +158,7 @@ fn template() -> Template {
 }
 
 #[tokio::test]
-async fn a_second_process_of_a_connected_name_is_refused_and_the_first_stays() {
+async fn duplicate_worker_name_is_refused() {
     let world = World::new();
     let mut master = world.master();
     let mut first = world.raw(Role::Worker, "w", &master).await;
@@ -177,7 +177,7 @@ async fn a_second_process_of_a_connected_name_is_refused_and_the_first_stays() {
 }
 
 #[tokio::test]
-async fn commands_of_one_user_have_links_of_their_own() {
+async fn one_user_can_have_several_links() {
     let world = World::new();
     let mut master = world.master();
     let mut first = world.raw(Role::User, "u", &master).await;
@@ -217,7 +217,7 @@ async fn a_child_reconnects_when_its_parent_is_back() {
 #[tokio::test]
 async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
     let warnings = Arc::new(AtomicUsize::new(0));
-    let _guard = tracing::subscriber::set_default(Counter(Arc::clone(&warnings)));
+    let _guard = tracing::subscriber::set_default(WarningCounter(Arc::clone(&warnings)));
     let world = World::new();
     let mut master = world.master();
     let mut good = world.raw(Role::Worker, "good", &master).await;
@@ -261,7 +261,7 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
 }
 
 #[tokio::test]
-async fn versions_that_do_not_overlap_are_a_refusal_on_both_sides() {
+async fn incompatible_versions_are_refused() {
     let world = World::new();
     let mut master = world.master();
     for (oldest, newest) in [(0, 0), (VERSIONS.1 + 1, VERSIONS.1 + 6)] {
@@ -311,7 +311,7 @@ async fn a_peer_that_does_not_read_is_closed_and_others_are_not() {
 }
 
 #[tokio::test]
-async fn the_driver_fills_in_what_a_state_machine_cannot_know() {
+async fn driver_adds_memory_and_traffic_to_status() {
     let world = World::new();
     let mut master = world.master();
     let worker = world.worker("w", &master);
@@ -345,7 +345,7 @@ async fn the_driver_fills_in_what_a_state_machine_cannot_know() {
 }
 
 #[tokio::test]
-async fn a_fetch_from_a_link_that_is_gone_ends() {
+async fn pending_fetch_ends_when_its_link_closes() {
     let world = World::new();
     let mut master = world.master();
     let raw = world.raw(Role::Worker, "w", &master).await;
@@ -371,7 +371,7 @@ async fn a_fetch_from_a_link_that_is_gone_ends() {
 
 /// Returns the number of warnings (notes) in the master's status, which is non-zero while its
 /// journal is failing.
-async fn notes(master: &Node, worker: &mut Node, down: LinkId, up: LinkId) -> usize {
+async fn count_status_notes(master: &Node, worker: &mut Node, down: LinkId, up: LinkId) -> usize {
     master.sends(down, StatusReply::default().into()).await;
     match worker.hears_frame(up).await {
         Frame::StatusReply(reply) => reply.notes.len(),
@@ -381,31 +381,37 @@ async fn notes(master: &Node, worker: &mut Node, down: LinkId, up: LinkId) -> us
 
 /// Starts a master whose journal commits block. Also returns a sender that supplies each commit's
 /// result, and a receiver of the committed bytes.
-fn stalled(world: &World) -> (Node, mpsc::Sender<Permit>, mpsc::Receiver<Vec<u8>>) {
+fn start_master_with_manual_journal(
+    world: &World,
+) -> (Node, mpsc::Sender<CommitResult>, mpsc::Receiver<Vec<u8>>) {
     let (commit_results, permits) = mpsc::channel();
     let (written, committed) = mpsc::channel();
     let plan = Plan {
         listens_at: Some(anywhere()),
-        log: Some(Box::new(Stalled {
+        log: Some(Box::new(ManualJournal {
             batch: Vec::new(),
             permits,
             written,
         })),
         ..Plan::default()
     };
-    (world.node(Role::Master, "m", plan), commit_results, committed)
+    (
+        world.node(Role::Master, "m", plan),
+        commit_results,
+        committed,
+    )
 }
 
-type Permit = Result<(), String>;
+type CommitResult = Result<(), String>;
 
 /// A journal that blocks each commit until the test supplies its result.
-struct Stalled {
+struct ManualJournal {
     batch: Vec<u8>,
-    permits: mpsc::Receiver<Permit>,
+    permits: mpsc::Receiver<CommitResult>,
     written: mpsc::Sender<Vec<u8>>,
 }
 
-impl JournalBackend for Stalled {
+impl JournalBackend for ManualJournal {
     fn dir(&self) -> &std::path::Path {
         ".".as_ref()
     }
@@ -425,9 +431,9 @@ impl JournalBackend for Stalled {
     }
 }
 
-struct Counter(Arc<AtomicUsize>);
+struct WarningCounter(Arc<AtomicUsize>);
 
-impl tracing::Subscriber for Counter {
+impl tracing::Subscriber for WarningCounter {
     fn register_callsite(&self, _: &'static Metadata<'static>) -> Interest {
         Interest::sometimes()
     }

@@ -49,7 +49,7 @@ async fn check_corrupt_contents(large_size: usize) {
     let proofs_dir = master.store.root().join("proofs").join(&name[..1]);
     fs::remove_file(proofs_dir.join(name)).expect("kept when it was stored");
     for digest in [fresh, served, small] {
-        flip(&master.store.path(digest), 600);
+        flip_bit(&master.store.path(digest), 600);
     }
     for (digest, length, expected) in [
         (fresh, large_size, FetchResult::Absent),
@@ -157,7 +157,7 @@ pub async fn ask(node: &Node, link: LinkId, digest: Digest, length: usize) {
 }
 
 /// Waits for the fetch of `wanted` to finish, and returns its result.
-async fn end(node: &mut Node, wanted: Digest) -> FetchResult {
+async fn wait_for_fetch(node: &mut Node, wanted: Digest) -> FetchResult {
     loop {
         match node.hears().await {
             Input::Fetched { digest, end, .. } if digest == wanted => return end,
@@ -168,10 +168,10 @@ async fn end(node: &mut Node, wanted: Digest) -> FetchResult {
 }
 
 pub async fn ends(node: &mut Node, wanted: Digest, expected: FetchResult) {
-    assert_eq!(end(node, wanted).await, expected);
+    assert_eq!(wait_for_fetch(node, wanted).await, expected);
 }
 
-fn flip(path: &PathBuf, offset: u64) {
+fn flip_bit(path: &PathBuf, offset: u64) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("ours");
     let file = OpenOptions::new()
         .read(true)

@@ -48,7 +48,7 @@ impl Record for Fact {
 }
 
 pub struct Toy {
-    heard: mpsc::UnboundedSender<Heard>,
+    inputs: mpsc::UnboundedSender<Heard>,
     is_draining: bool,
 }
 
@@ -78,7 +78,7 @@ impl Machine for Toy {
                     gate: Gate::Now,
                 });
             }
-            other => drop(self.heard.send(other)),
+            other => drop(self.inputs.send(other)),
         }
     }
 
@@ -100,8 +100,8 @@ pub struct Node {
     pub peer: Peer,
     pub address: Option<SocketAddr>,
     pub store: Arc<ContentStore>,
-    deeds: mpsc::Sender<Vec<Deed>>,
-    heard: mpsc::UnboundedReceiver<Heard>,
+    outputs: mpsc::Sender<Vec<Deed>>,
+    inputs: mpsc::UnboundedReceiver<Heard>,
     stop: oneshot::Sender<()>,
     ended: oneshot::Receiver<Toy>,
     _tasks: Tasks,
@@ -202,7 +202,7 @@ impl World {
             drain_timeout: |_| Duration::from_secs(8),
         };
         let toy = Toy {
-            heard: sender,
+            inputs: sender,
             is_draining: false,
         };
         let (ended_sender, ended) = oneshot::channel();
@@ -217,8 +217,8 @@ impl World {
             peer,
             address,
             store,
-            deeds: outputs,
-            heard: inputs,
+            outputs,
+            inputs,
             stop,
             ended,
             _tasks: tasks,
@@ -270,7 +270,7 @@ impl World {
 impl Node {
     /// Makes the state machine emit `outputs`.
     pub async fn does(&self, outputs: Vec<Deed>) {
-        self.deeds.send(outputs).await.expect("the node runs");
+        self.outputs.send(outputs).await.expect("the node runs");
     }
 
     /// Makes the state machine send `frame` at once.
@@ -281,7 +281,7 @@ impl Node {
 
     /// Returns the next input of the state machine.
     pub async fn hears(&mut self) -> Heard {
-        self.heard.recv().await.expect("the node runs")
+        self.inputs.recv().await.expect("the node runs")
     }
 
     /// Expects a new link as the next input.
@@ -377,19 +377,19 @@ pub fn encoded(frame: &Frame) -> Vec<u8> {
 
 /// A frame that only parents send, identified by `n`.
 pub fn down(n: u64) -> Frame {
-    let attempts = vec![(TaskId(n), first_try())];
+    let attempts = vec![(TaskId(n), first_attempt())];
     let master = MasterId(1);
     Ack { master, attempts }.into()
 }
 
 /// A frame that only children send, identified by `n`.
 pub fn up(n: u64) -> Frame {
-    let attempts = vec![(TaskId(n), first_try())];
+    let attempts = vec![(TaskId(n), first_attempt())];
     let master = MasterId(1);
     Started { master, attempts }.into()
 }
 
-fn first_try() -> AttemptNo {
+fn first_attempt() -> AttemptNo {
     AttemptNo {
         epoch: Epoch(1),
         n: 1,
@@ -408,7 +408,9 @@ pub fn open_store(dir: &Path) -> ContentStore {
 
 /// Generates file contents that differ for each seed and length.
 pub fn pattern(seed: usize, length: usize) -> Vec<u8> {
-    (0..length).map(|index| (index / 251 + index + seed) as u8).collect()
+    (0..length)
+        .map(|index| (index / 251 + index + seed) as u8)
+        .collect()
 }
 
 pub fn digest_of(bytes: &[u8]) -> Digest {

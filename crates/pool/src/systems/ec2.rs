@@ -9,7 +9,7 @@ use muster_proto::text::shell::quote;
 use serde_json::{Value, json};
 
 use super::JobShape;
-use super::handler::{ARRAY, Handler, OWN, ids_of};
+use super::handler::{ARRAY_REASON, Handler, SET_BY_POOL_REASON, job_ids};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::plan::INSTANCE_START_MS;
 use crate::{BatchSystem, Definition, Ec2Settings, Job, JobId, ListedJob, ListedState, WallMs};
@@ -49,7 +49,7 @@ impl Handler for Ec2Settings {
     ) -> Vec<ListCommand> {
         let filter = format!("Name=tag:{POOL_TAG},Values={}", pool_tag(definition));
         vec![
-            call(
+            ec2_command(
                 definition,
                 &[
                     "describe-instances",
@@ -111,9 +111,9 @@ impl Handler for Ec2Settings {
         jobs: &[(String, &Job)],
         _at_once: bool,
     ) -> Vec<CommandLine> {
-        let mut line = call(definition, &["terminate-instances"]);
+        let mut line = ec2_command(definition, &["terminate-instances"]);
         line.words.push("--instance-ids".to_owned());
-        line.words.extend(ids_of(jobs));
+        line.words.extend(job_ids(jobs));
         vec![line]
     }
 
@@ -127,7 +127,7 @@ impl Handler for Ec2Settings {
 
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
         &[
-            (&["--count", "--min-count", "--max-count"], ARRAY),
+            (&["--count", "--min-count", "--max-count"], ARRAY_REASON),
             (&["--tag-specifications"], "use --tag"),
             (&["--instance-market-options"], "use --spot"),
             (&["--user-data"], "use --prolog"),
@@ -139,7 +139,7 @@ impl Handler for Ec2Settings {
                     "--output",
                     "--dry-run",
                 ],
-                OWN,
+                SET_BY_POOL_REASON,
             ),
             (
                 &["--disable-api-termination"],
@@ -160,7 +160,7 @@ impl Handler for Ec2Settings {
     /// script.
     fn output(&self, definition: &Definition, _name: &str, job: &Job) -> Option<CommandLine> {
         let id = job.id.as_deref()?;
-        Some(call(
+        Some(ec2_command(
             definition,
             &[
                 "get-console-output",
@@ -262,7 +262,11 @@ pub(crate) fn may_be_unlisted(now: WallMs, definition: &Definition, job: &Job) -
         && now.saturating_sub(job.submitted_ms) < CONSISTENCY_DELAY_MS
 }
 
-fn submit(settings: &Ec2Settings, submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
+fn submit(
+    settings: &Ec2Settings,
+    submission: &JobSubmission<'_>,
+    extra_args: &[&str],
+) -> CommandLine {
     let (definition, name) = (submission.definition, &submission.files.name);
     let mut tags = settings.tags.clone();
     tags.entry("Name".to_owned())
@@ -303,7 +307,7 @@ fn submit(settings: &Ec2Settings, submission: &JobSubmission<'_>, extra_args: &[
     line
 }
 
-fn call(definition: &Definition, args: &[&str]) -> CommandLine {
+fn ec2_command(definition: &Definition, args: &[&str]) -> CommandLine {
     let mut line = CommandLine::new(["aws", "ec2"].iter().chain(args).copied());
     for name in GLOBAL_OPTIONS {
         let value = definition.option_values(&[name]).last();

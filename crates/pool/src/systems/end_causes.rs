@@ -7,7 +7,7 @@ use crate::BatchSystem;
 impl BatchSystem {
     /// Returns the termination cause that the batch system wrote to a job's output, if any.
     pub fn output_end_cause(output: &str) -> Option<JobEndCause> {
-        find(output, IN_OUTPUTS)
+        find(output, OUTPUT_PHRASES)
     }
 
     /// Returns whether a rejection means that the user has reached a limit on the number of jobs or
@@ -15,7 +15,10 @@ impl BatchSystem {
     pub(crate) fn is_job_limit(refusal: &str) -> bool {
         let refusal = refusal.to_lowercase();
         // Exclude limits such as "on resource ncpus", which a single job may exceed by itself.
-        !refusal.contains("on resource") && JOB_LIMITS.iter().any(|phrase| refusal.contains(phrase))
+        !refusal.contains("on resource")
+            && JOB_LIMIT_PHRASES
+                .iter()
+                .any(|phrase| refusal.contains(phrase))
     }
 }
 
@@ -28,7 +31,7 @@ pub(super) fn find(text: &str, phrases: &[(&str, JobEndCause)]) -> Option<JobEnd
 
 /// Messages that Slurm, PBS and LSF write to a job's output, in order of priority. Memory comes
 /// last, because Slurm also reports processes that ran out of memory long before the job ended.
-pub(super) const IN_OUTPUTS: &[(&str, JobEndCause)] = &[
+pub(super) const OUTPUT_PHRASES: &[(&str, JobEndCause)] = &[
     ("due to time limit", TimeLimit),
     ("due to preemption", Preempted),
     ("due to node failure", NodeFailure),
@@ -49,7 +52,7 @@ pub(super) const IN_OUTPUTS: &[(&str, JobEndCause)] = &[
 ];
 /// Phrases that indicate a job limit. Slurm's "job submit limit" is left out, because it appears in
 /// every policy rejection.
-const JOB_LIMITS: [&str; 12] = [
+const JOB_LIMIT_PHRASES: [&str; 12] = [
     "maxsubmit",
     "grpsubmit",
     "maxjobs",

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::JobShape;
-use super::handler::{ARRAY, Handler, OWN, Signs, ids_of};
+use super::handler::{ARRAY_REASON, Handler, SET_BY_POOL_REASON, Signs, job_ids};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, ListedJob, ListedState};
 use muster_proto::wire::JobEndCause::{self, Memory, TimeLimit};
@@ -89,16 +89,13 @@ impl Handler for GridEngine {
         _at_once: bool,
     ) -> Vec<CommandLine> {
         vec![CommandLine::new(
-            ["qdel".to_owned()].into_iter().chain(ids_of(jobs)),
+            ["qdel".to_owned()].into_iter().chain(job_ids(jobs)),
         )]
     }
 
     fn job_shape(&self, definition: &Definition) -> JobShape {
         // The slot count may be a range, as in `-pe smp 4-8`. The lower bound is used.
-        let slots = definition
-            .options
-            .windows(3)
-            .rfind(|args| args[0] == "-pe");
+        let slots = definition.options.windows(3).rfind(|args| args[0] == "-pe");
         let resources = definition
             .option_values(&["-l"])
             .flat_map(|list| list.split(','));
@@ -125,7 +122,7 @@ impl Handler for GridEngine {
     }
 
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
-        &[(&["-t"], ARRAY), (&["-sync"], OWN)]
+        &[(&["-t"], ARRAY_REASON), (&["-sync"], SET_BY_POOL_REASON)]
     }
 
     fn hides_time_limit(&self) -> bool {

@@ -58,7 +58,7 @@ pub trait Handler {
 
     /// Parses the job id from the output of the last [`Handler::submit`] command.
     fn job_id(&self, stdout: &str) -> Option<JobId> {
-        only_job_id(stdout, |line| {
+        find_unique_job_id(stdout, |line| {
             is_number(line).then(|| line.to_owned().into())
         })
     }
@@ -196,12 +196,15 @@ pub struct Signs {
 
 /// Finds the job id in a submit command's output, to which site wrappers may add lines. Returns
 /// `None` if it is ambiguous, so that the next listing supplies the id.
-pub(super) fn only_job_id(stdout: &str, parse_line: fn(&str) -> Option<JobId>) -> Option<JobId> {
+pub(super) fn find_unique_job_id(
+    stdout: &str,
+    parse_line: fn(&str) -> Option<JobId>,
+) -> Option<JobId> {
     let mut ids = stdout.lines().map(str::trim).filter_map(parse_line);
     ids.next().filter(|first| ids.all(|other| other == *first))
 }
 
-pub(super) fn ids_of(jobs: &[(String, &Job)]) -> Vec<String> {
+pub(super) fn job_ids(jobs: &[(String, &Job)]) -> Vec<String> {
     jobs.iter().filter_map(|(_, job)| job.id.clone()).collect()
 }
 
@@ -210,5 +213,6 @@ pub(super) fn is_number(text: &str) -> bool {
 }
 
 /// Reasons for [`Handler::refused_options`].
-pub(super) const ARRAY: &str = "a job array would start more workers than --max-workers allows";
-pub(super) const OWN: &str = "the pool sets this option itself";
+pub(super) const ARRAY_REASON: &str =
+    "a job array would start more workers than --max-workers allows";
+pub(super) const SET_BY_POOL_REASON: &str = "the pool sets this option itself";

@@ -30,22 +30,22 @@ impl Handler for Hosts {
         );
         if definition.system == BatchSystem::Local {
             let script = format!(
-                "cd {} || exit 1\n{OWN_SCOPE}{start}",
+                "cd {} || exit 1\n{SYSTEMD_SCOPE_SETUP}{start}",
                 quote(&submission.files.directory)
             );
             return vec![script_on(definition, host, script)];
         }
         // Copy the executable only if the host does not have this version.
         let copy = format!(
-            "{}; umask 077; p=\"{PLACE}/muster-{version}\"; test -x \"$p\" || {{ mkdir -p \"${{p%/*}}\" && cat > \"$p.$$\" && chmod 700 \"$p.$$\" && mv \"$p.$$\" \"$p\"; }}",
+            "{}; umask 077; p=\"{REMOTE_DIR}/muster-{version}\"; test -x \"$p\" || {{ mkdir -p \"${{p%/*}}\" && cat > \"$p.$$\" && chmod 700 \"$p.$$\" && mv \"$p.$$\" \"$p\"; }}",
             check_machine(submission)
         );
         vec![
-            on_host(definition, host, &["sh", "-c", &copy]).reading(CommandInput::Program),
+            on_host(definition, host, &["sh", "-c", &copy]).with_input(CommandInput::Program),
             script_on(
                 definition,
                 host,
-                format!("{}r=\n{start}", files(submission)),
+                format!("{}r=\n{start}", write_files_script(submission)),
             ),
         ]
     }
@@ -159,13 +159,13 @@ impl Handler for Hosts {
         Some(script_on(
             definition,
             host,
-            format!("tail -c 1000000 \"{PLACE}/{name}/output\"\n"),
+            format!("tail -c 1000000 \"{REMOTE_DIR}/{name}/output\"\n"),
         ))
     }
 }
 
 /// The directory for worker files on remote hosts.
-const PLACE: &str = "${XDG_CACHE_HOME:-$HOME/.cache}/muster/pools";
+const REMOTE_DIR: &str = "${XDG_CACHE_HOME:-$HOME/.cache}/muster/pools";
 
 /// Returns a command that runs `args` on `host`. Passes only quoted arguments and no shell syntax,
 /// because the remote login shell may be tcsh.
@@ -184,7 +184,7 @@ fn on_host(definition: &Definition, host: &str, args: &[&str]) -> CommandLine {
 
 /// Returns the command that runs a script on a host.
 fn script_on(definition: &Definition, host: &str, script: String) -> CommandLine {
-    on_host(definition, host, &["sh", "-s"]).reading(CommandInput::Text(script))
+    on_host(definition, host, &["sh", "-s"]).with_input(CommandInput::Text(script))
 }
 
 /// Returns a shell line that exits if the host's OS or architecture does not match the executable.
@@ -197,15 +197,15 @@ fn check_machine(submission: &JobSubmission<'_>) -> String {
 
 /// Shell code that sets `$r` to a `systemd-run` prefix if the foreman runs under systemd. In its
 /// own scope, the worker outlives the foreman's unit and can create cgroups for its tasks.
-const OWN_SCOPE: &str = "r='systemd-run --user --scope --quiet --collect --property=Delegate=yes'\n\
+const SYSTEMD_SCOPE_SETUP: &str = "r='systemd-run --user --scope --quiet --collect --property=Delegate=yes'\n\
                          test -n \"${INVOCATION_ID-}\" && $r true < /dev/null > /dev/null 2>&1 || r=\n";
 
 /// Returns shell code that writes a job's files on its host and removes the files of old jobs.
-fn files(submission: &JobSubmission<'_>) -> String {
+fn write_files_script(submission: &JobSubmission<'_>) -> String {
     let name = &submission.files.name;
     let prefix = submission.definition.job_prefix();
     format!(
-        "umask 077\nd=\"{PLACE}/{name}\"\nmkdir -p \"$d\" && cd \"$d\" || exit 1\n\
+        "umask 077\nd=\"{REMOTE_DIR}/{name}\"\nmkdir -p \"$d\" && cd \"$d\" || exit 1\n\
          (cd .. && ls -dt \"{prefix}\"* | tail -n +{} | xargs rm -rf)\n\
          cat > identity <<'END-{name}'\n{}\nEND-{name}\n\
          cat > script <<'END-{name}'\n{}\nEND-{name}\n",

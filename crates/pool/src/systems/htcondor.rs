@@ -8,7 +8,7 @@ use muster_proto::wire::JobEndCause::{self, Memory, Preempted, TimeLimit};
 
 use super::JobShape;
 use super::end_causes::find;
-use super::handler::{ARRAY, Handler, Signs, ids_of, is_number, only_job_id};
+use super::handler::{ARRAY_REASON, Handler, Signs, find_unique_job_id, is_number, job_ids};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobId, ListedJob, ListedState};
 
@@ -41,7 +41,7 @@ impl Handler for HtCondor {
     }
 
     fn job_id(&self, stdout: &str) -> Option<JobId> {
-        only_job_id(stdout, job_id)
+        find_unique_job_id(stdout, job_id)
     }
 
     fn list(
@@ -51,7 +51,7 @@ impl Handler for HtCondor {
         _user: u32,
     ) -> Vec<ListCommand> {
         let prefix = definition.job_prefix();
-        let mut line = command("condor_q", definition);
+        let mut line = scheduler_command("condor_q", definition);
         line.words.extend([
             "-allusers".to_owned(),
             "-constraint".to_owned(),
@@ -106,19 +106,19 @@ impl Handler for HtCondor {
         jobs: &[(String, &Job)],
         _at_once: bool,
     ) -> Vec<CommandLine> {
-        let mut line = command("condor_rm", definition);
-        line.words.extend(ids_of(jobs));
+        let mut line = scheduler_command("condor_rm", definition);
+        line.words.extend(job_ids(jobs));
         vec![line]
     }
 
     fn job_shape(&self, definition: &Definition) -> JobShape {
         let (cores, gpus) = (
-            setting(definition, "requestcpus"),
-            setting(definition, "requestgpus"),
+            user_setting(definition, "requestcpus"),
+            user_setting(definition, "requestgpus"),
         );
         JobShape {
             fixes_cores: cores.is_some(),
-            fixes_memory: setting(definition, "requestmemory").is_some(),
+            fixes_memory: user_setting(definition, "requestmemory").is_some(),
             fixes_gpus: gpus.is_some(),
             fixes_time: true,
             cores: cores.and_then(|count| count.parse().ok()),
@@ -132,10 +132,11 @@ impl Handler for HtCondor {
     }
 
     fn exported_names<'a>(&self, definition: &'a Definition) -> Option<Vec<&'a str>> {
-        if setting(definition, "getenv").is_some() {
+        if user_setting(definition, "getenv").is_some() {
             return None;
         }
-        let list = setting(definition, "environment").or_else(|| setting(definition, "env"));
+        let list =
+            user_setting(definition, "environment").or_else(|| user_setting(definition, "env"));
         let entries = list.unwrap_or_default().split([' ', ';', '"', '\'']);
         Some(
             entries
@@ -145,7 +146,7 @@ impl Handler for HtCondor {
     }
 
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
-        &[(&["-queue"], ARRAY)]
+        &[(&["-queue"], ARRAY_REASON)]
     }
 
     fn own_files(&self, _version: &str) -> Option<(String, String)> {
@@ -153,7 +154,7 @@ impl Handler for HtCondor {
     }
 
     fn more_files(&self, submission: &JobSubmission<'_>) -> Vec<(&'static str, String)> {
-        vec![("submit", description(submission))]
+        vec![("submit", submit_description(submission))]
     }
 
     fn output(&self, definition: &Definition, _name: &str, job: &Job) -> Option<CommandLine> {
@@ -185,7 +186,7 @@ impl Handler for HtCondor {
 
 /// Returns the value of the user's `NAME=VALUE` option. `name` is in lower case and has no
 /// underscores, because HTCondor accepts both `request_cpus` and `RequestCpus`.
-fn setting<'a>(definition: &'a Definition, name: &str) -> Option<&'a str> {
+fn user_setting<'a>(definition: &'a Definition, name: &str) -> Option<&'a str> {
     let mut settings = definition
         .options
         .iter()
@@ -196,7 +197,7 @@ fn setting<'a>(definition: &'a Definition, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the contents of a job's submit description file.
-fn description(submission: &JobSubmission<'_>) -> String {
+fn submit_description(submission: &JobSubmission<'_>) -> String {
     let directory = &submission.files.directory;
     let program = submission.path("muster");
     let mut text = format!(
@@ -217,7 +218,7 @@ fn description(submission: &JobSubmission<'_>) -> String {
         let _written = writeln!(text, "request_memory = {memory}M");
     }
     let disk_kib = (submission.job.shape.disk_bytes >> 10) + WORKER_DISK_KIB;
-    if setting(submission.definition, "requestdisk").is_none() {
+    if user_setting(submission.definition, "requestdisk").is_none() {
         let _written = writeln!(text, "request_disk = {disk_kib}");
     }
     if submission.job.shape.gpus > 0 && !user_shape.fixes_gpus {
@@ -253,7 +254,7 @@ fn job_id(line: &str) -> Option<JobId> {
 
 /// Returns a command line for `program` that targets the same scheduler as the user's submit
 /// options.
-fn command(program: &str, definition: &Definition) -> CommandLine {
+fn scheduler_command(program: &str, definition: &Definition) -> CommandLine {
     let mut line = CommandLine::new([program]);
     for (option, names) in [
         ("-name", &["-name", "-remote", "-r", "-n"][..]),
@@ -272,7 +273,7 @@ fn command(program: &str, definition: &Definition) -> CommandLine {
 
 /// Returns the command that prints why a job has left the queue.
 fn history(definition: &Definition, id: &str) -> CommandLine {
-    let mut line = command("condor_history", definition);
+    let mut line = scheduler_command("condor_history", definition);
     let extra_args = [id, "-limit", "1", "-af", "RemoveReason", "HoldReason"];
     line.words.extend(extra_args.map(str::to_owned));
     line
@@ -281,7 +282,7 @@ fn history(definition: &Definition, id: &str) -> CommandLine {
 /// Returns the command that prints a running job's output, which stays on the job's host until the
 /// job ends.
 fn tail(definition: &Definition, id: &str) -> CommandLine {
-    let mut line = command("condor_tail", definition);
+    let mut line = scheduler_command("condor_tail", definition);
     (line.words).extend([
         "-maxbytes".to_owned(),
         "16384".to_owned(),

@@ -108,8 +108,11 @@ impl Definition {
 
     /// Returns whether any `-l` resource list contains one of `keywords`.
     pub(super) fn lists_resource(&self, keywords: &[&str]) -> bool {
-        self.option_values(&["-l"])
-            .any(|list| keywords.iter().any(|keyword| list.to_lowercase().contains(keyword)))
+        self.option_values(&["-l"]).any(|list| {
+            keywords
+                .iter()
+                .any(|keyword| list.to_lowercase().contains(keyword))
+        })
     }
 
     /// Returns the variables that `qsub -v NAME=VALUE,NAME` exports.
@@ -132,13 +135,11 @@ impl Definition {
             .iter()
             .enumerate()
             .filter_map(move |(index, arg)| {
-                names
-                    .iter()
-                    .find_map(|name| match arg.strip_prefix(name)? {
-                        "" => Some(self.options.get(index + 1).map_or("", String::as_str)),
-                        rest if name.starts_with("--") => rest.strip_prefix('='),
-                        rest => has_short_options.then_some(rest),
-                    })
+                names.iter().find_map(|name| match arg.strip_prefix(name)? {
+                    "" => Some(self.options.get(index + 1).map_or("", String::as_str)),
+                    rest if name.starts_with("--") => rest.strip_prefix('='),
+                    rest => has_short_options.then_some(rest),
+                })
             })
     }
 }

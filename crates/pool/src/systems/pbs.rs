@@ -8,7 +8,9 @@ use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, Time
 
 use super::JobShape;
 use super::end_causes::find;
-use super::handler::{ARRAY, Handler, OWN, Signs, ids_of, is_number, only_job_id};
+use super::handler::{
+    ARRAY_REASON, Handler, SET_BY_POOL_REASON, Signs, find_unique_job_id, is_number, job_ids,
+};
 use super::pbs_record::attribute;
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob, ListedState};
@@ -52,7 +54,7 @@ impl Handler for Pbs {
     }
 
     fn job_id(&self, stdout: &str) -> Option<JobId> {
-        only_job_id(stdout, job_id)
+        find_unique_job_id(stdout, job_id)
     }
 
     fn list(
@@ -128,10 +130,9 @@ impl Handler for Pbs {
             .filter(|(_, jobs)| !jobs.is_empty())
             .map(|(args, jobs)| {
                 CommandLine::new(
-                    args
-                        .iter()
+                    args.iter()
                         .map(|arg| (*arg).to_owned())
-                        .chain(ids_of(&jobs)),
+                        .chain(job_ids(&jobs)),
                 )
             })
             .collect()
@@ -163,7 +164,7 @@ impl Handler for Pbs {
     }
 
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
-        &[(&["-J"], ARRAY), (&["-I", "-z"], OWN)]
+        &[(&["-J"], ARRAY_REASON), (&["-I", "-z"], SET_BY_POOL_REASON)]
     }
 
     fn has_joined_options(&self) -> bool {

@@ -79,7 +79,10 @@ impl HostAllocation {
                     || attribute(record, "state")
                         .is_some_and(|state| state.contains("job-exclusive")))
         };
-        let sizes = stdout.split("\n\n").filter(is_held_exclusively).map(node_size);
+        let sizes = stdout
+            .split("\n\n")
+            .filter(is_held_exclusively)
+            .map(node_size);
         let total = sizes.fold(Resources::default(), |sum, size| sum.plus(&size));
         self.size.cores_milli = self.size.cores_milli.max(total.cores_milli);
         self.size.gpus = self.size.gpus.max(total.gpus);

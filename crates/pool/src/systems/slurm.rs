@@ -9,7 +9,7 @@ use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, Time
 use super::JobShape;
 use super::SlurmSize;
 use super::end_causes::find;
-use super::handler::{ARRAY, Handler, Signs, is_number, only_job_id};
+use super::handler::{ARRAY_REASON, Handler, Signs, find_unique_job_id, is_number};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob, ListedState};
 
@@ -42,7 +42,7 @@ impl Handler for Slurm {
     }
 
     fn job_id(&self, stdout: &str) -> Option<JobId> {
-        only_job_id(stdout, job_id)
+        find_unique_job_id(stdout, job_id)
     }
 
     /// Returns one command for each cluster that may have any of the pool's jobs.
@@ -59,7 +59,9 @@ impl Handler for Slurm {
                 .filter_map(|job| job.cluster.as_deref())
                 .map(Some),
         );
-        if configured.is_empty() && (jobs.is_empty() || jobs.values().any(|job| job.cluster.is_none())) {
+        if configured.is_empty()
+            && (jobs.is_empty() || jobs.values().any(|job| job.cluster.is_none()))
+        {
             clusters.insert(None);
         }
         let list_cluster = |cluster: Option<&str>| {
@@ -94,11 +96,11 @@ impl Handler for Slurm {
                 granted: parts
                     .next()
                     .and_then(|cores| cores.parse().ok())
-                    .zip(parts.next().and_then(run_time)),
+                    .zip(parts.next().and_then(parse_run_time)),
                 name: name.to_owned(),
                 id: id.to_owned(),
                 cluster: None,
-                state: state_of(state, reason),
+                state: parse_state(state, reason),
                 reason: match reason {
                     "None" | "" => state.to_lowercase(),
                     reason => format!("{}: {reason}", state.to_lowercase()),
@@ -159,7 +161,7 @@ impl Handler for Slurm {
 
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
         &[
-            (&["-a", "--array"], ARRAY),
+            (&["-a", "--array"], ARRAY_REASON),
             (
                 &["--wrap", "-W", "--wait", "--test-only", "-Q", "--quiet"],
                 "the pool must submit its own script and read the job ID",
@@ -323,7 +325,7 @@ pub(super) fn given_clusters(definition: &Definition) -> Vec<&str> {
 }
 
 /// Parses a run time such as `4:05`, `3:04:05` or `2-03:04:05`.
-fn run_time(text: &str) -> Option<Span> {
+fn parse_run_time(text: &str) -> Option<Span> {
     let parts = text.rsplit([':', '-']).zip([1, 60, 3_600, 86_400]);
     parts
         .map(|(part, unit)| Some(u64::from(part.parse::<u16>().ok()?) * unit))
@@ -331,13 +333,13 @@ fn run_time(text: &str) -> Option<Span> {
         .map(Span::secs)
 }
 
-fn state_of(state: &str, reason: &str) -> ListedState {
+fn parse_state(state: &str, reason: &str) -> ListedState {
     let is_one_of = |states: &[&str]| states.iter().any(|known| state.starts_with(known));
-    if is_one_of(&ENDED) {
+    if is_one_of(&ENDED_STATES) {
         ListedState::Ended
-    } else if !is_one_of(&WAITING) {
+    } else if !is_one_of(&WAITING_STATES) {
         ListedState::Running
-    } else if BEYOND_LIMITS.contains(&reason) {
+    } else if NEVER_START_REASONS.contains(&reason) {
         ListedState::Stuck
     } else {
         ListedState::Waiting
@@ -363,7 +365,7 @@ fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLi
     Some(line)
 }
 
-const ENDED: [&str; 10] = [
+const ENDED_STATES: [&str; 10] = [
     "COMPLETED",
     "CANCELLED",
     "FAILED",
@@ -375,7 +377,7 @@ const ENDED: [&str; 10] = [
     "DEADLINE",
     "REVOKED",
 ];
-const WAITING: [&str; 5] = [
+const WAITING_STATES: [&str; 5] = [
     "PENDING",
     "REQUEUE",
     "RESV_DEL_HOLD",
@@ -383,7 +385,7 @@ const WAITING: [&str; 5] = [
     "SPECIAL_EXIT",
 ];
 /// Pending reasons which mean that a job exceeds a per-job limit and will never start.
-const BEYOND_LIMITS: [&str; 4] = [
+const NEVER_START_REASONS: [&str; 4] = [
     "PartitionTimeLimit",
     "PartitionNodeLimit",
     "QOSMaxWallDurationPerJobLimit",

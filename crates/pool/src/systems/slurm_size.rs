@@ -51,7 +51,7 @@ impl SlurmSize {
         let from_gpus = || {
             Some(
                 self.ntasks_per_gpu?
-                    .saturating_mul(self.stated_gpus(nodes)?),
+                    .saturating_mul(self.explicit_gpus(nodes)?),
             )
         };
         let from_total = self.ntasks.map(|tasks| tasks / nodes);
@@ -71,7 +71,7 @@ impl SlurmSize {
 
     /// Returns the number of GPUs on each of `nodes` nodes.
     pub fn gpus_on_node(&self, nodes: u32) -> Option<u32> {
-        self.stated_gpus(nodes).or_else(|| {
+        self.explicit_gpus(nodes).or_else(|| {
             Some(
                 self.gpus_per_task?
                     .saturating_mul(self.tasks_on_node(nodes).unwrap_or(1)),
@@ -88,7 +88,7 @@ impl SlurmSize {
 
     /// Returns the GPUs per node from `--gpus-per-node`, `--gpus` or `--gres`, none of which depend
     /// on the task count.
-    fn stated_gpus(&self, nodes: u32) -> Option<u32> {
+    fn explicit_gpus(&self, nodes: u32) -> Option<u32> {
         let from_gres = self.gres.iter().filter(|entry| is_gpu(entry));
         let from_gres = from_gres
             .map(|entry| parse_gpus(entry).unwrap_or(1))

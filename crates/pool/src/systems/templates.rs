@@ -6,7 +6,7 @@ use muster_proto::text::shell::quote;
 use muster_proto::wire::JobEndCause::{self};
 
 use super::JobShape;
-use super::end_causes::{IN_OUTPUTS, find};
+use super::end_causes::{OUTPUT_PHRASES, find};
 use super::handler::Handler;
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{BatchSystem, Definition, Job, JobId, ListedJob, ListedState};
@@ -41,7 +41,7 @@ impl Handler for Templates {
             ("{options}", options.join(" ")),
         ];
         let [template, _, _] = commands(submission.definition);
-        vec![shell(&fill(template, &values))]
+        vec![shell(&expand_template(template, &values))]
     }
 
     /// Guesses the job id: the first word that contains a digit, as in `123.head`, `Submitted batch
@@ -161,7 +161,7 @@ impl Handler for Templates {
     }
 
     fn listed_end_cause(&self, job: &Job) -> Option<JobEndCause> {
-        find(&job.reason, IN_OUTPUTS)
+        find(&job.reason, OUTPUT_PHRASES)
     }
 }
 
@@ -172,13 +172,13 @@ fn shell(command: &str) -> CommandLine {
 
 fn cancel(template: &str, name: &str, job: &Job) -> CommandLine {
     let id = job.id.clone().unwrap_or_default();
-    shell(&fill(
+    shell(&expand_template(
         template,
         &[("{id}", quote(&id)), ("{name}", quote(name))],
     ))
 }
 
-fn fill(template: &str, values: &[(&str, String)]) -> String {
+fn expand_template(template: &str, values: &[(&str, String)]) -> String {
     let mut rest = template;
     let mut filled = String::new();
     // Substitute in a single pass, so that braces inside a value are not expanded.

@@ -131,7 +131,7 @@ mod tests {
 
     const START_MS: u64 = 20_000 * DAY_MS;
 
-    fn issued(now_ms: u64, life_ms: u64) -> HeldCertificate {
+    fn issue_certificate(now_ms: u64, life_ms: u64) -> HeldCertificate {
         HeldCertificate {
             begins_ms: now_ms - CLOCK_SLACK_MS,
             ends_ms: now_ms + life_ms,
@@ -144,26 +144,31 @@ mod tests {
         held: HeldCertificate,
         life_ms: u64,
         attempts: RenewalAttempts,
-        asked: u64,
+        request_count: u64,
     }
 
     impl Holder {
         fn new(life_ms: u64) -> Holder {
             Holder {
-                held: issued(START_MS, life_ms),
+                held: issue_certificate(START_MS, life_ms),
                 life_ms,
                 attempts: RenewalAttempts::default(),
-                asked: 0,
+                request_count: 0,
             }
         }
 
         /// Attempts a renewal if one is due. `authority_ms` is the authority's clock, or `None` if
         /// the authority does not answer.
         fn step(&mut self, now_ms: u64, authority_ms: Option<u64>, trust_version: u64) -> Need {
-            if self.attempts.is_due(now_ms, self.held.need(now_ms), trust_version) {
-                self.asked += 1;
-                self.held = authority_ms.map_or(self.held, |at_ms| issued(at_ms, self.life_ms));
-                self.attempts.note(now_ms, self.held.need(now_ms), trust_version);
+            if self
+                .attempts
+                .is_due(now_ms, self.held.need(now_ms), trust_version)
+            {
+                self.request_count += 1;
+                self.held =
+                    authority_ms.map_or(self.held, |at_ms| issue_certificate(at_ms, self.life_ms));
+                self.attempts
+                    .note(now_ms, self.held.need(now_ms), trust_version);
             }
             self.held.need(now_ms)
         }
@@ -177,7 +182,8 @@ mod tests {
             let mut holder = Holder::new(life_ms);
             let first_outage_ms = mix(seed) % (60 * DAY_MS) + DAY_MS;
             for elapsed_ms in (0..800 * DAY_MS).step_by(3_600_000) {
-                let is_down = elapsed_ms >= first_outage_ms && (elapsed_ms - first_outage_ms) % (50 * DAY_MS) < 20 * DAY_MS;
+                let is_down = elapsed_ms >= first_outage_ms
+                    && (elapsed_ms - first_outage_ms) % (50 * DAY_MS) < 20 * DAY_MS;
                 let now_ms = START_MS + elapsed_ms;
                 let need = holder.step(now_ms, (!is_down).then_some(now_ms), 0);
                 assert!(need.is_usable(), "seed {seed}, day {}", elapsed_ms / DAY_MS);
@@ -190,19 +196,23 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_holder_and_one_with_a_wrong_clock_ask_twice_a_minute_at_most() {
+    fn failing_renewals_are_retried_about_twice_a_minute() {
         for authority_ms in [None, Some(START_MS)] {
             let mut holder = Holder::new(CERTIFICATE_LIFE_MS);
             for second in 0..3_600 {
                 let need = holder.step(START_MS + 400 * DAY_MS + second * 1_000, authority_ms, 0);
                 assert_eq!(need, Need::Recovery);
             }
-            assert!((120..130).contains(&holder.asked), "{}", holder.asked);
+            assert!(
+                (120..130).contains(&holder.request_count),
+                "{}",
+                holder.request_count
+            );
         }
     }
 
     #[test]
-    fn a_clock_that_was_ahead_and_a_rotation_are_followed_at_once() {
+    fn clock_correction_or_key_rotation_triggers_immediate_renewal() {
         let mut holder = Holder::new(CERTIFICATE_LIFE_MS);
         let ahead_ms = START_MS + 365 * DAY_MS;
         holder.step(ahead_ms, Some(ahead_ms), 0);
@@ -217,11 +227,11 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_revoked_or_of_another_host_is_replaced() {
+    fn revoked_or_foreign_key_is_replaced() {
         let need = |standing, now_ms| {
             HeldCertificate {
                 standing,
-                ..issued(START_MS, DAY_MS)
+                ..issue_certificate(START_MS, DAY_MS)
             }
             .need(now_ms)
         };

@@ -20,7 +20,9 @@ pub(crate) fn has_schema(kind: FrameKind, schema: u16) -> bool {
 }
 
 fn last_schema(kind: FrameKind) -> u16 {
-    let last = LAST_SCHEMAS.iter().find(|(listed_kind, _)| *listed_kind == kind);
+    let last = LAST_SCHEMAS
+        .iter()
+        .find(|(listed_kind, _)| *listed_kind == kind);
     last.map_or(1, |(_, schema)| *schema)
 }
 
@@ -51,7 +53,7 @@ pub(crate) fn plain_schema(frame: &Frame) -> u16 {
 pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (FrameKind, u16) {
     let is_v1 = version < LAST_VERSION;
     let replacement = substitute(frame).or_else(|| super::v9::substitute(frame));
-    let replacement = substitute_for_first(replacement.as_ref().unwrap_or(frame))
+    let replacement = substitute_for_v1(replacement.as_ref().unwrap_or(frame))
         .filter(|_| is_v1 && (replacement.is_none() || matches!(frame, Frame::Revise(_))))
         .or(replacement);
     let frame = replacement.as_ref().unwrap_or(frame);
@@ -75,14 +77,14 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
         let mut tasks: Vec<TaskBody> = submit
             .tasks
             .iter()
-            .map(|body| body_for(body, is_v1))
+            .map(|body| to_legacy_body(body, is_v1))
             .collect();
         let needs = submit.tasks.iter().map(crate::task::TaskBody::needs);
         let needs = needs.collect::<crate::Capabilities>() | submit.template.needs();
         if !is_v1 && needs.contains(crate::Capabilities::SNAPSHOTS) {
             tasks.iter_mut().for_each(TaskBody::accept_saved_outputs);
         }
-        let template = template_for(&submit.template, is_v1);
+        let template = to_legacy_template(&submit.template, is_v1);
         append(&(submit.session, submit.sequence, template, tasks), bytes);
     } else if let Frame::Reports(frame) = frame {
         encode_reports(frame, is_v1, bytes);
@@ -100,11 +102,7 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
     }
     (
         frame.kind(),
-        if is_v1 {
-            1
-        } else {
-            last_schema(frame.kind())
-        },
+        if is_v1 { 1 } else { last_schema(frame.kind()) },
     )
 }
 
@@ -203,10 +201,10 @@ fn read_since<'de, T: Default + serde::Deserialize<'de>>(
 /// Returns the replacement for a frame that version 8 lacks.
 fn substitute(frame: &Frame) -> Option<Frame> {
     if let Frame::CopyStarted(copy) = frame {
-        return Some(nothing_for_child(copy.master));
+        return Some(noop_for_child(copy.master));
     }
     if let Frame::ProjectInfo(project) = frame {
-        return Some(nothing_for_child(project.master));
+        return Some(noop_for_child(project.master));
     }
     if let Frame::Follow(follow) = frame {
         // Send a `Watch` instead, because a version 8 master only holds tasks whose outcomes the
@@ -261,7 +259,7 @@ fn substitute(frame: &Frame) -> Option<Frame> {
     clippy::wildcard_enum_match_arm,
     reason = "the kinds of version 8 are frozen"
 )]
-fn substitute_for_first(frame: &Frame) -> Option<Frame> {
+fn substitute_for_v1(frame: &Frame) -> Option<Frame> {
     Some(match frame {
         Frame::Stop(Stop { master, attempts }) => Cancel {
             master: *master,
@@ -274,9 +272,9 @@ fn substitute_for_first(frame: &Frame) -> Option<Frame> {
             }
             .into()
         }
-        Frame::Drains(frame) => nothing_for_child(frame.master),
-        Frame::MasterProcess(frame) => nothing_for_child(frame.master),
-        Frame::Recall(frame) => nothing_for_child(frame.master),
+        Frame::Drains(frame) => noop_for_child(frame.master),
+        Frame::MasterProcess(frame) => noop_for_child(frame.master),
+        Frame::Recall(frame) => noop_for_child(frame.master),
         // An empty `Started` is a no-op for a parent.
         Frame::TimeLeft(_) | Frame::PoolCapacity(_) | Frame::Pools(_) => Started {
             master: MasterId(0),
@@ -302,7 +300,7 @@ fn substitute_for_first(frame: &Frame) -> Option<Frame> {
 }
 
 /// Returns a frame that a child treats as a no-op.
-pub(super) fn nothing_for_child(master: MasterId) -> Frame {
+pub(super) fn noop_for_child(master: MasterId) -> Frame {
     Cancel {
         master,
         attempts: Vec::new(),
@@ -310,18 +308,18 @@ pub(super) fn nothing_for_child(master: MasterId) -> Frame {
     .into()
 }
 
-fn template_for(template: &crate::task::Template, is_v1: bool) -> Template {
+fn to_legacy_template(template: &crate::task::Template, is_v1: bool) -> Template {
     let mut old = Template::from(template);
     if is_v1 {
-        old.reduce_to_first();
+        old.downgrade_to_v1();
     }
     old
 }
 
-fn body_for(body: &crate::task::TaskBody, is_v1: bool) -> TaskBody {
+fn to_legacy_body(body: &crate::task::TaskBody, is_v1: bool) -> TaskBody {
     let mut old = TaskBody::from(body);
     if is_v1 {
-        old.reduce_to_first();
+        old.downgrade_to_v1();
     }
     old
 }
@@ -331,14 +329,14 @@ type AssignedTasks = Vec<(TaskId, AttemptNo, TemplateId, TaskBody)>;
 fn encode_assign(assign: &Assign, is_v1: bool, bytes: &mut Vec<u8>) {
     let templates = assign.templates.iter();
     let templates: Vec<_> = templates
-        .map(|(id, template)| (*id, template_for(template, is_v1)))
+        .map(|(id, template)| (*id, to_legacy_template(template, is_v1)))
         .collect();
     let task = |assigned: &Assigned| {
         (
             assigned.task,
             assigned.attempt_no,
             assigned.template,
-            body_for(&assigned.body, is_v1),
+            to_legacy_body(&assigned.body, is_v1),
         )
     };
     let tasks: AssignedTasks = assign.tasks.iter().map(task).collect();
@@ -395,7 +393,7 @@ fn decode_assign(payload: &[u8]) -> Result<Frame, DecodeError> {
 fn encode_reports(frame: &Reports, is_v1: bool, bytes: &mut Vec<u8>) {
     let mut reports: Vec<AttemptReport> = frame.reports.iter().map(Into::into).collect();
     if is_v1 {
-        reports.iter_mut().for_each(AttemptReport::reduce_to_first);
+        reports.iter_mut().for_each(AttemptReport::downgrade_to_v1);
     }
     append(&(frame.master, &reports), bytes);
     if !is_v1 {
@@ -409,7 +407,7 @@ fn encode_reports(frame: &Reports, is_v1: bool, bytes: &mut Vec<u8>) {
 fn encode_outcomes(frame: &Outcomes, is_v1: bool, bytes: &mut Vec<u8>) {
     let mut outcomes: Vec<Outcome> = frame.outcomes.iter().map(Into::into).collect();
     if is_v1 {
-        outcomes.iter_mut().for_each(Outcome::reduce_to_first);
+        outcomes.iter_mut().for_each(Outcome::downgrade_to_v1);
     }
     append(&(&outcomes, frame.open), bytes);
     if !is_v1 {

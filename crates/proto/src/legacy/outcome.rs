@@ -26,11 +26,11 @@ pub struct RunResult {
     stderr: CapturedStream,
     outputs: Vec<OutputEntry>,
     #[serde(skip)]
-    more: MoreMeasured,
+    more: ExtraMeasurements,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-struct MoreMeasured {
+struct ExtraMeasurements {
     read_bytes: u64,
     written_bytes: u64,
     disk_bytes: u64,
@@ -104,7 +104,7 @@ pub fn read_measurements<'a>(
     if schema < RESULT_SCHEMA.into() {
         return tagged::read(rest);
     }
-    let mut list = tagged::read::<Vec<MoreMeasured>>(rest)?.into_iter();
+    let mut list = tagged::read::<Vec<ExtraMeasurements>>(rest)?.into_iter();
     for result in results {
         result.more = list.next().ok_or(DecodeError::Malformed)?;
     }
@@ -116,16 +116,16 @@ pub(super) fn append_measurements<'a>(
     results: impl Iterator<Item = &'a mut RunResult>,
     bytes: &mut Vec<u8>,
 ) {
-    let list: Vec<MoreMeasured> = results.map(|result| result.more).collect();
+    let list: Vec<ExtraMeasurements> = results.map(|result| result.more).collect();
     tagged::append(&list, bytes);
 }
 
 impl RunResult {
-    fn reduce_to_first(&mut self) {
+    fn downgrade_to_v1(&mut self) {
         if let Err(failure) = &mut self.result {
-            reduce_failure(failure);
+            downgrade_failure_to_v1(failure);
         }
-        outputs::reduce_to_first(&mut self.outputs);
+        outputs::downgrade_to_v1(&mut self.outputs);
     }
 }
 
@@ -138,9 +138,9 @@ impl AttemptReport {
     }
 
     /// Replaces values that wire version 1 cannot read with their closest equivalents.
-    pub(super) fn reduce_to_first(&mut self) {
+    pub(super) fn downgrade_to_v1(&mut self) {
         match &mut self.end {
-            AttemptEnd::Ran(run) => run.reduce_to_first(),
+            AttemptEnd::Ran(run) => run.downgrade_to_v1(),
             AttemptEnd::Lost(loss) => {
                 *loss = match *loss {
                     Loss::NotServed => Loss::NotStaged,
@@ -169,20 +169,20 @@ impl Outcome {
     }
 
     /// Replaces values that wire version 1 cannot read with their closest equivalents.
-    pub(super) fn reduce_to_first(&mut self) {
+    pub(super) fn downgrade_to_v1(&mut self) {
         match &mut self.kind {
             OutcomeKind::Ran(_, run) if run.result == Err(Failure::Cancelled) => {
                 self.kind = OutcomeKind::Cancelled;
             }
-            OutcomeKind::Ran(_, run) => run.reduce_to_first(),
-            OutcomeKind::GivenUp(failure) => reduce_failure(failure),
+            OutcomeKind::Ran(_, run) => run.downgrade_to_v1(),
+            OutcomeKind::GivenUp(failure) => downgrade_failure_to_v1(failure),
             OutcomeKind::Cancelled => {}
         }
     }
 }
 
 /// Maps a failure to its closest equivalent in wire version 8.
-fn known_failure(failure: &Failure) -> Failure {
+fn to_v8_failure(failure: &Failure) -> Failure {
     if let Failure::NoCheckpoint(_) = failure {
         Failure::Exit(crate::task::EXIT_CODE_RESTART)
     } else if let Failure::OutputGone(_, name) = failure {
@@ -192,7 +192,7 @@ fn known_failure(failure: &Failure) -> Failure {
     }
 }
 
-fn reduce_failure(failure: &mut Failure) {
+fn downgrade_failure_to_v1(failure: &mut Failure) {
     *failure = match &*failure {
         Failure::Exhausted {
             resource: Resource::Memory | Resource::Processes,
@@ -211,7 +211,7 @@ fn reduce_failure(failure: &mut Failure) {
         | Failure::NotStored(..)
         | Failure::OutlastsJobs(_)
         | Failure::NoCheckpoint(_)
-        | Failure::OutputGone(..) => known_failure(failure),
+        | Failure::OutputGone(..) => to_v8_failure(failure),
         Failure::Exit(_)
         | Failure::Signal(_)
         | Failure::TimeLimit
@@ -240,15 +240,15 @@ impl From<&model::RunResult> for Box<RunResult> {
             &run.list_layout,
         );
         Box::new(RunResult {
-            result: run.result.as_ref().copied().map_err(known_failure),
+            result: run.result.as_ref().copied().map_err(to_v8_failure),
             worker: run.worker.clone(),
             wall: usage.wall,
             cpu: usage.cpu,
             rss_bytes_max: usage.rss_bytes_max,
             stdout: run.stdout.clone(),
             stderr: run.stderr.clone(),
-            outputs: list.to_eighth(),
-            more: MoreMeasured {
+            outputs: list.to_v8(),
+            more: ExtraMeasurements {
                 read_bytes: usage.read_bytes,
                 written_bytes: usage.written_bytes,
                 disk_bytes: usage.disk_bytes,
@@ -327,11 +327,12 @@ impl From<&model::Outcome> for Outcome {
         Outcome {
             task: outcome.task,
             kind: match &outcome.kind {
-                model::OutcomeKind::Ran { attempt_no, ran: run } => {
-                    OutcomeKind::Ran(*attempt_no, (&**run).into())
-                }
+                model::OutcomeKind::Ran {
+                    attempt_no,
+                    ran: run,
+                } => OutcomeKind::Ran(*attempt_no, (&**run).into()),
                 model::OutcomeKind::GivenUp(failure) => {
-                    OutcomeKind::GivenUp(known_failure(failure))
+                    OutcomeKind::GivenUp(to_v8_failure(failure))
                 }
                 model::OutcomeKind::Cancelled => OutcomeKind::Cancelled,
             },

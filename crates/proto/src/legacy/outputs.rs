@@ -140,7 +140,7 @@ pub fn split(entries: Vec<OutputEntry>) -> SplitList {
         });
     list.outputs = files.collect();
     slots.extend(limit_slots);
-    let default_slots = (list.outputs.len()..).map(EntrySlot::usual);
+    let default_slots = (list.outputs.len()..).map(EntrySlot::default_at);
     if !slots.iter().copied().eq(default_slots.take(slots.len())) {
         list.list_layout = ListLayout(slots);
     }
@@ -162,7 +162,7 @@ impl<'a> JoinedList<'a> {
             limits.map(|limit| (limit_name(&limit.kind), limit.value, EntryKind::LowerLimit));
         let mut others = Vec::new();
         for (offset, (name, bytes, kind)) in dropped.chain(limits).enumerate() {
-            let default_slot = EntrySlot::usual(self.files.len() + offset);
+            let default_slot = EntrySlot::default_at(self.files.len() + offset);
             let EntrySlot {
                 index,
                 digest,
@@ -191,7 +191,7 @@ impl<'a> JoinedList<'a> {
     }
 
     /// Returns the entries that wire version 8 can read.
-    pub(super) fn to_eighth(&self) -> Vec<OutputEntry> {
+    pub(super) fn to_v8(&self) -> Vec<OutputEntry> {
         let supported = self.entries().into_iter().filter_map(|entry| {
             let kind = if let EntryKind::AttributedAtSite(_) = entry.kind {
                 EntryKind::Site
@@ -224,7 +224,7 @@ impl Serialize for JoinedList<'_> {
 
 impl EntrySlot {
     /// Returns the slot that this release writes at `index`.
-    fn usual(index: usize) -> Self {
+    fn default_at(index: usize) -> Self {
         Self {
             index,
             digest: Digest([0; 32]),
@@ -234,7 +234,7 @@ impl EntrySlot {
 }
 
 /// Reduces the entries to what wire version 1 can read: files without attributes.
-pub(super) fn reduce_to_first(entries: &mut Vec<OutputEntry>) {
+pub(super) fn downgrade_to_v1(entries: &mut Vec<OutputEntry>) {
     use EntryKind::{LowerLimit, Master, Site, Special, Unnamed};
     entries.retain(|entry| !matches!(entry.kind, Unnamed | Special | LowerLimit));
     for entry in entries.iter_mut().filter(|entry| entry.kind != Site) {
@@ -263,7 +263,7 @@ impl OutputEntry {
             EntryKind::Packed | EntryKind::UnchangedPack => (Master, Archive, None),
             EntryKind::Unnamed => return ListItem::Dropped(self.name, DropReason::Unnamed),
             EntryKind::Special => return ListItem::Dropped(self.name, DropReason::Special),
-            EntryKind::LowerLimit => return ListItem::Limit(named_limit(self.name)),
+            EntryKind::LowerLimit => return ListItem::Limit(parse_limit_name(self.name)),
         };
         ListItem::Returned(ReturnedFile {
             name: self.name,
@@ -344,7 +344,7 @@ pub(crate) fn limit_name(limit: &ProcessLimit) -> &str {
     }
 }
 
-fn named_limit(name: RelPath) -> ProcessLimit {
+fn parse_limit_name(name: RelPath) -> ProcessLimit {
     let known = [
         ProcessLimit::CpuSeconds,
         ProcessLimit::FileBytes,

@@ -18,19 +18,19 @@ pub const SERVER_REFUSED: &str =
 pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     if let Frame::StatusReply(status) = frame {
         let mut status = status.clone();
-        reduce_status(&mut status);
+        downgrade_status(&mut status);
         Some(status.into())
     } else if let Frame::Pools(pools) = frame {
         let mut pools = pools.clone();
-        reduce(&mut pools.notes);
+        strip_typed_values(&mut pools.notes);
         Some(pools.into())
     } else if let Frame::InspectReply(reply) = frame
         && matches!(reply.answer, Answer::Overview(_))
     {
         let mut reply = reply.clone();
         if let Answer::Overview(overview) = &mut reply.answer {
-            reduce_status(&mut overview.status);
-            reduce(&mut overview.queues);
+            downgrade_status(&mut overview.status);
+            strip_typed_values(&mut overview.queues);
         }
         Some(reply.into())
     } else {
@@ -38,16 +38,16 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     }
 }
 
-fn reduce_status(status: &mut StatusReply) {
+fn downgrade_status(status: &mut StatusReply) {
     // Version 9 commands print `pool_notes` while they wait, so copy every obstacle there,
     // including a full disk.
     let typed = status.obstacles().filter(|note| note.typed().is_some());
     let texts = Vec::from_iter(typed.map(|note| note.to_sent_text()));
     status.pool_notes.extend(texts);
-    reduce(&mut status.notes);
+    strip_typed_values(&mut status.notes);
 }
 
-fn reduce(list: &mut [impl HasSentence]) {
+fn strip_typed_values(list: &mut [impl HasSentence]) {
     for element in list {
         element.sentence_mut().reduce_to_text();
     }

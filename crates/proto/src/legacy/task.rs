@@ -93,30 +93,30 @@ enum DependencyKind {
 impl Template {
     /// Removes the settings that wire version 1 cannot read. Tasks that need them are never sent to
     /// version 1 peers.
-    pub(super) fn reduce_to_first(&mut self) {
+    pub(super) fn downgrade_to_v1(&mut self) {
         if let Command::Program(settings) | Command::Extended { settings, .. } = &self.command {
             self.command = Command::Exec(settings.argv.clone());
         }
         self.environment
             .retain(|(name, _)| name != variables::BATCH_JOB);
-        reduce_files(&mut self.inputs, &mut self.outputs);
+        downgrade_files_to_v1(&mut self.inputs, &mut self.outputs);
     }
 }
 
 impl TaskBody {
     /// Replaces file options that wire version 1 cannot read with their closest equivalents.
-    pub(super) fn reduce_to_first(&mut self) {
-        reduce_files(&mut self.inputs, &mut self.outputs);
+    pub(super) fn downgrade_to_v1(&mut self) {
+        downgrade_files_to_v1(&mut self.inputs, &mut self.outputs);
     }
 
     /// Lets required outputs exist before the task starts, because wire version 8 passes an earlier
     /// attempt's outputs as inputs.
     pub(super) fn accept_saved_outputs(&mut self) {
-        accept_saved(&mut self.outputs);
+        allow_existing_outputs(&mut self.outputs);
     }
 }
 
-fn accept_saved(outputs: &mut [OutputFile]) {
+fn allow_existing_outputs(outputs: &mut [OutputFile]) {
     for output in outputs
         .iter_mut()
         .filter(|output| output.need == OutputNeed::Required)
@@ -127,7 +127,7 @@ fn accept_saved(outputs: &mut [OutputFile]) {
 
 /// Converts outputs to wire version 8, which represents a checkpoint as an output that is returned
 /// on failure.
-fn outputs_of(outputs: &[OutputFile]) -> Vec<OutputFile> {
+fn to_legacy_outputs(outputs: &[OutputFile]) -> Vec<OutputFile> {
     let mut outputs = outputs.to_vec();
     for output in outputs
         .iter_mut()
@@ -138,7 +138,7 @@ fn outputs_of(outputs: &[OutputFile]) -> Vec<OutputFile> {
     outputs
 }
 
-fn reduce_files(inputs: &mut [InputFile], outputs: &mut [OutputFile]) {
+fn downgrade_files_to_v1(inputs: &mut [InputFile], outputs: &mut [OutputFile]) {
     for input in inputs {
         input.form = match input.form {
             InputKind::File(attributes) if attributes.is_executable() => InputKind::Program,
@@ -156,18 +156,18 @@ fn reduce_files(inputs: &mut [InputFile], outputs: &mut [OutputFile]) {
 
 impl From<&model::Template> for Template {
     fn from(template: &model::Template) -> Template {
-        let mut outputs = outputs_of(&template.outputs);
+        let mut outputs = to_legacy_outputs(&template.outputs);
         if template.needs().contains(crate::Capabilities::SNAPSHOTS) {
-            accept_saved(&mut outputs);
+            allow_existing_outputs(&mut outputs);
         }
         Template {
             command: match &template.command {
-                model::Command::Exec(argv) => program_of(argv.clone(), template),
+                model::Command::Exec(argv) => to_legacy_command(argv.clone(), template),
                 model::Command::Noop => Command::Noop,
                 model::Command::Call(argv) => Command::Call(argv.clone()),
             },
             environment: template.variables(),
-            inputs: inputs_of(&template.inputs, template.software.as_deref()),
+            inputs: to_legacy_inputs(&template.inputs, template.software.as_deref()),
             outputs,
             resources: template.resources,
             policy: template.policy.clone(),
@@ -177,7 +177,7 @@ impl From<&model::Template> for Template {
 }
 
 /// Returns the oldest `Command` variant that can represent the template's settings.
-fn program_of(argv: Argv, template: &model::Template) -> Command {
+fn to_legacy_command(argv: Argv, template: &model::Template) -> Command {
     let is_plain = template.grace.is_none()
         && template.streams.is_empty()
         && template.in_place.is_none()
@@ -201,7 +201,7 @@ fn program_of(argv: Argv, template: &model::Template) -> Command {
 
 impl From<Template> for Arc<model::Template> {
     fn from(old: Template) -> Arc<model::Template> {
-        let files = body_of(old.inputs);
+        let files = body_from_legacy_inputs(old.inputs);
         let mut template = model::Template {
             inputs: files.inputs.into(),
             software: files.software,
@@ -268,21 +268,26 @@ fn set_variable(template: &mut model::Template, name: String, value: String) {
 impl From<&model::TaskBody> for TaskBody {
     fn from(body: &model::TaskBody) -> TaskBody {
         let mut files = body.inputs.to_vec();
-        let predecessor_outputs = body.made_inputs().iter().map(|predecessor_outputs| &predecessor_outputs.files);
-        for added_files in predecessor_outputs.chain(body.checkpoint().map(|checkpoint| &checkpoint.files)) {
+        let predecessor_outputs = body
+            .made_inputs()
+            .iter()
+            .map(|predecessor_outputs| &predecessor_outputs.files);
+        for added_files in
+            predecessor_outputs.chain(body.checkpoint().map(|checkpoint| &checkpoint.files))
+        {
             model::replace_inputs(&mut files, added_files);
         }
-        let mut inputs = inputs_of(&files, body.software.as_deref());
+        let mut inputs = to_legacy_inputs(&files, body.software.as_deref());
         inputs.extend(
             body.dependencies
                 .iter()
                 .enumerate()
-                .map(|(index, dependency)| input_of_dependency(index, dependency)),
+                .map(|(index, dependency)| dependency_to_input(index, dependency)),
         );
         TaskBody {
             words: body.argv.clone(),
             inputs,
-            outputs: outputs_of(&body.outputs),
+            outputs: to_legacy_outputs(&body.outputs),
         }
     }
 }
@@ -292,12 +297,15 @@ impl From<TaskBody> for model::TaskBody {
         model::TaskBody {
             argv: old.words,
             outputs: old.outputs.into(),
-            ..body_of(old.inputs)
+            ..body_from_legacy_inputs(old.inputs)
         }
     }
 }
 
-fn inputs_of(inputs: &[model::InputFile], software: Option<&model::InputFile>) -> Vec<InputFile> {
+fn to_legacy_inputs(
+    inputs: &[model::InputFile],
+    software: Option<&model::InputFile>,
+) -> Vec<InputFile> {
     let input = |input: &model::InputFile, form| InputFile {
         name: input.name.clone(),
         file: input.file,
@@ -309,13 +317,15 @@ fn inputs_of(inputs: &[model::InputFile], software: Option<&model::InputFile>) -
         model::InputKind::Archive => InputKind::Archive,
         model::InputKind::File(attributes) => InputKind::File(attributes),
     };
-    let inputs = inputs.iter().map(|file| input(file, to_legacy_kind(file.kind)));
+    let inputs = inputs
+        .iter()
+        .map(|file| input(file, to_legacy_kind(file.kind)));
     inputs
         .chain(software.map(|file| input(file, InputKind::Software)))
         .collect()
 }
 
-fn input_of_dependency(index: usize, dependency: &model::Dependency) -> InputFile {
+fn dependency_to_input(index: usize, dependency: &model::Dependency) -> InputFile {
     let kind = match dependency.kind {
         model::DependencyKind::Succeeded => DependencyKind::Succeeded,
         model::DependencyKind::Failed => DependencyKind::Failed,
@@ -324,10 +334,14 @@ fn input_of_dependency(index: usize, dependency: &model::Dependency) -> InputFil
         | model::DependencyKind::RenamedOutput { .. }
         | model::DependencyKind::Overlay(_) => DependencyKind::Output,
     };
-    let placeholder_name = || RelPath::new(&format!(".after-{index}")).expect("a plain word is a path");
+    let placeholder_name =
+        || RelPath::new(&format!(".after-{index}")).expect("a plain word is a path");
     let (first, last) = (dependency.first, dependency.last);
     InputFile {
-        name: dependency.output().cloned().unwrap_or_else(placeholder_name),
+        name: dependency
+            .output()
+            .cloned()
+            .unwrap_or_else(placeholder_name),
         file: FileRef {
             digest: Digest([0; 32]),
             bytes: 0,
@@ -337,7 +351,7 @@ fn input_of_dependency(index: usize, dependency: &model::Dependency) -> InputFil
 }
 
 /// Splits legacy inputs into files, software and dependencies.
-fn body_of(inputs: Vec<InputFile>) -> model::TaskBody {
+fn body_from_legacy_inputs(inputs: Vec<InputFile>) -> model::TaskBody {
     let mut body = model::TaskBody::default();
     let mut files = Vec::with_capacity(inputs.len());
     for InputFile { name, file, form } in inputs {

@@ -16,7 +16,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         let mut frame = frame.clone();
         for report in &mut frame.reports {
             match &mut report.end {
-                AttemptEnd::Ran(run) => reduce_run(run),
+                AttemptEnd::Ran(run) => downgrade_result(run),
                 AttemptEnd::TooLarge(_) => report.end = AttemptEnd::Lost(Loss::NoSpace),
                 AttemptEnd::Lost(_) => {}
             }
@@ -26,7 +26,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         let mut frame = frame.clone();
         for outcome in &mut frame.outcomes {
             match &mut outcome.kind {
-                OutcomeKind::Ran { ran: run, .. } => reduce_run(run),
+                OutcomeKind::Ran { ran: run, .. } => downgrade_result(run),
                 OutcomeKind::GivenUp(failure) => {
                     if let Some(earlier) = earlier_failure(failure) {
                         *failure = earlier;
@@ -75,9 +75,9 @@ fn substitute_for_data(frame: &Frame) -> Option<Frame> {
             .into(),
         )
     } else if let Frame::DataPaths(paths) = frame {
-        Some(super::frames::nothing_for_child(paths.master))
+        Some(super::frames::noop_for_child(paths.master))
     } else if let Frame::FoundData(reply) = frame
-        && let Some(earlier) = reply.found.err().and_then(earlier_reason)
+        && let Some(earlier) = reply.found.err().and_then(downgrade_reason)
     {
         let (ask, found) = (reply.ask, Err(earlier));
         Some(FoundData { ask, found }.into())
@@ -87,7 +87,7 @@ fn substitute_for_data(frame: &Frame) -> Option<Frame> {
 }
 
 /// Maps a reason added in version 10 to its closest version 9 equivalent.
-fn earlier_reason(reason: DataUnavailable) -> Option<DataUnavailable> {
+fn downgrade_reason(reason: DataUnavailable) -> Option<DataUnavailable> {
     use DataUnavailable::{BeingWritten, NoFile, NoRoom, NoSite, NotAllowed, NotOffered, Storage};
     match reason {
         Storage | BeingWritten => Some(NoFile),
@@ -117,7 +117,7 @@ pub(super) fn earlier_failure(failure: &Failure) -> Option<Failure> {
         .then_some(Failure::CannotStart(ENOSPC))
 }
 
-fn reduce_run(run: &mut Arc<RunResult>) {
+fn downgrade_result(run: &mut Arc<RunResult>) {
     if let Some(earlier) = run.result.as_ref().err().and_then(earlier_failure) {
         Arc::make_mut(run).result = Err(earlier);
     }

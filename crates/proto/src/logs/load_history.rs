@@ -93,7 +93,7 @@ impl LoadHistory {
     fn downsample(&mut self) {
         let begin_ms = self.samples.first().map_or(0, LoadSample::begin_ms);
         let end_ms = self.samples.last().map_or(0, |last| last.at_ms);
-        let mut age_divisor = PARTS;
+        let mut age_divisor = AGE_DIVISOR;
         while self.samples.len() > SAMPLES_MAX / 4 * 3 {
             // Limit a merged sample relative to both the whole history and the sample's age, so
             // that charts of the whole history and of any recent part stay detailed.
@@ -115,17 +115,17 @@ impl LoadHistory {
 pub const OTHER_SITES: &str = "(others)";
 /// The maximum number of separate sites in one sample.
 pub const SITES_MAX: usize = 16;
-/// Maximum number of samples in a history: enough for a month at the resolution that `PARTS` sets.
+/// Maximum number of samples in a history: enough for a month at the resolution that `AGE_DIVISOR` sets.
 pub const SAMPLES_MAX: usize = 3_000;
 /// A merged sample spans at most its age divided by this number.
-const PARTS: u64 = 100;
+const AGE_DIVISOR: u64 = 100;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_month_keeps_all_run_time_and_its_last_minute_in_full() {
+    fn downsampling_preserves_total_run_time_and_recent_samples() {
         let mut history = LoadHistory::default();
         let minutes = (1..=43_200).map(|minute| (minute * 60_000, 60_000));
         let seconds = (1..=4_000).map(|second| (43_200 * 60_000 + second * 1_000, 1_000));

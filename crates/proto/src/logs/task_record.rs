@@ -291,13 +291,17 @@ impl TaskRecord {
 /// Returns the end of standard error, preceded by the error message if that would otherwise be cut
 /// off.
 fn shorten_stderr(stderr: &[u8]) -> String {
-    let last_bytes = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
+    let last_bytes =
+        |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
     let (cause, tail) = (
         ErrorExcerpt::of(&last_bytes(usize::MAX)).cause,
         last_bytes(STDERR_BYTES_MAX),
     );
     let short_tail = last_bytes(STDERR_BYTES_MAX / 2);
-    match short_tail.split_once('\n').filter(|(_, lines)| !lines.is_empty()) {
+    match short_tail
+        .split_once('\n')
+        .filter(|(_, lines)| !lines.is_empty())
+    {
         Some((_, lines)) if ErrorExcerpt::of(&tail).cause != cause => {
             let start = cause
                 .char_indices()
@@ -314,7 +318,7 @@ fn shorten_stderr(stderr: &[u8]) -> String {
 /// Returns the beginning of a message, with `#` for each number.
 pub fn without_numbers(line: &str) -> String {
     let mut text = String::new();
-    for character in line.chars().take(PATTERN_LETTERS_MAX) {
+    for character in line.chars().take(PATTERN_CHARS_MAX) {
         if !character.is_ascii_digit() {
             text.push(character);
         } else if !text.ends_with('#') {
@@ -349,7 +353,7 @@ fn truncate_command(argv: &Argv) -> Vec<String> {
 }
 
 /// The number of leading characters that are compared when grouping error messages.
-const PATTERN_LETTERS_MAX: usize = 200;
+const PATTERN_CHARS_MAX: usize = 200;
 /// The length of a command line after which further arguments are dropped.
 const COMMAND_BYTES_MAX: usize = 1 << 10;
 /// Maximum bytes of standard error in a record.

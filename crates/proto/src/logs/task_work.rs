@@ -60,20 +60,23 @@ pub struct LoggedFile(pub u64, pub u64);
 impl TaskWork {
     /// Describes a task, with the result of its attempt if it has one.
     pub fn of(template: &Template, body: &TaskBody, ran: Option<&RunResult>) -> TaskWork {
-        let predecessor_outputs = body.made_inputs().iter().flat_map(|predecessor_outputs| predecessor_outputs.all_files());
+        let predecessor_outputs = body
+            .made_inputs()
+            .iter()
+            .flat_map(|predecessor_outputs| predecessor_outputs.all_files());
         let task_inputs = body
             .submitted_files()
             .chain(predecessor_outputs)
-            .map(|input| logged(input.file));
+            .map(|input| to_logged_file(input.file));
         let direct = body
             .direct_inputs
             .iter()
             .map(|input| LoggedFile(mix(input.number) >> 16, input.bytes));
-        let mut inputs = largest(
-            template.files().map(|input| logged(input.file)),
+        let mut inputs = keep_largest(
+            template.files().map(|input| to_logged_file(input.file)),
             SHARED_FILES_MAX,
         );
-        inputs.extend(largest(task_inputs.chain(direct), LISTED_MAX));
+        inputs.extend(keep_largest(task_inputs.chain(direct), LISTED_MAX));
         let outputs = || ran.iter().flat_map(|ran| &ran.outputs);
         let direct = outputs()
             .filter(|output| output.direct_number.is_some())
@@ -92,8 +95,11 @@ impl TaskWork {
         TaskWork {
             after: predecessors(body),
             inputs,
-            outputs: largest(returned.map(logged), LISTED_MAX),
-            site_outputs: largest(site_outputs.map(|output| logged(output.file)), LISTED_MAX),
+            outputs: keep_largest(returned.map(to_logged_file), LISTED_MAX),
+            site_outputs: keep_largest(
+                site_outputs.map(|output| to_logged_file(output.file)),
+                LISTED_MAX,
+            ),
             settings: (settings != LoggedSettings::default()).then(|| Box::new(settings)),
         }
     }
@@ -119,7 +125,7 @@ fn predecessors(body: &TaskBody) -> Vec<(TaskId, TaskId)> {
 }
 
 /// Identifies a file by 48 bits of its digest, which every JSON parser represents exactly.
-fn logged(file: FileRef) -> LoggedFile {
+fn to_logged_file(file: FileRef) -> LoggedFile {
     let number = file.digest.0[..6]
         .iter()
         .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
@@ -127,7 +133,7 @@ fn logged(file: FileRef) -> LoggedFile {
 }
 
 /// Returns the `count_max` largest files, and one combined entry for the rest.
-fn largest(files: impl Iterator<Item = LoggedFile>, count_max: usize) -> Vec<LoggedFile> {
+fn keep_largest(files: impl Iterator<Item = LoggedFile>, count_max: usize) -> Vec<LoggedFile> {
     let mut files = Vec::from_iter(files.filter(|file| file.1 > 0));
     files.sort_unstable_by_key(|file| (Reverse(file.1), file.0));
     files.dedup();

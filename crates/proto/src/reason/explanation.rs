@@ -334,10 +334,16 @@ impl<Child> TaskEvent<Child> {
     pub fn map_child<Other>(self, convert: impl FnOnce(Child) -> Other) -> TaskEvent<Other> {
         match self {
             TaskEvent::Leased(attempt, child) => TaskEvent::Leased(attempt, convert(child)),
-            TaskEvent::LeasedAhead(attempt, child) => TaskEvent::LeasedAhead(attempt, convert(child)),
-            TaskEvent::SpeculativeRun(attempt, child) => TaskEvent::SpeculativeRun(attempt, convert(child)),
+            TaskEvent::LeasedAhead(attempt, child) => {
+                TaskEvent::LeasedAhead(attempt, convert(child))
+            }
+            TaskEvent::SpeculativeRun(attempt, child) => {
+                TaskEvent::SpeculativeRun(attempt, convert(child))
+            }
             TaskEvent::Adopted(attempt, child) => TaskEvent::Adopted(attempt, convert(child)),
-            TaskEvent::Moved(attempt, child, failure) => TaskEvent::Moved(attempt, convert(child), failure),
+            TaskEvent::Moved(attempt, child, failure) => {
+                TaskEvent::Moved(attempt, convert(child), failure)
+            }
             TaskEvent::JobEnded(attempt, job) => TaskEvent::JobEnded(attempt, job),
             TaskEvent::Submitted => TaskEvent::Submitted,
             TaskEvent::SubmittedAgain(task) => TaskEvent::SubmittedAgain(task),

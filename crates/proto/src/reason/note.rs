@@ -296,7 +296,9 @@ impl Sentence<Note> {
     /// change over time.
     pub fn is_like(&self, other: &Sentence<Note>) -> bool {
         match (self.typed(), other.typed()) {
-            (Some(this), Some(other)) => this.origin == other.origin && this.kind.is_like(&other.kind),
+            (Some(this), Some(other)) => {
+                this.origin == other.origin && this.kind.is_like(&other.kind)
+            }
             _ => sentences::are_alike(&self.to_string(), &other.to_string()),
         }
     }

@@ -42,7 +42,7 @@ impl<T> Sentence<T> {
     /// Creates a plain-text sentence, truncated to one line of at most [`EXPLAINED_BYTES_MAX`]
     /// bytes.
     pub fn cut_text(text: &str) -> Sentence<T> {
-        Sentence::Text(cut_line(text))
+        Sentence::Text(truncate_to_line(text))
     }
 }
 
@@ -50,7 +50,7 @@ impl<T: Display> Sentence<T> {
     /// Returns the text as it is sent to peers.
     pub fn to_sent_text(&self) -> String {
         match self {
-            Sentence::Typed(kind) => cut_line(&kind.to_string()),
+            Sentence::Typed(kind) => truncate_to_line(&kind.to_string()),
             Sentence::Text(text) => text.clone(),
         }
     }
@@ -147,7 +147,7 @@ impl Kinds {
     /// only.
     pub fn of<E: HasSentence>(list: &[E]) -> Kinds {
         let kinds = list.iter().map(|element| element.sentence().encode_kind());
-        let mut kinds: Vec<Vec<u8>> = within_budget(kinds).collect();
+        let mut kinds: Vec<Vec<u8>> = take_within_byte_limit(kinds).collect();
         while kinds.last().is_some_and(Vec::is_empty) {
             kinds.pop();
         }
@@ -157,7 +157,10 @@ impl Kinds {
     /// Restores the typed values of a received list. Sentences whose value cannot be decoded stay
     /// text.
     pub fn apply_to<E: HasSentence>(self, list: &mut [E]) {
-        for (element, bytes) in list.iter_mut().zip(within_budget(self.0.into_iter())) {
+        for (element, bytes) in list
+            .iter_mut()
+            .zip(take_within_byte_limit(self.0.into_iter()))
+        {
             if bytes.len() <= KIND_BYTES_MAX
                 && let Ok(kind) = tagged::read(&bytes)
             {
@@ -167,7 +170,7 @@ impl Kinds {
     }
 }
 
-fn within_budget(kinds: impl Iterator<Item = Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
+fn take_within_byte_limit(kinds: impl Iterator<Item = Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
     let mut bytes = 0;
     kinds.take_while(move |kind| {
         bytes += kind.len();
@@ -175,7 +178,7 @@ fn within_budget(kinds: impl Iterator<Item = Vec<u8>>) -> impl Iterator<Item = V
     })
 }
 
-fn cut_line(text: &str) -> String {
+fn truncate_to_line(text: &str) -> String {
     let mut line = text.replace(char::is_control, " ");
     while line.len() > EXPLAINED_BYTES_MAX {
         line.pop();

@@ -96,7 +96,7 @@ impl TaskChanges {
             .as_deref()
             .cloned()
             .unwrap_or_else(|| TaskChanges::of(template));
-        let differences = self.clone().without(&previous);
+        let differences = self.clone().without_unchanged(&previous);
         let mut changed = differences.applied_to(template);
         if differences != TaskChanges::default() {
             changed.submitted_options = Some(Box::new(TaskChanges::of(
@@ -106,7 +106,7 @@ impl TaskChanges {
         changed
     }
 
-    fn without(mut self, previous: &TaskChanges) -> TaskChanges {
+    fn without_unchanged(mut self, previous: &TaskChanges) -> TaskChanges {
         clear_if_equal(&mut self.cores_milli, previous.cores_milli.as_ref());
         clear_if_equal(&mut self.memory_bytes, previous.memory_bytes.as_ref());
         clear_if_equal(&mut self.disk_bytes, previous.disk_bytes.as_ref());

@@ -113,12 +113,17 @@ impl SiteDestination {
                 + destination.place.site.len()
                 + destination.place.path.as_str().len()
         };
-        destinations.iter().map(|destination| name_bytes(destination) + 16).sum()
+        destinations
+            .iter()
+            .map(|destination| name_bytes(destination) + 16)
+            .sum()
     }
 
     pub(crate) fn are_within(destinations: &[SiteDestination]) -> bool {
         Self::weight_of(destinations) <= DESTINATIONS_BYTES_MAX
-            && destinations.iter().all(|destination| destination.place.is_valid())
+            && destinations
+                .iter()
+                .all(|destination| destination.place.is_valid())
     }
 }
 

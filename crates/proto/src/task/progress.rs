@@ -150,7 +150,10 @@ impl MadeInput {
         // instead of renaming `T` to `300`, as releases without renaming did.
         let literal_name = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
         let literal_name = literal_name.filter(|literal_name| {
-            output != name && outputs.iter().any(|file| file.name.below(literal_name).is_some())
+            output != name
+                && outputs
+                    .iter()
+                    .any(|file| file.name.below(literal_name).is_some())
         });
         let (output, name) = literal_name
             .as_ref()

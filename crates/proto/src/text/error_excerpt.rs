@@ -19,7 +19,7 @@ impl ErrorExcerpt<'_> {
     /// boilerplate.
     pub fn of(stderr: &str) -> ErrorExcerpt<'_> {
         let non_empty_lines = || stderr.lines().filter(|line| !line.trim().is_empty());
-        let mut lines = Vec::from_iter(non_empty_lines().filter(|line| !is_filler(line)));
+        let mut lines = Vec::from_iter(non_empty_lines().filter(|line| !is_boilerplate(line)));
         let lacks_message = lines.is_empty();
         if lacks_message {
             lines.extend(
@@ -39,7 +39,8 @@ impl ErrorExcerpt<'_> {
         // If the line ends with a colon, include the next line, where R and Rust put long messages.
         let end = last.min(start + usize::from(lines[start].trim_end().ends_with(':')));
         let cause = Vec::from_iter(lines[start..=end].iter().map(|line| line.trim())).join(" ");
-        let shown_indices = (0..=last).filter(|index| (start..=end).contains(index) || index + LAST_LINES > last);
+        let shown_indices = (0..=last)
+            .filter(|index| (start..=end).contains(index) || index + TRAILING_LINES_SHOWN > last);
         ErrorExcerpt {
             cause,
             lacks_message,
@@ -58,7 +59,7 @@ fn end_of_traceback(lines: &[&str]) -> Option<usize> {
 }
 
 /// Returns whether a line is a stack frame or a generic message that says nothing about the cause.
-fn is_filler(line: &str) -> bool {
+fn is_boilerplate(line: &str) -> bool {
     const STARTS: [&str; 11] = [
         "abnormal termination of ",
         "Execution halted",
@@ -108,7 +109,7 @@ fn announces_error(line: &str) -> bool {
         || !line.starts_with("  ") && ["error:", "exception:", "fatal:"].iter().any(has_message)
 }
 
-const LAST_LINES: usize = 3;
+const TRAILING_LINES_SHOWN: usize = 3;
 
 #[cfg(test)]
 mod tests {
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_are_the_cause_and_the_end() {
+    fn excerpt_has_the_cause_and_the_last_lines() {
         let excerpt = ErrorExcerpt::of("start\nerror: no mesh\na\nb\nc\nd\n");
 
         assert_eq!(excerpt.lines, ["error: no mesh", "b", "c", "d"]);

@@ -82,15 +82,15 @@ fn describe_state(task: TaskId, state: &CurrentState) -> String {
         CurrentState::LeasedAhead { wait, child } => format!(
             "{}; it is leased ahead to {}, which starts it without the master",
             describe_wait(task, wait),
-            name_of(child)
+            child_name(child)
         ),
         CurrentState::Leased { attempt_no, child } => format!(
             "{task} is assigned to {} as attempt {attempt_no}, and runs or waits for a slot there",
-            name_of(child)
+            child_name(child)
         ),
         CurrentState::Unconfirmed { child, predecessor } => format!(
             "{task} has run at {}; its result is accepted after the result of {predecessor}",
-            name_of(child)
+            child_name(child)
         ),
         CurrentState::Storing(destination, None) => {
             format!("{task} has run; its output is being written to {destination}")
@@ -105,7 +105,7 @@ fn describe_state(task: TaskId, state: &CurrentState) -> String {
         } => {
             let state = format!(
                 "{task} has run at {}; the master is receiving {} of its result",
-                name_of(child),
+                child_name(child),
                 counted(files, "file")
             );
             if *is_disk_full {
@@ -141,10 +141,10 @@ impl Display for TaskEvent<Option<Peer>> {
             TaskEvent::Submitted => f.write_str("submitted"),
             TaskEvent::SubmittedAgain(new) => write!(f, "runs again as {new}"),
             TaskEvent::Leased(attempt, child) => {
-                write!(f, "attempt {attempt} assigned to {}", name_of(child))
+                write!(f, "attempt {attempt} assigned to {}", child_name(child))
             }
             TaskEvent::LeasedAhead(attempt, child) => {
-                write!(f, "attempt {attempt} leased ahead to {}", name_of(child))
+                write!(f, "attempt {attempt} leased ahead to {}", child_name(child))
             }
             TaskEvent::Discarded(attempt) => write!(
                 f,
@@ -153,18 +153,22 @@ impl Display for TaskEvent<Option<Peer>> {
             TaskEvent::SpeculativeRun(attempt, child) => write!(
                 f,
                 "attempt {attempt} is slow, so a speculative copy runs at {}; the first result is accepted",
-                name_of(child)
+                child_name(child)
             ),
             TaskEvent::Adopted(attempt, child) => {
-                write!(f, "attempt {attempt} continues at {}", name_of(child))
+                write!(f, "attempt {attempt} continues at {}", child_name(child))
             }
-            TaskEvent::Lost(attempt, loss) => write!(f, "attempt {attempt} lost: {}", describe_loss(*loss)),
+            TaskEvent::Lost(attempt, loss) => {
+                write!(f, "attempt {attempt} lost: {}", describe_loss(*loss))
+            }
             TaskEvent::Returned(attempt) => write!(f, "attempt {attempt} returned before it began"),
-            TaskEvent::Retried(attempt) => write!(f, "attempt {attempt} failed; the task is tried again"),
+            TaskEvent::Retried(attempt) => {
+                write!(f, "attempt {attempt} failed; the task is tried again")
+            }
             TaskEvent::NeedsMore(attempt, resource) => write!(
                 f,
                 "attempt {attempt} exceeded its limit of {}; the next attempt gets more",
-                name_of_resource(*resource)
+                resource_name(*resource)
             ),
             TaskEvent::NeedsProcessor(attempt, level) => write!(
                 f,
@@ -182,14 +186,16 @@ impl Display for TaskEvent<Option<Peer>> {
                 f,
                 "attempt {attempt} has reconnected and has run longer than its replacement, which is cancelled"
             ),
-            TaskEvent::Arriving(attempt) => write!(f, "attempt {attempt} ended; receiving its files"),
+            TaskEvent::Arriving(attempt) => {
+                write!(f, "attempt {attempt} ended; receiving its files")
+            }
             TaskEvent::Succeeded(wall) => write!(f, "ended: done in {wall}"),
             TaskEvent::Ended(end) => write!(f, "ended: {end}"),
             TaskEvent::Moved(attempt, child, failure) => write!(
                 f,
                 "attempt {attempt} {} at {}, which may be at fault; the next attempt runs elsewhere",
                 describe_cause(failure),
-                name_of(child)
+                child_name(child)
             ),
             TaskEvent::JobEnded(attempt, job) => write!(
                 f,
@@ -297,12 +303,12 @@ impl Display for FileInCache {
     }
 }
 
-fn name_of(child: &Option<Peer>) -> String {
+fn child_name(child: &Option<Peer>) -> String {
     let name = child.as_ref().map(ToString::to_string);
     name.unwrap_or_else(|| "a worker or foreman that has left".to_owned())
 }
 
-fn name_of_resource(resource: Resource) -> &'static str {
+fn resource_name(resource: Resource) -> &'static str {
     match resource {
         Resource::Disk => "disk space",
         Resource::Memory => "memory",

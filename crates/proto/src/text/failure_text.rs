@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_command_line_is_advised_of_options() {
+    fn advice_is_added_to_the_failure_but_not_to_the_cause() {
         let failure = Failure::Exhausted {
             resource: Resource::Memory,
             measured: 300 << 20,

@@ -51,7 +51,7 @@ fn match_one(pattern: &[char], index: usize, c: char) -> Option<usize> {
     match *pattern.get(index)? {
         '?' => Some(index + 1),
         '[' => match find_set_end(pattern, index) {
-            Some(end) => set_has(&pattern[index + 1..end], unescaped(c)).then_some(end + 1),
+            Some(end) => set_contains(&pattern[index + 1..end], unescaped(c)).then_some(end + 1),
             None => (unescaped(c) == '[').then_some(index + 1),
         },
         literal => (literal == c).then_some(index + 1),
@@ -74,7 +74,7 @@ fn unescaped(character: char) -> char {
     ascii.map_or(character, char::from)
 }
 
-fn set_has(set: &[char], c: char) -> bool {
+fn set_contains(set: &[char], c: char) -> bool {
     let (members, expected) = match set {
         ['!' | '^', rest @ ..] => (rest, false),
         _ => (set, true),
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_mean_to_a_shell() {
+    fn file_name_patterns_follow_shell_rules() {
         for (pattern, matching, non_matching) in [
             (
                 "*.dat",

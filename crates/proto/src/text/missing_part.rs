@@ -32,7 +32,9 @@ impl MissingPart {
             let (before, _) = text.split_once(": cannot open shared object file")?;
             before.split_whitespace().next_back().and_then(to_name)
         };
-        let is_file_missing = FILE_TEXTS.iter().any(|message| text.contains(message));
+        let is_file_missing = MISSING_FILE_MESSAGES
+            .iter()
+            .any(|message| text.contains(message));
         module
             .map(MissingPart::Module)
             .or_else(|| library().map(MissingPart::Library))
@@ -66,7 +68,7 @@ impl MissingPart {
 }
 
 /// Error messages that indicate a missing file.
-const FILE_TEXTS: [&str; 2] = ["No such file or directory", "cannot open file"];
+const MISSING_FILE_MESSAGES: [&str; 2] = ["No such file or directory", "cannot open file"];
 
 #[cfg(test)]
 mod tests {

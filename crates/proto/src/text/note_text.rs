@@ -394,7 +394,10 @@ fn describe_omitted(count: u64, items: OmittedItems) -> String {
         OmittedItems::Sites => ("site is not listed", "sites are not listed"),
         OmittedItems::Links => ("link is not listed", "links are not listed"),
     };
-    format!("{count} more {}", if count == 1 { singular } else { plural })
+    format!(
+        "{count} more {}",
+        if count == 1 { singular } else { plural }
+    )
 }
 
 fn describe_expiry(time_left: Span) -> String {

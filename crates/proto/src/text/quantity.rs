@@ -69,7 +69,7 @@ pub fn parse_memory(text: &str) -> Result<u64, InvalidValue> {
 /// # Errors
 /// Fails if the text is not a duration, or the duration is zero or too long.
 pub fn parse_span(text: &str) -> Result<Span, InvalidValue> {
-    let micros = match (clock_seconds(text.trim()), parse_duration(text)) {
+    let micros = match (parse_slurm_time(text.trim()), parse_duration(text)) {
         (Some(seconds), _) => seconds as f64 * 1e6,
         (None, Ok(micros)) => micros,
         (None, Err(QuantityError::NoUnit { number })) => number * 1e6,
@@ -130,7 +130,7 @@ pub fn parse_duration(text: &str) -> Result<f64, QuantityError> {
         if unit.is_empty() && micros == 0.0 {
             return Err(QuantityError::NoUnit { number });
         }
-        let factor = time_factor(unit).ok_or_else(|| unknown(unit))?;
+        let factor = time_factor(unit).ok_or_else(|| unknown_unit_error(unit))?;
         micros += number * factor;
         if next.is_empty() {
             return Ok(micros);
@@ -169,7 +169,7 @@ fn parse_bytes_with(text: &str, unitless_to_bytes: fn(f64) -> f64) -> Result<u64
 }
 
 /// Parses `MINUTES:SECONDS`, `HOURS:MINUTES:SECONDS` and `DAYS-HOURS[:MINUTES[:SECONDS]]`.
-fn clock_seconds(text: &str) -> Option<u64> {
+fn parse_slurm_time(text: &str) -> Option<u64> {
     let (days, clock) = match text.split_once('-') {
         Some((days, clock)) => (Some(days), clock),
         None => (None, text),
@@ -200,10 +200,10 @@ fn parse_with(text: &str, factor: fn(&str) -> Option<f64>) -> Result<f64, Quanti
     if unit.is_empty() {
         return Err(QuantityError::NoUnit { number });
     }
-    Ok(number * factor(unit).ok_or_else(|| unknown(unit))?)
+    Ok(number * factor(unit).ok_or_else(|| unknown_unit_error(unit))?)
 }
 
-fn unknown(unit: &str) -> QuantityError {
+fn unknown_unit_error(unit: &str) -> QuantityError {
     let unit = unit.to_owned();
     QuantityError::UnknownUnit { unit }
 }
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_letter_is_a_power_of_1024_unless_a_plain_b_follows() {
+    fn parse_size_distinguishes_binary_and_decimal_units() {
         for (text, bytes) in [
             ("512B", 512.0),
             ("1k", 1024.0),
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_powers_of_1024_unless_they_say_plain_bytes() {
+    fn parse_bytes_accepts_optional_units() {
         for (text, bytes) in [
             ("0", 0),
             ("512", 512),
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_without_a_unit_is_megabytes_unless_it_must_be_bytes() {
+    fn unitless_memory_is_mebibytes_unless_very_large() {
         for (text, bytes) in [
             ("4096", 4 << 30),
             ("0", 0),
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn times_add_up() {
+    fn spans_accept_units_and_slurm_formats() {
         for (text, expected) in [
             ("90", Span::secs(90)),
             ("90s", Span::secs(90)),

@@ -29,7 +29,7 @@ pub fn line_start(args: &[impl AsRef<[u8]>]) -> Option<usize> {
 
 /// Quotes an argument for any POSIX shell, unless it needs no quotes.
 pub fn quote(arg: &str) -> String {
-    if !arg.is_empty() && arg.chars().all(is_plain) {
+    if !arg.is_empty() && arg.chars().all(is_shell_safe) {
         arg.to_owned()
     } else {
         single_quote(arg)
@@ -50,7 +50,7 @@ pub fn quote_line(args: &[String]) -> String {
 
 fn quote_printable(arg: &str) -> String {
     // Leave carets unquoted for readability, because only historic shells treat them as special.
-    if arg.contains('^') && arg.chars().all(|c| is_plain(c) || c == '^') {
+    if arg.contains('^') && arg.chars().all(|c| is_shell_safe(c) || c == '^') {
         return arg.to_owned();
     }
     if !arg.chars().any(char::is_control) {
@@ -67,7 +67,7 @@ fn quote_printable(arg: &str) -> String {
     text + "'"
 }
 
-fn is_plain(c: char) -> bool {
+fn is_shell_safe(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_-./=:,+@%".contains(c)
 }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_would_read_the_same_words() {
+    fn special_characters_are_quoted() {
         for (arg, for_scripts, for_display) in [
             ("plain-1.x", "plain-1.x", "plain-1.x"),
             ("", "''", "''"),

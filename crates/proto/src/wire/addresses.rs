@@ -28,6 +28,7 @@ tagged_fields!(Addresses {
 impl Bounded for Addresses {
     fn within(&self) -> bool {
         let mut addresses = self.catalog.iter().chain([&self.seen_from]);
-        self.catalog.len() <= ADDRESSES_MAX && addresses.all(|address| is_line(address, ADDRESS_BYTES_MAX))
+        self.catalog.len() <= ADDRESSES_MAX
+            && addresses.all(|address| is_line(address, ADDRESS_BYTES_MAX))
     }
 }

@@ -36,18 +36,18 @@ impl Bounded for Frame {
             Frame::Offer(offer) => offer.within(),
             Frame::Assign(assign) => assign.within(),
             Frame::Reports(frame) => {
-                all(&frame.reports) && frame.reports.iter().all(Bounded::within)
+                fits_batch(&frame.reports) && frame.reports.iter().all(Bounded::within)
             }
-            Frame::Ack(frame) => all(&frame.attempts),
-            Frame::Cancel(frame) => all(&frame.attempts),
-            Frame::Stop(frame) => all(&frame.attempts),
-            Frame::Vacate(frame) => all(&frame.attempts),
-            Frame::Speculate(frame) => all(&frame.attempts),
+            Frame::Ack(frame) => fits_batch(&frame.attempts),
+            Frame::Cancel(frame) => fits_batch(&frame.attempts),
+            Frame::Stop(frame) => fits_batch(&frame.attempts),
+            Frame::Vacate(frame) => fits_batch(&frame.attempts),
+            Frame::Speculate(frame) => fits_batch(&frame.attempts),
             Frame::Backlog(frame) => frame.is_within(),
             Frame::Addresses(frame) => frame.within(),
-            Frame::JobEnded(frame) => all(&frame.attempts),
-            Frame::Recall(frame) => all(&frame.attempts),
-            Frame::Revise(frame) => all(&frame.attempts),
+            Frame::JobEnded(frame) => fits_batch(&frame.attempts),
+            Frame::Recall(frame) => fits_batch(&frame.attempts),
+            Frame::Revise(frame) => fits_batch(&frame.attempts),
             Frame::UpdateTasks(frame) => {
                 frame.ranges.len() <= RANGES_MAX
                     && frame.changes.update(&Template::default()).within()
@@ -62,25 +62,28 @@ impl Bounded for Frame {
                 .flat_map(|row| row.account.names())
                 .all(|name| is_line(name, crate::limits::NAME_BYTES_MAX)),
             Frame::Inventory(frame) => {
-                all(&frame.held) && all(&frame.retained) && all(&frame.reserved) && all(&frame.lost)
+                fits_batch(&frame.held)
+                    && fits_batch(&frame.retained)
+                    && fits_batch(&frame.reserved)
+                    && fits_batch(&frame.lost)
             }
             Frame::Reserve(frame) => frame.within(),
-            Frame::Started(frame) => all(&frame.attempts),
-            Frame::RetireTemplates(frame) => all(&frame.templates),
-            Frame::RetainFiles(frame) => all(&frame.files),
+            Frame::Started(frame) => fits_batch(&frame.attempts),
+            Frame::RetireTemplates(frame) => fits_batch(&frame.templates),
+            Frame::RetainFiles(frame) => fits_batch(&frame.files),
             Frame::Submit(submit) => submit.within(),
             Frame::Watch(watch) => watch.ranges.len() <= RANGES_MAX,
             Frame::Outcomes(frame) => {
-                all(&frame.outcomes) && frame.outcomes.iter().all(Bounded::within)
+                fits_batch(&frame.outcomes) && frame.outcomes.iter().all(Bounded::within)
             }
-            Frame::Delivered(frame) => all(&frame.tasks),
+            Frame::Delivered(frame) => fits_batch(&frame.tasks),
             Frame::CancelWaiting(frame) => frame.ranges.len() <= RANGES_MAX,
-            Frame::RetryTasks(frame) => all(&frame.tasks),
+            Frame::RetryTasks(frame) => fits_batch(&frame.tasks),
             Frame::ForgetSite(frame) => crate::peer::is_name(&frame.site),
-            Frame::RetryChanged(frame) => all(&frame.tasks) && all(&frame.changed),
-            Frame::KeyedTasks(frame) => all(&frame.tasks),
-            Frame::ReleaseKeys(frame) => all(&frame.tasks),
-            Frame::Retried(frame) => all(&frame.tasks),
+            Frame::RetryChanged(frame) => fits_batch(&frame.tasks) && fits_batch(&frame.changed),
+            Frame::KeyedTasks(frame) => fits_batch(&frame.tasks),
+            Frame::ReleaseKeys(frame) => fits_batch(&frame.tasks),
+            Frame::Retried(frame) => fits_batch(&frame.tasks),
             Frame::ProjectInfo(frame) => frame.is_within(),
             Frame::Activity(frame) => frame.is_within(),
             Frame::InspectReply(frame) => frame.answer.within(),
@@ -93,14 +96,14 @@ impl Bounded for Frame {
             }
             Frame::Pools(frame) => frame.is_within(),
             Frame::QueueInfo(frame) => frame.numbering.is_valid(),
-            Frame::TaskStates(frame) => all(&frame.ranges),
-            Frame::SubmitInfo(frame) => frame.record.iter().all(|record| all(&record.runs)),
+            Frame::TaskStates(frame) => fits_batch(&frame.ranges),
+            Frame::SubmitInfo(frame) => frame.record.iter().all(|record| fits_batch(&record.runs)),
             Frame::Demand(frame) => frame.is_within(),
             Frame::CancelTasks(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::StopTasks(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::StatusReply(status) => status.within(),
             Frame::ExplainReply(frame) => {
-                all(&frame.lines) && frame.lines.iter().all(Bounded::within)
+                fits_batch(&frame.lines) && frame.lines.iter().all(Bounded::within)
             }
             Frame::Explain(explain) => explain.subject.within(),
             Frame::ReadOutputReply(reply) => match &reply.seen {
@@ -137,7 +140,7 @@ impl Bounded for Frame {
     }
 }
 
-fn all<T>(sequence: &[T]) -> bool {
+fn fits_batch<T>(sequence: &[T]) -> bool {
     sequence.len() <= BATCH_MAX
 }
 
@@ -209,7 +212,7 @@ impl Bounded for Offer {
         let counts = self.shapes.iter().map(|(_, count)| count);
         is_line(&self.host, HOST_BYTES_MAX)
             && self.shapes.len() <= SHAPES_MAX
-            && all(&self.sites)
+            && fits_batch(&self.sites)
             && self.reserve.as_deref().is_none_or(Bounded::within)
             && self.sites.iter().all(|site| is_name(site))
             && self.protection.len() <= Protection::COUNT
@@ -224,9 +227,9 @@ impl Bounded for Offer {
 
 impl Bounded for Assign {
     fn within(&self) -> bool {
-        all(&self.tasks)
-            && all(&self.templates)
-            && all(&self.scarce)
+        fits_batch(&self.tasks)
+            && fits_batch(&self.templates)
+            && fits_batch(&self.scarce)
             && self.usage_elsewhere.len() <= SHARING_PEOPLE_MAX
             && self
                 .usage_elsewhere
@@ -297,7 +300,7 @@ impl Bounded for Template {
             && self
                 .environment
                 .iter()
-                .all(|(name, value)| text(name) && text(value) && is_variable(name))
+                .all(|(name, value)| text(name) && text(value) && is_valid_variable_name(name))
             && files_within(self.files(), &self.outputs)
             && self.policy.preferred.len() <= PREFERRED_MAX
             && self
@@ -337,7 +340,7 @@ impl Bounded for OutputDir {
     }
 }
 
-fn is_variable(name: &str) -> bool {
+fn is_valid_variable_name(name: &str) -> bool {
     !name.is_empty() && !name.contains('=') && !name.contains(char::is_control)
 }
 

@@ -137,7 +137,7 @@ impl SitePeer {
             peers.len() <= SITE_PEERS_MAX && bytes.len() <= SITE_PEERS_BYTES_MAX,
             "an answer names few workers"
         );
-        framed(&bytes)
+        with_length_prefix(&bytes)
     }
 
     /// Decodes an answer without its length prefix. Returns `None` for malformed input, trailing
@@ -204,13 +204,13 @@ impl BulkRequest {
             bytes.len() <= REQUEST_BYTES_MAX,
             "a request for too many digests should have been cut"
         );
-        framed(&bytes)
+        with_length_prefix(&bytes)
     }
 }
 
 /// Encodes an answer to [`BulkRequest::SourceUrl`] with a length prefix.
 pub fn encode_source_url(source_url: Option<&SourceUrl>) -> Vec<u8> {
-    framed(source_url.map_or("", SourceUrl::as_str).as_bytes())
+    with_length_prefix(source_url.map_or("", SourceUrl::as_str).as_bytes())
 }
 
 /// Decodes an answer to [`BulkRequest::SourceUrl`] without its length prefix. Returns `None` if the
@@ -228,11 +228,11 @@ pub fn encode_proof(proof: &[u8]) -> Vec<u8> {
         proof.len() <= PROOF_BYTES_MAX,
         "a proof is of as many groups as were asked for"
     );
-    framed(proof)
+    with_length_prefix(proof)
 }
 
 /// Prefixes `bytes` with their length as a little-endian `u32`.
-fn framed(bytes: &[u8]) -> Vec<u8> {
+fn with_length_prefix(bytes: &[u8]) -> Vec<u8> {
     let length = u32::try_from(bytes.len()).expect("what is framed was just bounded");
     [length.to_le_bytes().as_slice(), bytes].concat()
 }

@@ -55,7 +55,9 @@ impl Drains {
         match self.change {
             DrainChange::All => windows.clone_from(&self.windows),
             DrainChange::Remove if self.windows.is_empty() => windows.clear(),
-            DrainChange::Remove => windows.retain(|existing| !names().any(|name| *name == existing.name)),
+            DrainChange::Remove => {
+                windows.retain(|existing| !names().any(|name| *name == existing.name))
+            }
             DrainChange::Add => {
                 windows.retain(|existing| !names().any(|name| *name == existing.name));
                 windows.extend(self.windows.iter().cloned());

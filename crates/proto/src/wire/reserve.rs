@@ -151,7 +151,7 @@ impl ReserveBatch {
                 bytes += template.weight();
                 template
             });
-            bytes += task.body.weight() + ENTRY_BYTES;
+            bytes += task.body.weight() + ENTRY_OVERHEAD_BYTES;
             batch.tasks.push(task);
             // Close a batch at half the limit, because the last task that was added can take up to
             // the other half.
@@ -235,4 +235,4 @@ impl Bounded for Reserve {
 }
 
 /// Maximum encoding overhead per task, excluding its body and its template.
-const ENTRY_BYTES: usize = 50;
+const ENTRY_OVERHEAD_BYTES: usize = 50;

@@ -193,7 +193,11 @@ impl StatusReply {
             bytes += 64 * site.cache.busiest.len();
             bytes <= BODY_BYTES_MAX / 2
         };
-        let kept_count = self.sites.iter().take_while(|site| add_and_check_size(site)).count();
+        let kept_count = self
+            .sites
+            .iter()
+            .take_while(|site| add_and_check_size(site))
+            .count();
         let omitted = NoteKind::omitted(self.sites.len() - kept_count, OmittedItems::Sites);
         self.notes.extend(omitted.map(Sentence::from));
         self.sites.truncate(kept_count);
@@ -201,7 +205,11 @@ impl StatusReply {
             bytes += link.weight();
             bytes <= BODY_BYTES_MAX
         };
-        let kept_count = self.links.iter().take_while(|link| add_and_check_size(link)).count();
+        let kept_count = self
+            .links
+            .iter()
+            .take_while(|link| add_and_check_size(link))
+            .count();
         let omitted = NoteKind::omitted(self.links.len() - kept_count, OmittedItems::Links);
         self.notes.extend(omitted.map(Sentence::from));
         self.links.truncate(kept_count);

@@ -192,7 +192,11 @@ mod tests {
             let after = listed.last().map(|last| last.key.clone());
             let pages = ["f0", "f1", "f2"].map(|foreman| {
                 let foreman_workers = all.iter().filter(|info| info.key.foreman == foreman);
-                WorkerPage::of(foreman_workers.filter(|info| Some(&info.key) > after.as_ref()).cloned())
+                WorkerPage::of(
+                    foreman_workers
+                        .filter(|info| Some(&info.key) > after.as_ref())
+                        .cloned(),
+                )
             });
             let page = WorkerPage::merge(pages.into());
             assert!(page.workers.len() < all.len() / 4);

@@ -80,7 +80,7 @@ fn senders(kind: FrameKind) -> &'static str {
 }
 
 #[test]
-fn each_role_may_send_what_its_row_says_and_nothing_else() {
+fn permissions_match_the_table() {
     for &kind in FrameKind::ALL {
         for (role, cell) in Role::ALL.into_iter().zip(senders(kind).chars()) {
             assert_eq!(allowed(role, kind), cell != ' ', "{role} sends {kind:?}");
@@ -94,7 +94,7 @@ fn each_role_may_send_what_its_row_says_and_nothing_else() {
 }
 
 #[test]
-fn kinds_are_told_apart_by_number() {
+fn frame_kind_numbers_are_unique() {
     for number in 0..=u16::MAX {
         let kind = FrameKind::of(number);
         assert_eq!(
@@ -110,7 +110,7 @@ fn kinds_are_told_apart_by_number() {
 }
 
 /// Returns the table rows of a page in `docs/` whose first cell satisfies `is_wanted`.
-fn rows(page: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<String>> {
+fn read_doc_table_rows(page: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<String>> {
     let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
     let page = std::fs::read_to_string(path).expect("a page of the book");
     let tables = page.lines().filter_map(|line| line.strip_prefix("| "));
@@ -124,8 +124,8 @@ fn rows(page: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn the_page_about_the_wire_lists_every_kind_with_its_number_and_senders() {
-    let listed = rows("internals/wire.md", |cell| {
+fn wire_docs_list_every_kind_with_its_number_and_senders() {
+    let listed = read_doc_table_rows("internals/wire.md", |cell| {
         cell.parse::<u16>()
             .is_ok_and(|number| FrameKind::of(number).is_some())
     });
@@ -147,7 +147,7 @@ fn the_page_about_the_wire_lists_every_kind_with_its_number_and_senders() {
 }
 
 #[test]
-fn the_page_about_limits_gives_their_values() {
+fn documented_limits_match_the_constants() {
     use muster_proto::limits::*;
     let values = [
         ("NAME_BYTES_MAX", NAME_BYTES_MAX as u64),
@@ -160,18 +160,18 @@ fn the_page_about_limits_gives_their_values() {
         ("PREFERRED_MAX", PREFERRED_MAX as u64),
         ("RANGES_MAX", RANGES_MAX as u64),
     ];
-    let listed = rows("reference/limits.md", |cell| {
+    let listed = read_doc_table_rows("reference/limits.md", |cell| {
         values.iter().any(|(name, _)| *name == cell)
     });
     let documented: Vec<(&str, u64)> = listed
         .iter()
-        .map(|row| (row[0].as_str(), value_of(&row[1])))
+        .map(|row| (row[0].as_str(), parse_documented_value(&row[1])))
         .collect();
     assert_eq!(documented, values);
 }
 
 /// Parses a number with spaces between groups of digits and an optional unit.
-fn value_of(text: &str) -> u64 {
+fn parse_documented_value(text: &str) -> u64 {
     let (digits, unit): (Vec<char>, Vec<char>) = text
         .chars()
         .filter(|c| *c != ' ')

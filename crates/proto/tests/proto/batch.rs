@@ -6,7 +6,7 @@ use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use proptest::prelude::*;
 
 proptest! {
-    #![proptest_config(crate::tries(8))]
+    #![proptest_config(crate::proptest_config_with(8))]
 
     #[test]
     fn batches_keep_the_order_and_the_limits(

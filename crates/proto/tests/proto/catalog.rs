@@ -140,7 +140,7 @@ fn item() -> Item {
     }
 }
 
-fn faults() -> Vec<RequestError> {
+fn request_errors() -> Vec<RequestError> {
     let hint = LeaderHint {
         node: NodeId(3),
         addresses: vec!["c3:9097".to_owned()],
@@ -225,13 +225,8 @@ pub fn answers() -> Vec<Frame> {
         Response::MembershipChanged,
     ];
     responses.extend(replies().into_iter().map(Response::Applied));
-    responses.extend(faults().into_iter().map(Response::Error));
-    let to_frame = |(id, response)| {
-        Frame::from(CatalogResponse {
-            id,
-            response,
-        })
-    };
+    responses.extend(request_errors().into_iter().map(Response::Error));
+    let to_frame = |(id, response)| Frame::from(CatalogResponse { id, response });
     (1..).zip(responses).map(to_frame).collect()
 }
 

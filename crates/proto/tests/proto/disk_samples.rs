@@ -21,7 +21,7 @@ fn reports(lost: AttemptEnd, failures: [Failure; 2]) -> Frame {
     })
 }
 
-fn reports_of_full_disks() -> Frame {
+fn disk_full_reports() -> Frame {
     reports(
         AttemptEnd::TooLarge(1 << 40),
         [Failure::NoRoom(1 << 40), Failure::DirectoryFull],
@@ -29,7 +29,7 @@ fn reports_of_full_disks() -> Frame {
 }
 
 #[test]
-fn frames_about_full_disks_have_the_bytes_they_had() {
+fn disk_full_frames_match_golden_files() {
     let inventory = Frame::from(Inventory {
         held: Vec::new(),
         last: true,
@@ -37,7 +37,7 @@ fn frames_about_full_disks_have_the_bytes_they_had() {
         retained: vec![(MasterId::default(), digest(7))],
         ..Default::default()
     });
-    for frame in [reports_of_full_disks(), inventory] {
+    for frame in [disk_full_reports(), inventory] {
         let name = format!("{:03}-{:?}.10.hex", frame.kind() as u16, frame.kind());
         golden(&name, &[encoded(&frame)], "a released payload is frozen");
         assert_eq!(decoded(&encoded(&frame)), Some(frame));
@@ -45,13 +45,13 @@ fn frames_about_full_disks_have_the_bytes_they_had() {
 }
 
 #[test]
-fn a_peer_of_version_9_gets_ends_that_it_knows() {
+fn disk_full_reports_are_downgraded_for_version_9() {
     let downgraded = reports(
         AttemptEnd::Lost(Loss::NoSpace),
         [28, 28].map(Failure::CannotStart),
     );
     assert_eq!(
-        decoded(&encoded_for(9, &reports_of_full_disks())),
+        decoded(&encoded_for(9, &disk_full_reports())),
         Some(downgraded)
     );
 }

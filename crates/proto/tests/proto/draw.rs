@@ -52,7 +52,7 @@ impl Draw {
         }
     }
 
-    fn small(&mut self) -> u32 {
+    fn any_u32(&mut self) -> u32 {
         (self.number() >> 32) as u32
     }
 
@@ -60,16 +60,16 @@ impl Draw {
         self.below(2) == 0
     }
 
-    fn of<T: Clone>(&mut self, choices: &[T]) -> T {
+    fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())].clone()
     }
 
-    fn some<T>(&mut self, draw: impl FnOnce(&mut Self) -> T) -> Option<T> {
+    fn optional<T>(&mut self, draw: impl FnOnce(&mut Self) -> T) -> Option<T> {
         self.flag().then(|| draw(self))
     }
 
     /// Draws a list that is usually short, and occasionally has up to `max_len` elements.
-    fn many<T>(&mut self, max_len: usize, draw: impl Fn(&mut Self) -> T) -> Vec<T> {
+    fn list_of<T>(&mut self, max_len: usize, draw: impl Fn(&mut Self) -> T) -> Vec<T> {
         let max_len = if self.below(16) == 0 {
             max_len
         } else {
@@ -89,7 +89,7 @@ impl Draw {
         };
         let mut text = String::new();
         for _ in 0..self.below(length + 1) {
-            let next = self.of(&characters);
+            let next = self.pick(&characters);
             if text.len() + next.len_utf8() > max_len {
                 break;
             }
@@ -100,7 +100,7 @@ impl Draw {
 
     fn name(&mut self) -> String {
         let rest = (0..self.below(63))
-            .map(|_| self.of(b"aZ09._-") as char)
+            .map(|_| self.pick(b"aZ09._-") as char)
             .collect::<String>();
         format!("n{rest}")
     }
@@ -112,8 +112,8 @@ impl Draw {
         RelPath::new(&parts.join("/")).expect("a path of good parts")
     }
 
-    fn words(&mut self) -> Argv {
-        let args = self.many(200, |draw| draw.text(300));
+    fn random_argv(&mut self) -> Argv {
+        let args = self.list_of(200, |draw| draw.text(300));
         Argv::new(&args).expect("words without NUL, not too long")
     }
 
@@ -131,10 +131,10 @@ impl Draw {
 
     fn input(&mut self) -> InputFile {
         let attributes = FileAttributes {
-            mode: self.small() as u16,
+            mode: self.any_u32() as u16,
             modified_ns: self.next().cast_signed(),
         };
-        let kind = self.of(&[
+        let kind = self.pick(&[
             InputKind::Data,
             InputKind::Program,
             InputKind::Archive,
@@ -148,23 +148,23 @@ impl Draw {
     }
 
     fn output(&mut self) -> OutputFile {
-        let need = self.of(&[
+        let need = self.pick(&[
             OutputNeed::Required,
             OutputNeed::Optional,
             OutputNeed::Present,
         ]);
-        let when = self.of(&[ReturnWhen::Always, ReturnWhen::Success, ReturnWhen::Failure]);
+        let when = self.pick(&[ReturnWhen::Always, ReturnWhen::Success, ReturnWhen::Failure]);
         OutputFile {
             name: self.path(),
             need,
             when,
-            location: self.of(&[OutputLocation::Master, OutputLocation::Site]),
+            location: self.pick(&[OutputLocation::Master, OutputLocation::Site]),
         }
     }
 
     /// Returns an encoded list of outputs, with entries of all kinds in any order.
     pub fn output_entries(&mut self) -> Vec<OutputEntry> {
-        self.many(100, |draw| OutputEntry {
+        self.list_of(100, |draw| OutputEntry {
             name: draw.path(),
             file: draw.file(),
             executable: draw.flag(),
@@ -174,10 +174,10 @@ impl Draw {
 
     fn entry_kind(&mut self) -> EntryKind {
         let attributes = FileAttributes {
-            mode: self.small() as u16,
+            mode: self.any_u32() as u16,
             modified_ns: self.next().cast_signed(),
         };
-        self.of(&[
+        self.pick(&[
             EntryKind::Master,
             EntryKind::Site,
             EntryKind::Attributed(attributes),
@@ -193,8 +193,8 @@ impl Draw {
 
     fn resources(&mut self) -> Resources {
         Resources {
-            cores_milli: self.small(),
-            gpus: self.small(),
+            cores_milli: self.any_u32(),
+            gpus: self.any_u32(),
             memory_bytes: self.number(),
             disk_bytes: self.number(),
         }
@@ -202,12 +202,12 @@ impl Draw {
 
     fn policy(&mut self) -> Policy {
         Policy {
-            priority: self.small().cast_signed(),
-            retries: self.small() as u16,
-            wall_max: self.some(|draw| Span(draw.number())),
-            fast_abort_percent: self.some(Self::small),
-            algorithm: self.of(&Algorithm::ALL).0,
-            preferred: self.many(64, |draw| draw.text(255)),
+            priority: self.any_u32().cast_signed(),
+            retries: self.any_u32() as u16,
+            wall_max: self.optional(|draw| Span(draw.number())),
+            fast_abort_percent: self.optional(Self::any_u32),
+            algorithm: self.pick(&Algorithm::ALL).0,
+            preferred: self.list_of(64, |draw| draw.text(255)),
         }
     }
 
@@ -220,7 +220,7 @@ impl Draw {
             _ => Command::Call(draw_argv(self)),
         };
         let mut resources = self.resources();
-        let gpu_share_milli = self.of(&[0, 0, 250]);
+        let gpu_share_milli = self.pick(&[0, 0, 250]);
         if gpu_share_milli > 0 {
             resources.gpus = 1;
         }
@@ -229,42 +229,43 @@ impl Draw {
             submitted_options: None,
             first_template: None,
             command,
-            environment: self.many(100, |draw| (draw.name(), draw.text(300))),
-            inputs: self.many(100, Self::input),
-            outputs: self.many(100, Self::output),
+            environment: self.list_of(100, |draw| (draw.name(), draw.text(300))),
+            inputs: self.list_of(100, Self::input),
+            outputs: self.list_of(100, Self::output),
             resources,
             policy: self.policy(),
             category: self.text(64),
-            grace: self.some(|draw| Span(draw.number())),
-            streams: self.many(3, Self::name),
-            in_place: self.some(Self::in_place),
-            running_max: self.some(Self::small),
-            start_interval: self.some(|draw| Span(draw.number())),
+            grace: self.optional(|draw| Span(draw.number())),
+            streams: self.list_of(3, Self::name),
+            in_place: self.optional(Self::in_place),
+            running_max: self.optional(Self::any_u32),
+            start_interval: self.optional(|draw| Span(draw.number())),
             checkpoint: self.flag(),
-            software: self.some(Self::input).map(Box::new),
-            features: self.many(9, Self::name),
-            allocation: self.of(&AllocationMode::ALL).0,
+            software: self.optional(Self::input).map(Box::new),
+            features: self.list_of(9, Self::name),
+            allocation: self.pick(&AllocationMode::ALL).0,
             speculation: self.flag(),
-            keep_failed: self.some(|draw| Span(draw.number())),
+            keep_failed: self.optional(|draw| Span(draw.number())),
             side_effects: self.number().is_multiple_of(2),
             prefers_bash: self.number().is_multiple_of(2),
-            excluded: self.many(3, Self::name),
-            time_need: self.some(|draw| muster_proto::fit::TimeNeed::Required(Span(draw.number()))),
-            submitter: self.some(Self::name),
-            batch_job: self.some(|draw| draw.text(300)),
-            output_dir: self.some(Self::output_dir),
-            submit: self.some(|_| SubmitKey([9; 16])),
-            body_needs: self.of(&[Capabilities::NONE, Capabilities::ALL]),
-            excluded_paths: Vec::from_iter(self.some(|_| "*.tmp".to_owned())),
-            checkpoint_interval: self.some(|draw| Span(draw.number())),
+            excluded: self.list_of(3, Self::name),
+            time_need: self
+                .optional(|draw| muster_proto::fit::TimeNeed::Required(Span(draw.number()))),
+            submitter: self.optional(Self::name),
+            batch_job: self.optional(|draw| draw.text(300)),
+            output_dir: self.optional(Self::output_dir),
+            submit: self.optional(|_| SubmitKey([9; 16])),
+            body_needs: self.pick(&[Capabilities::NONE, Capabilities::ALL]),
+            excluded_paths: Vec::from_iter(self.optional(|_| "*.tmp".to_owned())),
+            checkpoint_interval: self.optional(|draw| Span(draw.number())),
             counted: self.counted(),
             gpu_share_milli,
-            direct_dir: self.some(Self::name),
+            direct_dir: self.optional(Self::name),
         }
     }
 
     fn counted(&mut self) -> Counted {
-        Counted::from_iter(self.many(4, |draw| (draw.name(), draw.small())))
+        Counted::from_iter(self.list_of(4, |draw| (draw.name(), draw.any_u32())))
     }
 
     fn output_dir(&mut self) -> Arc<OutputDir> {
@@ -285,7 +286,7 @@ impl Draw {
         Dependency {
             first: self.task(),
             last: self.task(),
-            kind: self.of(&kinds),
+            kind: self.pick(&kinds),
         }
     }
 
@@ -294,24 +295,24 @@ impl Draw {
             directory: format!("/{}", self.path()),
             inode: self.number(),
             marker: format!("/{}", self.path()),
-            umask: self.small() as u16,
-            limits: self.many(32, |draw| {
-                (draw.small() as u8, draw.number(), draw.number())
+            umask: self.any_u32() as u16,
+            limits: self.list_of(32, |draw| {
+                (draw.any_u32() as u8, draw.number(), draw.number())
             }),
         }
     }
 
     pub fn body(&mut self) -> TaskBody {
         TaskBody {
-            argv: self.words(),
-            inputs: self.many(100, Self::input).into(),
-            outputs: self.many(100, Self::output).into(),
-            dependencies: self.many(100, Self::dependency).into(),
-            software: self.some(Self::input).map(Box::new),
-            output_dir: self.some(Self::output_dir),
-            progress: self.some(Self::progress).map(Box::new),
+            argv: self.random_argv(),
+            inputs: self.list_of(100, Self::input).into(),
+            outputs: self.list_of(100, Self::output).into(),
+            dependencies: self.list_of(100, Self::dependency).into(),
+            software: self.optional(Self::input).map(Box::new),
+            output_dir: self.optional(Self::output_dir),
+            progress: self.optional(Self::progress).map(Box::new),
             destinations: Default::default(),
-            direct_inputs: (self.many(3, |draw| muster_proto::task::DirectInput {
+            direct_inputs: (self.list_of(3, |draw| muster_proto::task::DirectInput {
                 name: draw.path(),
                 number: draw.number(),
                 source: draw.name(),
@@ -328,46 +329,46 @@ impl Draw {
             is_counted: false,
             reports_start: self.flag(),
             is_awaited: self.number().is_multiple_of(2),
-            moves: self.of(&[0, 1, 2]),
-            lease_ahead: self.some(|draw| muster_proto::task::LeaseAhead {
+            moves: self.pick(&[0, 1, 2]),
+            lease_ahead: self.optional(|draw| muster_proto::task::LeaseAhead {
                 attempt_no: draw.attempt_no(),
                 awaited: vec![TaskId(draw.number() >> 33)],
                 basis: muster_proto::task::Basis(draw.number()),
             }),
-            met: self.many(20, Self::dependency),
-            made_inputs: self.many(4, |draw| MadeInput {
+            met: self.list_of(20, Self::dependency),
+            made_inputs: self.list_of(4, |draw| MadeInput {
                 overlay: None,
                 producer: draw.task(),
                 output: draw.path(),
                 name: draw.path(),
-                files: draw.many(20, Self::input),
-                pack: draw.some(Self::input),
+                files: draw.list_of(20, Self::input),
+                pack: draw.optional(Self::input),
             }),
-            checkpoint: self.some(Self::checkpoint),
-            failures: self.small() as u16,
-            last_failure: self.some(Self::attempt_no),
-            recomputes: self.some(Self::task),
+            checkpoint: self.optional(Self::checkpoint),
+            failures: self.any_u32() as u16,
+            last_failure: self.optional(Self::attempt_no),
+            recomputes: self.optional(Self::task),
         }
     }
 
     fn checkpoint(&mut self) -> Checkpoint {
         Checkpoint {
-            files: self.many(20, Self::input),
+            files: self.list_of(20, Self::input),
             withheld: 0,
-            layout: self.some(Self::input),
-            stdout: self.some(Self::input),
-            stderr: self.some(Self::input),
+            layout: self.optional(Self::input),
+            stdout: self.optional(Self::input),
+            stderr: self.optional(Self::input),
             run_time: Span(self.number()),
             charged_time: Span(self.number()),
-            empty_stops: self.small() as u8,
+            empty_stops: self.any_u32() as u8,
             is_final: false,
         }
     }
 
     fn failure(&mut self) -> Failure {
-        let code = self.small().cast_signed();
+        let code = self.any_u32().cast_signed();
         let (name, archive) = (self.path(), self.path());
-        self.of(&[
+        self.pick(&[
             Failure::Exit(code),
             Failure::Signal(code),
             Failure::TimeLimit,
@@ -398,8 +399,8 @@ impl Draw {
     fn stream(&mut self) -> CapturedStream {
         CapturedStream {
             bytes: self.number().min(FILE_BYTES_MAX),
-            tail: self.many(TAIL_BYTES_MAX, |draw| draw.next() as u8),
-            file: self.some(Self::digest),
+            tail: self.list_of(TAIL_BYTES_MAX, |draw| draw.next() as u8),
+            file: self.optional(Self::digest),
         }
     }
 
@@ -412,12 +413,12 @@ impl Draw {
         let list = split(self.output_entries());
         Arc::new(RunResult {
             ran_in_bash: self.number().is_multiple_of(2),
-            moves: self.of(&[0, 1, 2]),
+            moves: self.pick(&[0, 1, 2]),
             kind_works_here: self.flag(),
             failed_in_user_namespace: self.flag(),
             environment: [self.number() as u16, 0, 1],
             stored_at: Default::default(),
-            killed_processes: self.some(|_| "sleep".to_owned()).into_iter().collect(),
+            killed_processes: self.optional(|_| "sleep".to_owned()).into_iter().collect(),
             basis: muster_proto::task::Basis(self.number()),
             result,
             worker: self.name(),
@@ -428,7 +429,7 @@ impl Draw {
                 read_bytes: self.number(),
                 written_bytes: self.number(),
                 disk_bytes: self.number(),
-                processor_level: (self.small() % 5) as u8,
+                processor_level: (self.any_u32() % 5) as u8,
                 ended_ms: self.number(),
                 cores_milli: 0,
             },
@@ -438,9 +439,9 @@ impl Draw {
             dropped_files: list.dropped_files,
             lower_limits: list.lower_limits,
             list_layout: list.list_layout,
-            interruption: self.some(|draw| {
+            interruption: self.optional(|draw| {
                 Box::new(Interruption {
-                    checkpoint: draw.some(Self::checkpoint),
+                    checkpoint: draw.optional(Self::checkpoint),
                 })
             }),
             site: None,
@@ -449,8 +450,8 @@ impl Draw {
 
     fn attempt_no(&mut self) -> AttemptNo {
         AttemptNo {
-            epoch: Epoch(self.small()),
-            n: self.small(),
+            epoch: Epoch(self.any_u32()),
+            n: self.any_u32(),
         }
     }
 
@@ -462,7 +463,7 @@ impl Draw {
         let end = if self.flag() {
             AttemptEnd::Ran(self.ran())
         } else {
-            AttemptEnd::Lost(self.of(&Loss::ALL).0)
+            AttemptEnd::Lost(self.pick(&Loss::ALL).0)
         };
         AttemptReport {
             task: self.task(),
@@ -488,10 +489,10 @@ impl Draw {
         Outcome {
             task: self.task(),
             kind,
-            attempts: self.small(),
+            attempts: self.any_u32(),
             site: site.into(),
-            output_dir: self.some(Self::output_dir),
-            mixed_input: self.some(|draw| {
+            output_dir: self.optional(Self::output_dir),
+            mixed_input: self.optional(|draw| {
                 Box::new(MixedInput {
                     producer: draw.task(),
                     earlier_reader: draw.task(),

@@ -90,7 +90,7 @@ fn earlier_samples() -> impl Iterator<Item = (u16, Frame)> {
 }
 
 #[test]
-fn every_kind_of_frame_has_the_bytes_it_had() {
+fn every_frame_kind_matches_its_golden_file() {
     let advice = "a released payload is frozen: add a tagged field instead";
     for &kind in FrameKind::ALL {
         let mut frames = samples(kind);
@@ -129,7 +129,7 @@ fn every_kind_of_frame_has_the_bytes_it_had() {
 }
 
 #[test]
-fn earlier_schemas_are_read_and_version_8_gets_their_bytes() {
+fn legacy_schemas_decode_and_reencode_for_version_8() {
     for (schema, frame) in earlier_samples() {
         let old = read_hex(&golden_dir().join(file_name(frame.kind(), schema)));
         assert_eq!(decoded(&old).as_ref(), Some(&frame), "schema {schema}");
@@ -146,7 +146,7 @@ fn earlier_schemas_are_read_and_version_8_gets_their_bytes() {
 }
 
 #[test]
-fn version_8_keeps_every_setting_and_a_variable_sets_none() {
+fn version_8_keeps_settings_and_user_variables_cannot_spoof_them() {
     let submit = submit_with_settings();
     let frame = Frame::from(submit.clone());
     assert_eq!(decoded(&encoded_for(8, &frame)), Some(frame));
@@ -174,7 +174,7 @@ fn version_8_keeps_every_setting_and_a_variable_sets_none() {
 }
 
 #[test]
-fn version_1_gets_only_what_it_reads() {
+fn frames_are_downgraded_for_version_1() {
     let newer_frames = earlier_samples()
         .map(|(_, frame)| frame)
         .chain(ninth_samples());
@@ -198,7 +198,10 @@ fn version_1_gets_only_what_it_reads() {
     ] {
         let received_kind =
             |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
-        assert_eq!([received_kind(1), received_kind(8)], [Some(substitute), Some(kind)]);
+        assert_eq!(
+            [received_kind(1), received_kind(8)],
+            [Some(substitute), Some(kind)]
+        );
     }
     assert_eq!(
         [1, 2, 7, 8, 9, 10, 11, 12, 13].map(spoken_version),
@@ -207,7 +210,7 @@ fn version_1_gets_only_what_it_reads() {
 }
 
 #[test]
-fn released_versions_get_known_frames_in_the_place_of_vacate_and_speculate() {
+fn vacate_and_speculate_are_replaced_for_legacy_versions() {
     for (kind, substitute) in [
         (FrameKind::Vacate, FrameKind::Cancel),
         (FrameKind::Speculate, FrameKind::Started),
@@ -237,7 +240,7 @@ fn legacy_offer_has_the_capabilities_of_its_version() {
 }
 
 #[test]
-fn any_frame_may_end_with_fields_of_a_later_release() {
+fn unknown_trailing_field_is_skipped_unless_required() {
     let frame = samples(FrameKind::Watch).remove(0);
     let read = |is_required: bool| {
         let mut payload = encoded(&frame).split_off(HEADER_BYTES);
@@ -255,7 +258,7 @@ fn any_frame_may_end_with_fields_of_a_later_release() {
 }
 
 #[test]
-fn free_shapes_follow_the_released_payload_of_a_backlog() {
+fn backlog_appends_free_shapes_after_the_original_payload() {
     use muster_proto::wire::{FreeShape, Startable};
 
     let Frame::Backlog(mut backlog) = crate::waste_samples::backlog() else {
@@ -309,7 +312,7 @@ fn every_golden_file_is_used() {
 }
 
 #[test]
-fn every_sample_is_read_as_it_was_written() {
+fn every_sample_round_trips() {
     for &kind in FrameKind::ALL {
         for frame in samples(kind) {
             assert_eq!(frame.kind(), kind);
@@ -319,7 +322,7 @@ fn every_sample_is_read_as_it_was_written() {
 }
 
 #[test]
-fn requests_of_bulk_streams_have_the_bytes_they_had() {
+fn bulk_requests_keep_their_encoding() {
     let requests = [
         BulkRequest::Get(vec![digest(1), digest(2)]),
         BulkRequest::Put(vec![digest(3)]),
@@ -449,7 +452,7 @@ fn wire_constants_keep_their_values() {
 }
 
 #[test]
-fn a_push_begins_with_the_bytes_it_had() {
+fn push_request_keeps_its_encoding() {
     let bytes = BulkRequest::Push.encode();
     assert_eq!(bytes, [1, 0, 0, 0, 8]);
     assert_eq!(BulkRequest::decode(&bytes[4..]), Some(BulkRequest::Push));

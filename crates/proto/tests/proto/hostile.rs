@@ -25,28 +25,28 @@ use crate::samples::{body, digest, every_outcome, ran, samples, template};
 
 /// Returns the bytes that decoding may allocate: a small multiple of the payload. The worst case is
 /// an environment, where an entry of two bytes becomes two strings.
-fn allowance(payload: usize) -> usize {
+fn allocation_limit(payload: usize) -> usize {
     64 * payload + (64 << 10)
 }
 
-/// Runs `feed_as` on a payload with up to three schemas: the first, the last without tagged fields,
+/// Runs `check_decoding_with_header` on a payload with up to three schemas: the first, the last without tagged fields,
 /// and the tagged schema.
-fn feed(kind: FrameKind, payload: &[u8]) {
+fn check_decoding(kind: FrameKind, payload: &[u8]) {
     let headers =
         (1..=9).map(|schema| Header::read(head(payload.len() as u32, kind as u16, schema)));
     let mut headers: Vec<Header> = headers.flatten().collect();
     headers.drain(1..headers.len().saturating_sub(2).max(1));
     headers
         .into_iter()
-        .for_each(|header| feed_as(header, payload));
+        .for_each(|header| check_decoding_with_header(header, payload));
 }
 
 /// Checks that decoding stays within its allocation allowance, and that a decoded frame
 /// round-trips.
-fn feed_as(header: Header, payload: &[u8]) {
+fn check_decoding_with_header(header: Header, payload: &[u8]) {
     let (allocated, frame) = bytes_of(|| Frame::decode(header, payload));
     let kind = header.kind;
-    let allocation_max = allowance(payload.len());
+    let allocation_max = allocation_limit(payload.len());
     assert!(
         allocated <= allocation_max,
         "{kind:?}: {allocated} bytes for a payload of {}",
@@ -68,20 +68,24 @@ fn head(bytes: u32, kind: u16, schema: u16) -> [u8; HEADER_BYTES] {
 }
 
 /// Encodes and then decodes `frame`, as its receiver would.
-fn received(frame: impl Into<Frame>) -> Result<Frame, WireError> {
+fn round_trip(frame: impl Into<Frame>) -> Result<Frame, WireError> {
     let bytes = encoded(&frame.into());
     let (head, payload) = bytes.split_first_chunk().expect("a header");
     Frame::decode(Header::read(*head)?, payload)
 }
 
-fn refused(frame: impl Into<Frame>, description: &str) {
+fn assert_exceeds_limit(frame: impl Into<Frame>, description: &str) {
     let frame = frame.into();
     let kind = frame.kind() as u16;
-    assert_eq!(received(frame), Err(WireError::Beyond { kind }), "{description}");
+    assert_eq!(
+        round_trip(frame),
+        Err(WireError::Beyond { kind }),
+        "{description}"
+    );
 }
 
 proptest! {
-    #![proptest_config(crate::tries(100))]
+    #![proptest_config(crate::proptest_config_with(100))]
 
     #[test]
     fn any_header_is_read_or_refused(bytes: [u8; HEADER_BYTES]) {
@@ -95,13 +99,13 @@ proptest! {
         kind in prop::sample::select(FrameKind::ALL),
         payload in prop::collection::vec(prop_oneof![any::<u8>(), 0_u8..4, Just(255)], 0..3_000)
     ) {
-        feed(kind, &payload);
+        check_decoding(kind, &payload);
     }
 
     #[test]
     fn arbitrary_bytes_decode_safely_as_a_bulk_request(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0_u8..3], 0..3_000)) {
         let (allocated, request) = bytes_of(|| BulkRequest::decode(&bytes));
-        prop_assert!(allocated <= allowance(bytes.len()));
+        prop_assert!(allocated <= allocation_limit(bytes.len()));
         if let Some(request) = request {
             let again = request.encode();
             prop_assert_eq!(BulkRequest::decode(&again[4..]), Some(request));
@@ -111,7 +115,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_decode_safely_as_site_peers(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0_u8..3], 0..SITE_PEERS_BYTES_MAX)) {
         let (allocated, peers) = bytes_of(|| SitePeer::decode(&bytes));
-        prop_assert!(allocated <= allowance(bytes.len()));
+        prop_assert!(allocated <= allocation_limit(bytes.len()));
         if let Some(peers) = peers {
             prop_assert_eq!(SitePeer::decode(&SitePeer::encode(&peers)[4..]), Some(peers));
         }
@@ -136,7 +140,7 @@ proptest! {
     #[test]
     fn a_valid_frame_is_read_as_it_was_written(seed: u64) {
         let frame = Draw::new(seed).frame();
-        prop_assert_eq!(received(frame.clone()), Ok(frame));
+        prop_assert_eq!(round_trip(frame.clone()), Ok(frame));
     }
 
     #[test]
@@ -154,12 +158,12 @@ proptest! {
                 _ => payload[place % length] = byte,
             }
         }
-        feed(frame.kind(), &payload);
+        check_decoding(frame.kind(), &payload);
     }
 }
 
 #[test]
-fn truncated_frames_and_frames_with_a_wrong_bit_do_no_harm() {
+fn truncated_and_bit_flipped_frames_decode_safely() {
     for frame in FrameKind::ALL.iter().flat_map(|kind| samples(*kind)) {
         let mut header = encoded(&frame);
         let (payload, schema) = (header.split_off(HEADER_BYTES), header[6].into());
@@ -185,7 +189,7 @@ fn truncated_frames_and_frames_with_a_wrong_bit_do_no_harm() {
         for bit in (0..payload.len() * 8).step_by(step) {
             let mut corrupted = payload.clone();
             corrupted[bit / 8] ^= 1 << (bit % 8);
-            feed(frame.kind(), &corrupted);
+            check_decoding(frame.kind(), &corrupted);
         }
     }
 }
@@ -215,7 +219,7 @@ fn bytes_after_a_frame_are_refused() {
 }
 
 #[test]
-fn a_header_is_refused_before_its_payload_is_waited_for() {
+fn invalid_header_is_refused_without_its_payload() {
     let long = u32::try_from(FRAME_BYTES_MAX).expect("the limit fits") + 1;
     assert_eq!(
         Header::read(head(long, 1, 1)),
@@ -251,7 +255,7 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
 }
 
 #[test]
-fn a_claim_of_many_elements_reserves_nothing() {
+fn huge_declared_length_is_not_preallocated() {
     // Start every kind of frame with a declared length of 2^63, or with a length equal to the
     // number of remaining bytes.
     let length_prefixes: [&[u8]; 3] = [
@@ -262,7 +266,9 @@ fn a_claim_of_many_elements_reserves_nothing() {
     for prefix in length_prefixes {
         for filler in [0, 1, 2] {
             let payload = [prefix, &[filler; 4_000]].concat();
-            FrameKind::ALL.iter().for_each(|kind| feed(*kind, &payload));
+            FrameKind::ALL
+                .iter()
+                .for_each(|kind| check_decoding(*kind, &payload));
         }
     }
 }
@@ -271,12 +277,12 @@ fn a_claim_of_many_elements_reserves_nothing() {
 fn sequences_beyond_their_limit_are_refused() {
     let tasks = |count: usize| (0..count as u64).map(TaskId).collect();
     assert!(
-        received(Delivered {
+        round_trip(Delivered {
             tasks: tasks(BATCH_MAX)
         })
         .is_ok()
     );
-    refused(
+    assert_exceeds_limit(
         Delivered {
             tasks: tasks(BATCH_MAX + 1),
         },
@@ -284,18 +290,18 @@ fn sequences_beyond_their_limit_are_refused() {
     );
     let ranges = |count: usize| vec![(TaskId(1), TaskId(2)); count];
     assert!(
-        received(Watch {
+        round_trip(Watch {
             ranges: ranges(RANGES_MAX)
         })
         .is_ok()
     );
-    refused(
+    assert_exceeds_limit(
         Watch {
             ranges: ranges(RANGES_MAX + 1),
         },
         "too many ranges",
     );
-    refused(
+    assert_exceeds_limit(
         ExplainReply {
             lines: vec![Sentence::Text(String::new()); BATCH_MAX + 1],
         },
@@ -310,7 +316,7 @@ fn sequences_beyond_their_limit_are_refused() {
 }
 
 #[test]
-fn offers_that_make_no_sense_are_refused() {
+fn invalid_offers_are_refused() {
     let offer = |shapes: Vec<(Resources, u32)>| Offer {
         host: "node07".to_owned(),
         shapes,
@@ -326,18 +332,18 @@ fn offers_that_make_no_sense_are_refused() {
         reserve: None,
     };
     let (small, large) = (Resources::cores(1), Resources::cores(2));
-    assert!(received(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
-    refused(offer(vec![(small, 0)]), "a shape that no worker has");
-    refused(
+    assert!(round_trip(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
+    assert_exceeds_limit(offer(vec![(small, 0)]), "a shape that no worker has");
+    assert_exceeds_limit(
         offer(vec![(small, WORKERS_PER_SHAPE_MAX + 1)]),
         "more workers than there can be",
     );
-    refused(offer(vec![(small, 1), (small, 1)]), "a shape twice");
-    refused(offer(vec![(large, 1), (small, 1)]), "shapes out of order");
+    assert_exceeds_limit(offer(vec![(small, 1), (small, 1)]), "a shape twice");
+    assert_exceeds_limit(offer(vec![(large, 1), (small, 1)]), "shapes out of order");
     let many = (1..=SHAPES_MAX as u32 + 1).map(|cores| (Resources::cores(cores), 1));
-    refused(offer(many.collect()), "too many shapes");
+    assert_exceeds_limit(offer(many.collect()), "too many shapes");
     for host in ["a\nb", "\u{1b}[2J", "a\0", &"h".repeat(256)] {
-        refused(
+        assert_exceeds_limit(
             Offer {
                 host: host.to_owned(),
                 shapes: Vec::new(),
@@ -358,7 +364,7 @@ fn offers_that_make_no_sense_are_refused() {
 }
 
 /// Strings with control characters that could manipulate a terminal or a log.
-const CONTROL: [&str; 5] = [
+const CONTROL_STRINGS: [&str; 5] = [
     "\u{1b}]0;owned\u{7}",
     "two\nlines",
     "nul\0",
@@ -368,9 +374,9 @@ const CONTROL: [&str; 5] = [
 
 #[test]
 fn texts_that_could_reach_a_terminal_hold_no_control_characters() {
-    for hostile in CONTROL {
+    for hostile in CONTROL_STRINGS {
         let text = || hostile.to_owned();
-        refused(
+        assert_exceeds_limit(
             Hello {
                 oldest: 1,
                 newest: 1,
@@ -378,20 +384,20 @@ fn texts_that_could_reach_a_terminal_hold_no_control_characters() {
             },
             hostile,
         );
-        refused(
+        assert_exceeds_limit(
             ExplainReply {
                 lines: vec![Sentence::Text(text())],
             },
             hostile,
         );
-        refused(
+        assert_exceeds_limit(
             StatusReply {
                 notes: vec![Sentence::Text(text())],
                 ..StatusReply::default()
             },
             hostile,
         );
-        refused(
+        assert_exceeds_limit(
             StatusReply {
                 losses: vec![(text(), 1)],
                 ..StatusReply::default()
@@ -402,7 +408,7 @@ fn texts_that_could_reach_a_terminal_hold_no_control_characters() {
             site: text().into(),
             ..every_outcome().remove(2)
         };
-        refused(
+        assert_exceeds_limit(
             Outcomes {
                 outcomes: vec![outcome],
                 open: 0,
@@ -410,7 +416,7 @@ fn texts_that_could_reach_a_terminal_hold_no_control_characters() {
             hostile,
         );
     }
-    refused(
+    assert_exceeds_limit(
         Hello {
             oldest: 2,
             newest: 1,
@@ -422,7 +428,7 @@ fn texts_that_could_reach_a_terminal_hold_no_control_characters() {
 
 #[test]
 fn names_in_templates_hold_no_control_characters() {
-    for hostile in CONTROL {
+    for hostile in CONTROL_STRINGS {
         let text = || hostile.to_owned();
         let submit = |template| Submit {
             session: 1,
@@ -433,13 +439,13 @@ fn names_in_templates_hold_no_control_characters() {
         };
         let mut category = template(Algorithm::FirstCome);
         category.category = text();
-        refused(submit(category), hostile);
+        assert_exceeds_limit(submit(category), hostile);
         let mut preferred = template(Algorithm::PreferredHosts);
         preferred.policy.preferred = vec![text()];
-        refused(submit(preferred), hostile);
+        assert_exceeds_limit(submit(preferred), hostile);
         let mut variable = template(Algorithm::FirstCome);
         variable.environment = vec![(text(), String::new())];
-        refused(submit(variable), hostile);
+        assert_exceeds_limit(submit(variable), hostile);
     }
 }
 
@@ -471,7 +477,7 @@ fn invalid_peer_names_are_refused() {
             rtt_us: 0,
         };
         for link in [link(hostile, "w1"), link("campus", hostile)] {
-            refused(
+            assert_exceeds_limit(
                 StatusReply {
                     links: vec![link],
                     ..StatusReply::default()
@@ -488,7 +494,7 @@ fn invalid_peer_names_are_refused() {
             },
             ..every_outcome().remove(0)
         };
-        refused(
+        assert_exceeds_limit(
             Outcomes {
                 outcomes: vec![outcome(ran)],
                 open: 0,
@@ -523,15 +529,15 @@ fn oversized_file_lengths_are_refused() {
                 open: 0,
             }
         };
-        refused(
+        assert_exceeds_limit(
             outcomes(&|ran| ran.outputs[0].file.bytes = bytes),
             "an output",
         );
-        refused(
+        assert_exceeds_limit(
             outcomes(&|ran| ran.stderr.bytes = bytes),
             "a stream that is a file",
         );
-        refused(
+        assert_exceeds_limit(
             outcomes(&|ran| ran.stdout.tail = vec![0; TAIL_BYTES_MAX + 1]),
             "a tail",
         );
@@ -546,8 +552,11 @@ fn oversized_file_lengths_are_refused() {
             tasks,
             ..Submit::default()
         };
-        refused(submit(task_template, Vec::new()), "an input of the template");
-        refused(
+        assert_exceeds_limit(
+            submit(task_template, Vec::new()),
+            "an input of the template",
+        );
+        assert_exceeds_limit(
             submit(template(Algorithm::FirstCome), vec![task]),
             "an input of the task",
         );
@@ -555,7 +564,7 @@ fn oversized_file_lengths_are_refused() {
 }
 
 #[test]
-fn a_template_needs_something_to_run() {
+fn template_with_empty_command_is_refused() {
     let mut empty = template(Algorithm::FirstCome);
     empty.command = Command::Exec(Argv::default());
     let submit = Submit {
@@ -565,5 +574,5 @@ fn a_template_needs_something_to_run() {
         tasks: Vec::new(),
         ..Submit::default()
     };
-    refused(submit, "a program without a name");
+    assert_exceeds_limit(submit, "a program without a name");
 }

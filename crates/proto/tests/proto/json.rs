@@ -33,7 +33,7 @@ fn json(frame: &Frame) -> Value {
 }
 
 #[test]
-fn every_payload_has_the_names_it_had() {
+fn json_payloads_match_golden_files() {
     for &kind in FrameKind::ALL {
         let lines: String = samples(kind)
             .into_iter()

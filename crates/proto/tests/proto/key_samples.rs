@@ -71,7 +71,7 @@ fn submit(key_counts: &[usize]) -> Frame {
 }
 
 #[test]
-fn a_submit_with_groups_has_the_bytes_it_had() {
+fn submit_with_groups_matches_golden_file() {
     let frames = [submit(&[0, 0]), submit(&[2, 2])];
     let bytes = frames.each_ref().map(encoded);
     golden("032-Submit.10.hex", &bytes, "a released payload is frozen");
@@ -79,7 +79,7 @@ fn a_submit_with_groups_has_the_bytes_it_had() {
 }
 
 #[test]
-fn either_all_tasks_of_a_submit_have_keys_or_none() {
+fn submit_with_wrong_key_count_is_refused() {
     for keys in [[2, 0], [1, 1], [3, 2]] {
         assert_eq!(decoded(&encoded(&submit(&keys))), None, "{keys:?}");
     }

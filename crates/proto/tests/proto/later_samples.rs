@@ -199,11 +199,11 @@ pub fn ninth_samples() -> Vec<Frame> {
     ]
     .into_iter()
     .chain(crate::interruption_samples::samples())
-    .chain(about_protection())
+    .chain(protection_samples())
     .collect()
 }
 
-fn about_protection() -> [Frame; 2] {
+fn protection_samples() -> [Frame; 2] {
     let protection = [
         Protection::None,
         Protection::Landlock,

@@ -31,7 +31,7 @@ static ALLOCATOR: counting::Counting = counting::Counting;
 
 /// Returns a proptest configuration with a fixed seed. `cases` should cover a property's edge
 /// cases, yet be cheap enough for every test run.
-fn tries(cases: u32) -> proptest::test_runner::Config {
+fn proptest_config_with(cases: u32) -> proptest::test_runner::Config {
     proptest::test_runner::Config {
         cases,
         failure_persistence: None,

@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use crate::draw::Draw;
 
 proptest! {
-    #![proptest_config(crate::tries(300))]
+    #![proptest_config(crate::proptest_config_with(300))]
 
     #[test]
     fn a_result_is_decoded_as_it_was_encoded(seed: u64) {
@@ -88,7 +88,8 @@ fn limits_are_listed_under_the_names_that_earlier_releases_show() {
 
 #[test]
 fn declared_output_accepts_only_location_entry_kinds() {
-    let encode_declaration = |kind| bytes_of(&(path("out"), OutputNeed::Required, ReturnWhen::Always, kind));
+    let encode_declaration =
+        |kind| bytes_of(&(path("out"), OutputNeed::Required, ReturnWhen::Always, kind));
     let location = |kind| {
         tagged::read::<OutputFile>(&encode_declaration(kind))
             .map(|output| output.location)
@@ -121,7 +122,9 @@ fn returned_file(entry: &OutputEntry) -> ReturnedFile {
     let file = match entry.kind {
         EntryKind::Master => file_at(OutputLocation::Master),
         EntryKind::Site => file_at(OutputLocation::Site),
-        EntryKind::Attributed(attributes) => file_at(OutputLocation::Master).with_attributes(attributes),
+        EntryKind::Attributed(attributes) => {
+            file_at(OutputLocation::Master).with_attributes(attributes)
+        }
         EntryKind::AttributedAtSite(attributes) => {
             file_at(OutputLocation::Site).with_attributes(attributes)
         }

@@ -25,7 +25,11 @@ pub fn output_requests() -> Vec<Frame> {
         OutputSource::File(path("out/größe.log")),
     ]
     .map(user_request);
-    [forwarded_request].into_iter().chain(user_requests).map(Frame::from).collect()
+    [forwarded_request]
+        .into_iter()
+        .chain(user_requests)
+        .map(Frame::from)
+        .collect()
 }
 
 pub fn peeked() -> Vec<Frame> {

@@ -18,7 +18,7 @@ use crate::golden::{decoded, encoded, encoded_for, file_name, golden};
 use crate::reason_samples::{explanations, foreman, note_kinds, state_of_t7, wait_causes};
 
 #[test]
-fn each_reason_has_a_wording_of_its_own() {
+fn each_reason_has_a_distinct_message() {
     let notes = note_kinds().into_iter().map(|kind| kind.to_string());
     let lines = explanations().into_iter().map(|line| line.to_string());
     for texts in [Vec::from_iter(notes), Vec::from_iter(lines)] {
@@ -34,7 +34,7 @@ fn each_reason_has_a_wording_of_its_own() {
 }
 
 #[test]
-fn the_samples_lack_no_kind_of_note_or_wait() {
+fn samples_cover_every_note_and_wait_variant() {
     // An index past the last variant fails to decode, whatever fields follow it.
     fn is_variant<T: serde::de::DeserializeOwned>(number: usize) -> bool {
         tagged::take::<T>(&[vec![number as u8], vec![0; 64]].concat()).is_ok()
@@ -48,7 +48,7 @@ fn the_samples_lack_no_kind_of_note_or_wait() {
 }
 
 #[test]
-fn a_wait_behind_priorities_and_people_names_each_and_survives_the_wire() {
+fn newest_wait_causes_format_and_round_trip() {
     let ahead = TasksAhead {
         higher_priority: 1,
         earlier: 2,
@@ -71,7 +71,7 @@ fn a_wait_behind_priorities_and_people_names_each_and_survives_the_wire() {
 }
 
 #[test]
-fn each_reason_survives_the_wire() {
+fn each_reason_round_trips() {
     for frame in frames() {
         assert_eq!(decoded(&encoded(&frame)).as_ref(), Some(&frame));
     }
@@ -79,7 +79,7 @@ fn each_reason_survives_the_wire() {
 
 /// Decodes the golden frames instead of comparing bytes, because the fallback text may be reworded.
 #[test]
-fn the_types_of_version_10_are_read_as_they_were_written() {
+fn version_10_golden_frames_decode_to_the_same_values() {
     for kind in [
         FrameKind::Pools,
         FrameKind::StatusReply,
@@ -101,12 +101,16 @@ fn the_types_of_version_10_are_read_as_they_were_written() {
             let byte = |offset| u8::from_str_radix(&line[offset..offset + 2], 16).expect("digits");
             decoded(&Vec::from_iter((0..line.len()).step_by(2).map(byte))).expect("a frame")
         });
-        assert_eq!(Vec::from_iter(received), frames, "new variants go to the end");
+        assert_eq!(
+            Vec::from_iter(received),
+            frames,
+            "new variants go to the end"
+        );
     }
 }
 
 #[test]
-fn released_peers_get_texts_alone() {
+fn old_peers_get_only_text() {
     for (frame, version) in frames().iter().flat_map(|frame| [(frame, 8), (frame, 9)]) {
         let bytes = encoded_for(version, frame);
         let is_tagged = version == 9 && frame.kind().has_tagged_fields();
@@ -123,7 +127,7 @@ fn released_peers_get_texts_alone() {
 /// Older clients classify a note by phrases in its text, as the `Sentence` methods do for plain
 /// text. The text and the typed value must therefore classify alike.
 #[test]
-fn a_released_peer_gets_the_key_words_of_notes() {
+fn note_text_keeps_the_phrases_that_old_peers_match() {
     let classify = |note: &Sentence<Note>| {
         let pools = ["gpu", "cpu"].map(|pool| note.is_about_pool("campus", pool));
         (
@@ -141,7 +145,8 @@ fn a_released_peer_gets_the_key_words_of_notes() {
         ..StatusReply::default()
     };
 
-    let Some(Frame::StatusReply(received)) = decoded(&encoded_for(9, &status.clone().into())) else {
+    let Some(Frame::StatusReply(received)) = decoded(&encoded_for(9, &status.clone().into()))
+    else {
         panic!("a status");
     };
 
@@ -164,7 +169,7 @@ fn a_released_peer_gets_the_key_words_of_notes() {
 }
 
 #[test]
-fn a_released_peer_gets_the_key_words_of_explanations() {
+fn explanation_text_keeps_the_phrases_that_old_peers_match() {
     for line in explanations() {
         let is_state = matches!(line, Explanation::State { .. });
         let typed = Sentence::from(line);
@@ -178,7 +183,7 @@ fn a_released_peer_gets_the_key_words_of_explanations() {
 }
 
 #[test]
-fn a_kind_of_a_later_release_is_shown_as_its_text() {
+fn unknown_typed_value_falls_back_to_text() {
     let mut known_kind = Vec::new();
     tagged::append(
         &Note {
@@ -223,7 +228,7 @@ fn oversized_or_unprintable_typed_value_is_sent_as_short_text() {
 }
 
 #[test]
-fn a_type_with_a_control_character_is_refused() {
+fn typed_value_with_control_character_is_refused() {
     let status = StatusReply {
         notes: vec![
             NoteKind::Drained {

@@ -12,7 +12,7 @@ use crate::golden::{decoded, encoded, golden};
 use crate::samples::{attempt_no, samples};
 
 #[test]
-fn fields_about_reserves_have_the_bytes_they_had() {
+fn reserve_fields_match_golden_file() {
     let Frame::Offer(offer) = samples(FrameKind::Offer).remove(0) else {
         panic!("the sample is an offer")
     };

@@ -219,7 +219,7 @@ pub fn second_samples() -> Vec<Frame> {
     ];
     let ends = failures
         .clone()
-        .map(|failure| AttemptEnd::Ran(second_result(failure)));
+        .map(|failure| AttemptEnd::Ran(schema_2_result(failure)));
     let ends = ends.into_iter().chain([AttemptEnd::Lost(Loss::NotServed)]);
     let reports = ends.map(|end| AttemptReport {
         task: TaskId(1),
@@ -230,7 +230,7 @@ pub fn second_samples() -> Vec<Frame> {
         task: TaskId(1),
         kind: OutcomeKind::Ran {
             attempt_no: attempt_no(1),
-            ran: second_result(failure),
+            ran: schema_2_result(failure),
         },
         attempts: 1,
         site: "site-a".into(),
@@ -397,7 +397,7 @@ pub fn template_in_place() -> Template {
     }
 }
 
-fn second_result(failure: Failure) -> Arc<RunResult> {
+fn schema_2_result(failure: Failure) -> Arc<RunResult> {
     let first = ran(Err(failure));
     let kinds = [
         EntryKind::Attributed(ATTRIBUTES),
@@ -455,12 +455,12 @@ fn shape() -> Resources {
 fn offer() -> Frame {
     Frame::from(Offer {
         host: "node07.cluster.example".to_owned(),
-        shapes: vec![(Resources::cores(16), 40), (shape_of(64), 3)],
+        shapes: vec![(Resources::cores(16), 40), (shape_with_cores(64), 3)],
         ..empty_offer()
     })
 }
 
-fn shape_of(cores: u32) -> Resources {
+fn shape_with_cores(cores: u32) -> Resources {
     Resources {
         cores_milli: cores * 1_000,
         ..shape()
@@ -508,7 +508,7 @@ pub fn template(algorithm: Algorithm) -> Template {
     }
 }
 
-fn noop() -> Template {
+fn noop_template() -> Template {
     Template {
         command: Command::Noop,
         environment: Vec::new(),
@@ -562,7 +562,7 @@ fn assign() -> Frame {
         master: MASTER,
         epoch: Epoch(2),
         templates: algorithm_templates
-            .chain([(TemplateId(300), noop())])
+            .chain([(TemplateId(300), noop_template())])
             .map(|(id, template)| (id, Arc::new(template)))
             .collect(),
         tasks: vec![assigned(1, body()), assigned(2, TaskBody::default())],

@@ -10,7 +10,7 @@ use muster_proto::{Digest, Epoch, MasterId, TaskId};
 
 #[test]
 fn data_place_must_be_inside_a_storage() {
-    assert_eq!(place().to_string(), "nd:results/run 1/a=b:c");
+    assert_eq!(sample_destination().to_string(), "nd:results/run 1/a=b:c");
     for text in [
         "nd:results",
         "nd:/etc/x",
@@ -46,7 +46,7 @@ pub fn write_data() -> Vec<Frame> {
             ask: 1,
             master: MasterId(7),
             person: Some("guest".to_owned()),
-            place: place(),
+            place: sample_destination(),
             write,
             check,
         }
@@ -76,13 +76,13 @@ pub fn data_paths() -> Vec<Frame> {
     vec![
         DataPaths {
             master: MasterId(7),
-            files: vec![(DIGEST, place().path)],
+            files: vec![(DIGEST, sample_destination().path)],
         }
         .into(),
     ]
 }
 
-fn place() -> DataPlace {
+fn sample_destination() -> DataPlace {
     DataPlace::parse("nd:results/run 1/a=b:c").expect("a place")
 }
 

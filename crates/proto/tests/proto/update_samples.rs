@@ -61,7 +61,7 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
 }
 
 #[test]
-fn earlier_daemons_get_frames_that_they_know() {
+fn version_12_frames_are_replaced_for_older_peers() {
     for (kind, substitute) in [
         (FrameKind::Revise, FrameKind::Recall),
         (FrameKind::UsageRows, FrameKind::Started),

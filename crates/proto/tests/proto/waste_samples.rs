@@ -14,7 +14,7 @@ use crate::golden::{decoded, encoded, encoded_for, golden};
 use crate::samples::{attempt_no, ran};
 
 #[test]
-fn frames_about_hosts_and_jobs_have_the_bytes_they_had() {
+fn host_and_job_frames_match_golden_files() {
     let pools = Frame::from(Pools {
         ended: vec![EndedPoolJob {
             job: "long-3".to_owned(),
@@ -45,7 +45,7 @@ fn frames_about_hosts_and_jobs_have_the_bytes_they_had() {
 }
 
 #[test]
-fn a_peer_of_version_9_gets_a_failure_that_it_knows() {
+fn outlasts_jobs_becomes_time_limit_for_version_9() {
     let failure = Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit));
     let sent = encoded_for(9, &outcomes([OutcomeKind::GivenUp(failure)]));
     let expected = outcomes([OutcomeKind::GivenUp(Failure::TimeLimit)]);

@@ -18,7 +18,7 @@ fn bytes_of(value: &impl serde::Serialize) -> usize {
 }
 
 proptest! {
-    #![proptest_config(crate::tries(100))]
+    #![proptest_config(crate::proptest_config_with(100))]
 
     #[test]
     fn weight_bounds_the_encoded_size(seed: u64) {
@@ -34,7 +34,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(crate::tries(2))]
+    #![proptest_config(crate::proptest_config_with(2))]
 
     #[test]
     fn batches_cut_by_weight_fit_frames(seed: u64) {
@@ -53,7 +53,7 @@ proptest! {
 }
 
 #[test]
-fn the_status_of_a_master_with_every_child_it_may_have_fits_a_frame() {
+fn status_with_maximum_children_is_truncated_to_fit_a_frame() {
     let link = |n: usize| LinkStatus {
         peer: Peer {
             role: Role::Worker,

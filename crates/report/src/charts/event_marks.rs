@@ -37,7 +37,7 @@ pub fn draw(marks: &[EventMark], axes: &Axes, bottom: f64) -> Markup {
             all([
                 tag("path").with("class", "event").with("d", line).empty(),
                 circle.at("cy", y).at("r", 11.0).empty(),
-                letter.at("y", y + 4.5).text(short(&mark.label)),
+                letter.at("y", y + 4.5).text(truncate_label(&mark.label)),
             ])
         }))
 }
@@ -46,7 +46,7 @@ pub fn draw(marks: &[EventMark], axes: &Axes, bottom: f64) -> Markup {
 pub fn list_events(marks: &[EventMark]) -> Markup {
     let items = marks.iter().map(|mark| {
         tag("li").holding([
-            tag("b").text(short(&mark.label)),
+            tag("b").text(truncate_label(&mark.label)),
             text(format!(" {}", mark.description)),
         ])
     });
@@ -60,7 +60,7 @@ pub fn letter(n: usize) -> String {
 }
 
 /// Truncates a label so that it fits in its circle.
-fn short(label: &str) -> String {
+fn truncate_label(label: &str) -> String {
     label.chars().take(2).collect()
 }
 

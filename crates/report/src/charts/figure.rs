@@ -47,7 +47,7 @@ impl Figure {
     /// The file uses the light theme's colours as literal values, because SVG-to-PDF converters do
     /// not support CSS variables.
     pub fn svg_file(&self) -> String {
-        let style = tag("style").rules(RULES);
+        let style = tag("style").rules(STYLESHEET);
         let background = tag("rect")
             .with("width", "100%")
             .with("height", "100%")
@@ -76,7 +76,7 @@ impl Figure {
     }
 }
 
-const RULES: &str = include_str!("figure.css");
+const STYLESHEET: &str = include_str!("figure.css");
 
 /// Wider drawings scroll on small screens instead of shrinking.
 const SHRINK_WIDTH_MAX_PX: f64 = 600.0;
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_svg_file_needs_no_page() {
+    fn svg_file_is_self_contained() {
         let figure = Figure {
             id: "a",
             title: "<A>".to_owned(),

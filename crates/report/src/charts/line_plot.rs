@@ -35,7 +35,7 @@ struct Axis {
 
 impl Axis {
     /// Chooses a scale for `means` that also covers the upper interval bounds in `upper_bounds`.
-    fn of(means: impl Iterator<Item = f64>, upper_bounds: impl Iterator<Item = f64>) -> Axis {
+    fn covering(means: impl Iterator<Item = f64>, upper_bounds: impl Iterator<Item = f64>) -> Axis {
         let (low, high) = means.fold((f64::INFINITY, 0.0_f64), |range, mean| {
             (range.0.min(mean), range.1.max(mean))
         });
@@ -54,7 +54,7 @@ impl Axis {
         }
     }
 
-    fn place(&self, number: f64) -> f64 {
+    fn to_scale_value(&self, number: f64) -> f64 {
         if self.is_logarithmic {
             number.log10()
         } else {
@@ -75,9 +75,9 @@ impl Axis {
 impl LinePlot {
     pub fn draw(&self, id: &'static str) -> Figure {
         let points = || self.lines.iter().flat_map(|line| &line.1);
-        let x = Axis::of(points().map(|point| point.x), std::iter::empty());
+        let x = Axis::covering(points().map(|point| point.x), std::iter::empty());
         let tops = points().map(|point| point.mean + point.half_width);
-        let y = Axis::of(points().map(|point| point.mean), tops);
+        let y = Axis::covering(points().map(|point| point.mean), tops);
         let named_lines = self
             .lines
             .iter()
@@ -108,19 +108,22 @@ impl LinePlot {
         );
         let to_pixels = |point: &IntervalPoint, side: f64| {
             axes.at(
-                x.place(point.x),
-                y.place(point.mean + side * point.half_width),
+                x.to_scale_value(point.x),
+                y.to_scale_value(point.mean + side * point.half_width),
             )
         };
         for (n, (name, points)) in self.lines.iter().enumerate() {
-            elements.push(
-                SeriesStyle::Line(n).line(style::path(points.iter().map(|point| to_pixels(point, 0.0)))),
-            );
+            elements.push(SeriesStyle::Line(n).line(style::path(
+                points.iter().map(|point| to_pixels(point, 0.0)),
+            )));
             for point in points {
                 let bar = tag("path").with("class", format!("line {}", style::color_class(n)));
                 elements.push(
-                    bar.with("d", style::path([to_pixels(point, -1.0), to_pixels(point, 1.0)]))
-                        .empty(),
+                    bar.with(
+                        "d",
+                        style::path([to_pixels(point, -1.0), to_pixels(point, 1.0)]),
+                    )
+                    .empty(),
                 );
                 let (left, top) = to_pixels(point, 0.0);
                 elements.push(style::marker(n, left, top));

@@ -59,7 +59,7 @@ pub struct Series {
 
 impl Panels {
     pub fn draw(&self, id: &'static str) -> Figure {
-        let entries = self.entries();
+        let entries = self.legend_entries();
         let (legend, legend_height) = match entries.len() {
             0 | 1 => (Markup::default(), 0.0),
             _ => style::legend(id, &entries, LEFT_PX, 4.0, WIDTH_PX),
@@ -155,7 +155,7 @@ impl Panels {
         Scale::new(low - margin, high + margin)
     }
 
-    fn entries(&self) -> Vec<LegendEntry> {
+    fn legend_entries(&self) -> Vec<LegendEntry> {
         let series = self
             .panels
             .iter()
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn layers_lie_upon_each_other_and_empty_ones_are_not_drawn() {
+    fn layers_are_stacked_and_empty_layers_are_skipped() {
         let panels = panels(PanelStyle::StackedAreas);
         assert_eq!(panels.panels[0].maximum(), 4.0);
         let drawn = panels.draw("w").html();

@@ -40,7 +40,7 @@ impl PercentileChart {
         let axes = Axes {
             left,
             top: 40.0,
-            width: FULL_PX - left - 40.0,
+            width: FIGURE_WIDTH_PX - left - 40.0,
             height: ROW_PX * count,
             x: self.exponents(),
             y: Scale::new(0.0, count),
@@ -49,13 +49,13 @@ impl PercentileChart {
             let y = axes.top + ROW_PX * (n as f64 + 0.5);
             draw(&axes, row, y)
         });
-        // Draw the axis without ticks, because `powers` draws the labels.
+        // Draw the axis without ticks, because `draw_grid` draws the labels.
         let mut no_ticks = axes.x.ticks(1);
         no_ticks.at.clear();
         Figure {
             elements: vec![
                 self.legend(left),
-                powers(&axes),
+                draw_grid(&axes),
                 all(self.limits.iter().map(|limit| limit_line(&axes, *limit))),
                 all(rows),
                 axes.bottom_axis(&no_ticks, &self.x_title),
@@ -64,7 +64,7 @@ impl PercentileChart {
             title: self.title.clone(),
             values: self.values(),
             description: self.description.clone(),
-            width: FULL_PX,
+            width: FIGURE_WIDTH_PX,
             height: axes.bottom() + 54.0,
         }
     }
@@ -115,7 +115,7 @@ fn limit_line(axes: &Axes, limit: f64) -> Markup {
 }
 
 /// Draws a line and a label at each power of ten.
-fn powers(axes: &Axes) -> Markup {
+fn draw_grid(axes: &Axes) -> Markup {
     let (low, high) = (axes.x.low as i32, axes.x.high as i32);
     all((low..=high).map(|exponent| {
         let x = axes.x_at(f64::from(exponent));
@@ -159,7 +159,7 @@ fn draw(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     .chain(marks))
 }
 
-const FULL_PX: f64 = 1020.0;
+const FIGURE_WIDTH_PX: f64 = 1020.0;
 const ROW_PX: f64 = 30.0;
 
 /// The axis is clamped to this power of ten in both directions.
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_power_of_ten_has_its_label_and_zero_stands_at_the_edge() {
+    fn labels_each_power_of_ten_and_handles_zero() {
         let chart = PercentileChart {
             limits: Vec::new(),
             names: ["half", "nine of ten"].map(str::to_owned).to_vec(),

@@ -29,7 +29,8 @@ impl RankPlot {
             .map(|path| path.len().saturating_sub(1))
             .max()
             .unwrap_or(0);
-        let (legend, legend_height) = style::legend(id, &self.entries(), LEFT_PX, 4.0, WIDTH_PX);
+        let (legend, legend_height) =
+            style::legend(id, &self.legend_entries(), LEFT_PX, 4.0, WIDTH_PX);
         let axes = Axes {
             left: LEFT_PX,
             top: legend_height + 20.0,
@@ -54,7 +55,7 @@ impl RankPlot {
                 self.rows(&axes),
                 base.bottom_axis(&axes.x.ticks_whole(10), "rounds"),
                 all(self
-                    .emphasized_last()
+                    .drawing_order()
                     .map(|replica| self.path(&axes, replica))),
             ],
         }
@@ -84,7 +85,7 @@ impl RankPlot {
         if last == 0 { vec![0] } else { vec![0, last] }
     }
 
-    fn entries(&self) -> Vec<LegendEntry> {
+    fn legend_entries(&self) -> Vec<LegendEntry> {
         let names = ["started coldest", "started hottest"];
         let highlighted =
             self.emphasized()
@@ -118,14 +119,16 @@ impl RankPlot {
         all(rows.chain([axes.left_title("temperature")]))
     }
 
-    fn emphasized_last(&self) -> impl Iterator<Item = usize> + use<> {
+    fn drawing_order(&self) -> impl Iterator<Item = usize> + use<> {
         let highlighted = self.emphasized();
         let last = self.paths.len();
         let others = (0..last).filter({
             let highlighted = highlighted.clone();
             move |replica| !highlighted.contains(replica)
         });
-        others.chain(highlighted).filter(move |replica| *replica < last)
+        others
+            .chain(highlighted)
+            .filter(move |replica| *replica < last)
     }
 
     fn path(&self, axes: &Axes, replica: usize) -> Markup {
@@ -184,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn swaps_cross_and_stays_are_level() {
+    fn curve_is_flat_until_rank_changes() {
         let path = curve(&[(0.0, 0.0), (10.0, 0.0), (20.0, 30.0)]);
         assert_eq!(path, "M0 0H10C15 0 15 30 20 30");
     }

@@ -36,7 +36,7 @@ impl Scale {
                 (low.min(number), high.max(number))
             });
         let tight = Scale::new(ends.0, ends.1);
-        let step = tight.step(TICKS_USUAL);
+        let step = tight.step(DEFAULT_TICKS);
         Scale::new(
             (tight.low / step).floor() * step,
             (tight.high / step).ceil() * step,
@@ -113,7 +113,7 @@ impl Ticks {
 }
 
 /// Default number of ticks, suitable for an axis of a few hundred pixels.
-const TICKS_USUAL: u32 = 5;
+const DEFAULT_TICKS: u32 = 5;
 
 /// Tolerance, in steps, for the rounding errors of decimal fractions.
 const TOLERANCE: f64 = 1e-9;
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scale_always_has_a_length() {
+    fn scale_is_never_empty() {
         for scale in [
             Scale::new(3.0, 3.0),
             Scale::new(2.0, 1.0),

@@ -45,7 +45,7 @@ impl StackedBarChart {
         let left = self.left();
         let (legend, legend_height) = match entries.len() {
             0 | 1 => (Markup::default(), 0.0),
-            _ => style::legend(id, &entries, left, 4.0, FULL_PX - left),
+            _ => style::legend(id, &entries, left, 4.0, FIGURE_WIDTH_PX - left),
         };
         let axes = self.axes(left, legend_height + 12.0);
         let rows = self.rows.iter().enumerate().map(|(n, row)| {
@@ -55,7 +55,7 @@ impl StackedBarChart {
         let elements = vec![
             style::hatch_patterns(id, self.segments.len()),
             legend,
-            lines(&axes),
+            grid_lines(&axes),
             all(rows),
             axes.bottom_axis(&axes.x.ticks(5), &self.x_title),
         ];
@@ -64,7 +64,7 @@ impl StackedBarChart {
             title: self.title.clone(),
             values: self.values(),
             description: self.description.clone(),
-            width: FULL_PX,
+            width: FIGURE_WIDTH_PX,
             height: axes.bottom() + 54.0,
             elements,
         }
@@ -85,28 +85,28 @@ impl StackedBarChart {
         table
     }
 
-    fn longest(&self, label_of: fn(&StackedBar) -> &str) -> f64 {
+    fn max_label_width(&self, label_of: fn(&StackedBar) -> &str) -> f64 {
         let lengths = self
             .rows
             .iter()
-            .map(|row| short(label_of(row)).chars().count());
+            .map(|row| truncate_label(label_of(row)).chars().count());
         lengths.max().unwrap_or(0) as f64 * style::CHARACTER_WIDTH_PX
     }
 
     /// Returns the x position at which the bars start, leaving space for the longest label.
     fn left(&self) -> f64 {
-        (self.longest(|row| &row.name) + 20.0).max(LEFT_MIN_PX)
+        (self.max_label_width(|row| &row.name) + 20.0).max(LEFT_MIN_PX)
     }
 
     fn axes(&self, left: f64, top: f64) -> Axes {
-        let right = self.longest(|row| &row.note) * BOLD_FACTOR + 16.0;
+        let right = self.max_label_width(|row| &row.note) * BOLD_FACTOR + 16.0;
         let sums = self.rows.iter().map(|row| row.lengths.iter().sum::<f64>());
         let longest_bar = sums.filter(|sum| sum.is_finite()).fold(0.0, f64::max);
         let count = self.rows.len().max(1) as f64;
         Axes {
             left,
             top,
-            width: FULL_PX - left - right.max(RIGHT_MIN_PX),
+            width: FIGURE_WIDTH_PX - left - right.max(RIGHT_MIN_PX),
             height: ROW_PX * count,
             x: Scale::new(0.0, longest_bar),
             y: Scale::new(0.0, count),
@@ -114,7 +114,7 @@ impl StackedBarChart {
     }
 }
 
-fn lines(axes: &Axes) -> Markup {
+fn grid_lines(axes: &Axes) -> Markup {
     all(axes.x.ticks(5).at.into_iter().map(|number| {
         let x = axes.x_at(number);
         let line = tag("line").with("class", "grid").at("x1", x).at("x2", x);
@@ -125,7 +125,7 @@ fn lines(axes: &Axes) -> Markup {
 fn draw(id: &str, axes: &Axes, row: &StackedBar, middle: f64) -> Markup {
     let name = tag("text").with("class", "tick").with("text-anchor", "end");
     let name = name.at("x", axes.left - 10.0).at("y", middle + 4.5);
-    let mut elements = vec![name.text(short(&row.name))];
+    let mut elements = vec![name.text(truncate_label(&row.name))];
     let (top, bottom) = (middle - 0.32 * ROW_PX, middle + 0.32 * ROW_PX);
     let mut from = 0.0;
     for (n, length) in row.lengths.iter().enumerate() {
@@ -138,27 +138,27 @@ fn draw(id: &str, axes: &Axes, row: &StackedBar, middle: f64) -> Markup {
     }
     let note = tag("text").with("class", "direct");
     let note = note.at("x", axes.x_at(from) + 10.0).at("y", middle + 4.5);
-    elements.push(note.text(short(&row.note)));
+    elements.push(note.text(truncate_label(&row.note)));
     all(elements)
 }
 
-/// Truncates a label to `LETTERS_MAX` characters.
-fn short(text: &str) -> String {
-    if text.chars().count() <= LETTERS_MAX {
+/// Truncates a label to `LABEL_CHARS_MAX` characters.
+fn truncate_label(text: &str) -> String {
+    if text.chars().count() <= LABEL_CHARS_MAX {
         return text.to_owned();
     }
-    let start: String = text.chars().take(LETTERS_MAX - 1).collect();
+    let start: String = text.chars().take(LABEL_CHARS_MAX - 1).collect();
     start + "\u{2026}"
 }
 
 /// Width of bold text relative to regular text.
 const BOLD_FACTOR: f64 = 1.15;
 
-const FULL_PX: f64 = 1020.0;
+const FIGURE_WIDTH_PX: f64 = 1020.0;
 const LEFT_MIN_PX: f64 = 72.0;
 const RIGHT_MIN_PX: f64 = 28.0;
 const ROW_PX: f64 = 34.0;
-const LETTERS_MAX: usize = 40;
+const LABEL_CHARS_MAX: usize = 40;
 
 #[cfg(test)]
 mod tests {

@@ -41,10 +41,10 @@ impl Buckets {
     /// Extends the time range to include `at_ms`, merging buckets if there would be too many.
     pub fn begin(&mut self, at_ms: u64) {
         if self.begin_ms == 0 {
-            (self.begin_ms, self.span_ms) = (at_ms, SPAN_MIN_MS);
+            (self.begin_ms, self.span_ms) = (at_ms, INITIAL_WIDTH_MS);
         }
         self.end_ms = self.end_ms.max(at_ms);
-        while (self.end_ms - self.begin_ms) / self.span_ms >= SPANS_MAX {
+        while (self.end_ms - self.begin_ms) / self.span_ms >= BUCKETS_MAX {
             self.span_ms *= 2;
             let pairs = self.spans.chunks(2).map(|pair| {
                 let mut sum = Bucket::default();
@@ -89,7 +89,7 @@ impl Buckets {
 /// The slots of each worker and foreman over time.
 #[derive(Clone, Debug, Default)]
 pub struct Slots {
-    present: BTreeMap<(String, String), u32>,
+    current_slots: BTreeMap<(String, String), u32>,
     /// The changes in chronological order.
     pub changes: Vec<SlotChange>,
     /// Number of changes that were dropped after `CHANGES_MAX` was reached.
@@ -126,8 +126,8 @@ impl Slots {
     pub fn set(&mut self, at_ms: u64, site: String, name: String, slots: u32) {
         let peer = (site.clone(), name.clone());
         let before = match slots {
-            0 => self.present.remove(&peer),
-            nonzero => self.present.insert(peer, nonzero),
+            0 => self.current_slots.remove(&peer),
+            nonzero => self.current_slots.insert(peer, nonzero),
         };
         if self.changes.len() >= CHANGES_MAX {
             self.skipped += 1;
@@ -135,7 +135,7 @@ impl Slots {
         }
         let first = (site.clone(), String::new());
         let site_peers = self
-            .present
+            .current_slots
             .range(first..)
             .take_while(|((peer_site, _), _)| *peer_site == site);
         let site_slots = site_peers.map(|(_, slots)| u64::from(*slots)).sum();
@@ -150,9 +150,9 @@ impl Slots {
 }
 
 /// The initial bucket width.
-const SPAN_MIN_MS: u64 = 250;
+const INITIAL_WIDTH_MS: u64 = 250;
 /// The maximum number of buckets: twice as many as a figure can show.
-const SPANS_MAX: u64 = 800;
+const BUCKETS_MAX: u64 = 800;
 /// Maximum number of changes to keep: enough for a month in which 1000 workers join and leave
 /// daily.
 const CHANGES_MAX: usize = 60_000;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::History;
 use super::buckets::SlotChange;
 use super::prediction::{PredictedProgress, Prediction};
-use super::tables::cut;
+use super::tables::truncate_cell;
 use crate::amounts;
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
 use crate::charts::percentiles::{PercentileChart, PercentileRow};
@@ -242,13 +242,17 @@ pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMa
             EventMark {
                 at: after_s / unit_s,
                 label: letter(index),
-                description: format!("after {}: {}", amounts::seconds(after_s), describe(group)),
+                description: format!(
+                    "after {}: {}",
+                    amounts::seconds(after_s),
+                    describe_changes(group)
+                ),
             }
         });
     marks.collect()
 }
 
-fn describe(group: &[&SlotChange]) -> String {
+fn describe_changes(group: &[&SlotChange]) -> String {
     if let [only] = group {
         let SlotChange {
             site, name, own, ..
@@ -311,7 +315,7 @@ fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
         let factor = f64::from(work.fast_abort_percent.unwrap_or(STRAGGLER_PERCENT)) / 100.0;
         let limit = factor * work.run_times.mean();
         let of = if name.is_empty() { "" } else { " of " };
-        let (time, name) = (amounts::seconds(limit), cut(name));
+        let (time, name) = (amounts::seconds(limit), truncate_cell(name));
         (
             limit,
             format!(" A dashed line marks stragglers{of}{name}: {time}, {factor} times the mean."),

@@ -6,7 +6,7 @@ use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::served_people::OWNER;
 
-use super::{GROUPS_MAX, bounded};
+use super::{GROUPS_MAX, bounded_entry};
 use crate::amounts::{count, number, percent, share};
 use crate::table::Table;
 
@@ -26,12 +26,12 @@ struct Person {
     /// Core seconds of the attempts that produced an outcome.
     core_s: f64,
     /// Core seconds of all attempts, including lost ones, or zero if the log does not record them.
-    ledger_s: f64,
+    all_attempts_core_s: f64,
 }
 
 impl Person {
     fn used_s(&self) -> f64 {
-        self.core_s.max(self.ledger_s)
+        self.core_s.max(self.all_attempts_core_s)
     }
 }
 
@@ -46,7 +46,7 @@ impl People {
     }
 
     pub(super) fn set_ledger_time(&mut self, name: &str, core_s: f64) {
-        self.person(name.to_owned()).ledger_s = core_s;
+        self.person(name.to_owned()).all_attempts_core_s = core_s;
     }
 
     pub(super) fn add_retry(&mut self, failed: TaskId, new: TaskId) {
@@ -80,11 +80,9 @@ impl People {
             "share",
         ];
         let mut table = Table::new("Tasks by person", columns);
-        if self
-            .by_name
-            .iter()
-            .all(|(name, person)| name == OWNER && person.ledger_s <= person.core_s + 1.0)
-        {
+        if self.by_name.iter().all(|(name, person)| {
+            name == OWNER && person.all_attempts_core_s <= person.core_s + 1.0
+        }) {
             return table;
         }
         let total_s = self.by_name.values().map(Person::used_s).sum();
@@ -109,6 +107,6 @@ impl People {
     }
 
     fn person(&mut self, name: String) -> &mut Person {
-        bounded(&mut self.by_name, name, GROUPS_MAX)
+        bounded_entry(&mut self.by_name, name, GROUPS_MAX)
     }
 }

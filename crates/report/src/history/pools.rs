@@ -22,7 +22,11 @@ pub struct PoolSizes {
 impl PoolSizes {
     /// Records the size of a pool.
     pub fn set(&mut self, at_ms: u64, label: String, size: PoolSize) {
-        match self.pools.iter().position(|(existing, _)| *existing == label) {
+        match self
+            .pools
+            .iter()
+            .position(|(existing, _)| *existing == label)
+        {
             Some(index) => self.pools[index].1 = size,
             None if self.pools.len() < GROUPS_MAX => self.pools.push((label, size)),
             None => return,
@@ -42,7 +46,8 @@ impl PoolSizes {
 
     fn add_step(&mut self, at_ms: u64, workers: Vec<u32>) {
         let last_ms = self.steps.keys().next_back().copied();
-        let merge_into_ms = last_ms.filter(|last_ms| at_ms.saturating_sub(*last_ms) <= self.step_ms);
+        let merge_into_ms =
+            last_ms.filter(|last_ms| at_ms.saturating_sub(*last_ms) <= self.step_ms);
         self.steps.insert(merge_into_ms.unwrap_or(at_ms), workers);
     }
 }

@@ -8,16 +8,16 @@ pub struct RunTimes {
     counts: BTreeMap<i32, u64>,
     pub count: u64,
     sum: f64,
-    squares: f64,
+    sum_of_squares: f64,
     pub longest: f64,
 }
 
 impl RunTimes {
     pub fn add(&mut self, seconds: f64) {
-        *self.counts.entry(step_of(seconds)).or_default() += 1;
+        *self.counts.entry(bucket_index(seconds)).or_default() += 1;
         self.count += 1;
         self.sum += seconds;
-        self.squares += seconds * seconds;
+        self.sum_of_squares += seconds * seconds;
         self.longest = self.longest.max(seconds);
     }
 
@@ -28,7 +28,7 @@ impl RunTimes {
         }
         self.count += other.count;
         self.sum += other.sum;
-        self.squares += other.squares;
+        self.sum_of_squares += other.sum_of_squares;
         self.longest = self.longest.max(other.longest);
     }
 
@@ -39,7 +39,7 @@ impl RunTimes {
 
     /// The standard deviation.
     pub fn deviation(&self) -> f64 {
-        let variance = self.squares / self.count.max(1) as f64 - self.mean() * self.mean();
+        let variance = self.sum_of_squares / self.count.max(1) as f64 - self.mean() * self.mean();
         variance.max(0.0).sqrt()
     }
 
@@ -51,15 +51,15 @@ impl RunTimes {
             cumulative += **count;
             cumulative >= rank
         });
-        let upper = bucket.map_or(0.0, |(bucket, _)| STEP.powi(*bucket));
+        let upper = bucket.map_or(0.0, |(bucket, _)| GROWTH_FACTOR.powi(*bucket));
         upper.min(self.longest)
     }
 }
 
-fn step_of(seconds: f64) -> i32 {
-    (seconds.max(SHORTEST).ln() / STEP.ln()).ceil() as i32
+fn bucket_index(seconds: f64) -> i32 {
+    (seconds.max(MIN_SECONDS).ln() / GROWTH_FACTOR.ln()).ceil() as i32
 }
 
-const STEP: f64 = 1.05;
+const GROWTH_FACTOR: f64 = 1.05;
 /// Shorter runs are counted as if they took this long.
-const SHORTEST: f64 = 1e-4;
+const MIN_SECONDS: f64 = 1e-4;

@@ -102,7 +102,7 @@ fn work_table(title: &str, first_column: &str, groups: &BTreeMap<String, Work>) 
 fn work_cells(name: &str, work: &Work) -> Vec<String> {
     let times = &work.run_times;
     vec![
-        cut(name),
+        truncate_cell(name),
         count(work.done),
         count(work.failed),
         seconds(times.mean()),
@@ -181,8 +181,8 @@ pub fn failures(history: &History) -> Table {
             count(*tasks),
             first.task.0.to_string(),
             format!("{}/{}", first.site, first.host),
-            cut(&first.shown_command().join(" ")),
-            cut(&first.error_message()),
+            truncate_cell(&first.shown_command().join(" ")),
+            truncate_cell(&first.error_message()),
         ]);
     }
     table
@@ -198,7 +198,7 @@ pub fn slowest(history: &History) -> Table {
         table.push([
             slow.task.to_string(),
             seconds(slow.wall_ms as f64 / 1e3),
-            cut(&slow.what),
+            truncate_cell(&slow.what),
         ]);
     }
     table
@@ -226,7 +226,7 @@ pub fn buckets_csv(history: &History) -> String {
 }
 
 /// Joins `text` into one line and truncates it to fit a table cell.
-pub(crate) fn cut(text: &str) -> String {
+pub(crate) fn truncate_cell(text: &str) -> String {
     let text = text.lines().collect::<Vec<&str>>().join(" ");
     match text.char_indices().nth(CELL_MAX) {
         Some((end, _)) => format!("{}\u{2026}", &text[..end]),

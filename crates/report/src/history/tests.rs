@@ -72,7 +72,7 @@ fn the_notes_account_for_every_submitted_task() {
 }
 
 #[test]
-fn the_rows_of_attempts_sum_to_those_assigned() {
+fn attempt_rows_sum_to_assigned_total() {
     let history = History::read(log().as_bytes()).expect("memory can be read");
     let table = tables::attempts(&history);
     let sum_counts = |rows: &[Vec<String>]| -> u64 {
@@ -85,7 +85,7 @@ fn the_rows_of_attempts_sum_to_those_assigned() {
 }
 
 #[test]
-fn the_page_shows_when_workers_came_and_left_and_text_stays_text() {
+fn page_lists_worker_changes_and_escapes_text() {
     let history = History::read(log().as_bytes()).expect("memory can be read");
     let page = report_page("<p>", &history, None);
     assert!(page.contains("a/w1 came with 4 slots") && page.contains("a/w1 left with 4 slots"));
@@ -132,7 +132,7 @@ fn stragglers_begin_at_three_times_the_mean() {
 }
 
 #[test]
-fn a_retried_task_counts_once_whoever_has_submitted_it() {
+fn retry_counts_once_with_or_without_submit_event() {
     let mut history = History::default();
 
     for line in [
@@ -148,7 +148,7 @@ fn a_retried_task_counts_once_whoever_has_submitted_it() {
 }
 
 #[test]
-fn the_table_of_times_has_the_tasks_that_still_run_as_plain_numbers() {
+fn csv_reports_running_tasks_as_plain_numbers() {
     let mut history = History::default();
     history
         .add_line(r#"{"event":"tasks_submitted","first":1,"count":20000,"submitted_ms":1000000}"#);
@@ -166,7 +166,7 @@ fn the_table_of_times_has_the_tasks_that_still_run_as_plain_numbers() {
 }
 
 #[test]
-fn a_task_that_never_ran_is_no_attempt() {
+fn task_that_never_ran_is_not_counted_as_attempt() {
     let mut history = History::default();
     history.add_line(r#"{"event":"task_ended","task":1,"state":"failed","attempts":1}"#);
     history.add_line(r#"{"event":"task_ended","task":2,"state":"failed","attempts":0}"#);

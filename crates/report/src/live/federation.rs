@@ -138,7 +138,7 @@ impl<'a> Federation<'a> {
             }
             let notes = project
                 .warnings()
-                .filter(|note| !self.is_of_paused_pool(note));
+                .filter(|note| !self.is_about_paused_pool(note));
             for note in notes.filter(|_| project.trouble.is_none()) {
                 let subject = self.site_of_note(&note);
                 let subject = subject.unwrap_or_else(|| Subject::Project(project.name.clone()));
@@ -158,7 +158,7 @@ impl<'a> Federation<'a> {
     }
 
     /// Returns whether a note is about a paused pool. Paused pools get a separate warning.
-    fn is_of_paused_pool(&self, note: &Sentence<Note>) -> bool {
+    fn is_about_paused_pool(&self, note: &Sentence<Note>) -> bool {
         self.sites.iter().any(|(name, site)| {
             let mut pools = site.summary.paused_pools.iter();
             pools.any(|pool| note.is_about_pool(name, pool))

@@ -57,10 +57,10 @@ impl Writer {
             MetricsFormat::Prometheus => format!("{name}_total"),
             MetricsFormat::OpenMetrics => name.to_owned(),
         };
-        self.begin(&family, "counter", help);
+        self.write_header(&family, "counter", help);
     }
 
-    fn begin(&mut self, family: &str, kind: &str, help: &str) {
+    fn write_header(&mut self, family: &str, kind: &str, help: &str) {
         // Writing to a string cannot fail.
         let _ = writeln!(self.text, "# HELP {family} {help}\n# TYPE {family} {kind}");
     }
@@ -68,7 +68,7 @@ impl Writer {
     fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: u64) {
         let labels = labels
             .iter()
-            .map(|(label, value)| format!("{label}=\"{}\"", escaped(value)));
+            .map(|(label, value)| format!("{label}=\"{}\"", escape_label_value(value)));
         let labels: Vec<String> = labels.collect();
         let labels = if labels.is_empty() {
             String::new()
@@ -96,7 +96,7 @@ pub fn metrics_with_catalog(
     };
     if let Some(live) = live {
         let project = ("project", live.name.as_str());
-        writer.begin("muster_up", "gauge", "1 if the master answers.");
+        writer.write_header("muster_up", "gauge", "1 if the master answers.");
         writer.sample("muster_up", &[project], live.trouble.is_none().into());
         if live.trouble.is_none() {
             write_phases(&mut writer, project, live);
@@ -124,7 +124,7 @@ fn write_problems(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
             .entry((problem.kind.name, problem.note.site().unwrap_or_default()))
             .or_default() += 1;
     }
-    writer.begin(
+    writer.write_header(
         "muster_problems",
         "gauge",
         "Problems on which a person should act; `muster status` has the remedies.",
@@ -140,7 +140,7 @@ fn write_problems(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
 
 fn write_phases(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
     let (status, phases) = (&live.overview.status, live.phases());
-    writer.begin("muster_tasks", "gauge", "Tasks in each state.");
+    writer.write_header("muster_tasks", "gauge", "Tasks in each state.");
     for (state, count) in [
         ("waiting", phases.open() - phases.running),
         ("running", phases.running),
@@ -150,7 +150,7 @@ fn write_phases(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
         writer.sample("muster_tasks", &[project, ("state", state)], count);
     }
     let name = "muster_tasks_by_phase";
-    writer.begin(name, "gauge", "Tasks in each phase.");
+    writer.write_header(name, "gauge", "Tasks in each phase.");
     for phase in Phase::ALL {
         writer.sample(
             name,
@@ -159,7 +159,7 @@ fn write_phases(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
         );
     }
     for (name, help, value) in SITE_METRICS {
-        writer.begin(name, "gauge", help);
+        writer.write_header(name, "gauge", help);
         for site in live.sites() {
             writer.sample(name, &[project, ("site", &site.site)], value(site));
         }
@@ -204,7 +204,7 @@ fn write_links(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
                 format!("{name}_total")
             }
             _gauge => {
-                writer.begin(name, kind, help);
+                writer.write_header(name, kind, help);
                 name.to_owned()
             }
         };
@@ -213,7 +213,7 @@ fn write_links(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
             writer.sample(&name, &[project, site, peer], value(link));
         }
     }
-    writer.begin(
+    writer.write_header(
         "muster_memory_bytes",
         "gauge",
         "Resident memory of the master.",
@@ -229,26 +229,30 @@ fn write_certificates(writer: &mut Writer, project: Label<'_>, status: &StatusRe
         "muster_certificate_left_seconds",
         "Time until the first certificate of the master, of a site or of their hosts expires.",
     );
-    writer.begin(name, "gauge", help);
+    writer.write_header(name, "gauge", help);
     writer.sample(name, &[project], time_to_expiry.0 / 1_000_000);
     let name = "muster_certificate_warning";
-    writer.begin(
+    writer.write_header(
         name,
         "gauge",
         "1 if such a certificate expires within a week.",
     );
-    writer.sample(name, &[project], (time_to_expiry.0 / 1_000 <= WARNING_MS).into());
+    writer.sample(
+        name,
+        &[project],
+        (time_to_expiry.0 / 1_000 <= WARNING_MS).into(),
+    );
 }
 
 fn write_standby(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
     let standby = status.standby.as_ref();
     let name = "muster_standby_in_sync";
-    writer.begin(name, "gauge", "1 if a standby would take over.");
+    writer.write_header(name, "gauge", "1 if a standby would take over.");
     let is_in_sync = standby.is_some_and(|standby| standby.state == StandbyState::InSync);
     writer.sample(name, &[project], is_in_sync.into());
     if let Some(standby) = standby {
         let name = "muster_standby_lag_records";
-        writer.begin(name, "gauge", "Records that the standby has not confirmed.");
+        writer.write_header(name, "gauge", "Records that the standby has not confirmed.");
         writer.sample(name, &[project], standby.lag_records);
     }
 }
@@ -268,7 +272,7 @@ fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
         notes.any(|note| note.is_about_pool(&pool.site, &pool.name))
     };
     let mut write = |name, help, value: &dyn Fn(&PoolSummary) -> u64| {
-        writer.begin(name, "gauge", help);
+        writer.write_header(name, "gauge", help);
         for pool in pools.clone() {
             writer.sample(
                 name,
@@ -301,7 +305,7 @@ fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
 
 fn write_catalog(writer: &mut Writer, catalog: &CatalogView) {
     let name = "muster_catalog_up";
-    writer.begin(
+    writer.write_header(
         name,
         "gauge",
         "1 if a majority of the catalog's replicas answers.",
@@ -313,7 +317,7 @@ fn write_catalog(writer: &mut Writer, catalog: &CatalogView) {
         .count();
     writer.sample(name, &[], (2 * reachable > catalog.replicas.len()).into());
     let name = "muster_catalog_replica_up";
-    writer.begin(name, "gauge", "1 if a replica answers.");
+    writer.write_header(name, "gauge", "1 if a replica answers.");
     // Replicas at different sites may share a host name. Merge them into one sample, which is 1
     // only if all of them are up.
     let mut replicas = BTreeMap::new();
@@ -383,7 +387,7 @@ const LINK_METRICS: [LinkMetric; 4] = [
 ];
 
 /// Escapes the value of a label.
-fn escaped(value: &str) -> String {
+fn escape_label_value(value: &str) -> String {
     value
         .replace('\\', "\\\\")
         .replace('"', "\\\"")
@@ -397,7 +401,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p7_a_certificate_is_a_warning_from_a_week_before_its_end() {
+    fn p7_certificate_warning_starts_a_week_before_expiry() {
         for (days, warning) in [(8, 0), (7, 1), (0, 1)] {
             let status = StatusReply {
                 certificates_left: Some(Span::secs(days * 86_400)),

@@ -24,7 +24,7 @@ use crate::markup::{Markup, tag, text};
 
 /// Renders a project's navigation bar, highlighting the page `current`.
 pub fn navigation(current: &str) -> Markup {
-    let links = PAGES.map(|(page, name)| choice(&format!("./{page}"), name, page == current));
+    let links = PAGES.map(|(page, name)| nav_link(&format!("./{page}"), name, page == current));
     let links = links.into_iter().chain([link("/federation", "Federation")]);
     tag("nav").with("aria-label", "Pages").holding(links)
 }
@@ -34,7 +34,7 @@ pub fn navigation(current: &str) -> Markup {
 pub fn federation_navigation(has_project: bool) -> Markup {
     let pages = PAGES.into_iter().filter(|_| has_project);
     let links = pages.map(|(page, name)| link(&format!("/{page}"), name));
-    let links = links.chain([choice("/federation", "Federation", true)]);
+    let links = links.chain([nav_link("/federation", "Federation", true)]);
     tag("nav").with("aria-label", "Pages").holding(links)
 }
 
@@ -79,7 +79,7 @@ fn link(address: &str, label: &str) -> Markup {
 }
 
 /// Renders a navigation link, marked if it points to the current page.
-fn choice(address: &str, label: &str, is_current: bool) -> Markup {
+fn nav_link(address: &str, label: &str, is_current: bool) -> Markup {
     let link = tag("a").with("href", address);
     let link = if is_current {
         link.with("aria-current", "page")
@@ -97,7 +97,10 @@ fn search_form(page: &str, preserved: &[(&str, &str)], label: &str, search_text:
     };
     let preserved = preserved.iter().filter(|(_, value)| !value.is_empty());
     let hidden = preserved.map(|(name, value)| field("hidden", *name, value));
-    let label = tag("label").holding([text(format!("{label} ")), field("search", "words", search_text)]);
+    let label = tag("label").holding([
+        text(format!("{label} ")),
+        field("search", "words", search_text),
+    ]);
     let form = tag("form")
         .with("action", format!("./{page}"))
         .with("role", "search");

@@ -53,7 +53,7 @@ impl Steps {
         {
             let first = sample.begin_ms().saturating_sub(self.begin_ms) / self.step_ms;
             for step in first as usize..self.count {
-                let (from, until) = (self.begin_of(step), self.begin_of(step + 1));
+                let (from, until) = (self.step_start_ms(step), self.step_start_ms(step + 1));
                 let overlap_ms = until
                     .min(sample.at_ms)
                     .saturating_sub(from.max(sample.begin_ms()));
@@ -77,7 +77,7 @@ impl Steps {
         (0..self.count).map(sum).collect()
     }
 
-    fn begin_of(&self, step: usize) -> u64 {
+    fn step_start_ms(&self, step: usize) -> u64 {
         self.begin_ms
             .saturating_add(self.step_ms.saturating_mul(step as u64))
     }
@@ -101,15 +101,19 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
     });
     let counts = |name: &str, count_in: fn(&PhaseCounts) -> u64| {
         let point_at = |step: usize| {
-            let samples_before = samples.partition_point(|sample| sample.at_ms <= steps.begin_of(step));
+            let samples_before =
+                samples.partition_point(|sample| sample.at_ms <= steps.step_start_ms(step));
             let first = samples
                 .iter()
                 .find(|sample| sample.phases != PhaseCounts::default());
-            let first_if_started = first.filter(|sample| sample.begin_ms() <= steps.begin_of(step + 1));
+            let first_if_started =
+                first.filter(|sample| sample.begin_ms() <= steps.step_start_ms(step + 1));
             let sample = samples[..samples_before]
                 .last()
                 .filter(|sample| sample.phases != PhaseCounts::default());
-            let tasks = sample.or(first_if_started).map_or(0, |sample| of(&sample.phases));
+            let tasks = sample
+                .or(first_if_started)
+                .map_or(0, |sample| count_in(&sample.phases));
             (time(step), tasks as f64)
         };
         Series {

@@ -106,9 +106,13 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
     for worker in workers {
         let (used, shape) = (&worker.used, &worker.shape);
         let format_usage = |used: String, total: String| {
-            format!("{} of {total}", if worker.is_estimate { DASH } else { &used })
+            format!(
+                "{} of {total}",
+                if worker.is_estimate { DASH } else { &used }
+            )
         };
-        let gpus = (shape.gpus > 0).then(|| format_usage(used.gpus.to_string(), shape.gpus.to_string()));
+        let gpus =
+            (shape.gpus > 0).then(|| format_usage(used.gpus.to_string(), shape.gpus.to_string()));
         table.push([
             worker.key.name.clone(),
             worker.key.site.clone(),
@@ -150,7 +154,9 @@ pub fn workers_csv<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Str
             unless_estimated(used.memory_bytes as f64),
             Some(shape.gpus.into()),
             unless_estimated(used.gpus.into()),
-            worker.time_left.map(|remaining| remaining.as_secs_f64().floor()),
+            worker
+                .time_left
+                .map(|remaining| remaining.as_secs_f64().floor()),
             Some(worker.running().count() as f64),
         ];
         let numbers = numbers.map(|cell| cell.map(|number| number.to_string()).unwrap_or_default());

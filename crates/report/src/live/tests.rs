@@ -99,7 +99,7 @@ fn cancelled_tasks_do_not_count_towards_the_rate() {
 }
 
 #[test]
-fn the_overview_of_five_thousand_workers_is_small_and_names_stay_text() {
+fn overview_of_5000_workers_is_small_and_escapes_names() {
     let mut project = LiveProject::default();
     for second in 0..1_000_u32 {
         project.add(
@@ -129,11 +129,14 @@ fn metrics_have_a_type_each_and_escaped_labels() {
         assert!(text.contains(&format!("# TYPE {name} ")), "{name}");
     }
     let open_metrics = metrics(&project(status.clone()), MetricsFormat::OpenMetrics);
-    assert!(open_metrics.ends_with("# EOF\n") && open_metrics.contains("# TYPE muster_attempts counter"));
+    assert!(
+        open_metrics.ends_with("# EOF\n")
+            && open_metrics.contains("# TYPE muster_attempts counter")
+    );
 }
 
 #[test]
-fn the_dashboard_asks_for_metrics_that_exist() {
+fn grafana_dashboard_queries_only_exported_metrics() {
     let dashboard = include_str!("../../../../examples/monitoring/grafana.json");
     let sites = vec![SiteActivity::default()];
     let activity = Some(Box::new(ActivitySummary {
@@ -159,7 +162,7 @@ fn the_dashboard_asks_for_metrics_that_exist() {
 }
 
 #[test]
-fn tasks_that_an_earlier_release_has_leased_beyond_its_slots_are_queued() {
+fn leases_beyond_slots_count_as_queued_for_older_masters() {
     let (mut project, mut status) = (LiveProject::default(), status(1, "a"));
     (status.tasks.leased, status.links[0].leased) = (100, 100);
     project.add(0, status);
@@ -170,7 +173,7 @@ fn tasks_that_an_earlier_release_has_leased_beyond_its_slots_are_queued() {
 }
 
 #[test]
-fn a_month_shows_the_mean_of_each_site_and_nothing_while_it_was_idle() {
+fn chart_shows_mean_per_site_and_zero_while_idle() {
     let mut project = LiveProject::default();
     for hour in (1..=720_u64).filter(|hour| !(241..=480).contains(hour)) {
         let mut sample = LoadSample {
@@ -272,7 +275,7 @@ fn the_federation_links_to_the_unreachable_tasks_of_a_project() {
 }
 
 #[test]
-fn the_stream_says_so_if_the_master_was_down_while_tasks_ran() {
+fn chart_caption_mentions_master_downtime() {
     let caption = |times_s: [u64; 3]| {
         let mut project = LiveProject::default();
         for at_s in times_s {

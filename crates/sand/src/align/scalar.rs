@@ -1,7 +1,9 @@
 //! Read alignment without SIMD. It keeps the whole score matrix, and is used for long reads and for
 //! printing the matrix.
 
-use super::{Alignment, AlignmentStep, Method, OUTSIDE, best_end, end_ranges, trace};
+use super::{
+    Alignment, AlignmentStep, Method, OUT_OF_BAND_SCORE, best_end, end_ranges, trace_back,
+};
 
 /// The full score matrix. Columns are positions in the first read, rows in the second.
 #[derive(Debug)]
@@ -17,7 +19,7 @@ impl ScoreMatrix {
         let [width, height] = size;
         let mut matrix = ScoreMatrix {
             size,
-            cells: vec![(OUTSIDE, AlignmentStep::Start); (width + 1) * (height + 1)],
+            cells: vec![(OUT_OF_BAND_SCORE, AlignmentStep::Start); (width + 1) * (height + 1)],
         };
         for i in 0..=width {
             matrix.set(i, 0, 0, AlignmentStep::First);
@@ -38,7 +40,7 @@ impl ScoreMatrix {
                 ];
                 for (i, step) in band_edges {
                     if let Some(i) = usize::try_from(i).ok().filter(|i| *i <= width) {
-                        matrix.set(i, j, OUTSIDE, step);
+                        matrix.set(i, j, OUT_OF_BAND_SCORE, step);
                     }
                 }
             }
@@ -55,13 +57,13 @@ impl ScoreMatrix {
                 }
             };
             for i in from..=to {
-                matrix.compute(reads, method, i as usize, j);
+                matrix.compute_cell(reads, method, i as usize, j);
             }
         }
         matrix
     }
 
-    fn compute(&mut self, reads: [&[u8]; 2], method: Method, i: usize, j: usize) {
+    fn compute_cell(&mut self, reads: [&[u8]; 2], method: Method, i: usize, j: usize) {
         let match_score = if reads[0][i - 1] == reads[1][j - 1] {
             2
         } else {
@@ -94,7 +96,7 @@ impl ScoreMatrix {
     /// Returns the best alignment.
     pub fn best(&self, reads: [&[u8]; 2], method: Method) -> Alignment {
         let (end, score) = match method {
-            Method::Parts => self.best_part(),
+            Method::Parts => self.best_local_end(),
             Method::Ends { .. } | Method::Band { .. } => {
                 let column = |j| self.get(self.size[0], j).0;
                 let row = |i| self.get(i, self.size[1]).0;
@@ -105,11 +107,11 @@ impl ScoreMatrix {
                 })
             }
         };
-        trace(reads, end, score, |i, j| self.get(i, j).1)
+        trace_back(reads, end, score, |i, j| self.get(i, j).1)
     }
 
     /// Returns the highest-scoring cell. On a tie, the last in row-major order wins.
-    fn best_part(&self) -> ([usize; 2], i32) {
+    fn best_local_end(&self) -> ([usize; 2], i32) {
         let [width, height] = self.size;
         let cells = (1..=height).flat_map(|j| (1..=width).map(move |i| [i, j]));
         let scores = cells.map(|[i, j]| ([i, j], self.get(i, j).0));

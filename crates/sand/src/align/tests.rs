@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 /// Generates a read and a mutated copy.
-fn similar() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
+fn similar_reads() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     let first = proptest::collection::vec(0_u8..4, 1..120);
     let mutations = proptest::collection::vec((0_usize..120, 0_u8..12), 0..12);
     (first, mutations, 0_usize..40).prop_map(|(first, mutations, skipped_prefix)| {
@@ -33,7 +33,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn simd_alignment_matches_scalar((first, second) in similar(), method in methods()) {
+    fn simd_alignment_matches_scalar((first, second) in similar_reads(), method in methods()) {
         let reads = [&first[..], &second[..]];
         let mut aligner = Aligner::default();
         // Align a different pair first, to check that stale data in the aligner's buffers does no
@@ -45,7 +45,7 @@ proptest! {
 }
 
 #[test]
-fn the_end_of_one_read_lies_on_the_start_of_the_other() {
+fn overlap_alignment_finds_suffix_prefix_match() {
     let (first, second) = ([0, 1, 2, 3, 3, 1, 0, 2], [3, 1, 0, 2, 2, 2]);
     let alignment = Aligner::default().align([&first, &second], Method::Ends { min: 0 });
     assert_eq!((alignment.starts, alignment.ends), ([4, 0], [7, 3]));

@@ -6,7 +6,9 @@
 
 use wide::{i8x16, i16x16};
 
-use super::{Alignment, AlignmentStep, Method, OUTSIDE, ScoreMatrix, best_end, trace};
+use super::{
+    Alignment, AlignmentStep, Method, OUT_OF_BAND_SCORE, ScoreMatrix, best_end, trace_back,
+};
 
 /// Aligns reads, reusing its buffers from one pair to the next.
 #[derive(Debug, Default)]
@@ -36,10 +38,10 @@ impl Aligner {
         }
         self.prepare(reads);
         for diagonal in 1..=width + height {
-            self.compute(diagonal, size, method);
+            self.compute_diagonal(diagonal, size, method);
         }
         let best = match method {
-            Method::Parts => self.best_part(),
+            Method::Parts => self.best_local_end(),
             Method::Ends { .. } | Method::Band { .. } => {
                 let column = |j: usize| i32::from(self.ends[0][j]);
                 best_end(method, size, column, |i| i32::from(self.ends[1][i]))
@@ -49,8 +51,8 @@ impl Aligner {
             return ScoreMatrix::new(reads, method).best(reads, method);
         };
         let stride = width + LANES;
-        trace(reads, end, score, |i, j| {
-            AlignmentStep::of(self.steps[(i + j) * stride + i] as u8)
+        trace_back(reads, end, score, |i, j| {
+            AlignmentStep::from_code(self.steps[(i + j) * stride + i] as u8)
         })
     }
 
@@ -82,7 +84,7 @@ impl Aligner {
         self.second.resize(2 * width + height + 3 * LANES, NO_BASE);
     }
 
-    fn compute(&mut self, diagonal: usize, [width, height]: [usize; 2], method: Method) {
+    fn compute_diagonal(&mut self, diagonal: usize, [width, height]: [usize; 2], method: Method) {
         let (mut low, mut high) = (
             diagonal.saturating_sub(height).max(1),
             width.min(diagonal - 1),
@@ -102,9 +104,11 @@ impl Aligner {
             let from = (middle - band + 1).div_euclid(2);
             let to = (middle + band).div_euclid(2);
             for band_edge in [from - 1, to + 1] {
-                let index = usize::try_from(band_edge).ok().filter(|index| *index <= width);
+                let index = usize::try_from(band_edge)
+                    .ok()
+                    .filter(|index| *index <= width);
                 if let Some(index) = index {
-                    current[index] = OUTSIDE as i16;
+                    current[index] = OUT_OF_BAND_SCORE as i16;
                 }
             }
             low = low.max(from.max(0) as usize);
@@ -121,10 +125,10 @@ impl Aligner {
         let [current, ..] = &mut self.diagonals;
         // Restore the boundary cell, which lanes beyond `high` may have overwritten.
         if matches!(method, Method::Band { .. }) && high < width && high >= low {
-            current[high + 1] = OUTSIDE as i16;
+            current[high + 1] = OUT_OF_BAND_SCORE as i16;
         }
         if diagonal <= width && high + 1 == diagonal {
-            current[diagonal] = border(diagonal as i32, method);
+            current[diagonal] = top_border_score(diagonal as i32, method);
         }
         if let Some(j) = diagonal.checked_sub(width) {
             self.ends[0][j] = current[width];
@@ -147,7 +151,8 @@ impl Aligner {
         method: Method,
     ) {
         let [current, previous, second_previous] = &mut self.diagonals;
-        let is_equal = load(&self.first, index - 1).simd_eq(load(&self.second, second_offset + index));
+        let is_equal =
+            load(&self.first, index - 1).simd_eq(load(&self.second, second_offset + index));
         let match_score = is_equal.select(i16x16::splat(2), i16x16::splat(-1));
         let from_diagonal = load(second_previous, index - 1) + match_score;
         let from_left = load(previous, index - 1) - i16x16::splat(1);
@@ -162,7 +167,7 @@ impl Aligner {
             let is_start = i16x16::splat(0).simd_gt(score);
             score = is_start.select(i16x16::splat(0), score);
             step = is_start.select(i16x16::splat(AlignmentStep::Start as i16), step);
-            let lanes = i16x16::splat(index as i16) + i16x16::from_array(NUMBERS);
+            let lanes = i16x16::splat(index as i16) + i16x16::from_array(LANE_INDICES);
             let best = load(&self.best[0], index);
             let is_worse = best.simd_gt(score) | lanes.simd_gt(i16x16::splat(high as i16));
             store(&mut self.best[0], index, is_worse.select(best, score));
@@ -178,7 +183,7 @@ impl Aligner {
     }
 
     /// Returns the highest-scoring cell. On a tie, the last in row-major order wins.
-    fn best_part(&self) -> Option<([usize; 2], i32)> {
+    fn best_local_end(&self) -> Option<([usize; 2], i32)> {
         let columns = self.best[0].iter().zip(&self.best[1]).enumerate().skip(1);
         let ends = columns.filter(|(_, (_, diagonal))| **diagonal > 0);
         let ends = ends.map(|(i, (score, diagonal))| (*score, *diagonal as usize - i, i));
@@ -187,9 +192,9 @@ impl Aligner {
 }
 
 /// Returns the score in column `i` of the top border.
-fn border(i: i32, method: Method) -> i16 {
+fn top_border_score(i: i32, method: Method) -> i16 {
     match method {
-        Method::Band { offset, width } if i - offset == width + 1 => OUTSIDE as i16,
+        Method::Band { offset, width } if i - offset == width + 1 => OUT_OF_BAND_SCORE as i16,
         Method::Band { .. } | Method::Parts | Method::Ends { .. } => 0,
     }
 }
@@ -208,7 +213,7 @@ fn store(values: &mut [i16], index: usize, lanes: i16x16) {
 }
 
 const LANES: usize = 16;
-const NUMBERS: [i16; LANES] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
+const LANE_INDICES: [i16; LANES] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 /// Padding beyond the end of a read.
 const NO_BASE: i16 = -1;
 /// Maximum read length for the SIMD code.

@@ -13,9 +13,9 @@ pub(super) struct CacheLimit {
     pub others: u64,
     /// The last measurement of the disk.
     pub space: DiskSpace,
-    of_disk: u64,
+    disk_limit: u64,
     /// The limit inferred from an exceeded quota, and its expiry time.
-    of_quota: Option<(u64, Time)>,
+    quota_limit: Option<(u64, Time)>,
     /// The peak size of the cache since the last measurement.
     peak: u64,
 }
@@ -26,8 +26,8 @@ impl CacheLimit {
             configured,
             others: 0,
             space: DiskSpace::UNKNOWN,
-            of_disk: u64::MAX,
-            of_quota: None,
+            disk_limit: u64::MAX,
+            quota_limit: None,
             peak: 0,
         }
     }
@@ -40,13 +40,13 @@ impl CacheLimit {
     /// Applies a measurement that was made while the cache held `stored` bytes.
     pub fn set_space(&mut self, now: Time, space: DiskSpace, stored: u64) {
         let peak = std::mem::replace(&mut self.peak, stored).max(stored);
-        (self.space, self.of_disk) = (space, space.cache_limit(stored));
+        (self.space, self.disk_limit) = (space, space.cache_limit(stored));
         // The quota's size is unknown, so estimate it as the cache's peak size, and leave half of
         // that to the user's other files. Raise the limit if a larger peak has fitted since.
-        self.of_quota = if space.was_over_quota {
-            Some((peak / 2, now + QUOTA_REMEMBERED))
+        self.quota_limit = if space.was_over_quota {
+            Some((peak / 2, now + QUOTA_LIMIT_LIFETIME))
         } else {
-            self.of_quota
+            self.quota_limit
                 .filter(|(_, until)| now < *until)
                 .map(|(bytes, until)| (bytes.max(peak / 2), until))
         };
@@ -54,8 +54,8 @@ impl CacheLimit {
 
     /// Returns the smaller of the disk limit and the quota limit.
     pub fn room(&self) -> u64 {
-        self.of_quota
-            .map_or(self.of_disk, |(bytes, _)| bytes.min(self.of_disk))
+        self.quota_limit
+            .map_or(self.disk_limit, |(bytes, _)| bytes.min(self.disk_limit))
     }
 
     /// Returns the smallest of all limits.
@@ -66,14 +66,14 @@ impl CacheLimit {
 
 /// How long an inferred quota limit applies. The limit expires because the user may have deleted
 /// files.
-const QUOTA_REMEMBERED: Span = Span::secs(24 * 3_600);
+const QUOTA_LIMIT_LIFETIME: Span = Span::secs(24 * 3_600);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn x11_a_cache_keeps_to_half_of_what_has_exceeded_a_quota_for_a_day() {
+    fn x11_quota_error_limits_cache_to_half_its_peak_for_a_day() {
         let (mut limit, unlimited_disk) = (CacheLimit::new(5_000), DiskSpace::UNKNOWN);
         limit.note_size(800);
 
@@ -88,7 +88,7 @@ mod tests {
         limit.set_space(Time(1), unlimited_disk, 400);
         assert_eq!(limit.bytes_max(), 400);
 
-        limit.set_space(Time(0) + QUOTA_REMEMBERED, unlimited_disk, 400);
+        limit.set_space(Time(0) + QUOTA_LIMIT_LIFETIME, unlimited_disk, 400);
         assert_eq!(limit.bytes_max(), 5_000);
     }
 }

@@ -51,7 +51,7 @@ fn a_file_that_many_tasks_need_is_fetched_once() {
 }
 
 #[test]
-fn the_least_recently_used_idle_file_goes_first_and_pinned_ones_stay() {
+fn eviction_is_lru_and_skips_pinned_files() {
     let mut cache = Cache::new(2 * DISK_BLOCK_BYTES, [file(1), file(2)]);
     cache.request(task(1), file(1), None);
     cache.insert_pinned(file(3));
@@ -186,7 +186,7 @@ fn tasks_wait_again_when_a_file_stops_streaming() {
 }
 
 #[test]
-fn each_small_file_counts_as_a_block_of_the_disk() {
+fn small_files_are_rounded_up_to_a_disk_block() {
     let mut cache = Cache::new(3 * DISK_BLOCK_BYTES + 100, (1..=50).map(file));
     assert_eq!(cache.evict().len(), 47);
     assert_eq!((cache.status().files, cache.status().bytes), (3, 30));
@@ -207,7 +207,7 @@ fn retention_survives_the_loss_of_a_file() {
 }
 
 #[test]
-fn an_output_that_equals_a_missing_input_is_evicted_in_time() {
+fn output_identical_to_a_pending_input_is_evictable_once_released() {
     let mut cache = Cache::new(0, []);
     cache.request(task(1), file(1), None);
     cache.insert_pinned(file(1));

@@ -15,7 +15,8 @@ impl Scheduler {
     /// Makes a queued task's avoidance of `child` expire, if `child` is a foreman.
     pub(super) fn limit_avoidance(&mut self, key: TaskKey, child: ChildId) {
         if self.is_foreman(child) && self.children.placeable() > 1 {
-            self.avoiding.push_back((self.now + AVOIDED_MAX, key));
+            self.avoiding
+                .push_back((self.now + AVOIDANCE_DURATION, key));
         }
     }
 
@@ -23,7 +24,8 @@ impl Scheduler {
     /// is quarantined in those cases, which keeps tasks away from it anyway.
     pub(super) fn limit_avoidance_after(&mut self, key: TaskKey, loss: Loss) {
         if matches!(loss, Loss::HostFault | Loss::DiskFull) && self.children.placeable() > 1 {
-            self.avoiding.push_back((self.now + AVOIDED_MAX, key));
+            self.avoiding
+                .push_back((self.now + AVOIDANCE_DURATION, key));
         }
     }
 
@@ -53,4 +55,4 @@ impl Scheduler {
 
 /// How long a task avoids a child. This is long enough for a free slot elsewhere to take the task,
 /// even across a slow link.
-const AVOIDED_MAX: Span = Span::secs(10);
+const AVOIDANCE_DURATION: Span = Span::secs(10);

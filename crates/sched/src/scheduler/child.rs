@@ -104,7 +104,8 @@ impl ClassLeases {
             let before = Some(self.overhead.0).filter(|overhead| *overhead > 0);
             self.overhead = Span(sample.midpoint(before.unwrap_or(sample)));
         } else if wall >= Some(PREFETCH_MAX) {
-            self.overhead.0 -= self.overhead.0 / (SHRINK_ONE_IN * u64::from(self.slots.max(1)));
+            self.overhead.0 -=
+                self.overhead.0 / (OVERHEAD_DECAY_DIVISOR * u64::from(self.slots.max(1)));
         }
     }
 
@@ -117,7 +118,7 @@ impl ClassLeases {
         let overhead = self.overhead.min(mean.max(PREFETCH_MAX)).0;
         let work = u64::from(self.slots).saturating_mul(overhead);
         let mean = mean.max(RUN_TIME_MIN).0;
-        if overhead < mean / NOTABLE_OVERHEAD_ONE_IN {
+        if overhead < mean / NOTABLE_OVERHEAD_DIVISOR {
             work / mean
         } else {
             work.div_ceil(mean)
@@ -185,7 +186,7 @@ pub(super) struct Child {
     pub files: AssumedFiles,
     /// For a foreman: the largest input of each task that has ended there and whose slot has not
     /// been refilled yet.
-    pub files_of_ended: VecDeque<u64>,
+    pub ended_task_inputs: VecDeque<u64>,
     /// Classes that the child cannot run regardless of its shapes, because it has refused them,
     /// they exclude it by name, or they fail there.
     pub excluded: BTreeSet<u32>,
@@ -229,7 +230,7 @@ impl Child {
             changed: 0,
             run_times: SmallMap::new(),
             files: AssumedFiles::default(),
-            files_of_ended: VecDeque::new(),
+            ended_task_inputs: VecDeque::new(),
             excluded: BTreeSet::new(),
             capabilities: Capabilities::ALL,
             health: Health::default(),
@@ -354,7 +355,7 @@ impl Child {
         // Assume at least `RUN_TIME_MIN` per task, because the measured tasks may have done
         // nothing. Double the tasks that cover the overhead, because half of them are used up
         // before a refill.
-        let min_share = tasks_in(UNSHARED_SPAN, mean.max(RUN_TIME_MIN)) + 2 * overhead_tasks;
+        let min_share = tasks_in(MIN_SHARE_SPAN, mean.max(RUN_TIME_MIN)) + 2 * overhead_tasks;
         let window = if has_several_masters && self.kind == ChildKind::Worker {
             SHARED_PREFETCH_MAX
         } else {
@@ -365,7 +366,7 @@ impl Child {
             .min(slots * u64::from(PREFETCH_PER_SLOT_MAX))
             .min(share.max(min_share));
         let prefetched = u64::from(leases.prefetched);
-        let refill_at = if limit < BATCHED_FROM {
+        let refill_at = if limit < BATCH_REFILL_THRESHOLD {
             limit
         } else {
             (limit / 2).max(overhead_tasks)
@@ -488,15 +489,18 @@ impl Child {
         let matches_child = |name: &String| {
             *name == self.host || *name == self.site || self.sites_below.contains(name)
         };
-        preferred.iter().position(matches_child).unwrap_or(usize::MAX)
+        preferred
+            .iter()
+            .position(matches_child)
+            .unwrap_or(usize::MAX)
     }
 
     /// Notes the largest input of a task that has ended.
     pub fn note_ended_file(&mut self, file: u64) {
         if self.kind == ChildKind::Foreman {
-            self.files_of_ended.push_back(file);
-            if self.files_of_ended.len() > ENDED_FILES_MAX {
-                self.files_of_ended.pop_front();
+            self.ended_task_inputs.push_back(file);
+            if self.ended_task_inputs.len() > ENDED_FILES_MAX {
+                self.ended_task_inputs.pop_front();
             }
         }
     }
@@ -731,26 +735,26 @@ pub(super) fn file_prefix(file: FileRef) -> u64 {
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// The maximum length of `files_of_ended`, which covers the tasks that may end within one round
+/// The maximum length of `ended_task_inputs`, which covers the tasks that may end within one round
 /// trip.
 const ENDED_FILES_MAX: usize = 1_024;
 /// The amount of work that a child may prefetch regardless of its share of the queue: a few round
 /// trips within a site.
-const UNSHARED_SPAN: Span = Span::millis(10);
+const MIN_SHARE_SPAN: Span = Span::millis(10);
 /// The maximum work that a worker with several masters prefetches: several round trips within a
 /// site.
 const SHARED_PREFETCH_MAX: Span = Span::millis(250);
 /// An overhead of at least 1/N of the run time justifies a prefetched task, even at a site with one
 /// slot.
-const NOTABLE_OVERHEAD_ONE_IN: u64 = 10;
+const NOTABLE_OVERHEAD_DIVISOR: u64 = 10;
 /// The overhead estimate shrinks by 1/N while each slot runs one task.
-const SHRINK_ONE_IN: u64 = 8;
+const OVERHEAD_DECAY_DIVISOR: u64 = 8;
 /// The assumed minimum run time of a program.
 const RUN_TIME_MIN: Span = Span(200);
 /// The number of stale entries that `next_classes` may always keep.
 const NEXT_CLASSES_MIN: usize = 64;
 /// The prefetch limit, in tasks, at or above which tasks are prefetched in batches.
-const BATCHED_FROM: u64 = 64;
+const BATCH_REFILL_THRESHOLD: u64 = 64;
 /// The maximum number of classes without leases whose slot counts a child caches. The counts are
 /// cheap to recompute.
 const CLASSES_CACHED_MAX: usize = 1_024;

@@ -106,7 +106,7 @@ impl ChildTable {
         child.changed = change;
         self.last_change = change;
         self.changes.push_back((change, number));
-        if self.changes.len() > 2 * self.children.len() + CHANGES_MIN {
+        if self.changes.len() > 2 * self.children.len() + CHANGE_LOG_SLACK {
             let children = &self.children;
             self.changes
                 .retain(|&(change, number)| is_latest(children, change, number));
@@ -132,8 +132,13 @@ impl ChildTable {
         // Scan from the end, where the new changes are, because a binary search would touch memory
         // unnecessarily.
         let newest_first = self.changes.iter().rev();
-        let unseen_count = newest_first.take_while(|(change, _)| *change > seen).count();
-        let changes = self.changes.range(self.changes.len() - unseen_count..).copied();
+        let unseen_count = newest_first
+            .take_while(|(change, _)| *change > seen)
+            .count();
+        let changes = self
+            .changes
+            .range(self.changes.len() - unseen_count..)
+            .copied();
         let current = changes.filter(|&(change, number)| is_latest(&self.children, change, number));
         current.map(|(_, number)| ChildRef {
             joined: self.get(number).joined,
@@ -221,4 +226,4 @@ fn is_latest(children: &[Option<Child>], change: u64, number: u32) -> bool {
 }
 
 /// Slack in the change log's length before superseded entries are dropped.
-const CHANGES_MIN: usize = 64;
+const CHANGE_LOG_SLACK: usize = 64;

@@ -147,7 +147,7 @@ pub(super) struct Class {
     pub person: u32,
     pub supply: Supply,
     /// The reference count.
-    users: u64,
+    ref_count: u64,
     pub queue: TaskQueue,
     pub leased: u32,
     /// Whether tasks were recalled and none has completed since, which means that they take longer
@@ -258,7 +258,7 @@ impl ClassTable {
             master,
             person,
             supply,
-            users: 1,
+            ref_count: 1,
             queue: TaskQueue::EMPTY,
             leased: 0,
             was_recalled: false,
@@ -275,7 +275,7 @@ impl ClassTable {
     }
 
     pub fn add_user(&mut self, number: u32) {
-        self.get_mut(number).users += 1;
+        self.get_mut(number).ref_count += 1;
     }
 
     /// Whether there is more than one class.
@@ -295,13 +295,13 @@ impl ClassTable {
     /// Removes one reference to a class.
     pub fn release(&mut self, number: u32) {
         let class = self.get_mut(number);
-        class.users = class.users.saturating_sub(1);
+        class.ref_count = class.ref_count.saturating_sub(1);
     }
 
     /// Removes a class if it has no references and no tasks.
     pub fn remove_unused(&mut self, number: u32) -> Option<Class> {
         let class = self.get(number);
-        if class.users > 0 || class.leased > 0 || class.queue.length > 0 {
+        if class.ref_count > 0 || class.leased > 0 || class.queue.length > 0 {
             return None;
         }
         let class = self.classes[number as usize].take()?;

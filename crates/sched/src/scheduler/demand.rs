@@ -148,7 +148,8 @@ impl Scheduler {
                 .iter_mut()
                 .min_by_key(|(person, (person_cores, queue))| {
                     let tasks = &queue[0];
-                    let listed_project_cores = project_cores.get(&tasks.master).copied().unwrap_or(0);
+                    let listed_project_cores =
+                        project_cores.get(&tasks.master).copied().unwrap_or(0);
                     Turn {
                         project_usage: self
                             .classes
@@ -168,7 +169,9 @@ impl Scheduler {
             if has_rivals && sorted.len() + entries_left < SHAPES_MAX {
                 // Tasks that share a GPU stay together, because they go into one job.
                 let tasks_per_gpu = WHOLE_GPU / piece.request().milli_of_each_gpu();
-                piece.count = piece.count.min((*person_cores / cores_per_task / 4).max(tasks_per_gpu.into()));
+                piece.count = piece
+                    .count
+                    .min((*person_cores / cores_per_task / 4).max(tasks_per_gpu.into()));
             }
             for cores in [person_cores, project_cores.entry(piece.master).or_default()] {
                 *cores = cores.saturating_add(piece.count.saturating_mul(cores_per_task));
@@ -228,7 +231,7 @@ impl Scheduler {
                 || features.any(|feature| !limits.features.contains(feature));
             if !class.spec.place.is_empty()
                 && !has_other_reason
-                && limits.unseen_places.len() < UNSEEN_PLACES_MAX
+                && limits.unseen_places.len() < MISSING_DIRECTORIES_MAX
             {
                 limits.unseen_places.insert(place_id(&class.spec.place));
             }
@@ -258,7 +261,7 @@ impl Scheduler {
     pub(super) fn describe_class(&self, number: u32) -> WaitingTasks {
         let class = self.classes.get(number);
         let spec = &class.spec;
-        let recent = self.usual_run_time(number);
+        let recent = self.typical_run_time(number);
         let first = self.tasks.iter(&class.queue).next();
         WaitingTasks {
             resources: spec.request.resources,
@@ -297,7 +300,7 @@ impl Scheduler {
 }
 
 /// The maximum number of missing directories that are remembered per worker.
-const UNSEEN_PLACES_MAX: usize = 64;
+const MISSING_DIRECTORIES_MAX: usize = 64;
 /// The maximum number of demand entries for one step, in addition to its smallest classes.
 const PARTS_PER_STEP_MAX: usize = 8;
 /// Maximum number of classes that are counted per step. The rest is reported later, because pools

@@ -54,7 +54,7 @@ impl Drains {
     }
 
     /// Returns the time at which the next drain begins or ends.
-    fn next_edge(&self, now: Time) -> Option<Time> {
+    fn next_transition(&self, now: Time) -> Option<Time> {
         let drains = self.windows.values().flatten();
         let edges = drains.flat_map(|drain| [drain.begins, drain.ends]);
         edges.filter(|at| *at > now && *at < Time(u64::MAX)).min()
@@ -113,7 +113,7 @@ impl Scheduler {
     /// Advances the scheduler's clock. Returns whether a drain has begun or ended, or a host
     /// exclusion has ended.
     pub fn advance_drains(&mut self, now: Time) -> bool {
-        let edge = self.drains.next_edge(self.now);
+        let edge = self.drains.next_transition(self.now);
         self.now = now;
         let has_changed = edge.is_some_and(|edge| edge <= now);
         if has_changed {
@@ -129,7 +129,7 @@ impl Scheduler {
 
     /// Returns the time at which the next drain begins or ends.
     pub(super) fn drain_deadline(&self) -> Option<Deadline> {
-        self.drains.next_edge(self.now).map(|at| Deadline {
+        self.drains.next_transition(self.now).map(|at| Deadline {
             at,
             why: "a drain begins or ends",
         })
@@ -163,8 +163,13 @@ impl Scheduler {
     /// the new worker before they came back.
     pub(super) fn awaits_fresh_worker(&self, class: u32, worker: &Child) -> bool {
         let entry = self.classes.get(class);
-        let fits_new_worker =
-            |(_, lifetime): (Time, Span)| entry.spec.policy.wall_max.is_none_or(|limit| limit < lifetime);
+        let fits_new_worker = |(_, lifetime): (Time, Span)| {
+            entry
+                .spec
+                .policy
+                .wall_max
+                .is_none_or(|limit| limit < lifetime)
+        };
         self.drains.has_pool
             && entry.spec.time_need.is_none()
             && worker.ends.is_some_and(fits_new_worker)

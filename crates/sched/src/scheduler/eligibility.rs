@@ -122,7 +122,11 @@ impl Scheduler {
         let class = self.classes.get(class);
         let typical_run_time = self.categories.get(class.category).run_times.recent();
         let time_left = ends.since(self.now);
-        outlasts(class.spec.policy.wall_max, typical_run_time, time_left, lifetime)
-            || (class.spec.time_need).is_some_and(|need| need.exceeds(time_left, lifetime))
+        outlasts(
+            class.spec.policy.wall_max,
+            typical_run_time,
+            time_left,
+            lifetime,
+        ) || (class.spec.time_need).is_some_and(|need| need.exceeds(time_left, lifetime))
     }
 }

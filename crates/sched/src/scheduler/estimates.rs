@@ -352,7 +352,8 @@ impl Scheduler {
         });
         let with_upload = |slowdown: i64| {
             let run_time = Span(scale(task.run_time.0, percent_of(slowdown), 100));
-            run_time.max(idle_time + upload_time(queued_upload_bytes)) + upload_time(task.output_bytes)
+            run_time.max(idle_time + upload_time(queued_upload_bytes))
+                + upload_time(task.output_bytes)
         };
         let slowdown = site.cpus.slowdown(work.compared_runs);
         let two_deviations = 2 * task.variance.max(0).isqrt().min(DOUBLING);

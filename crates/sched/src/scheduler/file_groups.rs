@@ -39,7 +39,7 @@ impl Group {
 /// A group's rank among the groups with the same person and priority. The highest ratio of waiting
 /// to leased tasks comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Position {
+struct GroupRank {
     person: u32,
     priority: Reverse<i32>,
     waiting_per_lease: Reverse<u64>,
@@ -52,8 +52,8 @@ struct Position {
 pub(super) struct FileGroups {
     groups: FxHashMap<GroupKey, Group>,
     /// Each grouped task's group and queue position.
-    of_task: FxHashMap<u32, (GroupKey, u64)>,
-    order: BTreeSet<Position>,
+    by_task: FxHashMap<u32, (GroupKey, u64)>,
+    order: BTreeSet<GroupRank>,
     /// Tasks that were queued since the last call of [`FileGroups::take_new`].
     new: Vec<u32>,
 }
@@ -88,7 +88,7 @@ impl FileGroups {
             priority,
             file: file_prefix(*file),
         };
-        if self.of_task.insert(task, (key, position)).is_none() {
+        if self.by_task.insert(task, (key, position)).is_none() {
             self.groups.entry(key).or_insert_with(|| Group {
                 bytes: file.bytes,
                 tasks: 0,
@@ -104,7 +104,7 @@ impl FileGroups {
 
     /// The group of a task, if it is in one.
     pub fn key_of(&self, task: u32) -> Option<GroupKey> {
-        self.of_task.get(&task).map(|(key, _)| *key)
+        self.by_task.get(&task).map(|(key, _)| *key)
     }
 
     /// Whether other tasks have the same large input as this task.
@@ -124,7 +124,7 @@ impl FileGroups {
         let GroupKey {
             person, priority, ..
         } = reference;
-        let range_start = Position {
+        let range_start = GroupRank {
             person,
             priority,
             waiting_per_lease: Reverse(u64::MAX),
@@ -143,7 +143,7 @@ impl FileGroups {
 
     /// Notes that a task has left its queue.
     pub fn leave_queue(&mut self, task: u32) {
-        if let Some((key, position)) = self.of_task.get(&task).copied() {
+        if let Some((key, position)) = self.by_task.get(&task).copied() {
             self.change(key, |group| {
                 group.waiting.remove(&(position, task));
             });
@@ -166,7 +166,7 @@ impl FileGroups {
 
     /// Removes a task from its group. The task must be neither queued nor leased.
     pub fn forget(&mut self, task: u32) {
-        if let Some((key, _)) = self.of_task.remove(&task) {
+        if let Some((key, _)) = self.by_task.remove(&task) {
             self.change(key, |group| group.tasks -= 1);
         }
     }
@@ -188,10 +188,10 @@ impl FileGroups {
 }
 
 /// Returns the position of a group, or `None` if it has no waiting task.
-fn position(key: GroupKey, group: &Group) -> Option<Position> {
+fn position(key: GroupKey, group: &Group) -> Option<GroupRank> {
     let (first_position, _) = *group.waiting.first()?;
     let waiting = group.waiting.len() as u64 * RATIO_SCALE;
-    Some(Position {
+    Some(GroupRank {
         person: key.person,
         priority: key.priority,
         waiting_per_lease: Reverse(waiting / (u64::from(group.leased) + 1)),

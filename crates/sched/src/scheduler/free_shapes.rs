@@ -107,10 +107,10 @@ pub(super) struct SiteReport {
     pub has_shapes: bool,
     /// Whether the `reservation` module has yet to process this report.
     pub is_new: bool,
-    /// The reported shapes, minus the tasks in `claims`.
+    /// The reported shapes, minus the tasks in `leased_since_report`.
     free: FreeShapes,
     /// The number of leases of each class that have begun since the report.
-    claims: SmallMap<u32, u32>,
+    leased_since_report: SmallMap<u32, u32>,
     /// The steps whose tasks cannot use the free shapes, for example because they need a feature.
     unfit: BTreeSet<(MasterId, u32)>,
 }
@@ -118,12 +118,12 @@ pub(super) struct SiteReport {
 impl SiteReport {
     pub fn begin_lease(&mut self, class: u32, request: &Request) {
         if self.free.take(request) {
-            *self.claims.or_insert_with(class, || 0) += 1;
+            *self.leased_since_report.or_insert_with(class, || 0) += 1;
         }
     }
 
     pub fn end_lease(&mut self, class: u32, request: &Request) {
-        if let Some(count @ 1..) = self.claims.get_mut(class) {
+        if let Some(count @ 1..) = self.leased_since_report.get_mut(class) {
             *count -= 1;
             self.free.add(ResourceSum::of(request), 1);
         }
@@ -169,7 +169,7 @@ impl Scheduler {
             .chain(unfit.iter().map(|class| self.classes.get(class.0)));
         site.unfit.retain(|(owner, _)| *owner != master);
         site.unfit.extend(unfit.map(|class| (master, class.step)));
-        (site.free, site.claims) = (free, SmallMap::new());
+        (site.free, site.leased_since_report) = (free, SmallMap::new());
         (site.has_shapes, site.is_new) = (frame.startable.is_some(), true);
         site.waiting.insert(
             master,
@@ -212,12 +212,14 @@ impl Scheduler {
         for (shape, count) in open.iter().rev().flat_map(|(_, free)| free.0.iter()) {
             combined.add(shape, *count);
         }
-        let unfit = classes.take_while(|_| !combined.is_empty()).filter(|class| {
-            combined.holds(&self.classes.get(class.0).spec.request)
-                && open
-                    .iter()
-                    .all(|(child, _)| self.startable_at(class.0, *child) == 0)
-        });
+        let unfit = classes
+            .take_while(|_| !combined.is_empty())
+            .filter(|class| {
+                combined.holds(&self.classes.get(class.0).spec.request)
+                    && open
+                        .iter()
+                        .all(|(child, _)| self.startable_at(class.0, *child) == 0)
+            });
         let unfit = unfit.collect();
         (combined, unfit)
     }

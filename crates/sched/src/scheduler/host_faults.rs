@@ -117,7 +117,7 @@ pub(super) struct HostFaults {
 struct MovedTask {
     moves: u8,
     /// The children on which the task has failed, with their host ids.
-    left: Vec<(ChildId, u64)>,
+    failed_on: Vec<(ChildId, u64)>,
 }
 
 #[derive(Debug)]
@@ -158,7 +158,7 @@ enum Prospect {
 
 /// A class and a child, which together identify a `HostRecord`.
 #[derive(Clone, Copy)]
-struct Place {
+struct ClassAtChild {
     class: u32,
     child: u32,
 }
@@ -172,7 +172,7 @@ impl Scheduler {
         else {
             return HostVerdict::Undecided;
         };
-        let (pair, submit) = (Place { class, child }, run.template.submit);
+        let (pair, submit) = (ClassAtChild { class, child }, run.template.submit);
         let symptom = self.symptom_of(class, run);
         if symptom != Symptom::Works && self.moves_of(key) > 0 {
             // Remember this host even if the task is not moved again, so that an ordinary retry
@@ -237,7 +237,8 @@ impl Scheduler {
     /// Returns the hosts that have lately failed tasks which work elsewhere, with the tasks' masters.
     pub fn failing_hosts(&self, now: Time) -> impl Iterator<Item = (MasterId, &HostFailure)> {
         let reports = self.host_faults.reports.iter().rev();
-        let shown = reports.filter(move |report| report.is_shown && now < report.at + SHOWN_MAX);
+        let shown =
+            reports.filter(move |report| report.is_shown && now < report.at + REPORT_LIFETIME);
         shown.map(|report| (report.owner, &report.failure))
     }
 
@@ -248,7 +249,7 @@ impl Scheduler {
 
     /// Notes that a child has refused a class after its last offer.
     pub(super) fn count_refusal(&mut self, class: u32, child: u32) {
-        let record = self.record(Place { class, child });
+        let record = self.record(ClassAtChild { class, child });
         record.refusals = record.refusals.saturating_add(1);
     }
 
@@ -291,7 +292,8 @@ impl Scheduler {
         let is_awaited = self.has_moved_tasks() && self.awaits_site(class);
         let avoided = is_awaited.then(|| self.children.iter().filter(has_failed));
         let exclusions = self.host_faults.exclusions.iter();
-        let class_exclusions = exclusions.filter(move |(.., excluded_class)| *excluded_class == class);
+        let class_exclusions =
+            exclusions.filter(move |(.., excluded_class)| *excluded_class == class);
         let excluded = class_exclusions.filter_map(move |(until, child, _)| {
             let child = self.children.get(self.children.find(*child)?);
             (Self::failing_until(class, child) == Some(*until)).then_some(child)
@@ -334,7 +336,7 @@ impl Scheduler {
             if let Some(child) = self.children.find(child)
                 && Self::failing_until(class, self.children.get(child)) == Some(until)
             {
-                self.lift_exclusion(Place { class, child });
+                self.lift_exclusion(ClassAtChild { class, child });
             }
         }
         while let Some(&(until, class)) = self.host_faults.site_waits.first()
@@ -345,7 +347,7 @@ impl Scheduler {
             for child in self.children.numbers() {
                 let record = self.children.get(child).host_records.get(class);
                 if record.is_some_and(|record| !record.is_proven) {
-                    self.lift_exclusion(Place { class, child });
+                    self.lift_exclusion(ClassAtChild { class, child });
                 }
             }
         }
@@ -384,7 +386,7 @@ impl Scheduler {
         }
     }
 
-    fn count_failure(&mut self, pair: Place, symptom: Symptom, has_worked_here: bool) {
+    fn count_failure(&mut self, pair: ClassAtChild, symptom: Symptom, has_worked_here: bool) {
         let running = self.children.get(pair.child).running_count(pair.class);
         let record = self.record(pair);
         record.failures += 1;
@@ -403,7 +405,7 @@ impl Scheduler {
         &mut self,
         now: Time,
         key: TaskKey,
-        pair: Place,
+        pair: ClassAtChild,
         symptom: Symptom,
         run: HostRun<'_>,
     ) -> bool {
@@ -450,7 +452,7 @@ impl Scheduler {
     fn give_last_move_to_site(
         &mut self,
         key: TaskKey,
-        pair: Place,
+        pair: ClassAtChild,
         symptom: Symptom,
         run: HostRun<'_>,
     ) -> bool {
@@ -469,14 +471,14 @@ impl Scheduler {
         let child = self.children.get(child);
         let host = (child.id, child.host_id);
         let moved = self.moved_task(key);
-        if !moved.left.contains(&host) {
-            moved.left.push(host);
+        if !moved.failed_on.contains(&host) {
+            moved.failed_on.push(host);
         }
     }
 
     /// Whether another host may be able to run a class that failed with `symptom`. If all hosts
     /// fail, the unproven exclusions are lifted.
-    fn has_better_host(&mut self, now: Time, pair: Place, symptom: Symptom) -> bool {
+    fn has_better_host(&mut self, now: Time, pair: ClassAtChild, symptom: Symptom) -> bool {
         let class = pair.class;
         if now < self.classes.get(class).fails_everywhere_until {
             return false;
@@ -507,7 +509,7 @@ impl Scheduler {
             let reopens = symptom == Symptom::CannotStart;
             if reopens {
                 for child in undecided {
-                    self.lift_exclusion(Place { class, child });
+                    self.lift_exclusion(ClassAtChild { class, child });
                 }
             }
             return reopens;
@@ -519,7 +521,7 @@ impl Scheduler {
             for child in self.children.numbers() {
                 let record = self.children.get(child).host_records.get(class);
                 if record.is_some_and(|record| !record.is_proven) {
-                    self.clear_suspicion(Place { class, child });
+                    self.clear_suspicion(ClassAtChild { class, child });
                 }
             }
         }
@@ -528,7 +530,7 @@ impl Scheduler {
 
     /// Returns the other sites at which the class is failing, but which are still trying further
     /// hosts.
-    fn undecided_sites(&self, current: Place) -> Vec<u32> {
+    fn undecided_sites(&self, current: ClassAtChild) -> Vec<u32> {
         let class = current.class;
         let is_undecided = |record: &HostRecord| record.is_failing && !record.has_no_good_host;
         let others = self
@@ -540,13 +542,13 @@ impl Scheduler {
     }
 
     /// Whether a host on which the task has not failed could run it.
-    fn has_untried_host(&self, key: TaskKey, pair: Place) -> bool {
+    fn has_untried_host(&self, key: TaskKey, pair: ClassAtChild) -> bool {
         let failed_host_id = self.children.get(pair.child).host_id;
         let tried_hosts = self
             .host_faults
             .moved
             .get(&key)
-            .map_or(&[][..], |moved| &moved.left);
+            .map_or(&[][..], |moved| &moved.failed_on);
         let task = self.tasks.find(key);
         self.children.iter().any(|other| {
             other.host_id != failed_host_id
@@ -557,7 +559,7 @@ impl Scheduler {
     }
 
     /// Excludes a child, and the other workers on its host, from a class.
-    fn exclude_host(&mut self, now: Time, pair: Place) {
+    fn exclude_host(&mut self, now: Time, pair: ClassAtChild) {
         let record = self.record(pair);
         let duration = if record.is_proven {
             EXCLUSION_MAX
@@ -583,7 +585,7 @@ impl Scheduler {
         self.show_report(pair);
     }
 
-    fn lift_exclusion(&mut self, pair: Place) {
+    fn lift_exclusion(&mut self, pair: ClassAtChild) {
         if self.record(pair).excluded_until.take().is_some() {
             self.children.change(pair.child, |child| {
                 child.excluded.remove(&pair.class);
@@ -593,7 +595,7 @@ impl Scheduler {
     }
 
     /// Notes that a task of this submit works at a child.
-    fn note_working(&mut self, pair: Place, submit: Option<SubmitKey>) {
+    fn note_working(&mut self, pair: ClassAtChild, submit: Option<SubmitKey>) {
         let record = *self.record(pair);
         // Also clear on the class's first success, because a report may be left over from an
         // earlier submit, before the host was repaired.
@@ -610,7 +612,7 @@ impl Scheduler {
 
     /// Records that a moved task has succeeded, which proves that its earlier hosts were at fault.
     fn prove_faults(&mut self, now: Time, key: TaskKey, class: u32) {
-        for pair in self.earlier_places(key, class) {
+        for pair in self.earlier_hosts(key, class) {
             let record = self.record(pair);
             let is_new = record.is_failing && record.has_no_good_host && !record.is_proven;
             record.is_proven |= is_new;
@@ -628,7 +630,7 @@ impl Scheduler {
     /// Clears the suspicion on a moved task's earlier hosts, because the task also fails on a good
     /// host.
     fn clear_unproven_faults(&mut self, key: TaskKey, class: u32) {
-        for pair in self.earlier_places(key, class) {
+        for pair in self.earlier_hosts(key, class) {
             let record = self.record(pair);
             if !record.is_proven {
                 (record.failures, record.is_failing) = (0, false);
@@ -640,7 +642,7 @@ impl Scheduler {
     /// Hides the unproven reports about a task's earlier hosts, because the task failed despite
     /// being moved.
     fn withdraw_reports(&mut self, key: TaskKey, class: u32) {
-        for pair in self.earlier_places(key, class) {
+        for pair in self.earlier_hosts(key, class) {
             if !self.record(pair).is_proven
                 && let Some(at) = self.find_report(pair)
             {
@@ -650,30 +652,29 @@ impl Scheduler {
     }
 
     /// Ends the exclusion of a child, and removes its failure report.
-    fn clear_suspicion(&mut self, pair: Place) {
+    fn clear_suspicion(&mut self, pair: ClassAtChild) {
         self.lift_exclusion(pair);
         if let Some(at) = self.find_report(pair) {
             self.host_faults.reports.remove(at);
         }
     }
 
-    fn earlier_places(&self, key: TaskKey, class: u32) -> Vec<Place> {
+    fn earlier_hosts(&self, key: TaskKey, class: u32) -> Vec<ClassAtChild> {
         let moved_task = self.host_faults.moved.get(&key).into_iter();
-        let children = moved_task.flat_map(|moved| &moved.left);
+        let children = moved_task.flat_map(|moved| &moved.failed_on);
         let child_numbers = children.filter_map(|(child, _)| self.children.find(*child));
-        child_numbers.map(|child| Place { class, child }).collect()
+        child_numbers
+            .map(|child| ClassAtChild { class, child })
+            .collect()
     }
 
-    fn report_failure(&mut self, now: Time, pair: Place, run: HostRun<'_>) {
+    fn report_failure(&mut self, now: Time, pair: ClassAtChild, run: HostRun<'_>) {
         let Err(failure) = &run.ran.result else {
             return;
         };
         let earlier = self.find_report(pair);
         let earlier = earlier.and_then(|at| self.host_faults.reports.remove(at));
-        let (class, child) = (
-            self.classes.get(pair.class),
-            self.children.get(pair.child),
-        );
+        let (class, child) = (self.classes.get(pair.class), self.children.get(pair.child));
         let is_missing = matches!(failure, Failure::NotFound | Failure::NotExecutable);
         let argv = run.template.command.listed(&run.body.argv);
         let program = argv.iter().next().filter(|_| is_missing);
@@ -698,24 +699,21 @@ impl Scheduler {
         }
     }
 
-    fn show_report(&mut self, pair: Place) {
+    fn show_report(&mut self, pair: ClassAtChild) {
         if let Some(at) = self.find_report(pair) {
             self.host_faults.reports[at].is_shown = true;
         }
     }
 
-    fn find_report(&self, pair: Place) -> Option<usize> {
-        let (class, child) = (
-            self.classes.get(pair.class),
-            self.children.get(pair.child),
-        );
+    fn find_report(&self, pair: ClassAtChild) -> Option<usize> {
+        let (class, child) = (self.classes.get(pair.class), self.children.get(pair.child));
         self.host_faults.reports.iter().position(|report| {
             (report.child, report.owner, report.category)
                 == (child.id, class.spec.owner, class.category)
         })
     }
 
-    fn record(&mut self, pair: Place) -> &mut HostRecord {
+    fn record(&mut self, pair: ClassAtChild) -> &mut HostRecord {
         let records = &mut self.children.get_mut(pair.child).host_records;
         records.or_insert_with(pair.class, HostRecord::default)
     }
@@ -756,7 +754,11 @@ fn symptom_of_failure(failure: &Failure) -> Symptom {
 
 fn prospect_of(class: u32, child: &Child, moved: &MovedTask) -> Prospect {
     let record = child.host_records.get(class).copied().unwrap_or_default();
-    if record.refusals >= REFUSALS_MAX || moved.left.iter().any(|(_, host)| *host == child.host_id)
+    if record.refusals >= REFUSALS_MAX
+        || moved
+            .failed_on
+            .iter()
+            .any(|(_, host)| *host == child.host_id)
     {
         Prospect::Tried
     } else if record.works_for.is_some() && !record.is_failing {
@@ -790,7 +792,7 @@ const SITE_WAIT_MAX: Span = Span::secs(60);
 /// The interval between searches for a better host for a class that fails everywhere.
 const SEARCH_INTERVAL: Span = Span::secs(1);
 /// How long the status shows a failing host.
-const SHOWN_MAX: Span = Span::secs(3_600);
+const REPORT_LIFETIME: Span = Span::secs(3_600);
 /// The maximum number of failure reports that are kept for the status.
 const REPORTS_MAX: usize = 64;
 /// The maximum length of the program name and of the message in a report.

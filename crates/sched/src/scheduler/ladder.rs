@@ -64,17 +64,17 @@ struct Block {
     sizes: BTreeMap<Rank, Size>,
     /// The minimum of each dimension over the block. If this size fits nowhere, a search skips the
     /// block.
-    least: Size,
+    min_size: Size,
 }
 
 impl Ladder {
     pub fn insert(&mut self, rank: Rank, size: Size) {
         let step = self.0.entry((rank.supply, rank.step)).or_default();
         let block = step.0.entry(block_of(&rank)).or_default();
-        block.least = if block.sizes.is_empty() {
+        block.min_size = if block.sizes.is_empty() {
             size
         } else {
-            block.least.min_each(size)
+            block.min_size.min_each(size)
         };
         block.sizes.insert(rank, size);
     }
@@ -85,7 +85,7 @@ impl Ladder {
         let block = step.0.get_mut(&block_of(rank))?;
         let size = block.sizes.remove(rank)?;
         match block.sizes.values().copied().reduce(Size::min_each) {
-            Some(least) => block.least = least,
+            Some(least) => block.min_size = least,
             None if step.0.len() > 1 => drop(step.0.remove(&block_of(rank))),
             None => drop(self.0.remove(&(rank.supply, rank.step))),
         }
@@ -116,7 +116,7 @@ impl Step {
         let blocks = self
             .0
             .range(first..)
-            .filter(move |(_, block)| fits(&block.least));
+            .filter(move |(_, block)| fits(&block.min_size));
         blocks
             .flat_map(move |(_, block)| block.sizes.range((from, Unbounded)))
             .filter(move |(_, size)| fits(size))
@@ -125,7 +125,10 @@ impl Step {
 
     /// Returns the class that is smallest in the dimension that `measure` selects.
     pub fn smallest_by(&self, measure: fn(&Size) -> u64) -> Option<Rank> {
-        let block = self.0.values().min_by_key(|block| measure(&block.least))?;
+        let block = self
+            .0
+            .values()
+            .min_by_key(|block| measure(&block.min_size))?;
         let (rank, _) = block.sizes.iter().min_by_key(|(_, size)| measure(size))?;
         Some(*rank)
     }

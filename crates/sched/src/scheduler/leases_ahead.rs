@@ -52,7 +52,9 @@ impl Scheduler {
             .children
             .iter()
             .filter(|other| other.number != child && self.could_run(class, other));
-        others.all(|other| child_run_time.is_some() && self.run_time_at(class, other.number) >= child_run_time)
+        others.all(|other| {
+            child_run_time.is_some() && self.run_time_at(class, other.number) >= child_run_time
+        })
     }
 
     /// Returns the highest priority among the queued tasks that this child could run.

@@ -79,7 +79,7 @@ impl Limits {
         }
     }
 
-    fn leave(&mut self, key: TaskKey) {
+    fn leave_joined_group(&mut self, key: TaskKey) {
         if let Some(state) = self
             .joined
             .remove(&key)
@@ -118,7 +118,7 @@ impl Scheduler {
     /// Counts a task's current lease against the `--jobs` limit of `class`, after an update has
     /// moved the task there.
     pub fn count_lease_in(&mut self, key: TaskKey, class: super::ClassId) {
-        self.limits.leave(key);
+        self.limits.leave_joined_group(key);
         if let Some(task) = self.tasks.find(key).map(|task| self.tasks.get(task))
             && task.state.child().is_some()
             && let Some(group) = self.classes.get(class.0).spec.group
@@ -168,7 +168,9 @@ impl Scheduler {
                 .get(child)
                 .capabilities
                 .contains(Capabilities::START_REPORTS);
-            state.starting.extend(reports_starts.then_some((task, child)));
+            state
+                .starting
+                .extend(reports_starts.then_some((task, child)));
         }
     }
 
@@ -187,7 +189,7 @@ impl Scheduler {
     pub(super) fn count_end(&mut self, task: u32) {
         let entry = self.tasks.get(task);
         let (key, spec) = (entry.key, &self.classes.get(entry.class).spec);
-        self.limits.leave(key);
+        self.limits.leave_joined_group(key);
         if spec.group.is_none() {
             return;
         }

@@ -100,13 +100,13 @@ impl Scheduler {
                 let site = sched.children.get(child).site_number;
                 site != fetch.site
                     && sched.may_move_to(task, child)
-                    && sched.gain(task, Some(site), &moved) > MOVE_THRESHOLD
+                    && sched.time_saved_by_move(task, Some(site), &moved) > MOVE_THRESHOLD
                     && sched.may_try_link(task, site, &moved)
             };
             if recalled.len() < limit
                 && self.may_leave(task)
                 && let Some(target) =
-                    self.take_place(self.tasks.get(task).class, &mut targets, is_better)
+                    self.claim_target(self.tasks.get(task).class, &mut targets, is_better)
             {
                 self.add_move(
                     &fetch,
@@ -137,7 +137,7 @@ impl Scheduler {
             let is_overdue = Some(fetch.site) != site
                 && !fetch.awaited.is_empty()
                 && self.may_leave(*task)
-                && self.gain(*task, site, &moved) > WORKER_START;
+                && self.time_saved_by_move(*task, site, &moved) > NEW_WORKER_GAIN_MIN;
             if is_overdue {
                 self.add_move(fetch, site, &mut moved);
             }
@@ -174,7 +174,7 @@ impl Scheduler {
             let targets = targets.get_or_insert_with(|| self.open_children_with_shapes());
             if since + MOVE_THRESHOLD <= self.now
                 && self.limit_of(class).is_none()
-                && let Some(target) = self.take_place(class, targets, is_better)
+                && let Some(target) = self.claim_target(class, targets, is_better)
             {
                 self.estimates
                     .uploads
@@ -237,7 +237,7 @@ impl Scheduler {
                 self.has_slow_cpus(class, site).then_some(result)
             }));
         }
-        late.retain(|result| !self.run_twice.contains(&result.key));
+        late.retain(|result| !self.speculated_tasks.contains(&result.key));
         late
     }
 
@@ -277,7 +277,7 @@ impl Scheduler {
 
     /// Returns how much sooner the `target` site would deliver a task that is waiting for its
     /// inputs. `None` means a site with no measurements.
-    fn gain(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
+    fn time_saved_by_move(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
         let (fetch, class) = (&self.estimates.fetches[&task], self.tasks.get(task).class);
         let (holder, unmeasured_site) = (self.estimates.site(fetch.site), Site::default());
         let download_here = match sum_bytes(holder.missing(&fetch.inputs)) {
@@ -344,7 +344,7 @@ impl Scheduler {
 /// The minimum time that every transfer is given, and the minimum gain for which a task moves.
 const MOVE_THRESHOLD: Span = Span::secs(5);
 /// The minimum gain for which a pool starts a worker.
-const WORKER_START: Span = Span::secs(20);
+const NEW_WORKER_GAIN_MIN: Span = Span::secs(20);
 /// The minimum time between two searches. Recalled tasks take the free slots in the meantime.
 const SEARCH_INTERVAL: Span = Span::secs(2);
 /// The maximum number of leases that one search considers.

@@ -39,7 +39,7 @@ pub struct Candidate<'a> {
 impl Scheduler {
     /// Installs `policy` for all future placements.
     pub fn set_placement_policy(&mut self, policy: Arc<dyn PlacementPolicy>) {
-        self.own_policy = Some(policy);
+        self.custom_policy = Some(policy);
     }
 
     /// Returns the candidate with the lowest cost under `policy`.

@@ -16,7 +16,7 @@ use muster_proto::{Span, Time};
 use super::ladder::Step;
 use super::scarcity::Supply;
 use super::service_order::{Contenders, Rank, Turn};
-use super::shares::REPLY;
+use super::shares::REPLY_WAIT;
 use super::{Placement, PlacementProgress, Scheduler, TaskInputs};
 
 /// The state that a pass leaves behind.
@@ -95,7 +95,8 @@ impl Scheduler {
         self.pass.held_until = None;
         self.project.clear_awaited();
         for supply in [Supply::Scarce, Supply::Ample] {
-            if self.serve_heads(supply, out_len_max, inputs, out) == PlacementProgress::BudgetSpent {
+            if self.serve_heads(supply, out_len_max, inputs, out) == PlacementProgress::BudgetSpent
+            {
                 return PlacementProgress::BudgetSpent;
             }
         }
@@ -146,7 +147,7 @@ impl Scheduler {
             let placed_before = out.len();
             let may_continue = if let Some((usage, until)) = replying
                 && usage < turn.project_usage
-                && self.is_long(class)
+                && self.has_long_tasks(class)
             {
                 self.pass.held_until = Some(until);
                 false
@@ -293,12 +294,12 @@ impl Scheduler {
         let now = self.now;
         let period_start = self.pass.held_from.filter(|from| *from + LONG_RUN > now);
         let from = *self.pass.held_from.insert(period_start.unwrap_or(now));
-        from + REPLY > now
+        from + REPLY_WAIT > now
     }
 
     /// Whether the tasks of a class run so long that a short wait for another master's task is negligible.
-    fn is_long(&self, class: u32) -> bool {
-        self.usual_run_time(class)
+    fn has_long_tasks(&self, class: u32) -> bool {
+        self.typical_run_time(class)
             .is_none_or(|typical| typical > LONG_RUN)
     }
 

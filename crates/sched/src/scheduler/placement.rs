@@ -77,7 +77,11 @@ impl Scheduler {
         let next_rank = self.order.followers(rank).next().copied();
         let mut inputs = Vec::new();
         let (mut current_rank, mut is_blocked, mut is_limited) = (Some(rank), false, false);
-        while out.len() < out_len_max && current_rank.is_some_and(|current_rank| next_rank.is_none_or(|next_rank| current_rank < next_rank)) {
+        while out.len() < out_len_max
+            && current_rank.is_some_and(|current_rank| {
+                next_rank.is_none_or(|next_rank| current_rank < next_rank)
+            })
+        {
             if let Some(limit) = self.limit_of(class) {
                 // Hold back the project resources for this class, because later classes that need
                 // less would take each unit as it becomes free. Skip this if no child could run the
@@ -147,7 +151,7 @@ impl Scheduler {
                 .class_leases(class, &spec.request)
                 .begin_probe(task, self.now);
         }
-        if follows_files || self.own_policy.is_some() {
+        if follows_files || self.custom_policy.is_some() {
             // Assume that the child already has the inputs, so that the next task with the same
             // inputs follows this one even before the files arrive.
             inputs
@@ -212,7 +216,7 @@ impl Scheduler {
         let key = self.tasks.get(task).key;
         inputs.clear();
         if algorithm == Algorithm::CachedFiles
-            || self.own_policy.is_some()
+            || self.custom_policy.is_some()
             || self.has_distant_children()
         {
             task_inputs.for_each_input(key, &mut |file| inputs.push(file));
@@ -233,7 +237,7 @@ impl Scheduler {
             || avoid.is_some() && self.foremen > 1;
         let candidates_max = if algorithm != Algorithm::FirstCome
             || must_filter_candidates
-            || self.own_policy.is_some()
+            || self.custom_policy.is_some()
         {
             usize::MAX
         } else if self.compares_sites(class, inputs) {
@@ -274,7 +278,12 @@ impl Scheduler {
     /// Returns the candidate that is expected to deliver a task first. Sites at which the task
     /// would have to queue come last. `default_run_time` is the run time to assume for a child with no
     /// measurement.
-    fn fastest_candidate(&self, class: u32, inputs: &[FileRef], default_run_time: Span) -> Option<u32> {
+    fn fastest_candidate(
+        &self,
+        class: u32,
+        inputs: &[FileRef],
+        default_run_time: Span,
+    ) -> Option<u32> {
         self.candidate_with_least(|sched, number| {
             let child = sched.children.get(number);
             let download = sched
@@ -292,14 +301,14 @@ impl Scheduler {
 
     /// Picks a child from `self.candidates`, using the class's placement algorithm.
     fn best_candidate(&mut self, class: u32, inputs: &[FileRef]) -> Option<u32> {
-        if let Some(policy) = &self.own_policy {
+        if let Some(policy) = &self.custom_policy {
             return self.cheapest_candidate(&**policy, class, inputs);
         }
         match self.classes.get(class).spec.policy.algorithm {
             Algorithm::FirstCome if self.compares_sites(class, inputs) => self.fastest_candidate(
                 class,
                 inputs,
-                self.usual_run_time(class).unwrap_or_default(),
+                self.typical_run_time(class).unwrap_or_default(),
             ),
             Algorithm::FirstCome => self.candidates.first().map(|child| child.number),
             Algorithm::Random => {
@@ -405,7 +414,7 @@ impl Scheduler {
         has_space
             && self.could_run(class, self.children.get(child.number))
             && !self.is_too_slow(class, child.number)
-            && (kind == SlotKind::Prefetched || self.leaves_room(class, child.number))
+            && (kind == SlotKind::Prefetched || self.may_take_slot(class, child.number))
     }
 
     fn may_prefetch(&mut self, number: u32, child: u32) -> bool {

@@ -17,7 +17,7 @@ pub(super) struct ProjectResources {
     used: Counted,
     /// Whether workers or foremen may hold leases that they have not reported yet, so that `used`
     /// may be too low.
-    is_uncertain: bool,
+    has_unknown_leases: bool,
     /// The resources that classes earlier in the current pass are waiting for. Later classes may
     /// not take these resources, so that small requests do not starve large ones.
     awaited: Counted,
@@ -36,7 +36,7 @@ impl ProjectResources {
 
     /// Returns how many more tasks with this request may be leased.
     pub fn room(&self, request: &Counted) -> u32 {
-        if self.is_uncertain && !request.is_empty() {
+        if self.has_unknown_leases && !request.is_empty() {
             0
         } else {
             request.times_in_remaining(&self.used, &self.total)
@@ -99,6 +99,6 @@ impl Scheduler {
     /// Sets whether workers or foremen may hold leases that they have not reported yet. While that
     /// is true, no task is given project resources.
     pub fn set_has_unknown_leases(&mut self, has_unknown: bool) {
-        self.project.is_uncertain = has_unknown;
+        self.project.has_unknown_leases = has_unknown;
     }
 }

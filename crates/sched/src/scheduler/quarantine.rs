@@ -125,9 +125,12 @@ impl Health {
 /// Whether a streak of `length` failures is unlikely, given how many other attempts `failed` and
 /// `succeeded`.
 fn is_unlikely(length: u64, failed: u64, succeeded: u64) -> bool {
-    let (failed, succeeded) = (failed.min(COUNTED_MAX), succeeded.min(COUNTED_MAX));
+    let (failed, succeeded) = (
+        failed.min(SAMPLE_COUNT_MAX),
+        succeeded.min(SAMPLE_COUNT_MAX),
+    );
     let mut probability = 1 << CHANCE_BITS;
-    for _ in 0..length.min(COUNTED_MAX) {
+    for _ in 0..length.min(SAMPLE_COUNT_MAX) {
         // Add one to each count (Laplace smoothing), because a rate of 0 or 1 is never certain.
         probability = probability * (failed + 1) / (failed + succeeded + 2);
         if probability < 1 << (CHANCE_BITS - UNLIKELY_BITS) {
@@ -318,7 +321,7 @@ const CHANCE_BITS: u32 = 40;
 /// one in a million.
 const UNLIKELY_BITS: u32 = 20;
 /// The cap on attempt counts in the probability calculation, so that products cannot overflow.
-const COUNTED_MAX: u64 = 1 << 16;
+const SAMPLE_COUNT_MAX: u64 = 1 << 16;
 
 #[cfg(test)]
 mod tests {

@@ -64,15 +64,15 @@ impl Scheduler {
                 let is_valid_target = |sched: &Scheduler, child: u32| {
                     child != holder && sched.may_move_to(task, child)
                 };
-                if is_worker && self.find_place(class, &targets, is_valid_target).is_some() {
+                if is_worker && self.find_target(class, &targets, is_valid_target).is_some() {
                     self.stop_prefetching(class);
                     to_recall.push(Placement { key, child: id });
                 } else if !is_worker
-                    && let Some(target) = self.take_place(class, &mut targets, is_valid_target)
+                    && let Some(target) = self.claim_target(class, &mut targets, is_valid_target)
                 {
                     to_recall.push(self.recall_for(task, holder, target));
                 } else if saved_targets.is_none()
-                    && self.find_place(class, &targets, |_, _| true).is_none()
+                    && self.find_target(class, &targets, |_, _| true).is_none()
                 {
                     unplaceable.insert(class);
                 }
@@ -84,13 +84,13 @@ impl Scheduler {
 
     /// Finds a child among `targets` that would start a task of `class`, and subtracts the task from
     /// the child's shapes.
-    pub(super) fn take_place(
+    pub(super) fn claim_target(
         &mut self,
         class: u32,
         targets: &mut Vec<(u32, FreeShapes)>,
         is_wanted: impl Fn(&Scheduler, u32) -> bool,
     ) -> Option<u32> {
-        let index = self.find_place(class, targets, is_wanted)?;
+        let index = self.find_target(class, targets, is_wanted)?;
         let child = targets[index].0;
         targets[index].1.take(&self.classes.get(class).spec.request);
         if targets[index].1.is_empty() {
@@ -99,7 +99,7 @@ impl Scheduler {
         Some(child)
     }
 
-    fn find_place(
+    fn find_target(
         &mut self,
         class: u32,
         targets: &[(u32, FreeShapes)],
@@ -123,7 +123,7 @@ impl Scheduler {
             || target.report.as_ref().is_some_and(|site| site.has_shapes);
         let recalled = self.recalled.get(&self.tasks.get(task).key);
         let returned_at = recalled.and_then(|recalled| recalled.returned_at);
-        returned_at.is_none_or(|at| is_certain && at + STAY_MIN <= self.now)
+        returned_at.is_none_or(|at| is_certain && at + MOVE_INTERVAL_MIN <= self.now)
             && self.could_run_task(task, child)
     }
 
@@ -166,7 +166,7 @@ impl Scheduler {
     pub(super) fn recall_target(&mut self, class: u32, task: u32) -> Option<(u32, SlotKind)> {
         let recalled = self.recalled.get(&self.tasks.get(task).key)?;
         let child = self.children.find(recalled.target)?;
-        if recalled.returned_at? + STAY_MIN < self.now
+        if recalled.returned_at? + MOVE_INTERVAL_MIN < self.now
             || self.startable_at(class, child) == 0
             || !self.could_run_task(task, child)
         {
@@ -190,7 +190,8 @@ impl Scheduler {
         };
         let child = self.children.get(holder).id;
         let tasks = self.candidates_for_recall(holder).into_iter();
-        let same_class = (tasks.map(|task| self.tasks.get(task))).filter(|task| task.class == class);
+        let same_class =
+            (tasks.map(|task| self.tasks.get(task))).filter(|task| task.class == class);
         let to_recall = Vec::from_iter(same_class.map(|task| Placement {
             key: task.key,
             child,
@@ -325,7 +326,7 @@ impl Scheduler {
 
 /// The minimum time between two moves of a task, which lets the reports catch up with the first
 /// move.
-const STAY_MIN: Span = Span::secs(5);
+const MOVE_INTERVAL_MIN: Span = Span::secs(5);
 /// The maximum number of remembered recalls. The bound is needed because a foreman is not told when
 /// a task ends elsewhere.
 const RECALLED_TASKS_MAX: usize = 65_536;

@@ -160,14 +160,16 @@ impl Reservations {
     }
 
     pub fn count(&self, class: u32) -> u32 {
-        self.by_class.get(&class).map_or(0, |openings| openings.len() as u32)
+        self.by_class
+            .get(&class)
+            .map_or(0, |openings| openings.len() as u32)
     }
 }
 
 impl Scheduler {
     /// Returns whether the next task of `class` may take a free slot at `child` without delaying
     /// the blocked classes ahead of it. Reserves the child if one of those classes needs it.
-    pub(super) fn leaves_room(&mut self, class: u32, child: u32) -> bool {
+    pub(super) fn may_take_slot(&mut self, class: u32, child: u32) -> bool {
         for index in 0..self.pass.blocked.len() {
             let blocked = self.pass.blocked[index];
             if blocked == class {
@@ -181,7 +183,7 @@ impl Scheduler {
                 continue;
             }
             let position = self.rank(class).map_or(u64::MAX, |rank| rank.position);
-            let tasks_ahead = self.count_due(blocked, class, position).max(1);
+            let tasks_ahead = self.count_tasks_ahead(blocked, class, position).max(1);
             let (opening, used_at_opening) = self.forecast(blocked, child);
             if self.reserve(blocked, opening, tasks_ahead) {
                 self.reservations
@@ -224,7 +226,7 @@ impl Scheduler {
             }
             let holder = self.children.get(child);
             let latest = holder.leases.last;
-            if self.count_due(
+            if self.count_tasks_ahead(
                 class,
                 self.tasks.get(latest).class,
                 self.tasks.position(latest),
@@ -266,7 +268,7 @@ impl Scheduler {
                     if other == class {
                         wide_count = count;
                     } else if cores_of(other) < cores_of(class)
-                        && self.count_due(class, other, last) > 0
+                        && self.count_tasks_ahead(class, other, last) > 0
                     {
                         narrow_cores += u64::from(count) * cores_of(other);
                     }
@@ -381,7 +383,7 @@ impl Scheduler {
 
     /// Counts the ready tasks in `class` that rank ahead of `rival`'s task at `position`. Stops
     /// counting once there are enough to justify one more reservation.
-    fn count_due(&self, class: u32, rival: u32, position: u64) -> u32 {
+    fn count_tasks_ahead(&self, class: u32, rival: u32, position: u64) -> u32 {
         let count_max = self.reservations.count(class) + 1;
         let (entry, rival) = (self.classes.get(class), self.classes.get(rival));
         let (request, total) = (&entry.spec.request, &self.total);
@@ -441,7 +443,7 @@ impl Scheduler {
         let elapsed = self.now.since(since);
         let remaining = match (
             self.classes.get(task.class).spec.policy.wall_max,
-            self.usual_run_time(task.class),
+            self.typical_run_time(task.class),
         ) {
             (Some(limit), _) => limit.0.saturating_sub(elapsed.0),
             (None, Some(typical)) => typical.0.saturating_sub(elapsed.0).max(elapsed.0 / 4),

@@ -21,7 +21,7 @@ use muster_proto::{Capabilities, Span, TaskKey};
 use rustc_hash::FxHashMap;
 
 use super::placement::SlotKind;
-use super::task_table::{NO_TASK, SchedulingState, usual_position};
+use super::task_table::{NO_TASK, SchedulingState, default_position};
 use super::{ChildId, ClassId, Scheduler};
 
 /// How the scheduler treats a waiting task that is in a reserve.
@@ -93,7 +93,7 @@ impl Scheduler {
             position = if goes_last {
                 last_position(key)
             } else {
-                usual_position(key)
+                default_position(key)
             };
             self.dequeue(task);
             self.file_groups.forget(task);
@@ -224,7 +224,7 @@ impl Scheduler {
         let is_allowed = (candidate.child, candidate.step) == (from.child, from.step)
             && candidate.task != suited.unwrap_or(first)
             && self.is_within_round(first, candidate.position)
-            && self.may_get(candidate.task, child, kind);
+            && self.may_take_out_of_order(candidate.task, child, kind);
         is_allowed.then_some(candidate.task)
     }
 
@@ -256,15 +256,16 @@ impl Scheduler {
         let earlier = followers
             .take_while(|rank| rank.position < position)
             .map(|rank| rank.class);
-        let remaining = std::iter::once(class)
-            .chain(earlier)
-            .try_fold(round, |remaining, class| {
-                remaining.checked_sub(self.classes.get(class).queue.count_before(
-                    &self.tasks,
-                    position,
-                    remaining.saturating_add(1),
-                ))
-            });
+        let remaining =
+            std::iter::once(class)
+                .chain(earlier)
+                .try_fold(round, |remaining, class| {
+                    remaining.checked_sub(self.classes.get(class).queue.count_before(
+                        &self.tasks,
+                        position,
+                        remaining.saturating_add(1),
+                    ))
+                });
         remaining.is_some()
     }
 }
@@ -336,7 +337,7 @@ impl Iterator for QueueWalk<'_> {
             }
             let run_time = self
                 .sched
-                .usual_run_time(task.class)
+                .typical_run_time(task.class)
                 .unwrap_or(UNKNOWN_RUN_TIME);
             let cores_milli = classes
                 .get(task.class)

@@ -116,7 +116,9 @@ impl ResourceSum {
     pub fn add(&mut self, request: &Request, times: u32) {
         let amount = &request.resources;
         let times = u64::from(times);
-        let add_to = |sum: &mut u64, per_task: u64| *sum = sum.saturating_add(per_task.saturating_mul(times));
+        let add_to = |sum: &mut u64, per_task: u64| {
+            *sum = sum.saturating_add(per_task.saturating_mul(times))
+        };
         add_to(&mut self.cores_milli, amount.cores_milli.into());
         add_to(&mut self.gpus_milli, request.gpu_milli());
         add_to(&mut self.memory_bytes, amount.memory_bytes);

@@ -64,7 +64,7 @@ pub(super) struct Share {
     /// The accumulated usage: `part` times microseconds, divided by the weight.
     received: u128,
     /// Whether the holder had tasks at the last comparison of shares, or shortly before.
-    is_present: bool,
+    is_active: bool,
     /// When the holder's last task ended.
     pub ended: Time,
     pub run_times: RunTimes,
@@ -177,9 +177,9 @@ impl<K: Ord + Clone> Shares<K> {
             .map(|number| (*number, self.get(*number)));
         holders
             .filter(|(_, share)| {
-                share.queues == 0 && share.is_present && share.ended + REPLY > self.counted
+                share.queues == 0 && share.is_active && share.ended + REPLY_WAIT > self.counted
             })
-            .map(|(number, share)| (self.expected(number, total), share.ended + REPLY))
+            .map(|(number, share)| (self.expected(number, total), share.ended + REPLY_WAIT))
             .min()
     }
 
@@ -243,7 +243,7 @@ impl<K: Ord + Clone> Shares<K> {
             members
                 .iter()
                 .map(|number| self.get(*number))
-                .filter(|share| share.is_present)
+                .filter(|share| share.is_active)
         };
         let leader = present().max_by_key(|share| share.received);
         let (max_usage, one_run) = leader.map_or((0, 0), |share| {
@@ -253,14 +253,15 @@ impl<K: Ord + Clone> Shares<K> {
         for number in members {
             let share = self.get_mut(*number);
             let has_tasks = share.queues > 0 || share.used != ResourceSum::default();
-            let is_present = has_tasks || share.is_present && share.ended + ABSENCE > now;
-            if is_present && !share.is_present {
+            let is_present = has_tasks || share.is_active && share.ended + CREDIT_EXPIRY > now;
+            if is_present && !share.is_active {
                 share.received = share.received.max(min_usage);
             }
-            share.is_present = is_present;
+            share.is_active = is_present;
             // Allow only minimal credit to a holder that waits for uncontested GPUs, because no
             // other holder is causing that wait.
-            let waits_for_uncontested_gpus = share.queued.gpus_milli > 0 && share.contested.gpus_milli == 0;
+            let waits_for_uncontested_gpus =
+                share.queued.gpus_milli > 0 && share.contested.gpus_milli == 0;
             let runs = if share.queues > 0 && !waits_for_uncontested_gpus {
                 CREDIT_RUNS_MAX
             } else {
@@ -294,7 +295,8 @@ impl<K: Ord + Clone> Shares<K> {
             .expected(rival, total)
             .saturating_sub(self.expected(number, total));
         let share = self.get(number);
-        let charge_per_task = share.charge(share.part_of(ResourceSum::of(request), total), self.longest);
+        let charge_per_task =
+            share.charge(share.part_of(ResourceSum::of(request), total), self.longest);
         u32::try_from(lead.div_ceil(charge_per_task.max(1))).unwrap_or(u32::MAX)
     }
 
@@ -305,7 +307,7 @@ impl<K: Ord + Clone> Shares<K> {
             .by_key
             .iter()
             .map(|(key, number)| (key, self.get(*number)));
-        let present = Vec::from_iter(holders.filter(|(_, share)| share.is_present));
+        let present = Vec::from_iter(holders.filter(|(_, share)| share.is_active));
         if present.len() < 2 {
             return Vec::new();
         }
@@ -423,8 +425,8 @@ const WHOLE: u64 = 1 << 20;
 /// longest run time. The fairness guarantee Q1 is measured over the same period.
 const CREDIT_RUNS_MAX: u128 = 10;
 /// How long a master is given to answer a result with another task.
-pub(super) const REPLY: Span = Span::secs(1);
+pub(super) const REPLY_WAIT: Span = Span::secs(1);
 /// The time without tasks after which a holder loses its accumulated credit.
-const ABSENCE: Span = Span::secs(60);
+const CREDIT_EXPIRY: Span = Span::secs(60);
 /// The minimum time that a running task is assumed to take.
 const RUN_MIN: Span = Span::secs(1);

@@ -122,7 +122,8 @@ impl Scheduler {
             && !measured.upload.is_measured_for(task.output_bytes);
         let turnaround = self.turnaround_with_inputs(class, site);
         let is_slower_than = |other: Span| turnaround.usual > other + Span(other.0 / 2) + MARGIN;
-        if !is_link_unmeasured && !is_slower_than(task.run_time) || self.ignores_speed(class, child) {
+        if !is_link_unmeasured && !is_slower_than(task.run_time) || self.ignores_speed(class, child)
+        {
             return false;
         }
         let Some(others) = self.other_sites(class, site) else {
@@ -140,16 +141,21 @@ impl Scheduler {
         let stalled = self.now.since(since.max(others.active_at)) - others.fastest;
         // Use a pessimistic estimate for this site, because a late result costs much more than an
         // idle slot.
-        let worst_case = turnaround.long.max(turnaround.usual + Span(turnaround.usual.0 / 4));
-        let is_held =
-            is_link_unmeasured || is_slower_than(others.fastest) && worst_case > others.finish_in + stalled;
+        let worst_case = turnaround
+            .long
+            .max(turnaround.usual + Span(turnaround.usual.0 / 4));
+        let is_held = is_link_unmeasured
+            || is_slower_than(others.fastest) && worst_case > others.finish_in + stalled;
         if is_held {
             slow.held.insert(id, since);
             let review_at = self.now + Span(task.run_time.0 / 8).clamp(MARGIN, REVIEW_INTERVAL_MAX);
             slow.review_at = Some(slow.review_at.unwrap_or(review_at).min(review_at));
-            self.estimates
-                .cpus_of(site)
-                .hold(self.now, review_at, turnaround.usual, self.counts.ready);
+            self.estimates.cpus_of(site).hold(
+                self.now,
+                review_at,
+                turnaround.usual,
+                self.counts.ready,
+            );
         }
         is_held
     }
@@ -164,7 +170,7 @@ impl Scheduler {
             .iter(&class.queue)
             .next()
             .map(|task| self.tasks.get(task).key);
-        self.own_policy.is_some()
+        self.custom_policy.is_some()
             || policy.algorithm == Algorithm::PreferredHosts
                 && self.children.get(child).preference(&policy.preferred) < usize::MAX
             || first.is_some_and(|key| self.moves_of(key) > 0 || self.too_small.contains_key(&key))

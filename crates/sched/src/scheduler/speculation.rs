@@ -2,7 +2,7 @@
 //! accepts the first result.
 //!
 //! Internally, a speculative copy is a separate lease whose key is the task's key with the
-//! [`SECOND`] bit set. Callers always use the original key.
+//! [`COPY_BIT`] bit set. Callers always use the original key.
 
 use muster_proto::{TaskId, TaskKey};
 
@@ -34,9 +34,9 @@ impl Scheduler {
             child: number,
             since: self.now,
         };
-        let copy = self.tasks.insert(second_key(key), class, state);
+        let copy = self.tasks.insert(copy_key(key), class, state);
         self.begin_lease(copy, number);
-        self.run_twice.insert(key);
+        self.speculated_tasks.insert(key);
         let child = self.children.get(number).id;
         Placement { key, child }
     }
@@ -47,7 +47,7 @@ impl Scheduler {
         let task = self
             .tasks
             .find(key)
-            .filter(|_| !self.run_twice.contains(&key))?;
+            .filter(|_| !self.speculated_tasks.contains(&key))?;
         let is_running = matches!(self.tasks.get(task).state, SchedulingState::Running { .. });
         is_running
             .then(|| self.begin_speculative_run(task))
@@ -56,7 +56,7 @@ impl Scheduler {
 
     /// Notes that the speculative copy of a task has started.
     pub fn mark_second_started(&mut self, now: muster_proto::Time, key: TaskKey) {
-        if let Some(copy) = self.tasks.find(second_key(key)) {
+        if let Some(copy) = self.tasks.find(copy_key(key)) {
             self.count_start(now, copy);
         }
     }
@@ -64,15 +64,15 @@ impl Scheduler {
     /// Returns the child that holds a task's speculative copy.
     pub fn speculative_child_of(&self, key: TaskKey) -> Option<ChildId> {
         // Fast path: usually no task has a speculative copy.
-        let has_copy = !self.run_twice.is_empty() && self.run_twice.contains(&key);
-        has_copy.then(|| self.child_of(second_key(key))).flatten()
+        let has_copy = !self.speculated_tasks.is_empty() && self.speculated_tasks.contains(&key);
+        has_copy.then(|| self.child_of(copy_key(key))).flatten()
     }
 
     /// Removes the speculative copy of a task. Returns the child that had it.
     pub fn end_speculative_run(&mut self, key: TaskKey) -> Option<ChildId> {
         let child = self.speculative_child_of(key)?;
-        self.run_twice.remove(&key);
-        self.remove(second_key(key));
+        self.speculated_tasks.remove(&key);
+        self.remove(copy_key(key));
         Some(child)
     }
 
@@ -80,9 +80,9 @@ impl Scheduler {
     /// has the copy.
     pub fn end_first_run(&mut self, key: TaskKey) -> Option<ChildId> {
         let child = self.speculative_child_of(key)?;
-        self.run_twice.remove(&key);
+        self.speculated_tasks.remove(&key);
         self.remove(key);
-        if let Some(copy) = self.tasks.find(second_key(key)) {
+        if let Some(copy) = self.tasks.find(copy_key(key)) {
             self.tasks.rename(copy, key);
         }
         Some(child)
@@ -90,7 +90,7 @@ impl Scheduler {
 
     /// Removes the speculative copies that a child holds.
     pub fn end_speculative_runs_at(&mut self, child: ChildId) {
-        let run_twice: Vec<TaskKey> = self.run_twice.iter().copied().collect();
+        let run_twice: Vec<TaskKey> = self.speculated_tasks.iter().copied().collect();
         for key in run_twice {
             if self.speculative_child_of(key) == Some(child) {
                 self.end_speculative_run(key);
@@ -100,12 +100,12 @@ impl Scheduler {
 
     /// Returns whether a lease is a speculative copy.
     pub(super) fn is_speculative_run(&self, task: u32) -> bool {
-        self.tasks.get(task).key.task.0 >= SECOND
+        self.tasks.get(task).key.task.0 >= COPY_BIT
     }
 }
 
-fn second_key(key: TaskKey) -> TaskKey {
-    let task = TaskId(key.task.0 | SECOND);
+fn copy_key(key: TaskKey) -> TaskKey {
+    let task = TaskId(key.task.0 | COPY_BIT);
     TaskKey { task, ..key }
 }
 
@@ -113,4 +113,4 @@ fn second_key(key: TaskKey) -> TaskKey {
 const CHILDREN_SEARCHED_MAX: usize = 16;
 /// The bit that marks the key of a speculative copy. Task ids count up from one and never reach
 /// this value.
-const SECOND: u64 = 1 << 63;
+const COPY_BIT: u64 = 1 << 63;

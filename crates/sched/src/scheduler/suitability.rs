@@ -60,7 +60,9 @@ impl Scheduler {
             Algorithm::FirstCome | Algorithm::Random | Algorithm::WorstFit => None,
         };
         let better = better.filter(|task| {
-            *task != first && !self.goes_last(*task) && self.may_get(*task, child, kind)
+            *task != first
+                && !self.goes_last(*task)
+                && self.may_take_out_of_order(*task, child, kind)
         })?;
         self.classes.get_mut(number).passed_over += 1;
         Some(better)
@@ -71,7 +73,12 @@ impl Scheduler {
     fn task_with_files(&mut self, first: u32, child: u32) -> Option<u32> {
         let first_group = self.file_groups.key_of(first)?;
         let groups = &self.file_groups;
-        let group = |file: u64| groups.get(&GroupKey { file, ..first_group });
+        let group = |file: u64| {
+            groups.get(&GroupKey {
+                file,
+                ..first_group
+            })
+        };
         let has_waiting_task = |file: u64| group(file).is_some_and(|group| group.first().is_some());
         let child = self.children.get_mut(child);
         let file = match child.kind {
@@ -87,7 +94,7 @@ impl Scheduler {
             // Prefer the file of a task that just ended at the site, because the worker that became
             // free has it.
             ChildKind::Foreman => {
-                let mut ended = std::iter::from_fn(|| child.files_of_ended.pop_front());
+                let mut ended = std::iter::from_fn(|| child.ended_task_inputs.pop_front());
                 ended.find(|file| has_waiting_task(*file))
             }
         };
@@ -118,7 +125,7 @@ impl Scheduler {
     fn relative_run_time(&self, class: u32, child: u32) -> u64 {
         match self
             .run_time_at(class, child)
-            .zip(self.usual_run_time(class))
+            .zip(self.typical_run_time(class))
         {
             Some((child_files, everywhere)) => child_files.0.saturating_mul(1_000) / everywhere.0,
             None => 1_000,
@@ -126,7 +133,7 @@ impl Scheduler {
     }
 
     /// Whether a child may take a waiting task out of order.
-    pub(super) fn may_get(&mut self, task: u32, child: u32, kind: SlotKind) -> bool {
+    pub(super) fn may_take_out_of_order(&mut self, task: u32, child: u32, kind: SlotKind) -> bool {
         let class = self.tasks.get(task).class;
         let SchedulingState::Ready { avoid, .. } = self.tasks.get(task).state else {
             return false;

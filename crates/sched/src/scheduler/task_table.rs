@@ -64,7 +64,7 @@ const _: () = assert!(
 
 /// Returns a task's default queue position: its id with the top bit set. Lower positions are left
 /// for tasks that are moved to the front.
-pub(super) fn usual_position(key: TaskKey) -> u64 {
+pub(super) fn default_position(key: TaskKey) -> u64 {
     key.task.0 | 1 << 63
 }
 
@@ -197,7 +197,7 @@ impl TaskTable {
         if let SchedulingState::Ready { position, .. } = task.state {
             position
         } else {
-            usual_position(task.key)
+            default_position(task.key)
         }
     }
 
@@ -228,7 +228,9 @@ impl TaskTable {
     /// The tasks of a list, in order.
     pub fn iter(&self, list: &TaskList) -> impl Iterator<Item = u32> {
         let to_option = |task: u32| (task != NO_TASK).then_some(task);
-        std::iter::successors(to_option(list.first), move |task| to_option(self.get(*task).next))
+        std::iter::successors(to_option(list.first), move |task| {
+            to_option(self.get(*task).next)
+        })
     }
 
     pub fn len(&self) -> usize {

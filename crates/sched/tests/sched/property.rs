@@ -31,7 +31,7 @@ fn without_run_times_nothing_is_prefetched() {
         for _ in 0..400 {
             world.step();
             world.sched.check();
-            world.nothing_overcommitted();
+            world.assert_not_overcommitted();
         }
         world.finish();
     }
@@ -66,7 +66,7 @@ struct World {
     /// The expected state: the class of each task, and its child if it is leased.
     ready: BTreeMap<TaskKey, usize>,
     leased: BTreeMap<TaskKey, (usize, ChildId)>,
-    made: u64,
+    tasks_created: u64,
     placements: Vec<(TaskKey, ChildId)>,
 }
 
@@ -92,7 +92,7 @@ impl World {
             shapes: BTreeMap::new(),
             ready: BTreeMap::new(),
             leased: BTreeMap::new(),
-            made: 0,
+            tasks_created: 0,
             placements: Vec::new(),
         };
         for (n, (algorithm, _)) in Algorithm::ALL.into_iter().enumerate() {
@@ -158,7 +158,7 @@ impl World {
             3..=5 => (0..10).for_each(|_| self.submit()),
             6 => self.adopt(),
             7 => self.stragglers(),
-            8 | 9 => (0..5).for_each(|_| self.end_one()),
+            8 | 9 => (0..5).for_each(|_| self.end_random_lease()),
             _ => drop(self.place()),
         }
         let counts = self.sched.counts();
@@ -180,13 +180,13 @@ impl World {
         self.shapes.entry(child).or_default();
     }
 
-    fn some_child(&mut self) -> Option<ChildId> {
+    fn random_child(&mut self) -> Option<ChildId> {
         let n = self.below(self.shapes.len().max(1) as u64) as usize;
         self.shapes.keys().nth(n).copied()
     }
 
     fn offer(&mut self) {
-        let Some(child) = self.some_child() else {
+        let Some(child) = self.random_child() else {
             return;
         };
         if self.learning == Learning::No && !self.shapes[&child].is_empty() {
@@ -205,7 +205,7 @@ impl World {
     }
 
     fn pause_or_resume(&mut self) {
-        let Some(child) = self.some_child() else {
+        let Some(child) = self.random_child() else {
             return;
         };
         if self.below(3) == 0 {
@@ -216,7 +216,7 @@ impl World {
     }
 
     fn leave(&mut self) {
-        let Some(child) = self.some_child() else {
+        let Some(child) = self.random_child() else {
             return;
         };
         let held = self.sched.remove_child(child);
@@ -233,13 +233,13 @@ impl World {
         );
         for key in held {
             if !self.continue_with_speculative_run(key) {
-                self.again(key, Some(child));
+                self.requeue(key, Some(child));
             }
         }
     }
 
     /// Requeues a leased task that the scheduler has removed.
-    fn again(&mut self, key: TaskKey, avoid: Option<ChildId>) {
+    fn requeue(&mut self, key: TaskKey, avoid: Option<ChildId>) {
         let (class, _) = self.leased.remove(&key).unwrap();
         self.sched.enqueue(key, self.classes[class].0, avoid);
         self.ready.insert(key, class);
@@ -253,15 +253,15 @@ impl World {
     }
 
     fn new_key(&mut self) -> TaskKey {
-        self.made += 1;
+        self.tasks_created += 1;
         TaskKey {
-            master: MasterId(self.made % 3),
-            task: TaskId(self.made),
+            master: MasterId(self.tasks_created % 3),
+            task: TaskId(self.tasks_created),
         }
     }
 
     fn adopt(&mut self) {
-        let Some(child) = self.some_child() else {
+        let Some(child) = self.random_child() else {
             return;
         };
         if self.learning == Learning::No {
@@ -269,7 +269,7 @@ impl World {
         }
         let first_ready = self.ready.iter().next().map(|(key, class)| (*key, *class));
         let (key, class) = first_ready
-            .filter(|_| self.made.is_multiple_of(2))
+            .filter(|_| self.tasks_created.is_multiple_of(2))
             .unwrap_or((self.new_key(), 0));
         self.sched.adopt(key, self.classes[class].0, child);
         self.ready.remove(&key);
@@ -293,10 +293,7 @@ impl World {
         for copy in late.speculative_runs {
             let holder = self.leased[&copy.key].1;
             assert_ne!(holder, copy.child, "a second run is elsewhere");
-            assert_eq!(
-                self.sched.speculative_child_of(copy.key),
-                Some(copy.child)
-            );
+            assert_eq!(self.sched.speculative_child_of(copy.key), Some(copy.child));
         }
         for late in late.aborted {
             assert_eq!(
@@ -304,7 +301,7 @@ impl World {
                 "a straggler is where it was placed"
             );
             self.sched.remove(late.key);
-            self.again(late.key, Some(late.child));
+            self.requeue(late.key, Some(late.child));
         }
         let due = self.sched.deadline();
         assert!(
@@ -313,7 +310,7 @@ impl World {
         );
     }
 
-    fn end_one(&mut self) {
+    fn end_random_lease(&mut self) {
         let n = self.below(self.leased.len().max(1) as u64) as usize;
         let Some((key, (_, child))) = self.leased.iter().nth(n).map(|(key, held)| (*key, *held))
         else {
@@ -331,7 +328,7 @@ impl World {
             0 => self.sched.mark_started(self.now, key),
             1 => {
                 self.sched.remove(key);
-                self.again(key, None);
+                self.requeue(key, None);
             }
             2 => {
                 assert_eq!(self.sched.forget(key), Some(child));
@@ -371,7 +368,7 @@ impl World {
         placed
     }
 
-    fn nothing_overcommitted(&self) {
+    fn assert_not_overcommitted(&self) {
         for (child, shapes) in &self.shapes {
             if child.0 % 4 == 3 {
                 // Skip foremen, which may be overcommitted with large tasks that they reserve

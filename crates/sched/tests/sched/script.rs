@@ -127,13 +127,13 @@ impl World {
                 self.sched
                     .adopt(self.key(args[0]), class, self.child(args[1]));
             }
-            "started" => self.each(&args, |world, key| {
-                world.sched.mark_started(world.now, key)
-            }),
-            "lost" => self.each(&args, |world, key| world.sched.remove(key)),
+            "started" => {
+                self.for_each_task(&args, |world, key| world.sched.mark_started(world.now, key))
+            }
+            "lost" => self.for_each_task(&args, |world, key| world.sched.remove(key)),
             "ran" => {
                 let wall = span(args[1]);
-                self.each(&args[..1], |world, key| world.sched.complete(key, wall));
+                self.for_each_task(&args[..1], |world, key| world.sched.complete(key, wall));
             }
             "after" => {
                 self.now = self.now + span(args[0]);
@@ -144,13 +144,13 @@ impl World {
                 self.sched
                     .set_weight(MasterId(owner), 1_000 * weight as u32);
             }
-            _ => return self.question(verb, &args),
+            _ => return self.run_query(verb, &args),
         }
         Vec::new()
     }
 
     /// Runs a command that may produce output.
-    fn question(&mut self, verb: &str, args: &[&str]) -> Vec<String> {
+    fn run_query(&mut self, verb: &str, args: &[&str]) -> Vec<String> {
         let mut out = Vec::new();
         match verb {
             "place" => {
@@ -159,16 +159,16 @@ impl World {
                 let more = (placed == PlacementProgress::BudgetSpent).then(|| "more".to_owned());
                 let lines = out
                     .iter()
-                    .map(|placed| self.arrow(placed.key, placed.child));
+                    .map(|placed| self.format_placement(placed.key, placed.child));
                 lines.chain(more).collect()
             }
             "stragglers" => {
                 let late = self.sched.take_stragglers(self.now);
                 let speculative_runs = late.speculative_runs.iter();
-                let speculative_runs =
-                    speculative_runs.map(|run| format!("{} too", self.arrow(run.key, run.child)));
+                let speculative_runs = speculative_runs
+                    .map(|run| format!("{} too", self.format_placement(run.key, run.child)));
                 let aborted = late.aborted.iter();
-                let aborted = aborted.map(|late| self.arrow(late.key, late.child));
+                let aborted = aborted.map(|late| self.format_placement(late.key, late.child));
                 aborted.chain(speculative_runs).collect()
             }
             "done" | "failed" | "fault" => self.end_attempt(verb, args[0]),
@@ -249,8 +249,7 @@ impl World {
             self.children.push(name.to_owned());
         }
         let value = |key| {
-            args
-                .iter()
+            args.iter()
                 .find_map(|arg| arg.strip_prefix(key))
                 .unwrap_or("")
         };
@@ -346,7 +345,7 @@ impl World {
         self.sched.enqueue(self.key(args[0]), class, avoid);
     }
 
-    fn each(&mut self, args: &[&str], mut act: impl FnMut(&mut Self, TaskKey)) {
+    fn for_each_task(&mut self, args: &[&str], mut act: impl FnMut(&mut Self, TaskKey)) {
         for name in args.iter().flat_map(|arg| range(arg)) {
             let key = self.key(&name);
             act(self, key);
@@ -363,7 +362,10 @@ impl World {
     }
 
     fn key(&self, name: &str) -> TaskKey {
-        let index = self.tasks.iter().position(|(candidate, _)| candidate == name);
+        let index = self
+            .tasks
+            .iter()
+            .position(|(candidate, _)| candidate == name);
         let index = index.unwrap_or_else(|| panic!("no task {name}")) as u64;
         TaskKey {
             master: MasterId(1),
@@ -383,7 +385,7 @@ impl World {
         self.tasks[key.task.0 as usize - 1].0.clone()
     }
 
-    fn arrow(&self, key: TaskKey, child: ChildId) -> String {
+    fn format_placement(&self, key: TaskKey, child: ChildId) -> String {
         format!("{} -> {}", self.name(key), self.child_name(child))
     }
 }

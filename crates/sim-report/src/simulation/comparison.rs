@@ -129,7 +129,7 @@ impl Comparison {
         let cpu_load = self.bars(&metrics::master_load(), 0.01, "% of a CPU core");
         page(
             &title,
-            if self.has_seeds() {
+            if self.has_multiple_seeds() {
                 "Each column is the mean of several simulations, with its 95 % interval; beside it is its ratio to the first."
             } else {
                 "Each column is a simulation; beside it is its ratio to the first."
@@ -166,7 +166,7 @@ impl Comparison {
     }
 
     /// Whether every side has several runs, so that significance can be tested.
-    fn has_seeds(&self) -> bool {
+    fn has_multiple_seeds(&self) -> bool {
         self.sides.iter().all(|side| side.runs.len() > 1)
     }
 
@@ -177,7 +177,7 @@ impl Comparison {
             if n > 0 {
                 columns.push("ratio".to_owned());
             }
-            if n > 0 && self.has_seeds() {
+            if n > 0 && self.has_multiple_seeds() {
                 columns.push("differs".to_owned());
             }
         }
@@ -196,7 +196,7 @@ impl Comparison {
                         amounts::ratio(ratio, 1.0)
                     }));
                 }
-                if n > 0 && self.has_seeds() {
+                if n > 0 && self.has_multiple_seeds() {
                     let differs = self.differs(metric, side);
                     let differs = differs.map(|differs| if differs { "yes" } else { "no" });
                     row.push(differs.unwrap_or(amounts::UNKNOWN).to_owned());
@@ -276,7 +276,8 @@ impl Comparison {
     }
 
     fn progress(&self) -> Panels {
-        let number_field = |point: &Value, key: &str| point.get(key).and_then(Value::as_f64).unwrap_or(0.0);
+        let number_field =
+            |point: &Value, key: &str| point.get(key).and_then(Value::as_f64).unwrap_or(0.0);
         let points = |side: &Side| -> Vec<(f64, f64)> {
             let timeline = side.report().get("timeline").and_then(Value::as_array);
             let points = timeline.into_iter().flatten();
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_with_nothing_in_it_is_a_side_of_unknowns() {
+    fn empty_report_shows_unknown_values() {
         let side = |name: &str| Side {
             name: name.to_owned(),
             runs: vec![json!({})],

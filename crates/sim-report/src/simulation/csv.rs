@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_a_run() {
+    fn csv_files_have_expected_headers_and_rows() {
         let report = fixture::report();
         let files = files(&report);
         let file = |name: &str| {

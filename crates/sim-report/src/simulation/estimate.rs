@@ -25,7 +25,9 @@ impl Estimate {
         });
         Some(Estimate {
             mean,
-            half_width: error.map(|(squared_error, degrees_of_freedom)| quantile(degrees_of_freedom) * squared_error.sqrt()),
+            half_width: error.map(|(squared_error, degrees_of_freedom)| {
+                quantile(degrees_of_freedom) * squared_error.sqrt()
+            }),
             error,
         })
     }
@@ -39,14 +41,18 @@ impl Estimate {
         if combined_variance == 0.0 {
             return Some(distance > 0.0);
         }
-        let degrees_of_freedom = combined_variance.powi(2) / (a.powi(2) / a_freedom + b.powi(2) / b_freedom);
+        let degrees_of_freedom =
+            combined_variance.powi(2) / (a.powi(2) / a_freedom + b.powi(2) / b_freedom);
         Some(distance > quantile(degrees_of_freedom) * combined_variance.sqrt())
     }
 }
 
 /// Returns the 97.5 % quantile of Student's distribution.
 fn quantile(degrees_of_freedom: f64) -> f64 {
-    let row = QUANTILES.iter().rev().find(|(from, _)| *from <= degrees_of_freedom);
+    let row = QUANTILES
+        .iter()
+        .rev()
+        .find(|(from, _)| *from <= degrees_of_freedom);
     // Rounding the degrees of freedom down gives a larger, conservative quantile.
     row.map_or(QUANTILES[0].1, |(_, quantile)| *quantile)
 }
@@ -86,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intervals_are_those_of_the_tables() {
+    fn interval_matches_t_table() {
         let five = Estimate::of(&[8.0, 9.0, 10.0, 11.0, 12.0]).expect("values");
         // The half width is 2.776 * 1.581 / sqrt(5), where 1.581 is the standard deviation.
         assert_eq!(five.mean, 10.0);
@@ -97,13 +103,25 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_counts_if_it_is_more_than_chance() {
+    fn differs_from_requires_statistical_significance() {
         let estimate = |values: &[f64]| Estimate::of(values).expect("values");
-        let base = of(&[10.0, 11.0, 12.0]);
-        assert_eq!(base.differs_from(&of(&[11.0, 12.0, 13.0])), Some(false));
-        assert_eq!(base.differs_from(&of(&[20.0, 21.0, 22.0])), Some(true));
-        assert_eq!(base.differs_from(&of(&[20.0])), None);
-        assert_eq!(of(&[1.0, 1.0]).differs_from(&of(&[1.0, 1.0])), Some(false));
-        assert_eq!(of(&[1.0, 1.0]).differs_from(&of(&[2.0, 2.0])), Some(true));
+        let base = estimate(&[10.0, 11.0, 12.0]);
+        assert_eq!(
+            base.differs_from(&estimate(&[11.0, 12.0, 13.0])),
+            Some(false)
+        );
+        assert_eq!(
+            base.differs_from(&estimate(&[20.0, 21.0, 22.0])),
+            Some(true)
+        );
+        assert_eq!(base.differs_from(&estimate(&[20.0])), None);
+        assert_eq!(
+            estimate(&[1.0, 1.0]).differs_from(&estimate(&[1.0, 1.0])),
+            Some(false)
+        );
+        assert_eq!(
+            estimate(&[1.0, 1.0]).differs_from(&estimate(&[2.0, 2.0])),
+            Some(true)
+        );
     }
 }

@@ -14,20 +14,23 @@ use muster_report::charts::{EventMark, letter};
 pub fn workers(report: &RunReport) -> Panels {
     let (unit_s, unit) = amounts::time_unit(span_s(report));
     let at = |point: &TimelinePoint| point.at_s as f64 / unit_s;
-    let points = thinned(&report.timeline);
+    let points = downsample(&report.timeline);
     let individual_pools = report.pools.len().min(POOLS_MAX);
     let mut series: Vec<Series> = (0..individual_pools)
         .map(|pool| Series {
             name: report.pools[pool].clone(),
             points: points
                 .iter()
-                .map(|point| (at(point), in_pool(point, pool)))
+                .map(|point| (at(point), workers_in_pool(point, pool)))
                 .collect(),
         })
         .collect();
     if report.pools.len() > individual_pools {
-        let others =
-            |point: &TimelinePoint| (individual_pools..report.pools.len()).map(|n| in_pool(point, n)).sum();
+        let others = |point: &TimelinePoint| {
+            (individual_pools..report.pools.len())
+                .map(|n| workers_in_pool(point, n))
+                .sum()
+        };
         series.push(Series {
             name: format!("{} other pools", report.pools.len() - individual_pools),
             points: points
@@ -65,7 +68,7 @@ pub fn workers(report: &RunReport) -> Panels {
 /// Charts running tasks, and below them attempts assigned and results received.
 pub fn tasks(report: &RunReport) -> Panels {
     let (unit_s, unit) = amounts::time_unit(span_s(report));
-    let points = thinned(&report.timeline);
+    let points = downsample(&report.timeline);
     let series = |name: &str, value_of: fn(&TimelinePoint) -> u64| Series {
         name: name.to_owned(),
         points: points
@@ -127,11 +130,16 @@ pub fn run_times(report: &RunReport) -> Panels {
         .map(|(n, (category, threshold_s))| EventMark {
             at: **threshold_s / unit_s,
             label: letter(n),
-            description: abort_line(category, **threshold_s),
+            description: describe_abort_threshold(category, **threshold_s),
         });
     let off_chart: String = off_chart
         .iter()
-        .map(|(category, threshold_s)| format!(" Off the figure: {}.", abort_line(category, **threshold_s)))
+        .map(|(category, threshold_s)| {
+            format!(
+                " Off the figure: {}.",
+                describe_abort_threshold(category, **threshold_s)
+            )
+        })
         .collect();
     let letters = match (drawn.is_empty(), off_chart.is_empty()) {
         (false, _) => " A letter marks where an attempt is aborted as a straggler.",
@@ -158,7 +166,7 @@ pub fn run_times(report: &RunReport) -> Panels {
     }
 }
 
-fn abort_line(category: &str, threshold_s: f64) -> String {
+fn describe_abort_threshold(category: &str, threshold_s: f64) -> String {
     format!(
         "fast abort of {category} beyond {}",
         amounts::seconds(threshold_s)
@@ -332,7 +340,7 @@ fn letters_note(report: &RunReport) -> &'static str {
     }
 }
 
-fn in_pool(point: &TimelinePoint, pool: usize) -> f64 {
+fn workers_in_pool(point: &TimelinePoint, pool: usize) -> f64 {
     f64::from(point.workers.get(pool).copied().unwrap_or(0))
 }
 
@@ -345,7 +353,7 @@ fn span_s(report: &RunReport) -> f64 {
 }
 
 /// Downsamples points to fit the axis, always keeping the last point.
-fn thinned(points: &[TimelinePoint]) -> Vec<&TimelinePoint> {
+fn downsample(points: &[TimelinePoint]) -> Vec<&TimelinePoint> {
     let step = points.len().div_ceil(POINTS_MAX).max(1);
     let last = points.len().saturating_sub(1);
     let kept = points
@@ -394,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_pools_become_a_few_and_no_worker_is_dropped() {
+    fn excess_pools_are_merged_into_one_series() {
         let mut report = fixture::report();
         report.pools = (0..30).map(|n| format!("pool{n}")).collect();
         report
@@ -409,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_is_drawn_to_its_end() {
+    fn downsampling_keeps_last_point() {
         let mut report = fixture::report();
         let last = report.timeline[60].clone();
         report.timeline = (0..=10_000)
@@ -418,13 +426,13 @@ mod tests {
                 ..last.clone()
             })
             .collect();
-        let points = thinned(&report.timeline);
+        let points = downsample(&report.timeline);
         assert!(points.len() <= POINTS_MAX + 1, "{}", points.len());
         assert_eq!(points.last().map(|point| point.at_s), Some(600_000));
     }
 
     #[test]
-    fn events_without_a_letter_get_one_and_those_of_one_letter_share_it() {
+    fn events_are_lettered_and_duplicates_merged() {
         let mut report = fixture::report();
         let mut same = report.marks[1].clone();
         same.what = "40 in the cloud".to_owned();

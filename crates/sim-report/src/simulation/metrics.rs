@@ -44,7 +44,7 @@ impl Metric {
 
     /// Returns the number in a report; a boolean is 1 or 0.
     pub fn value(&self, report: &Value) -> Option<f64> {
-        let Some(value) = look_up(report, &self.pointer) else {
+        let Some(value) = resolve_pointer(report, &self.pointer) else {
             // A report lists only the loss causes that occurred, so treat a missing cause as zero.
             let is_loss = self.pointer.starts_with("/losses/");
             return (is_loss && report.get("losses").is_some()).then_some(0.0);
@@ -301,7 +301,7 @@ fn hops(reports: &[Value]) -> Vec<Metric> {
 }
 
 /// Resolves a JSON pointer. Array elements are selected by their `hop` field instead of by index.
-fn look_up<'a>(report: &'a Value, pointer: &str) -> Option<&'a Value> {
+fn resolve_pointer<'a>(report: &'a Value, pointer: &str) -> Option<&'a Value> {
     let mut steps = pointer.split('/').skip(1).map(unescape_key);
     steps.try_fold(report, |node, step| match node {
         Value::Array(hops) => hops
@@ -330,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_from_what_a_report_has() {
+    fn metrics_tolerate_missing_fields() {
         let old = json!({"makespan_s": 7200.0, "losses": {"evicted": 3}});
         let new = json!({"makespan_s": 10_800.0, "is_complete": true, "losses": {"a/b": 1}});
         let reports = [old.clone(), new.clone()];
@@ -350,7 +350,11 @@ mod tests {
         let with_slash = metrics.iter().find(|metric| metric.name() == "losses.a/b");
         let with_slash = with_slash.expect("a loss with an odd name");
         assert_eq!(
-            [with_slash.value(&new), with_slash.value(&old), with_slash.value(&hops)],
+            [
+                with_slash.value(&new),
+                with_slash.value(&old),
+                with_slash.value(&hops)
+            ],
             [Some(1.0), Some(0.0), None]
         );
     }
@@ -383,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn every_figure_is_somewhere_in_a_report() {
+    fn every_metric_resolves_in_a_full_report() {
         let report =
             serde_json::to_value(super::super::fixture::report()).expect("a report is JSON");
         let reports = [report.clone()];

@@ -17,7 +17,7 @@ pub fn page(report: &RunReport) -> String {
         .iter()
         .map(|(check, sentence)| (*check, sentence.as_str()));
     let sections = [
-        numbers(report),
+        headline_numbers(report),
         page::checks(checks),
         section("What was simulated", paragraphs(&report.about)),
         section(
@@ -61,7 +61,7 @@ pub fn page(report: &RunReport) -> String {
     page::page(&text::name(report), &lead, sections)
 }
 
-fn numbers(report: &RunReport) -> Markup {
+fn headline_numbers(report: &RunReport) -> Markup {
     let headline = |number: String, what: &str| Headline {
         number,
         what: what.to_owned(),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_says_what_it_is_and_loads_nothing() {
+    fn page_has_title_and_no_external_resources() {
         let html = page(&fixture::report());
         assert!(html.contains("<h1>sample, seed 7, with fast_abort=2</h1>"));
         assert!(html.contains("default-src &#39;none&#39;"));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn blank_lines_part_paragraphs() {
+    fn blank_lines_separate_paragraphs() {
         let html: String = paragraphs("a\nb\n\n \nc")
             .iter()
             .map(Markup::as_str)

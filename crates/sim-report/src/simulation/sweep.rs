@@ -36,7 +36,7 @@ struct SweepAxis {
     key: usize,
     title: String,
     /// The x value of each setting.
-    places: Vec<f64>,
+    x_values: Vec<f64>,
 }
 
 impl Sweep {
@@ -173,7 +173,9 @@ impl Sweep {
             ("goodput", metrics::goodput(), "Goodput (%)", 0.01),
         ];
         plots
-            .map(|(id, metric, title, unit_size)| (id, self.plot(&axis, &metric, title, unit_size).draw(id)))
+            .map(|(id, metric, title, unit_size)| {
+                (id, self.plot(&axis, &metric, title, unit_size).draw(id))
+            })
             .into()
     }
 
@@ -241,7 +243,11 @@ impl Sweep {
             };
             Some((
                 BTreeSet::from_iter(values).len(),
-                SweepAxis { key, title, places },
+                SweepAxis {
+                    key,
+                    title,
+                    x_values: places,
+                },
             ))
         });
         axes.max_by_key(|candidate| candidate.0)
@@ -251,7 +257,7 @@ impl Sweep {
     /// Plots a metric in units of `unit_size`, with a line for each combination of the other keys.
     fn plot(&self, axis: &SweepAxis, metric: &Metric, y_title: &str, unit_size: f64) -> LinePlot {
         let mut lines: Vec<(String, Vec<IntervalPoint>)> = Vec::new();
-        for ((setting, runs, _), &x) in self.rows().zip(&axis.places) {
+        for ((setting, runs, _), &x) in self.rows().zip(&axis.x_values) {
             let others = self
                 .keys
                 .iter()
@@ -438,11 +444,11 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
     }
 
     #[test]
-    fn the_key_with_most_numbers_is_the_axis_and_the_others_name_lines() {
+    fn key_with_most_values_becomes_x_axis() {
         let numbers = sweep(&[("1", "20ms"), ("1", "4s"), ("1", "1s"), ("2", "20ms")]);
         let axis = numbers.axis().expect("numbers");
         assert_eq!(
-            (&*axis.title, &*axis.places),
+            (&*axis.title, &*axis.x_values),
             ("latency (s)", &[0.02, 4.0, 1.0, 0.02][..])
         );
         let plot = numbers.plot(&axis, &metrics::goodput(), "goodput", 1.0);
@@ -470,7 +476,7 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
     }
 
     #[test]
-    fn values_are_numbers_with_a_unit_or_none() {
+    fn parses_number_with_optional_unit() {
         assert_eq!(parse_quantity("1.5"), Some((1.5, String::new())));
         assert_eq!(parse_quantity("'64 MiB'"), Some((64.0, "MiB".to_owned())));
         for invalid in ["", "files", "1h30m", "1e5", "{ fixed = 1 }"] {

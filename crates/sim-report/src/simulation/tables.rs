@@ -25,7 +25,7 @@ pub fn key_figures(report: &RunReport) -> Table {
     if report.claims.is_empty() {
         let mut table = Table::new(caption, ["what", "simulated"]);
         for (label, name) in rows {
-            table.push([label, emerged(report, name)]);
+            table.push([label, simulated_value(report, name)]);
         }
         return table;
     }
@@ -33,37 +33,37 @@ pub fn key_figures(report: &RunReport) -> Table {
         .claims
         .iter()
         .filter(|claim| KEY_FIGURES.iter().all(|(name, _)| claim.name != *name));
-    rows.extend(other_claims.map(|claim| (words(&claim.name), claim.name.as_str())));
+    rows.extend(other_claims.map(|claim| (label_from_name(&claim.name), claim.name.as_str())));
     let mut table = Table::new(caption, ["what", "simulated", "published", "ratio"]);
     for (label, name) in rows {
         let claim = report.claims.iter().find(|claim| claim.name == name);
         let [published, ratio] = claim.map_or([amounts::UNKNOWN; 2].map(str::to_owned), |claim| {
             [
-                shown(claim.published),
+                format_value(claim.published),
                 amounts::ratio(claim.emerged, claim.published),
             ]
         });
-        table.push([label, emerged(report, name), published, ratio]);
+        table.push([label, simulated_value(report, name), published, ratio]);
     }
     table
 }
 
 /// Returns the label of a figure from its name.
-fn words(name: &str) -> String {
+fn label_from_name(name: &str) -> String {
     match name.strip_suffix("_s") {
         Some(name) => format!("{} (s)", name.replace('_', " ")),
         None => name.replace('_', " "),
     }
 }
 
-fn emerged(report: &RunReport, name: &str) -> String {
+fn simulated_value(report: &RunReport, name: &str) -> String {
     let claim = report.claims.iter().find(|claim| claim.name == name);
     let figure = report.figure(name).or(claim.map(|claim| claim.emerged));
-    figure.map_or(amounts::UNKNOWN.to_owned(), shown)
+    figure.map_or(amounts::UNKNOWN.to_owned(), format_value)
 }
 
 /// Formats a value, without decimals if it is a non-negative integer.
-fn shown(figure: f64) -> String {
+fn format_value(figure: f64) -> String {
     if figure.fract() == 0.0 && figure >= 0.0 {
         amounts::count(figure as u64)
     } else {
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ledger_that_does_not_sum_says_so() {
+    fn unbalanced_ledger_is_flagged() {
         let mut report = fixture::report();
         report.losses.remove("open");
         let missing = ledger(&report);
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn published_figures_stand_beside_simulated_ones() {
+    fn key_results_include_published_values() {
         let mut report = fixture::report();
         let expected = "\
 Key results

@@ -15,7 +15,7 @@ pub fn text(report: &RunReport) -> String {
         tables::key_figures(report).plain(),
         ledger.table(report.assigned).plain(),
         tables::core_days(report).plain(),
-        ending(report),
+        completion_summary(report),
         scaling_lines(report).join("\n") + "\n",
         unless_empty(tables::loads(report)),
         unless_empty(tables::groups(report)),
@@ -25,7 +25,7 @@ pub fn text(report: &RunReport) -> String {
         unless_empty(tables::files(report)),
         unless_empty(tables::latency(report)),
         tables::top(report).plain(),
-        machine(report),
+        simulator_statistics(report),
     ];
     let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     escape_lines(&parts.join("\n"))
@@ -58,7 +58,8 @@ pub fn completion(report: &RunReport) -> String {
     let done = report.received.saturating_add(report.failed);
     let open = amounts::count(report.submitted.saturating_sub(done));
     let submitted = amounts::count(report.submitted);
-    let mut text = format!("not complete: after {makespan} {open} of {submitted} tasks had no outcome");
+    let mut text =
+        format!("not complete: after {makespan} {open} of {submitted} tasks had no outcome");
     if report.failed > 0 {
         text += &format!(", and {} had failed", amounts::count(report.failed));
     }
@@ -107,7 +108,7 @@ fn heading(report: &RunReport) -> String {
     format!("{}\n{}\n", name(report), first_sentence(&report.about))
 }
 
-fn ending(report: &RunReport) -> String {
+fn completion_summary(report: &RunReport) -> String {
     let DoneTimes {
         p50_s,
         p95_s,
@@ -124,7 +125,7 @@ fn ending(report: &RunReport) -> String {
     )
 }
 
-fn machine(report: &RunReport) -> String {
+fn simulator_statistics(report: &RunReport) -> String {
     format!(
         "{} events in {}, {} events/s\ntrace hash {}\n",
         amounts::count(report.events),
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_reads_like_this() {
+    fn report_matches_snapshot() {
         let expected = include_str!("sample.txt");
         let text = text(&fixture::report());
         assert_eq!(text, expected, "the text is:\n{text}");

@@ -192,8 +192,11 @@ impl ChaosRun {
                             ..
                         } = s;
                         let leader = short_ids(&Vec::from_iter(s.leader));
-                        let (voters, outgoing, learners) =
-                            (short_ids(&s.voters), short_ids(&s.outgoing), short_ids(&s.learners));
+                        let (voters, outgoing, learners) = (
+                            short_ids(&s.voters),
+                            short_ids(&s.outgoing),
+                            short_ids(&s.learners),
+                        );
                         let log = format!("{applied} of {committed}");
                         let members = format!("[{voters}] [{outgoing}] [{learners}]");
                         format!("{id} follows {leader} in {term}, {log}, {members}")
@@ -261,7 +264,7 @@ impl ChaosRun {
                 self.world.hosts[host].paused_until =
                     self.world.now + self.rng.between(100, 5_000) * 1_000;
             }
-            5..=7 => self.cut_host(host, hosts),
+            5..=7 => self.partition_host(host, hosts),
             8 => self.lose_disk(host),
             9 => self.operator.host_to_replace = self.is_membership_safe().then_some(host),
             10 => self.kill_majority(),
@@ -280,12 +283,13 @@ impl ChaosRun {
         }
     }
 
-    fn cut_host(&mut self, host: usize, hosts: u64) {
+    fn partition_host(&mut self, host: usize, hosts: u64) {
         self.report.cuts += 1;
         let until = self.world.now + self.rng.between(300, 6_000) * 1_000;
         let (directions, is_single_link) = (self.rng.below(3), self.rng.permille(300));
         let single_peer = self.rng.below(hosts) as usize;
-        for other in (0..hosts as usize).filter(|other| *other != host && (!is_single_link || *other == single_peer))
+        for other in (0..hosts as usize)
+            .filter(|other| *other != host && (!is_single_link || *other == single_peer))
         {
             if directions != 0 {
                 self.world.cuts.insert((host, other), until);

@@ -78,7 +78,10 @@ impl Clients {
     /// Creates clients that work on `key_count` settings.
     pub fn new(world: &mut CatalogWorld, clients: usize, key_count: u64) -> Self {
         for client_id in 0..clients as u64 {
-            world.schedule(world.now + client_id * 1_000, CatalogEvent::Wake { client: client_id });
+            world.schedule(
+                world.now + client_id * 1_000,
+                CatalogEvent::Wake { client: client_id },
+            );
         }
         world.schedule(world.now, CatalogEvent::Wake { client: WATCHER_ID });
         let client = |index: usize| Client {
@@ -275,7 +278,7 @@ impl Clients {
             | Response::Status(_)
             | Response::MembershipChanged => {
                 if let Some(pending) = client.pending.take() {
-                    let outcome = response_of(&response);
+                    let outcome = to_call_result(&response);
                     self.slowest_call_us = self
                         .slowest_call_us
                         .max(world.now - pending.begun_at.max(self.healed_at));
@@ -402,7 +405,7 @@ pub fn revisions_by_name(items: &[NamedItem]) -> BTreeMap<String, u64> {
         .collect()
 }
 
-fn response_of(response: &Response) -> CallResult {
+fn to_call_result(response: &Response) -> CallResult {
     if let Response::Found(found) = response {
         return CallResult::Got(found.items.first().and_then(register_state));
     }

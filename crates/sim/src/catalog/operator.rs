@@ -137,7 +137,12 @@ impl CatalogOperator {
             return None;
         }
         let current_ids: BTreeSet<NodeId> = world.hosts.iter().map(|host| host.storage).collect();
-        let find_lost = |nodes: &[NodeId]| nodes.iter().copied().find(|node| !current_ids.contains(node));
+        let find_lost = |nodes: &[NodeId]| {
+            nodes
+                .iter()
+                .copied()
+                .find(|node| !current_ids.contains(node))
+        };
         let is_member = |node: &NodeId| voters.contains(node) || learners.contains(node);
         let (new, old) = (learners.first().copied(), find_lost(voters));
         if let Some(node) = find_lost(learners) {

@@ -340,7 +340,9 @@ impl CatalogWorld {
         host.durable = host.last_record();
         match CatalogReplica::new(Time(self.now), config, records) {
             Ok(node) => host.replica = Some(node),
-            Err(reason) => self.violation = Some(format!("host {host_index} does not start: {reason}")),
+            Err(reason) => {
+                self.violation = Some(format!("host {host_index} does not start: {reason}"))
+            }
         }
         self.schedule_tick(host_index);
         let boot = self.hosts[host_index].boot;
@@ -425,7 +427,10 @@ impl CatalogWorld {
                 },
             );
         }
-        self.schedule(self.now + downtime_us, CatalogEvent::Restart { host: host_index });
+        self.schedule(
+            self.now + downtime_us,
+            CatalogEvent::Restart { host: host_index },
+        );
     }
 
     /// Kills a process and wipes its disk. The host comes back as a new replica.
@@ -502,7 +507,9 @@ impl CatalogWorld {
                         {
                             host.gated_messages.push((lsn, node, message));
                         }
-                        Gate::Durable(_) | Gate::Now => self.send_message(host_index, node, message),
+                        Gate::Durable(_) | Gate::Now => {
+                            self.send_message(host_index, node, message)
+                        }
                     }
                 }
                 ReplicaOutput::Respond { request, response } => {
@@ -515,7 +522,13 @@ impl CatalogWorld {
                     if !std::mem::replace(&mut host.is_rewriting, true) {
                         let boot = host.boot;
                         let at = self.now + self.rng.between(1, 300) * 1_000;
-                        self.schedule(at, CatalogEvent::RewriteJournal { host: host_index, boot });
+                        self.schedule(
+                            at,
+                            CatalogEvent::RewriteJournal {
+                                host: host_index,
+                                boot,
+                            },
+                        );
                     }
                 }
                 ReplicaOutput::Halt(HaltReason::Removed) => {

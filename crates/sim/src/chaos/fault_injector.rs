@@ -226,7 +226,8 @@ impl FaultInjector {
         }
         let worker = *self.rng.pick(&busy);
         let worker_parent = world.parents(worker)[0];
-        let (child, duration) = if world.parents(worker_parent).is_empty() || self.rng.permille(700) {
+        let (child, duration) = if world.parents(worker_parent).is_empty() || self.rng.permille(700)
+        {
             (worker, duration)
         } else {
             (worker_parent, duration + FOREMAN_GRACE)

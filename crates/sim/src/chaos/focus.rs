@@ -87,7 +87,11 @@ pub const DEPENDENCY_FEATURES: &[Feature] = &[
 
 /// Returns whether the faults of a world favour a feature.
 pub fn faults_favour(feature: Feature, plan: &FaultPlan) -> bool {
-    let injects = |fault_kind| plan.weighted_kinds.iter().any(|(kind, _)| *kind == fault_kind);
+    let injects = |fault_kind| {
+        plan.weighted_kinds
+            .iter()
+            .any(|(kind, _)| *kind == fault_kind)
+    };
     // Require a long fault phase, because operators act only during it, and infrequent faults,
     // because frequent ones keep tasks from running.
     let allows_progress = plan.duration > Span::secs(180) && plan.mean_interval > Span::secs(4);

@@ -137,7 +137,7 @@ struct TopologyBuilder {
     actors_by_role: ActorsByRole,
     masters: Vec<ActorId>,
     foremen: Vec<ActorId>,
-    tasks_made: u64,
+    tasks_generated: u64,
     total_work: Span,
     longest_run: Span,
     /// Whether workers advertise twice their real resources, as a deliberately injected bug.
@@ -213,7 +213,7 @@ impl TopologyBuilder {
             let parents = if under_foreman {
                 vec![*rng.pick(&self.foremen)]
             } else {
-                pick_some(&self.masters, rng)
+                pick_nonempty_subset(&self.masters, rng)
             };
             let config = RoleConfig::Foreman {
                 rules: SiteRules {
@@ -228,7 +228,7 @@ impl TopologyBuilder {
             };
             let latency_us = *rng.pick(&[300, 5_000, 40_000, 120_000]);
             let foreman = self.add_actor(Role::Foreman, config, parents, latency_us);
-            self.note_graces(foreman);
+            self.record_grace_periods(foreman);
             self.foremen.push(foreman);
             self.actors_by_role.foremen.push(foreman);
         }
@@ -304,7 +304,7 @@ impl TopologyBuilder {
     }
 
     /// Records for the checkers how long each parent must wait for this foreman after a disconnect.
-    fn note_graces(&mut self, foreman: ActorId) {
+    fn record_grace_periods(&mut self, foreman: ActorId) {
         let spec = &self.actors[foreman.0];
         for parent in &spec.parents {
             if let RoleConfig::Master {
@@ -341,7 +341,7 @@ fn draw_site_grace(rng: &mut Rng) -> SiteGrace {
     }
 }
 
-fn pick_some(actors: &[ActorId], rng: &mut Rng) -> Vec<ActorId> {
+fn pick_nonempty_subset(actors: &[ActorId], rng: &mut Rng) -> Vec<ActorId> {
     let mut subset: Vec<ActorId> = actors
         .iter()
         .copied()

@@ -27,7 +27,7 @@ pub struct Operator {
     mean_interval: Span,
     next_action_at: Time,
     /// Processes that have received SIGTERM, with their incarnation and the time of their SIGKILL.
-    leaving: BTreeMap<ActorId, (u32, Time)>,
+    terminating: BTreeMap<ActorId, (u32, Time)>,
     next_poll_at: Time,
     /// Restricted sites, and when their rules are lifted.
     restricted: BTreeMap<ActorId, Time>,
@@ -40,7 +40,7 @@ pub struct Operator {
 const POLL_INTERVAL: Span = Span::millis(250);
 /// How long a process may take to exit after SIGTERM, not counting the time that tasks get to save
 /// a checkpoint.
-const LEAVING_TIME_MAX: Span = Span::secs(10);
+const TERMINATION_TIMEOUT: Span = Span::secs(10);
 /// The maximum number of restores per master.
 const RESTORES_MAX: u64 = 2;
 
@@ -53,7 +53,7 @@ impl Operator {
             next_action_at: Time(rng.below(2 * mean_interval.0)),
             rng,
             mean_interval,
-            leaving: BTreeMap::new(),
+            terminating: BTreeMap::new(),
             next_poll_at: Time(0),
             restricted: BTreeMap::new(),
             backups: BTreeMap::new(),
@@ -63,7 +63,7 @@ impl Operator {
 
     /// Returns when `act` must be called next.
     pub fn next_at(&self) -> Time {
-        if self.leaving.is_empty() && self.restricted.is_empty() {
+        if self.terminating.is_empty() && self.restricted.is_empty() {
             self.next_action_at
         } else {
             self.next_action_at.min(self.next_poll_at)
@@ -74,7 +74,7 @@ impl Operator {
     pub fn act(&mut self, world: &mut ChaosWorld) {
         let now = world.now();
         self.next_poll_at = now + POLL_INTERVAL;
-        self.end_leaving(world, now);
+        self.finish_terminations(world, now);
         self.lift_rules(world, now);
         if now < self.next_action_at {
             return;
@@ -91,7 +91,7 @@ impl Operator {
         let is_candidate = |actor: &ActorId| {
             world.is_running(*actor)
                 && world.identity(*actor).role == role
-                && !self.leaving.contains_key(actor)
+                && !self.terminating.contains_key(actor)
         };
         let candidates: Vec<ActorId> = world.actors().filter(is_candidate).collect();
         if candidates.is_empty() {
@@ -114,21 +114,22 @@ impl Operator {
 
     /// Kills all terminating processes and lifts all site restrictions.
     pub fn finish(&mut self, world: &mut ChaosWorld) {
-        self.end_leaving(world, Time(u64::MAX));
+        self.finish_terminations(world, Time(u64::MAX));
         self.lift_rules(world, Time(u64::MAX));
     }
 
     fn terminate(&mut self, world: &mut ChaosWorld, actor: ActorId) {
-        let checkpoint_time = if let Some(RoleMachine::Worker(worker)) = world.state_machine(actor) {
+        let checkpoint_time = if let Some(RoleMachine::Worker(worker)) = world.state_machine(actor)
+        {
             worker.saving_time()
         } else {
             Span::ZERO
         };
-        self.leaving.insert(
+        self.terminating.insert(
             actor,
             (
                 world.incarnation(actor),
-                world.now() + LEAVING_TIME_MAX + checkpoint_time,
+                world.now() + TERMINATION_TIMEOUT + checkpoint_time,
             ),
         );
         world.announce(actor, &OperatorAction::Terminate);
@@ -136,8 +137,8 @@ impl Operator {
     }
 
     /// Kills the terminating processes that have drained or timed out, and schedules their restart.
-    fn end_leaving(&mut self, world: &mut ChaosWorld, now: Time) {
-        self.leaving.retain(|actor, (incarnation, kill_at)| {
+    fn finish_terminations(&mut self, world: &mut ChaosWorld, now: Time) {
+        self.terminating.retain(|actor, (incarnation, kill_at)| {
             let Some(machine) = world
                 .state_machine(*actor)
                 .filter(|_| world.incarnation(*actor) == *incarnation)

@@ -66,7 +66,7 @@ impl Profile {
         let base = Profile::default;
         [
             base(),
-            Profile::of_pairs(),
+            Profile::feature_pairs(),
             Profile {
                 name: "crashes",
                 allowed_faults: AllowedFaults {
@@ -125,15 +125,15 @@ impl Profile {
                 allowed_faults: AllowedFaults::NONE,
                 ..base()
             },
-            Profile::of_sites(),
-            Profile::of_absences(),
-            Profile::of_updates(),
-            Profile::of_topology("catalog", Topology::Catalog),
-            Profile::of_topology("standby", Topology::Standby),
+            Profile::shared_sites(),
+            Profile::absent_masters(),
+            Profile::task_updates(),
+            Profile::with_topology("catalog", Topology::Catalog),
+            Profile::with_topology("standby", Topology::Standby),
         ]
     }
 
-    fn of_pairs() -> Profile {
+    fn feature_pairs() -> Profile {
         Profile {
             name: "pairs",
             is_steered: true,
@@ -145,7 +145,7 @@ impl Profile {
     /// Returns a profile in which masters are often unreachable and many tasks wait for few
     /// workers. Sites therefore spend a long time on their reserves (tasks that they may start
     /// without the master).
-    fn of_absences() -> Profile {
+    fn absent_masters() -> Profile {
         use FaultKind::{Crash, CutLongRun, LongAbsence, Partition};
         Profile {
             name: "away",
@@ -168,7 +168,7 @@ impl Profile {
         }
     }
 
-    fn of_updates() -> Profile {
+    fn task_updates() -> Profile {
         Profile {
             name: "updates",
             has_updates: true,
@@ -178,7 +178,7 @@ impl Profile {
         }
     }
 
-    fn of_sites() -> Profile {
+    fn shared_sites() -> Profile {
         Profile {
             foremen_min: 1,
             foremen_max: 5,
@@ -186,11 +186,11 @@ impl Profile {
             submits_max: 3,
             tasks_max: 40,
             allowed_faults: AllowedFaults::NONE,
-            ..Profile::of_topology("sites", Topology::Sites)
+            ..Profile::with_topology("sites", Topology::Sites)
         }
     }
 
-    fn of_topology(name: &'static str, topology: Topology) -> Profile {
+    fn with_topology(name: &'static str, topology: Topology) -> Profile {
         Profile {
             name,
             topology,

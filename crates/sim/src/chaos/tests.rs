@@ -8,7 +8,7 @@ use super::*;
 use crate::checkers::{Feature, FeaturePair, Scope};
 
 /// The features that take effect on less than one task in a few hundred.
-const RARE: [Feature; 5] = [
+const RARE_FEATURES: [Feature; 5] = [
     Feature::Recomputation,
     Feature::ChangedInput,
     Feature::Overtaking,
@@ -38,7 +38,7 @@ fn steered_seeds_reach_every_feature_and_pair() {
     let pair_count = FeaturePair::all().count();
     let mut report = ChaosReport::default();
     for (first_seed, pair) in (0..).zip(FeaturePair::all()) {
-        let is_rare = RARE.contains(&pair.0) || RARE.contains(&pair.1);
+        let is_rare = RARE_FEATURES.contains(&pair.0) || RARE_FEATURES.contains(&pair.1);
         let scope = if is_rare || pair.exclusion().is_some() {
             Scope::World
         } else {
@@ -82,7 +82,7 @@ fn many_seeds_of_a_primary_and_its_standbys_break_no_guarantee() {
 }
 
 #[test]
-fn a_little_of_every_profile_breaks_no_promise() {
+fn every_profile_passes_a_few_seeds() {
     for profile in Profile::all() {
         let is_expensive = profile.name == "large" || profile.name == "fair";
         let seeds = if is_expensive { 1 } else { 5 };
@@ -201,7 +201,7 @@ fn describe_first_failure(report: &ChaosReport) -> String {
 /// - a cancelled attempt listed in a late inventory
 /// - a task that waits for space behind a long run
 #[test]
-fn seeds_that_have_broken_a_promise_hold() {
+fn regression_seeds_pass() {
     let profile = super::Profile::named("default").expect("a profile");
     for seed in [
         57, 431, 1_345, 2_457, 2_587, 2_845, 6_087, 6_891, 7_380, 10_009, 15_259, 16_891, 16_915,

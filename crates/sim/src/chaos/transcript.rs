@@ -137,11 +137,13 @@ impl Transcript {
         let relevant = lines
             .iter()
             .filter(|(task, _)| self.tasks.iter().any(|key| key.task == *task));
-        let relevant: Vec<String> = relevant.map(|(task, description)| format!("{task} {description}")).collect();
+        let relevant: Vec<String> = relevant
+            .map(|(task, description)| format!("{task} {description}"))
+            .collect();
         (!relevant.is_empty()).then(|| relevant.join(", "))
     }
 
-    fn of_actor(&self, actor: ActorId, event: &str) -> Option<String> {
+    fn actor_line(&self, actor: ActorId, event: &str) -> Option<String> {
         self.is_relevant(&[actor])
             .then(|| format!("{} {event}", actor.0))
     }
@@ -158,7 +160,8 @@ impl Transcript {
         let key = |master: MasterId, task: TaskId| self.tasks.contains(&TaskKey { master, task });
         let format_attempts = |master, attempts: &[(TaskId, AttemptNo)]| -> Vec<String> {
             let selected = attempts.iter().filter(|(task, _)| key(master, *task));
-            selected.map(|(task, attempt_no)| format!("{task}#{attempt_no}"))
+            selected
+                .map(|(task, attempt_no)| format!("{task}#{attempt_no}"))
                 .collect()
         };
         let is_selected_id = |task: &TaskId| self.tasks.iter().any(|key| key.task == *task);
@@ -172,7 +175,8 @@ impl Transcript {
                     .tasks
                     .iter()
                     .filter(|task| key(assign.master, task.task));
-                selected.map(|task| format!("{}#{} as {}", task.task, task.attempt_no, assign.epoch))
+                selected
+                    .map(|task| format!("{}#{} as {}", task.task, task.attempt_no, assign.epoch))
                     .collect()
             }
             Frame::Reports(reports) => {
@@ -194,7 +198,8 @@ impl Transcript {
                     .held
                     .iter()
                     .filter(|held| self.tasks.contains(&held.attempt.key));
-                selected.map(|held| format!("{} after {}", held.attempt, held.run_time))
+                selected
+                    .map(|held| format!("{} after {}", held.attempt, held.run_time))
                     .collect()
             }
             Frame::Outcomes(outcomes) => {
@@ -214,11 +219,11 @@ impl Observer for Transcript {
     fn observe(&mut self, now: Time, observation: &Observation<'_>) {
         let line = match observation {
             Observation::ProcessStarted { actor, incarnation } => {
-                self.of_actor(*actor, &format!("starts, life {incarnation}"))
+                self.actor_line(*actor, &format!("starts, life {incarnation}"))
             }
-            Observation::ProcessKilled { actor } => self.of_actor(*actor, "is killed"),
-            Observation::DiskStalled { actor } => self.of_actor(*actor, "notices a stalled disk"),
-            Observation::DiskLost { actor } => self.of_actor(*actor, "loses its disk"),
+            Observation::ProcessKilled { actor } => self.actor_line(*actor, "is killed"),
+            Observation::DiskStalled { actor } => self.actor_line(*actor, "notices a stalled disk"),
+            Observation::DiskLost { actor } => self.actor_line(*actor, "loses its disk"),
             Observation::LinkUp { actor, peer } => self
                 .is_relevant(&[*actor, *peer])
                 .then(|| format!("{} has a link to {}", actor.0, peer.0)),
@@ -268,7 +273,7 @@ impl Observer for Transcript {
                 .then(|| format!("{} forgot {digest:?}", actor.0)),
 
             Observation::Operated { actor, action } => {
-                self.of_actor(*actor, &describe_action(action))
+                self.actor_line(*actor, &describe_action(action))
             }
             Observation::RecordDurable { actor, record } if self.masters.contains(actor) => self
                 .describe_record(record)

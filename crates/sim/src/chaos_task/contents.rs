@@ -69,10 +69,10 @@ pub struct WrittenFiles {
     /// The hash of the command, the environment and the inputs.
     source: u64,
     /// Whether the task has deleted an input, which it does in its first step.
-    has_deleted: bool,
+    has_deleted_input: bool,
     /// An input that the task copies unchanged to its first site output (an output that stays at
     /// the site), like a filter that finds nothing to remove.
-    passed_on: Option<FileRef>,
+    copied_input: Option<FileRef>,
     files: Vec<(ReturnedFile, ReturnWhen)>,
     stdout: u64,
 }
@@ -109,8 +109,8 @@ impl WrittenFiles {
         WrittenFiles {
             steps,
             source: hash_source(run),
-            passed_on: passed_input(run),
-            has_deleted: checkpoint.layout.is_some(),
+            copied_input: choose_copied_input(run),
+            has_deleted_input: checkpoint.layout.is_some(),
             files,
             stdout,
         }
@@ -120,13 +120,13 @@ impl WrittenFiles {
     pub(super) fn advance_to(&mut self, steps: u64) {
         while self.steps < steps {
             self.steps += 1;
-            let line = mix(self.source ^ mix(2 * self.steps + u64::from(self.has_deleted)));
+            let line = mix(self.source ^ mix(2 * self.steps + u64::from(self.has_deleted_input)));
             for (file, _) in &mut self.files {
                 let before = hash(decode(file.file).0, file.name.as_str().as_bytes());
                 file.file = encode(mix(before ^ line), self.steps);
             }
             self.stdout = mix(self.stdout ^ line);
-            self.has_deleted = true;
+            self.has_deleted_input = true;
         }
     }
 
@@ -146,7 +146,7 @@ impl WrittenFiles {
         if let Some((output, input)) = outputs
             .iter_mut()
             .find(|output| output.location == OutputLocation::Site)
-            .zip(self.passed_on)
+            .zip(self.copied_input)
         {
             output.file = input;
         }
@@ -178,7 +178,9 @@ impl WrittenFiles {
         Checkpoint {
             files: files.collect(),
             withheld: 0,
-            layout: self.has_deleted.then(|| checkpoint_file("deletions", self.source)),
+            layout: self
+                .has_deleted_input
+                .then(|| checkpoint_file("deletions", self.source)),
             stdout: Some(checkpoint_file("stdout", self.stdout)),
             stderr: None,
             run_time,
@@ -249,7 +251,7 @@ fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
 
 /// Returns the input that a program copies unchanged to an output. One program in six does so, and
 /// prefers an input that another task produced.
-fn passed_input(run: &Invocation<'_>) -> Option<FileRef> {
+fn choose_copied_input(run: &Invocation<'_>) -> Option<FileRef> {
     let is_filter = hash(0, run.argv.as_str().as_bytes()).is_multiple_of(6);
     let files = run
         .files

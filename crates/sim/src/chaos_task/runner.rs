@@ -51,9 +51,15 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     let step_time = Span((task.run_time_us * slowness / task.steps).max(1));
     let unsignalled = natural_exit(run, &task, resumed_steps, step_time, &mut rng);
     let exit = match first_signal(run).filter(|(at, _)| *at < unsignalled.wall) {
-        Some((at, failure)) => {
-            exit_after_signal(run, task.on_signal, resumed_steps, step_time, at, failure, &unsignalled)
-        }
+        Some((at, failure)) => exit_after_signal(
+            run,
+            task.on_signal,
+            resumed_steps,
+            step_time,
+            at,
+            failure,
+            &unsignalled,
+        ),
         None => unsignalled,
     };
     written.advance_to(exit.steps);
@@ -172,8 +178,13 @@ fn exit_after_signal(
 ) -> Exit {
     let (wall, steps) = match on_signal {
         OnSignal::Exits => (signal_time + Span(1), resumed_steps),
-        OnSignal::Saves => (signal_time + Span(run.grace.0 / 4 + 1), resumed_steps + signal_time.0 / step_time.0),
-        OnSignal::Ignores if unsignalled.wall <= signal_time + run.grace => (unsignalled.wall, unsignalled.steps),
+        OnSignal::Saves => (
+            signal_time + Span(run.grace.0 / 4 + 1),
+            resumed_steps + signal_time.0 / step_time.0,
+        ),
+        OnSignal::Ignores if unsignalled.wall <= signal_time + run.grace => {
+            (unsignalled.wall, unsignalled.steps)
+        }
         OnSignal::Ignores => (signal_time + run.grace, resumed_steps),
     };
     Exit {

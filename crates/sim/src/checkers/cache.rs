@@ -112,7 +112,8 @@ impl CacheChecker {
             .take_while(|((holder, _), _)| *holder == actor)
             .flat_map(|(_, lease)| {
                 let predecessor_outputs = lease.predecessors.iter();
-                let predecessor_outputs = predecessor_outputs.filter_map(|key| self.outputs.get(&(actor, *key)));
+                let predecessor_outputs =
+                    predecessor_outputs.filter_map(|key| self.outputs.get(&(actor, *key)));
                 lease.inputs.iter().chain(predecessor_outputs.flatten())
             });
         let first = AttemptId {
@@ -127,7 +128,8 @@ impl CacheChecker {
             .take_while(|((holder, _), _)| *holder == actor)
             .flat_map(|(_, files)| files);
         let site_outputs = self.site_outputs.iter();
-        let site_outputs = site_outputs.filter_map(|(at, _, digest)| (*at == actor).then_some(digest));
+        let site_outputs =
+            site_outputs.filter_map(|(at, _, digest)| (*at == actor).then_some(digest));
         let written = self.writes.iter().filter(|(key, _)| key.0 == actor);
         let outputs = outputs.chain(written.flat_map(|(_, files)| files));
         let restarted = self.restarted.iter().filter(|(key, _)| key.0 == actor);
@@ -213,8 +215,8 @@ impl CacheChecker {
             }
             Observation::RunStarted { actor, run } => self.run_started(*actor, run.attempt),
             Observation::DiskStalled { actor } => self.disk_stalled(*actor),
-            Observation::Operated { actor, action } => self.operated(*actor, action),
-            Observation::ProcessKilled { actor } => self.killed(actor),
+            Observation::Operated { actor, action } => self.on_operator_action(*actor, action),
+            Observation::ProcessKilled { actor } => self.on_process_killed(actor),
             Observation::RecordDurable { actor, record } if self.foremen.contains(actor) => {
                 self.record_durable(*actor, record);
             }
@@ -243,7 +245,7 @@ impl CacheChecker {
         }
     }
 
-    fn killed(&mut self, actor: &ActorId) {
+    fn on_process_killed(&mut self, actor: &ActorId) {
         self.disk_full.remove(actor);
         self.leaving.remove(actor);
         if self.workers.contains(actor) {
@@ -256,7 +258,7 @@ impl CacheChecker {
         }
     }
 
-    fn operated(&mut self, actor: ActorId, action: &OperatorAction) {
+    fn on_operator_action(&mut self, actor: ActorId, action: &OperatorAction) {
         if matches!(action, OperatorAction::Terminate) {
             self.leaving.insert(actor);
         }
@@ -314,7 +316,9 @@ impl CacheChecker {
                     self.restarted.remove(&(actor, result.attempt.key));
                 }
             }
-            Ok(SpoolEvent::Reserve(master, event)) => self.note_restart(actor, master, event),
+            Ok(SpoolEvent::Reserve(master, event)) => {
+                self.track_restart_files(actor, master, event)
+            }
             Ok(
                 SpoolEvent::Met(..)
                 | SpoolEvent::Process(..)
@@ -327,7 +331,7 @@ impl CacheChecker {
         }
     }
 
-    fn note_restart(&mut self, actor: ActorId, master: MasterId, event: ReserveEvent) {
+    fn track_restart_files(&mut self, actor: ActorId, master: MasterId, event: ReserveEvent) {
         if let ReserveEvent::Added(batch) = event {
             for task in &batch.tasks {
                 let attempt = AttemptId::new(master, task.task, task.attempt_no);

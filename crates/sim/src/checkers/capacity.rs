@@ -89,7 +89,8 @@ impl CapacityChecker {
             .iter()
             .all(|(gpu, used)| *gpu < shape.gpus && *used <= WHOLE_GPU);
         let available = self.counted.get(&worker).cloned().unwrap_or_default();
-        (!total.fits(shape) || !gpus_fit || counted.times_in(&available) == 0)
-            .then(|| format!("has {shape} {available} and runs {total} {counted} on the GPUs {gpu_use:?}"))
+        (!total.fits(shape) || !gpus_fit || counted.times_in(&available) == 0).then(|| {
+            format!("has {shape} {available} and runs {total} {counted} on the GPUs {gpu_use:?}")
+        })
     }
 }

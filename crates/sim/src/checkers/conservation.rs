@@ -45,8 +45,9 @@ pub(super) fn check(
         );
     }
     if submitted < acknowledged {
-        let description =
-            format!("a master says {submitted} tasks were submitted, users were told of {acknowledged}");
+        let description = format!(
+            "a master says {submitted} tasks were submitted, users were told of {acknowledged}"
+        );
         findings.add("conservation", description, Vec::new());
     }
 }

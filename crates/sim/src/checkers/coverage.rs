@@ -212,7 +212,7 @@ impl FeaturePair {
     /// Returns why no task can have both features, or `None` if the pair is possible.
     pub fn exclusion(self) -> Option<&'static str> {
         let excludes = |exclusion: &&Exclusion, one, other| {
-            exclusion.these.contains(&one) && exclusion.those.contains(&other)
+            exclusion.left.contains(&one) && exclusion.right.contains(&other)
         };
         EXCLUSIONS
             .iter()
@@ -234,17 +234,17 @@ impl fmt::Display for FeaturePair {
     }
 }
 
-/// No task can have both a feature from `these` and a feature from `those`.
+/// No task can have both a feature from `left` and a feature from `right`.
 struct Exclusion {
-    these: &'static [Feature],
-    those: &'static [Feature],
+    left: &'static [Feature],
+    right: &'static [Feature],
     reason: &'static str,
 }
 
 const EXCLUSIONS: &[Exclusion] = &[
     Exclusion {
-        these: &[Feature::InPlace, Feature::BatchJob],
-        those: &[
+        left: &[Feature::InPlace, Feature::BatchJob],
+        right: &[
             Feature::Allocation,
             Feature::Speculation,
             Feature::Software,
@@ -253,8 +253,8 @@ const EXCLUSIONS: &[Exclusion] = &[
         reason: "clients refuse these for a run in place",
     },
     Exclusion {
-        these: &[Feature::InPlace, Feature::BatchJob],
-        those: &[
+        left: &[Feature::InPlace, Feature::BatchJob],
+        right: &[
             Feature::InputFrom,
             Feature::CachedOutput,
             Feature::ChangedInput,
@@ -266,23 +266,23 @@ const EXCLUSIONS: &[Exclusion] = &[
         reason: "a run in place has no files that travel",
     },
     Exclusion {
-        these: &[Feature::BatchJob],
-        those: &[Feature::Checkpoint, Feature::PeriodicStop],
+        left: &[Feature::BatchJob],
+        right: &[Feature::Checkpoint, Feature::PeriodicStop],
         reason: "a batch job saves nothing, and begins anew",
     },
     Exclusion {
-        these: &[Feature::Speculation],
-        those: &[Feature::FastAbort],
+        left: &[Feature::Speculation],
+        right: &[Feature::FastAbort],
         reason: "a straggler is either aborted or run twice",
     },
     Exclusion {
-        these: &[Feature::Speculation],
-        those: &[Feature::WorkerResource, Feature::ProjectResource],
+        left: &[Feature::Speculation],
+        right: &[Feature::WorkerResource, Feature::ProjectResource],
         reason: "clients refuse --speculate with --resource",
     },
     Exclusion {
-        these: &[Feature::LeaseAhead],
-        those: &[
+        left: &[Feature::LeaseAhead],
+        right: &[
             Feature::InPlace,
             Feature::BatchJob,
             Feature::JobLimit,

@@ -36,7 +36,7 @@ impl DurabilityChecker {
             Observation::RecordDurable { actor, record }
                 if facts.actors.foremen.contains(actor) =>
             {
-                self.note_record(*actor, record);
+                self.track_spool_record(*actor, record);
             }
             Observation::FrameReceived {
                 from,
@@ -75,7 +75,7 @@ impl DurabilityChecker {
         }
     }
 
-    fn note_record(&mut self, foreman: ActorId, record: &[u8]) {
+    fn track_spool_record(&mut self, foreman: ActorId, record: &[u8]) {
         match SpoolEvent::decode(record) {
             Ok(SpoolEvent::Spooled(results)) => self
                 .spooled

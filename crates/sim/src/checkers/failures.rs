@@ -21,7 +21,7 @@ pub struct FailureChecker {
     /// The number of processes that were killed.
     kills: u32,
     /// The sites whose rules have ever restricted people or projects.
-    strict_sites: BTreeSet<String>,
+    restricted_sites: BTreeSet<String>,
     /// The sites at which a disk has been full.
     full_sites: BTreeSet<String>,
     /// The leased tasks that have not been reported yet, by parent and child.
@@ -46,7 +46,7 @@ impl FailureChecker {
         failure: WriteFailure,
     ) -> bool {
         match failure {
-            WriteFailure::NotAllowed => self.strict_sites.contains(&place.site),
+            WriteFailure::NotAllowed => self.restricted_sites.contains(&place.site),
             WriteFailure::CacheFull => self.full_sites.contains(&place.site),
             // Justified if the other task has the same destination, which happens when a user
             // resubmits a task that is still open.
@@ -81,7 +81,8 @@ impl FailureChecker {
                 actor,
                 action: crate::actor::OperatorAction::SetRules(rules),
             } if rules.projects.is_some() || rules.people != Default::default() => {
-                self.strict_sites.insert(actors.peers[actor.0].site.clone());
+                self.restricted_sites
+                    .insert(actors.peers[actor.0].site.clone());
             }
             Observation::FrameSent {
                 from,
@@ -174,7 +175,9 @@ impl FailureChecker {
                             .is_some_and(|output| is_gone(facts.book, key, dependency.last, output))
                     })
             }
-            Failure::NotStored(place, write_failure) => self.is_write_refused(facts, key, place, *write_failure),
+            Failure::NotStored(place, write_failure) => {
+                self.is_write_refused(facts, key, place, *write_failure)
+            }
             Failure::NoCheckpoint(_) => {
                 facts
                     .runs
@@ -187,7 +190,7 @@ impl FailureChecker {
                     >= STALLS_MIN
             }
             Failure::Exhausted { limit, .. } => {
-                retries_exhausted && *limit >= second_try_min(facts.actors, entry)
+                retries_exhausted && *limit >= min_memory_before_failure(facts.actors, entry)
             }
             Failure::Exit(EXIT_CODE_RESTART) => false,
             Failure::Exit(_) | Failure::Signal(_) | Failure::TimeLimit => retries_exhausted,
@@ -235,7 +238,7 @@ fn is_prevented(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId
 /// Returns whether an output of `producer` is legitimately no longer available to the task `key`.
 fn is_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelPath) -> bool {
     let task = producer;
-    is_dropped(book, TaskKey { task, ..key }, output) || is_lost(book, key, producer)
+    is_dropped(book, TaskKey { task, ..key }, output) || recomputation_failed(book, key, producer)
 }
 
 /// Returns whether an output was evicted from the master's cache, or was kept at a site only until
@@ -266,15 +269,16 @@ fn is_dropped(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
 }
 
 /// Returns whether the outputs of `producer` could not be computed again.
-fn is_lost(book: &TaskBook, key: TaskKey, producer: TaskId) -> bool {
+fn recomputation_failed(book: &TaskBook, key: TaskKey, producer: TaskId) -> bool {
     book.family(key.master, producer)
         .any(|task| task.origin == Origin::Recomputation && task.is_done() == Some(false))
 }
 
 /// Returns the minimum memory that a task must be given before it may fail as out of memory: twice
 /// its request, limited by the smallest worker.
-fn second_try_min(actors: &ActorsByRole, entry: &BookedTask) -> u64 {
-    let requested = Some(entry.description.template.resources.memory_bytes).filter(|bytes| *bytes > 0);
+fn min_memory_before_failure(actors: &ActorsByRole, entry: &BookedTask) -> u64 {
+    let requested =
+        Some(entry.description.template.resources.memory_bytes).filter(|bytes| *bytes > 0);
     let workers = actors.workers.iter().map(|(_, shape)| shape.memory_bytes);
     workers
         .chain(requested.map(|bytes| 2 * bytes))

@@ -153,7 +153,9 @@ impl FairnessChecker {
         };
         master.cores_milli += cores_milli;
         master.started.insert(key);
-        let wait = master.waiting_since.map_or(Span(0), |since| now.since(since));
+        let wait = master
+            .waiting_since
+            .map_or(Span(0), |since| now.since(since));
         master.waiting_since = master.is_waiting().then_some(now);
         self.longest_wait = wait_before.max(wait);
         if wait > start_max {
@@ -175,7 +177,11 @@ impl FairnessChecker {
         if count < 2 || used == 0 {
             return;
         }
-        for master in self.masters.values_mut().filter(|master| master.is_waiting()) {
+        for master in self
+            .masters
+            .values_mut()
+            .filter(|master| master.is_waiting())
+        {
             master.core_time += u128::from(master.cores_milli) * u128::from(elapsed.0);
             master.core_time_due += used * u128::from(elapsed.0) / count;
             master.contention += elapsed;

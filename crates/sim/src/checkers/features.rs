@@ -60,7 +60,7 @@ impl FeatureTracker {
             }
             MasterEvent::Accounted(outcomes) => outcomes
                 .iter()
-                .for_each(|outcome| self.accounted(facts, key(outcome.task), outcome)),
+                .for_each(|outcome| self.on_outcome(facts, key(outcome.task), outcome)),
             _ => {}
         }
     }
@@ -127,7 +127,9 @@ impl FeatureTracker {
                 Frame::Reports(reports) => self.losses_reported(facts, rules, from, reports),
                 _ => {}
             },
-            Observation::Operated { actor, action } => self.operated(facts, actor, action),
+            Observation::Operated { actor, action } => {
+                self.on_operator_action(facts, actor, action)
+            }
             Observation::ProcessStarted { actor, .. } => {
                 for key in self.compacted.remove(&actor).unwrap_or_default() {
                     if facts
@@ -143,7 +145,7 @@ impl FeatureTracker {
         }
     }
 
-    fn operated(&mut self, facts: Facts<'_>, actor: ActorId, action: &OperatorAction) {
+    fn on_operator_action(&mut self, facts: Facts<'_>, actor: ActorId, action: &OperatorAction) {
         let tasks = facts
             .actors
             .queue_of(actor)
@@ -230,8 +232,8 @@ impl FeatureTracker {
         ];
         let features = situational
             .into_iter()
-            .chain(of_settings(facts, entry, run))
-            .chain(of_history(facts, entry, run));
+            .chain(features_from_settings(facts, entry, run))
+            .chain(features_from_history(facts, entry, run));
         let is_ahead = self.leased_ahead.contains(&run.attempt);
         for (feature, _) in features.filter(|(_, has_effect)| *has_effect) {
             if feature != Feature::LeaseAhead || is_ahead {
@@ -247,7 +249,10 @@ impl FeatureTracker {
         attempt: AttemptId,
         ran: &RunResult,
     ) {
-        let run = facts.runs.runs_of(attempt).find(|(run_worker, _)| *run_worker == worker);
+        let run = facts
+            .runs
+            .runs_of(attempt)
+            .find(|(run_worker, _)| *run_worker == worker);
         let is_due = run
             .and_then(|(_, run)| run.stop_after)
             .is_some_and(|stop_after| stop_after <= ran.measured.wall);
@@ -345,7 +350,7 @@ impl FeatureTracker {
         }
     }
 
-    fn accounted(&mut self, facts: Facts<'_>, key: TaskKey, outcome: &Outcome) {
+    fn on_outcome(&mut self, facts: Facts<'_>, key: TaskKey, outcome: &Outcome) {
         if outcome.is_cancelled() {
             self.add(facts, key, Feature::Cancel);
         }
@@ -364,7 +369,11 @@ impl FeatureTracker {
 }
 
 /// Returns the features that follow from a run's submitted settings.
-fn of_settings(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Feature, bool); 9] {
+fn features_from_settings(
+    facts: Facts<'_>,
+    entry: &BookedTask,
+    run: &SimulatedRun,
+) -> [(Feature, bool); 9] {
     let (template, body) = (&entry.description.template, &entry.description.body);
     let is_missing_on_some_worker = |feature| {
         facts
@@ -403,7 +412,11 @@ fn of_settings(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fe
 }
 
 /// Returns the features that follow from the earlier history of a run's task.
-fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Feature, bool); 9] {
+fn features_from_history(
+    facts: Facts<'_>,
+    entry: &BookedTask,
+    run: &SimulatedRun,
+) -> [(Feature, bool); 9] {
     let key = run.attempt.key;
     let mut dependencies = entry.description.body.dependencies.iter();
     let failures = || {
@@ -439,10 +452,9 @@ fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fea
         else {
             return false;
         };
-        let first = ran
-            .outputs
-            .iter()
-            .find(|output| output.location == OutputLocation::Site && output.name == produced.output);
+        let first = ran.outputs.iter().find(|output| {
+            output.location == OutputLocation::Site && output.name == produced.output
+        });
         first.is_some_and(|first| produced.files.iter().all(|input| input.file != first.file))
     });
     [

@@ -89,13 +89,22 @@ impl HostFaultChecker {
         {
             return;
         }
-        let (runs, tries) = (failure_times.len(), usize::from(submitted.template.policy.retries) + 1);
+        let (runs, tries) = (
+            failure_times.len(),
+            usize::from(submitted.template.policy.retries) + 1,
+        );
         let returns = self.returns.get(&key).copied().unwrap_or(0);
         let has_single_worker = facts.actors.workers_of(key.master).count() == 1;
-        let moves_max = if has_single_worker { 0 } else { usize::from(MOVES_MAX) };
-        let description = match facts.actors.able_workers(key.master, submitted).next() {
+        let moves_max = if has_single_worker {
+            0
+        } else {
+            usize::from(MOVES_MAX)
+        };
+        let description = match facts.actors.eligible_workers(key.master, submitted).next() {
             Some(ActorId(worker)) if runs <= moves_max => {
-                format!("{key} fails after {runs} run(s) without its program; worker {worker} has it")
+                format!(
+                    "{key} fails after {runs} run(s) without its program; worker {worker} has it"
+                )
             }
             None if runs > tries + moves_max * (returns + 1) => {
                 format!("{key} has run {runs} times, although no host has its program")

@@ -32,14 +32,14 @@ impl IdentityChecker {
             Observation::FrameSent {
                 frame: Frame::Assign(assign),
                 ..
-            } => self.check_numbers(assign, findings),
+            } => self.check_template_ids(assign, findings),
             Observation::RunStarted { actor, run } => {
                 let attempt = run.attempt;
                 // Trust the `task_uid` in the arguments, because the `ledger` checker verifies it.
                 let mut submissions = facts
                     .book
                     .descriptions(ChaosTask::from_argv(&run.argv).task_uid);
-                if !submissions.any(|task| is_as_sent(task, run)) {
+                if !submissions.any(|task| matches_submission(task, run)) {
                     findings.add(
                         "submitted",
                         format!("{attempt} does not run as it was submitted"),
@@ -63,13 +63,16 @@ impl IdentityChecker {
         }
     }
 
-    fn check_numbers(&mut self, assign: &Assign, findings: &mut Findings<'_>) {
+    fn check_template_ids(&mut self, assign: &Assign, findings: &mut Findings<'_>) {
         for (template_id, template) in &assign.templates {
             let previous = self
                 .templates
                 .insert((assign.master, *template_id), Arc::clone(template));
             if previous.is_some_and(|previous| previous != *template) {
-                let description = format!("{template_id} of {} stands for a second template", assign.master);
+                let description = format!(
+                    "{template_id} of {} stands for a second template",
+                    assign.master
+                );
                 findings.add("template_numbers", description, Vec::new());
             }
         }
@@ -78,7 +81,7 @@ impl IdentityChecker {
 
 /// Returns whether a run matches the submitted task. Ignores the fields that the master chooses:
 /// resources, CPU level and capabilities.
-fn is_as_sent(submission: &SentTask, run: &SimulatedRun) -> bool {
+fn matches_submission(submission: &SentTask, run: &SimulatedRun) -> bool {
     let mut expected = Template {
         resources: run.template.resources,
         body_needs: run.template.body_needs,

@@ -30,7 +30,7 @@ pub(super) struct IdleFitChecker {
     longest_runs: BTreeMap<ActorId, [Span; 2]>,
     /// The categories in which a task failed for its own reasons. They are skipped, because the
     /// scheduler may wrongly blame hosts for these failures.
-    failing_kinds: BTreeSet<(MasterId, String)>,
+    failing_categories: BTreeSet<(MasterId, String)>,
 }
 
 impl IdleFitChecker {
@@ -46,9 +46,11 @@ impl IdleFitChecker {
                 let longest = self.longest_runs.entry(*actor).or_default();
                 longest[0] = longest[0].max(result.measured.wall);
                 longest.sort_unstable();
-                let is_task_failure = !matches!(result.result, Ok(()) | Err(Failure::Exit(EXIT_NOT_FOUND)));
+                let is_task_failure =
+                    !matches!(result.result, Ok(()) | Err(Failure::Exit(EXIT_NOT_FOUND)));
                 if let Some(task) = facts.book.get(attempt.key).filter(|_| is_task_failure) {
-                    self.failing_kinds.insert(kind_of(attempt.key, task));
+                    self.failing_categories
+                        .insert(category_key(attempt.key, task));
                 }
                 (actor, attempt.key)
             }
@@ -66,7 +68,7 @@ impl IdleFitChecker {
         facts: Facts<'_>,
         findings: &mut Findings<'_>,
     ) {
-        let bound = Span(IDLE_FIT_MAX.0 * facts.actors.levels_of_foremen().max(1));
+        let bound = Span(IDLE_FIT_MAX.0 * facts.actors.max_foreman_depth().max(1));
         let running = BTreeSet::from_iter(facts.runs.running().map(|(_, run)| run.attempt.key));
         let tasks =
             (facts.actors.masters.iter()).flat_map(|(_, queue)| facts.book.tasks_of(*queue));
@@ -94,34 +96,35 @@ impl IdleFitChecker {
         // Skip categories with a task that was moved off a host. That task holds one of the
         // category's leases while it waits for a host on which the category works.
         let moved = (waiting.iter()).filter(|(key, _)| facts.runs.results(*key).next().is_some());
-        let moved = BTreeSet::from_iter(moved.map(|(key, task)| kind_of(*key, task)));
+        let moved = BTreeSet::from_iter(moved.map(|(key, task)| category_key(*key, task)));
         for (key, task) in waiting {
             let since = (*self.waiting_since.entry(key).or_insert(now)).max(fault_free_since);
             let submitted = &*task.description;
-            let category = kind_of(key, task);
+            let category = category_key(key, task);
             if now <= since + bound
                 || task.origin != Origin::Submit
                 || moved.contains(&category)
                 || !needs_only_a_slot(submitted)
-                || self.failing_kinds.contains(&category)
+                || self.failing_categories.contains(&category)
             {
                 continue;
             }
-            let mut eligible = facts.actors.able_workers(key.master, submitted);
+            let mut eligible = facts.actors.eligible_workers(key.master, submitted);
             let fits = |worker: &ActorId| {
                 free.get(worker)
                     .is_some_and(|available| submitted.template.resources.fits(available))
             };
             if let Some(worker) = eligible.find(fits) {
                 let (waited, worker) = (now.since(since), worker.0);
-                let description = format!("{key} has waited for {waited}, while worker {worker} had room");
+                let description =
+                    format!("{key} has waited for {waited}, while worker {worker} had room");
                 findings.add("idle_fit", description, vec![key]);
             }
         }
     }
 }
 
-fn kind_of(key: TaskKey, task: &BookedTask) -> (MasterId, String) {
+fn category_key(key: TaskKey, task: &BookedTask) -> (MasterId, String) {
     (key.master, task.description.template.category.clone())
 }
 

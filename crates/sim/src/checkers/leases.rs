@@ -153,7 +153,7 @@ impl LeaseChecker {
                 actor,
                 action: OperatorAction::Restore,
             } => self.held.retain(|(parent, _), _| parent != actor),
-            Observation::ProcessKilled { actor } => self.parent_died(*actor, now),
+            Observation::ProcessKilled { actor } => self.process_died(*actor, now),
             _ => {}
         }
         self.check_suspects(findings);
@@ -311,8 +311,18 @@ impl LeaseChecker {
         }
     }
 
-    fn inventory_received(&mut self, parent: ActorId, child: ActorId, inventory: &Inventory, now: Time) {
-        for held in inventory.held.iter().filter(|held| held.run_time > Span::ZERO) {
+    fn inventory_received(
+        &mut self,
+        parent: ActorId,
+        child: ActorId,
+        inventory: &Inventory,
+        now: Time,
+    ) {
+        for held in inventory
+            .held
+            .iter()
+            .filter(|held| held.run_time > Span::ZERO)
+        {
             self.release_successors(parent, child, held.attempt.key);
         }
         let listing = self.inventories.entry((parent, child)).or_default();
@@ -390,13 +400,14 @@ impl LeaseChecker {
 
     /// Handles the death of a process. A restarted foreman has no leases. A restarted master waits
     /// for the inventories of all possible holders.
-    fn parent_died(&mut self, parent: ActorId, now: Time) {
+    fn process_died(&mut self, parent: ActorId, now: Time) {
         self.suspects.retain(|conflict| conflict.parent != parent);
-        self.inventories.retain(|(lease_parent, _), _| *lease_parent != parent);
-        self.linked_since.retain(|(lease_parent, _), _| *lease_parent != parent);
+        self.inventories
+            .retain(|(lease_parent, _), _| *lease_parent != parent);
+        self.linked_since
+            .retain(|(lease_parent, _), _| *lease_parent != parent);
         let is_durable = |lease: &HeldAttempt| {
-            self.masters.contains(&parent)
-                && lease.adopted_at.is_none_or(|at| at + SYNC_MAX < now)
+            self.masters.contains(&parent) && lease.adopted_at.is_none_or(|at| at + SYNC_MAX < now)
         };
         self.held
             .retain(|(lease_parent, _), lease| *lease_parent != parent || is_durable(lease));

@@ -181,14 +181,15 @@ impl OutcomeChecker {
             ),
             (Frame::Submit(submit), _) => self.submit_sent(from, submit),
             (Frame::Submitted(reply), Some(master)) => {
-                self.check_answer(facts.book, master, to, reply, findings)
+                self.check_submit_reply(facts.book, master, to, reply, findings)
             }
             (Frame::Outcomes(message), Some(master)) => message
                 .outcomes
                 .iter()
                 .for_each(|outcome| check_sent_outcome(facts.book, master, outcome, findings)),
             (Frame::Delivered(message), _) => self.delivered.extend(
-                message.tasks
+                message
+                    .tasks
                     .iter()
                     .filter_map(|task| facts.actors.task_key(to, *task)),
             ),
@@ -210,7 +211,7 @@ impl OutcomeChecker {
         self.submits.insert((user, submit.sequence), uids.collect());
     }
 
-    fn check_answer(
+    fn check_submit_reply(
         &mut self,
         book: &TaskBook,
         master: MasterId,
@@ -390,7 +391,11 @@ fn check_assign(book: &TaskBook, assign: &Assign, queued_at: Time, findings: &mu
         let Some(entry) = book.get(key) else {
             continue;
         };
-        if entry.outcome.as_ref().is_some_and(|(_, at)| *at < queued_at) {
+        if entry
+            .outcome
+            .as_ref()
+            .is_some_and(|(_, at)| *at < queued_at)
+        {
             findings.add(
                 "ledger",
                 format!("{key} is handed down after its outcome"),

@@ -95,10 +95,10 @@ impl LimitChecker {
             }
             Observation::RunStarted { actor, run } => {
                 if let Some(lease) = self
-                    .lease_above(facts, actor, run.attempt)
+                    .master_lease(facts, actor, run.attempt)
                     .filter(|lease| !lease.is_listed)
                 {
-                    self.check_count(findings.now, facts, run, lease.since);
+                    self.check_concurrency(findings.now, facts, run, lease.since);
                     self.check_seats(findings.now, facts, run, lease.since);
                     self.check_interval(findings.now, run);
                 }
@@ -199,7 +199,7 @@ impl LimitChecker {
     }
 
     /// Returns the master's lease of a run, if each parent above the worker knows of it.
-    fn lease_above(
+    fn master_lease(
         &self,
         facts: Facts<'_>,
         mut child: ActorId,
@@ -234,7 +234,7 @@ impl LimitChecker {
                 !lease.is_listed || lease.since < leased_at && !known.contains(&run.attempt)
             };
             if self
-                .lease_above(facts, worker, run.attempt)
+                .master_lease(facts, worker, run.attempt)
                 .is_some_and(is_counted)
             {
                 known.push(run.attempt);
@@ -271,7 +271,13 @@ impl LimitChecker {
         }
     }
 
-    fn check_count(&mut self, at: Time, facts: Facts<'_>, run: &SimulatedRun, leased_at: Time) {
+    fn check_concurrency(
+        &mut self,
+        at: Time,
+        facts: Facts<'_>,
+        run: &SimulatedRun,
+        leased_at: Time,
+    ) {
         let Some(limit) = run.template.running_max else {
             return;
         };

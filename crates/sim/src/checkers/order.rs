@@ -73,7 +73,8 @@ impl OrderChecker {
             && let Some(unfinished) =
                 predecessors(book, attempt.key).find(|predecessor| !is_durable(predecessor))
         {
-            let description = format!("{attempt} starts before the success of {unfinished} is durable");
+            let description =
+                format!("{attempt} starts before the success of {unfinished} is durable");
             findings.add("order", description, vec![attempt.key, unfinished]);
         }
     }

@@ -54,7 +54,7 @@ impl ProgressChecker {
                 queued_at,
                 ..
             } if facts.actors.queue_of(from).is_some() => {
-                for attempt in self.master_sent(to, frame, queued_at) {
+                for attempt in self.on_master_frame(to, frame, queued_at) {
                     if facts
                         .book
                         .get(attempt.key)
@@ -80,7 +80,7 @@ impl ProgressChecker {
                 (Frame::Inventory(inventory), Some(_)) => inventory
                     .held
                     .iter()
-                    .for_each(|held| self.listed(now, from, held)),
+                    .for_each(|held| self.on_inventory_entry(now, from, held)),
                 _ => {}
             },
             Observation::RunStarted { run, .. } => self.check_start(facts, run, findings),
@@ -96,12 +96,17 @@ impl ProgressChecker {
 
     /// Tracks a frame sent by a master. Returns any `leader` attempts that it cancels in reply to
     /// an inventory.
-    fn master_sent(&mut self, child: ActorId, frame: &Frame, queued_at: Time) -> Vec<AttemptId> {
+    fn on_master_frame(
+        &mut self,
+        child: ActorId,
+        frame: &Frame,
+        queued_at: Time,
+    ) -> Vec<AttemptId> {
         let mut leaders = Vec::new();
         match frame {
             Frame::Assign(assign) => {
                 for task in &assign.tasks {
-                    let progress = self.of(assign.master, task.task);
+                    let progress = self.progress_mut(assign.master, task.task);
                     progress
                         .clocks
                         .entry(task.attempt_no)
@@ -114,7 +119,7 @@ impl ProgressChecker {
             }
             Frame::Ack(ack) => {
                 for (task, attempt_no) in &ack.attempts {
-                    let progress = self.of(ack.master, *task);
+                    let progress = self.progress_mut(ack.master, *task);
                     if let Some((at, run_time)) = progress.reported.remove(attempt_no) {
                         progress.saved = Some((*attempt_no, at, run_time));
                     }
@@ -122,7 +127,7 @@ impl ProgressChecker {
             }
             Frame::Cancel(cancel) => {
                 for (task, attempt_no) in &cancel.attempts {
-                    let progress = self.of(cancel.master, *task);
+                    let progress = self.progress_mut(cancel.master, *task);
                     if progress.cancelled.insert(*attempt_no)
                         && !progress.has_result
                         && progress.leader == Some((*attempt_no, child, queued_at))
@@ -140,7 +145,7 @@ impl ProgressChecker {
         let AttemptEnd::Ran(ran) = &report.end else {
             return;
         };
-        let progress = self.of(master, report.task);
+        let progress = self.progress_mut(master, report.task);
         progress.has_result = true;
         // Ignore the checkpoint if another attempt is further along, because the master does too.
         let has_leader = progress.leader.is_some_and(|(leader, ..)| {
@@ -159,9 +164,9 @@ impl ProgressChecker {
         }
     }
 
-    fn listed(&mut self, now: Time, child: ActorId, held: &HeldAttempt) {
+    fn on_inventory_entry(&mut self, now: Time, child: ActorId, held: &HeldAttempt) {
         let AttemptId { key, attempt_no } = held.attempt;
-        let progress = self.of(key.master, key.task);
+        let progress = self.progress_mut(key.master, key.task);
         // Add a margin, because the master's clock may run 10% fast.
         let is_behind = |(run_time, at): &(Span, Time)| {
             *run_time + Span(now.since(*at).0 * 12 / 10) < held.run_time
@@ -210,7 +215,8 @@ impl ProgressChecker {
         // Require consecutive attempt numbers, because a lease in between may have been sent over a
         // lost link and never observed.
         let is_next = is_next && (attempt_no.n == 1 || saving_attempt.n + 1 == attempt_no.n);
-        let is_kept = !progress.cancelled.contains(&saving_attempt) && is_unchanged(facts, run.attempt);
+        let is_kept =
+            !progress.cancelled.contains(&saving_attempt) && is_unchanged(facts, run.attempt);
         if is_next && is_kept && run.saved_time() < run_time {
             findings.add(
                 "progress",
@@ -224,7 +230,7 @@ impl ProgressChecker {
         }
     }
 
-    fn of(&mut self, master: MasterId, task: muster_proto::TaskId) -> &mut Progress {
+    fn progress_mut(&mut self, master: MasterId, task: muster_proto::TaskId) -> &mut Progress {
         self.tasks.entry(TaskKey { master, task }).or_default()
     }
 }

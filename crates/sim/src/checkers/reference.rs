@@ -71,9 +71,10 @@ impl ReferenceChecker {
         }
         let Some(matching) = combinations
             .iter()
-            .find(|choice| is_reference(task, choice, ran))
+            .find(|choice| matches_reference(task, choice, ran))
         else {
-            let description = format!("the result of {key} differs from that of an uninterrupted run");
+            let description =
+                format!("the result of {key} differs from that of an uninterrupted run");
             return findings.add("reference", description, vec![key]);
         };
         for (dependency, files) in file_dependencies
@@ -171,7 +172,7 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
 
 /// Returns whether `ran` equals the result of an uninterrupted run on the predecessor outputs in
 /// `produced_inputs`.
-fn is_reference(task: &SentTask, produced_inputs: &[Files], ran: &RunResult) -> bool {
+fn matches_reference(task: &SentTask, produced_inputs: &[Files], ran: &RunResult) -> bool {
     let (template, body) = (&task.template, &task.body);
     let is_file = |input: &InputFile| input.kind != InputKind::Archive;
     let is_replaced = |input: &&InputFile| {
@@ -193,7 +194,8 @@ fn is_reference(task: &SentTask, produced_inputs: &[Files], ran: &RunResult) -> 
         .filter(|input| !is_replaced(input))
         .chain(&body.inputs)
         .filter(|input| !is_shadowed(input));
-    let submitted_inputs = submitted_inputs.chain(body.software.as_deref().or(template.software.as_deref()));
+    let submitted_inputs =
+        submitted_inputs.chain(body.software.as_deref().or(template.software.as_deref()));
     let invocation = Invocation {
         argv: &body.argv,
         template,

@@ -39,9 +39,9 @@ impl ReserveChecker {
                     self.interrupted.insert(actor);
                 }
             }
-            Observation::ProcessKilled { actor } => {
-                self.linked_since.retain(|(link_owner, _), _| *link_owner != actor)
-            }
+            Observation::ProcessKilled { actor } => self
+                .linked_since
+                .retain(|(link_owner, _), _| *link_owner != actor),
             Observation::FrameReceived {
                 from,
                 to,
@@ -109,7 +109,9 @@ impl ReserveChecker {
                 || template.counted.get(SEATS.0) > 0;
             if is_limited
                 || template.has_side_effects()
-                || template.excluded.contains(&facts.actors.peers[foreman.0].site)
+                || template
+                    .excluded
+                    .contains(&facts.actors.peers[foreman.0].site)
             {
                 findings.add(
                     "reserves",

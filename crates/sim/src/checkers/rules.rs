@@ -17,7 +17,7 @@ use crate::checkers::{ActorsByRole, Facts, Findings};
 pub struct RuleChecker {
     rules: BTreeMap<ActorId, (SiteRules, Time)>,
     drains: BTreeMap<ActorId, (Vec<DrainWindow>, Time)>,
-    leaving: BTreeMap<ActorId, Time>,
+    terminating: BTreeMap<ActorId, Time>,
     /// The drain windows in each master's journal, which survive a restart.
     durable_drains: BTreeMap<ActorId, Vec<DrainWindow>>,
 }
@@ -77,7 +77,7 @@ impl RuleChecker {
                     self.rules.insert(actor, ((**rules).clone(), now));
                 }
                 OperatorAction::Terminate => {
-                    self.leaving.insert(actor, now);
+                    self.terminating.insert(actor, now);
                 }
                 OperatorAction::Restore => {
                     self.durable_drains.remove(&actor);
@@ -85,7 +85,7 @@ impl RuleChecker {
                 _ => {}
             },
             Observation::ProcessKilled { actor } => {
-                self.leaving.remove(&actor);
+                self.terminating.remove(&actor);
             }
             Observation::ProcessStarted { actor, .. } if facts.actors.queue_of(actor).is_some() => {
                 self.drains.insert(
@@ -113,7 +113,7 @@ impl RuleChecker {
                 queued_at,
                 ..
             } => {
-                if let Some(reason) = self.find_breach(facts, from, to, assign, queued_at) {
+                if let Some(reason) = self.find_violation(facts, from, to, assign, queued_at) {
                     let tasks = assign.tasks.iter().map(|assigned| TaskKey {
                         master: assign.master,
                         task: assigned.task,
@@ -129,7 +129,7 @@ impl RuleChecker {
         }
     }
 
-    fn find_breach(
+    fn find_violation(
         &self,
         facts: Facts<'_>,
         parent: ActorId,
@@ -166,7 +166,9 @@ impl RuleChecker {
         let breaches = [
             (is_banned, "its site does not serve the project"),
             (
-                self.leaving.get(&parent).is_some_and(|since| *since < at),
+                self.terminating
+                    .get(&parent)
+                    .is_some_and(|since| *since < at),
                 "it is leaving",
             ),
             (

@@ -69,7 +69,10 @@ impl StorageChecker {
             .filter(|_| ran.result.is_ok() && is_original)
         {
             let place = storage_key(&destination.place);
-            let output = ran.outputs.iter().find(|output| output.name == destination.name);
+            let output = ran
+                .outputs
+                .iter()
+                .find(|output| output.name == destination.name);
             if !ran.stored_at.contains(destination)
                 || self.files.get(&place) != output.map(|output| &output.file)
             {

@@ -150,7 +150,7 @@ impl TaskBook {
                 from,
                 frame: Frame::Submit(submit),
                 ..
-            } => self.describe(submit, actors.submitters.get(from)),
+            } => self.record_submit(submit, actors.submitters.get(from)),
             Observation::Operated { actor, action } => match (actors.queue_of(*actor), action) {
                 (Some(master), OperatorAction::BackUp) => {
                     self.backups
@@ -221,7 +221,8 @@ impl TaskBook {
             }),
             MasterEvent::Received(task, inputs) => {
                 self.made_inputs.extend(
-                    inputs.iter()
+                    inputs
+                        .iter()
                         .flat_map(|input| input.all_files())
                         .map(|input| input.file.digest),
                 );
@@ -241,7 +242,7 @@ impl TaskBook {
         }
     }
 
-    fn describe(&mut self, submit: &Submit, submitter: Option<&String>) {
+    fn record_submit(&mut self, submit: &Submit, submitter: Option<&String>) {
         let by_uid = if submit.amends.is_empty() {
             &mut self.submitted
         } else {

@@ -288,7 +288,8 @@ impl LoggedRun {
         let job = |task: &LoggedTask| {
             let (record, settings) = (&task.record, task.settings());
             let submitted_ms = self.submitted_ms(record.task).unwrap_or(0);
-            let (mut names, is_reaction) = self.names_of(task, submitted_ms, &steps, &mut writers);
+            let (mut names, is_reaction) =
+                self.dependencies_and_files(task, submitted_ms, &steps, &mut writers);
             if task.lacks_files() {
                 let shared = min_input_bytes[&record.category];
                 let file = |name, bytes| {
@@ -337,7 +338,7 @@ impl LoggedRun {
 
     /// Returns a task's predecessors and files, and whether it was submitted in reaction to the end
     /// of a predecessor. `writers` maps each file to the earlier tasks that wrote it.
-    fn names_of(
+    fn dependencies_and_files(
         &self,
         task: &LoggedTask,
         submitted_ms: u64,
@@ -353,15 +354,25 @@ impl LoggedRun {
         });
         // Keep only dependencies between tasks of the same submitter, because a simulated user
         // cannot wait for other users' tasks.
-        let has_same_submitter = |predecessor: &TaskId| self.tasks[predecessor].record.submitter == task.record.submitter;
-        let after = BTreeSet::from_iter(declared.map(|(predecessor, _)| *predecessor).filter(has_same_submitter));
-        let since_end =
-            |predecessor: &TaskId| submitted_ms.checked_sub(self.tasks[predecessor].record.ended_ms?);
+        let has_same_submitter = |predecessor: &TaskId| {
+            self.tasks[predecessor].record.submitter == task.record.submitter
+        };
+        let after = BTreeSet::from_iter(
+            declared
+                .map(|(predecessor, _)| *predecessor)
+                .filter(has_same_submitter),
+        );
+        let since_end = |predecessor: &TaskId| {
+            submitted_ms.checked_sub(self.tasks[predecessor].record.ended_ms?)
+        };
         let writer_of = |file: &LoggedFile| {
             let candidates = writers.get(file)?;
-            candidates.intersection(&after)
+            candidates
+                .intersection(&after)
                 .next()
-                .or(candidates.first().filter(|writer| since_end(writer).is_some()))
+                .or(candidates
+                    .first()
+                    .filter(|writer| since_end(writer).is_some()))
                 .copied()
                 .filter(has_same_submitter)
         };
@@ -371,11 +382,13 @@ impl LoggedRun {
                 .filter_map(writer_of)
                 .chain(after.iter().copied()),
         );
-        let is_recent = |predecessor: &TaskId| since_end(predecessor).is_some_and(|ms| ms < REACTION_MS);
+        let is_recent =
+            |predecessor: &TaskId| since_end(predecessor).is_some_and(|ms| ms < REACTION_MS);
         // Fall back to waiting for the previous workflow step if the logged files are incomplete.
         // The log lists no files for a task that ran in the user's directory, and only the largest
         // for a task with many.
-        let has_unlisted_inputs = after.is_empty() && (3..work.inputs.len()).contains(&predecessors.len());
+        let has_unlisted_inputs =
+            after.is_empty() && (3..work.inputs.len()).contains(&predecessors.len());
         let step = Some(steps.before(id))
             .filter(|step| step.iter().all(has_same_submitter))
             .filter(|step| {
@@ -393,17 +406,17 @@ impl LoggedRun {
             inputs: work
                 .inputs
                 .iter()
-                .map(|file| name(writer_of(file), file))
+                .map(|file| named_file(writer_of(file), file))
                 .collect(),
             outputs: work
                 .outputs
                 .iter()
-                .map(|file| name(Some(id), file))
+                .map(|file| named_file(Some(id), file))
                 .collect(),
             site_outputs: work
                 .site_outputs
                 .iter()
-                .map(|file| name(Some(id), file))
+                .map(|file| named_file(Some(id), file))
                 .collect(),
         };
         let written = work.outputs.iter().chain(&work.site_outputs);
@@ -429,7 +442,7 @@ impl LoggedTask {
     }
 }
 
-fn name(writer: Option<TaskId>, file: &LoggedFile) -> NamedFile {
+fn named_file(writer: Option<TaskId>, file: &LoggedFile) -> NamedFile {
     let prefix = writer.map(|task| format!("{task}.")).unwrap_or_default();
     NamedFile {
         name: format!("{prefix}{:x}", file.0),

@@ -92,7 +92,7 @@ impl Platform {
         choice: WorkerChoice,
         assumptions: &mut Vec<String>,
     ) -> String {
-        let mut estimate = Estimate::new(tasks, choice);
+        let mut estimate = ShapeEstimator::new(tasks, choice);
         let mut text = format!("\n[[master]]\nname = \"{MASTER}\"\n{LINK}\n");
         let mut names = BTreeSet::from([MASTER, "none", ""].map(str::to_owned));
         for (site, history) in self.histories(&span_ms, &mut estimate) {
@@ -135,7 +135,7 @@ impl Platform {
     fn histories(
         &self,
         span_ms: &Range<u64>,
-        estimate: &mut Estimate<'_>,
+        estimate: &mut ShapeEstimator<'_>,
     ) -> Vec<(Site, WorkerHistory)> {
         let mut histories = Vec::new();
         for (site, changes) in &self.changes {
@@ -200,8 +200,10 @@ impl WorkerChoice {
                 .cores
                 .map_or(shape.cores_milli, |cores| cores.saturating_mul(1_000));
             if let Some(remaining_target) = &mut remaining_target {
-                let count = (*remaining_target * times.len() / logged).clamp(1, WORKERS_MAX as usize);
-                (*remaining_target, logged) = (remaining_target.saturating_sub(count), logged - times.len());
+                let count =
+                    (*remaining_target * times.len() / logged).clamp(1, WORKERS_MAX as usize);
+                (*remaining_target, logged) =
+                    (remaining_target.saturating_sub(count), logged - times.len());
                 *times = vec![times[0]; count];
             }
         }
@@ -212,7 +214,7 @@ impl WorkerChoice {
 }
 
 /// Estimates the workers whose sizes are not in the log.
-struct Estimate<'a> {
+struct ShapeEstimator<'a> {
     /// The workers that have run tasks, by site.
     hosts: BTreeMap<&'a String, BTreeSet<&'a String>>,
     /// The most cores that any task requested. The next two fields hold the same for memory and
@@ -224,9 +226,9 @@ struct Estimate<'a> {
     is_used: bool,
 }
 
-impl<'a> Estimate<'a> {
+impl<'a> ShapeEstimator<'a> {
     fn new(tasks: &'a BTreeMap<TaskId, LoggedTask>, choice: WorkerChoice) -> Self {
-        let mut estimate = Estimate {
+        let mut estimate = ShapeEstimator {
             hosts: BTreeMap::new(),
             task_cores: 1,
             task_bytes: 1,
@@ -294,12 +296,12 @@ fn unique_name(site: &str, taken: &mut BTreeSet<String>) -> String {
 fn arrivals_toml(pool: &str, arrivals: &[Span]) -> String {
     let first = arrivals.first().copied().unwrap_or_default();
     let mut text = format!("total_workers = {}\n", arrivals.len());
-    if first > TOGETHER {
+    if first > SIMULTANEOUS_WINDOW {
         text += &format!("from = \"{}us\"\n", (SUBMIT_AT + first).0);
     }
     for batch in arrivals
         .chunk_by(Span::eq)
-        .filter(|times| times[0] > first + TOGETHER)
+        .filter(|times| times[0] > first + SIMULTANEOUS_WINDOW)
     {
         text += &format!(
             "\n[[event]]\nat = \"{}us\"\ndo = \"add\"\npool = \"{pool}\"\nworkers = {}\n",
@@ -322,4 +324,4 @@ const LINK: &str = "link = { latency = \"1ms\", bandwidth = \"10Gbit/s\" }";
 /// When the scenario submits its first tasks, which gives the initial workers time to start.
 pub(super) const SUBMIT_AT: Span = Span::secs(10);
 /// Workers that connect within this time count as started together.
-const TOGETHER: Span = Span::millis(500);
+const SIMULTANEOUS_WINDOW: Span = Span::millis(500);

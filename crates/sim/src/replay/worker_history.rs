@@ -28,7 +28,7 @@ impl WorkerHistory {
     pub fn change(&mut self, at: Span, before: &WorkerCounts, after: &WorkerCounts) {
         for (shape, count) in before {
             for _ in after.get(shape).copied().unwrap_or(0)..*count {
-                if let Some(worker) = take(&mut self.connected, shape) {
+                if let Some(worker) = pop_worker(&mut self.connected, shape) {
                     self.vacant.entry(*shape).or_default().push(worker);
                 }
             }
@@ -57,7 +57,7 @@ impl WorkerHistory {
             .or(self.vacant.last_key_value());
         let nearest = nearest.map(|(shape, _)| *shape);
         let worker = nearest
-            .and_then(|shape| take(&mut self.vacant, &shape))
+            .and_then(|shape| pop_worker(&mut self.vacant, &shape))
             .unwrap_or_else(|| {
                 self.workers.push((at, shape));
                 self.workers.len() - 1
@@ -69,7 +69,7 @@ impl WorkerHistory {
     }
 }
 
-fn take(workers: &mut BTreeMap<Resources, Vec<usize>>, shape: &Resources) -> Option<usize> {
+fn pop_worker(workers: &mut BTreeMap<Resources, Vec<usize>>, shape: &Resources) -> Option<usize> {
     let same_shape = workers.get_mut(shape)?;
     let worker = same_shape.pop();
     if same_shape.is_empty() {

@@ -224,7 +224,11 @@ impl ScenarioBuilder<'_> {
             .observer
             .add_kind(&spec.name, ActorLevel::Foreman);
         let parent_candidates: Vec<(ActorId, LinkChannels)> = match &spec.parent {
-            Some(parent_name) => self.actors_by_kind.get(parent_name).cloned().unwrap_or_default(),
+            Some(parent_name) => self
+                .actors_by_kind
+                .get(parent_name)
+                .cloned()
+                .unwrap_or_default(),
             None => self.master_channels(),
         };
         let mut shared_link = None;
@@ -369,7 +373,7 @@ impl ScenarioBuilder<'_> {
     ) {
         actions.sort_by_key(|(at, _)| *at);
         for (_, action) in &actions {
-            self.world.observer.note_submit(action);
+            self.world.observer.register_submit(action);
         }
         let config = RoleConfig::User(Script {
             session,
@@ -403,10 +407,14 @@ impl ScenarioBuilder<'_> {
                 .observer
                 .add_kind(&spec.name, ActorLevel::Worker { pool: n });
             let site = spec.site.as_ref();
-            let site =
-                site.and_then(|site| scenario.sites.iter().find(|candidate| candidate.name == *site));
+            let site = site.and_then(|site| {
+                scenario
+                    .sites
+                    .iter()
+                    .find(|candidate| candidate.name == *site)
+            });
             let Some(site) = site else {
-                let pool_site = self.add_campus(spec);
+                let pool_site = self.add_direct_site(spec);
                 let reader = self.add_demand_reader(spec, &pool_site);
                 pools.open_pool(spec, pool_site, kind_id, reader, self.rng.fork(n as u64));
                 continue;
@@ -432,7 +440,7 @@ impl ScenarioBuilder<'_> {
 
     /// Sets up the network for a pool without a foreman, whose workers connect directly to the
     /// masters.
-    fn add_campus(&mut self, spec: &PoolSpec) -> PoolSite {
+    fn add_direct_site(&mut self, spec: &PoolSpec) -> PoolSite {
         let mut routes = Vec::new();
         for kind in &self.scenario.masters {
             let masters = self.actors_by_kind.get(&kind.name).into_iter().flatten();

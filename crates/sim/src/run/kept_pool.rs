@@ -50,7 +50,12 @@ pub(super) struct Requests {
 }
 
 impl OnDemandPool {
-    pub fn new(spec: &PoolSpec, on_demand: &OnDemandSpec, reader: ActorId, rng: Rng) -> OnDemandPool {
+    pub fn new(
+        spec: &PoolSpec,
+        on_demand: &OnDemandSpec,
+        reader: ActorId,
+        rng: Rng,
+    ) -> OnDemandPool {
         let to_ms = |time: crate::scenario::Duration| time.0.0 / 1_000;
         let fixed = (!on_demand.sizes_jobs).then(|| spec.shape());
         let definition = Definition {
@@ -79,7 +84,7 @@ impl OnDemandPool {
     }
 
     /// Returns how many more workers the pool can provide, including pending workers.
-    pub fn room(&self, now: Time) -> u32 {
+    pub fn remaining_capacity(&self, now: Time) -> u32 {
         if self.pool.hold.is_on(wall_ms(now)) {
             0
         } else {
@@ -176,7 +181,10 @@ impl OnDemandPool {
             && requested.memory_bytes <= node.memory_bytes.next_multiple_of(1 << 20);
         fits.then(|| Resources {
             memory_bytes: match requested.memory_bytes {
-                0 => node.memory_bytes / u64::from(node.cores_milli) * u64::from(requested.cores_milli),
+                0 => {
+                    node.memory_bytes / u64::from(node.cores_milli)
+                        * u64::from(requested.cores_milli)
+                }
                 bytes => bytes.min(node.memory_bytes),
             },
             disk_bytes: node.disk_bytes,
@@ -198,11 +206,11 @@ impl OnDemandPool {
                     .refused(now, &self.definition, *job, "no node is large enough");
                 continue;
             };
-            let is_refused = self.happens(self.refusal_chance);
+            let is_refused = self.draw_chance(self.refusal_chance);
             if !is_refused {
                 requests.submit.push((*job, shape));
             }
-            let reply = if is_refused || self.happens(self.silence_chance) {
+            let reply = if is_refused || self.draw_chance(self.silence_chance) {
                 Err("no answer".to_owned())
             } else {
                 Ok(job.to_string().into())
@@ -210,7 +218,7 @@ impl OnDemandPool {
             self.pool.submitted(*job, reply);
         }
         for job in plan.cancel.iter().chain(&plan.kill) {
-            if !self.happens(self.silence_chance) {
+            if !self.draw_chance(self.silence_chance) {
                 requests.cancel.push(*job);
             }
         }
@@ -222,7 +230,7 @@ impl OnDemandPool {
         pilots: &BTreeMap<u64, PilotState>,
         requests: &Requests,
     ) -> Result<JobListing, String> {
-        if self.happens(self.silence_chance) {
+        if self.draw_chance(self.silence_chance) {
             return Err("no answer".to_owned());
         }
         let queued = requests.submit.iter().map(|(job, _)| (*job, false));
@@ -245,7 +253,7 @@ impl OnDemandPool {
         })
     }
 
-    fn happens(&mut self, chance: f64) -> bool {
+    fn draw_chance(&mut self, chance: f64) -> bool {
         chance > 0.0 && super::pools::draw_unit(&mut self.rng) < chance
     }
 

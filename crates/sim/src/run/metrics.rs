@@ -157,7 +157,7 @@ impl RunMetrics {
     }
 
     /// Registers the shared inputs of a planned submit, so that their traffic is reported by name.
-    pub fn note_submit(&mut self, action: &UserAction) {
+    pub fn register_submit(&mut self, action: &UserAction) {
         match action {
             UserAction::Submit(template, _) | UserAction::SubmitGenerated(template, _) => {
                 self.file_traffic.add_shared_inputs(template)
@@ -419,12 +419,13 @@ impl RunMetrics {
         let by_memory = self.actors[actor.0]
             .memory_bytes
             .checked_div(run.resources.memory_bytes);
-        let slots = u64::from(worker_cores_milli / cores_milli.max(1)).min(by_memory.unwrap_or(u64::MAX));
+        let slots =
+            u64::from(worker_cores_milli / cores_milli.max(1)).min(by_memory.unwrap_or(u64::MAX));
         let slot_milli = worker_cores_milli / slots.max(1) as u32;
         self.attempts.run_started(
             actor,
             run.attempt,
-            attempts::RunUnderWay {
+            attempts::ActiveRun {
                 since: now,
                 cores_milli,
                 slot_milli,

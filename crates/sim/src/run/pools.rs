@@ -196,7 +196,7 @@ impl Pools {
             rng,
             kept: on_demand,
         });
-        self.begin_hours(pool, from);
+        self.schedule_closures(pool, from);
         for _ in 0..spec.initial_workers {
             self.enqueue_pilot(pool, from);
         }
@@ -210,7 +210,7 @@ impl Pools {
     }
 
     /// Schedules a pool's first daily closing time and first outage, which stop all its workers.
-    fn begin_hours(&mut self, pool: usize, from: Time) {
+    fn schedule_closures(&mut self, pool: usize, from: Time) {
         let Pool {
             spec,
             rng,
@@ -350,7 +350,7 @@ impl Pools {
                         .schedule(next, PoolEvent::BeginOutage { pool });
                 }
             }
-            PoolEvent::Keep { pool } => self.keep(pool, world),
+            PoolEvent::Keep { pool } => self.poll_on_demand(pool, world),
             PoolEvent::ScenarioEvent(_) => {}
         }
     }
@@ -366,12 +366,16 @@ impl Pools {
     }
 
     /// Lets an on-demand pool submit and cancel jobs, and removes its idle workers.
-    fn keep(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
+    fn poll_on_demand(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
         let next = PoolEvent::Keep { pool };
         self.event_queue.schedule(now + self.poll_interval, next);
         self.dismiss_idle(pool, world);
-        let Pool { kept: on_demand, pilots, .. } = &mut self.pools[pool];
+        let Pool {
+            kept: on_demand,
+            pilots,
+            ..
+        } = &mut self.pools[pool];
         let Some(on_demand) = on_demand else {
             return;
         };
@@ -401,7 +405,8 @@ impl Pools {
         let states = on_demand.pilots.iter().map(state).collect();
         let mut waiting = Vec::new();
         if let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(on_demand.reader) {
-            (reader.room, reader.interval) = (on_demand.room(now), self.poll_interval);
+            (reader.room, reader.interval) =
+                (on_demand.remaining_capacity(now), self.poll_interval);
             reader.limit = self.reports_limits.then(|| on_demand.limit());
             waiting = reader.waiting();
         }
@@ -425,7 +430,11 @@ impl Pools {
     /// Removes the workers of an on-demand pool that have reached the idle timeout.
     fn dismiss_idle(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
-        let Pool { kept: on_demand, pilots, .. } = &mut self.pools[pool];
+        let Pool {
+            kept: on_demand,
+            pilots,
+            ..
+        } = &mut self.pools[pool];
         let Some(on_demand) = on_demand else {
             return;
         };
@@ -437,7 +446,8 @@ impl Pools {
             let is_idle = worker.is_some_and(RoleMachine::is_idle);
             pilot_state.idle_since = pilot_state.idle_since.or(Some(now)).filter(|_| is_idle);
             let has_timed_out = |since: Time| now.since(since).0 / 1_000 >= on_demand.idle_ms();
-            if pilot_state.idle_since.is_some_and(has_timed_out) && on_demand.leaves_when_idle(*job) {
+            if pilot_state.idle_since.is_some_and(has_timed_out) && on_demand.leaves_when_idle(*job)
+            {
                 idle.push(*pilot);
             }
         }
@@ -508,7 +518,7 @@ impl Pools {
 
     /// Returns whether no workers remain and no pool will request more by itself.
     pub fn have_ended(&self) -> bool {
-        self.pilots_left == 0 && self.pools.iter().all(|pool| !pool.asks_for_more())
+        self.pilots_left == 0 && self.pools.iter().all(|pool| !pool.requests_more_workers())
     }
 
     /// Returns the pools that will never have a worker again, each with the time in seconds at
@@ -518,7 +528,7 @@ impl Pools {
         for spec in &scenario.pools {
             let mut pools = self.pools.iter().filter(|pool| pool.spec.name == spec.name);
             let ends = pools.try_fold(Time(0), |last, pool| {
-                let ended = pool.ended_at.filter(|_| !pool.asks_for_more());
+                let ended = pool.ended_at.filter(|_| !pool.requests_more_workers());
                 ended.map(|ended| ended.max(last))
             });
             if let Some(at) = ends.filter(|at| *at > Time(0)) {
@@ -581,7 +591,9 @@ impl Pools {
         world.restart_process(pilot_state.actor);
         let walltime = pool_state.spec.walltime.map(|walltime| walltime.0);
         let (duration, cause) = match (duration, walltime) {
-            (Some(duration), Some(walltime)) if duration <= walltime => (duration, LossCause::Evicted),
+            (Some(duration), Some(walltime)) if duration <= walltime => {
+                (duration, LossCause::Evicted)
+            }
             (_, Some(walltime)) => (walltime, LossCause::Walltime),
             (Some(duration), None) => (duration, LossCause::Evicted),
             (None, None) => return,
@@ -680,14 +692,15 @@ impl Pilot {
 
 impl Pool {
     /// Returns whether the pool keeps requesting new workers.
-    fn asks_for_more(&self) -> bool {
+    fn requests_more_workers(&self) -> bool {
         self.kept.is_some() || self.spec.request_interval.is_some()
     }
 
     /// Makes an on-demand pool tell its workers' parents which workers should get no more tasks.
     fn report_retired(&self, world: &mut World<RoleMachine, RunMetrics>) {
         if let Some(on_demand) = &self.kept
-            && let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(on_demand.reader)
+            && let Some(RoleMachine::DemandReader(reader)) =
+                world.state_machine_mut(on_demand.reader)
         {
             reader.retiring = on_demand
                 .retired_pilots()

@@ -7,25 +7,25 @@ use muster_proto::Span;
 #[derive(Clone, Debug)]
 pub(super) struct Quantiles {
     /// The buckets of each octave, allocated on first use.
-    octaves: Vec<Option<Box<[u64; COUNTERS_PER_OCTAVE as usize]>>>,
+    octaves: Vec<Option<Box<[u64; BUCKETS_PER_OCTAVE as usize]>>>,
     total: u64,
 }
 
-const COUNTERS_PER_OCTAVE: u64 = 256;
+const BUCKETS_PER_OCTAVE: u64 = 256;
 /// Durations of up to this many bits, in microseconds, have one bucket per value.
 const EXACT_BITS: u32 = 9;
 
 impl Quantiles {
     pub fn new() -> Self {
         Self {
-            octaves: vec![None; counter_of(u64::MAX) / COUNTERS_PER_OCTAVE as usize + 1],
+            octaves: vec![None; bucket_index(u64::MAX) / BUCKETS_PER_OCTAVE as usize + 1],
             total: 0,
         }
     }
 
     /// Returns the index and count of each non-empty bucket.
     fn counts(&self) -> impl Iterator<Item = (usize, u64)> {
-        let octaves = (0..).step_by(COUNTERS_PER_OCTAVE as usize);
+        let octaves = (0..).step_by(BUCKETS_PER_OCTAVE as usize);
         let octaves = octaves.zip(&self.octaves);
         let counts = octaves.flat_map(|(first, counts)| {
             let counts = counts.iter().flat_map(|counts| counts.iter());
@@ -35,10 +35,10 @@ impl Quantiles {
     }
 
     pub fn add(&mut self, span: Span) {
-        let bucket = counter_of(span.0);
-        let octave = &mut self.octaves[bucket / COUNTERS_PER_OCTAVE as usize];
-        let counts = octave.get_or_insert_with(|| Box::new([0; COUNTERS_PER_OCTAVE as usize]));
-        counts[bucket % COUNTERS_PER_OCTAVE as usize] += 1;
+        let bucket = bucket_index(span.0);
+        let octave = &mut self.octaves[bucket / BUCKETS_PER_OCTAVE as usize];
+        let counts = octave.get_or_insert_with(|| Box::new([0; BUCKETS_PER_OCTAVE as usize]));
+        counts[bucket % BUCKETS_PER_OCTAVE as usize] += 1;
         self.total += 1;
     }
 
@@ -53,7 +53,7 @@ impl Quantiles {
         for (bucket, count) in self.counts() {
             cumulative += count;
             if cumulative >= rank {
-                return longest_span(bucket) as f64 / 1e6;
+                return bucket_max_us(bucket) as f64 / 1e6;
             }
         }
         0.0
@@ -66,9 +66,11 @@ impl Quantiles {
         let bar_of = |us: u64| (us / 1_000_000 / width).min(bars - 1) as usize;
         let mut counts = vec![0; bars as usize];
         for (bucket, count) in self.counts() {
-            let lowest = bucket.checked_sub(1).map_or(0, |previous| longest_span(previous) + 1);
+            let lowest = bucket
+                .checked_sub(1)
+                .map_or(0, |previous| bucket_max_us(previous) + 1);
             // A bucket may span several bars, so spread its count evenly over them.
-            let (first, last) = (bar_of(lowest), bar_of(longest_span(bucket)));
+            let (first, last) = (bar_of(lowest), bar_of(bucket_max_us(bucket)));
             let bars_spanned = (last - first + 1) as u64;
             for (bar, share) in (first..=last).zip(0..) {
                 counts[bar] += count * (share + 1) / bars_spanned - count * share / bars_spanned;
@@ -79,27 +81,24 @@ impl Quantiles {
     }
 }
 
-fn counter_of(us: u64) -> usize {
+fn bucket_index(us: u64) -> usize {
     let bits = 64 - us.leading_zeros();
     if bits <= EXACT_BITS {
         return us as usize;
     }
     let octave = u64::from(bits - EXACT_BITS);
-    let step = (us >> (bits - EXACT_BITS)) - COUNTERS_PER_OCTAVE;
-    (octave * COUNTERS_PER_OCTAVE + COUNTERS_PER_OCTAVE + step) as usize
+    let step = (us >> (bits - EXACT_BITS)) - BUCKETS_PER_OCTAVE;
+    (octave * BUCKETS_PER_OCTAVE + BUCKETS_PER_OCTAVE + step) as usize
 }
 
 /// Returns the longest duration of a bucket, in microseconds.
-fn longest_span(bucket: usize) -> u64 {
+fn bucket_max_us(bucket: usize) -> u64 {
     let bucket = bucket as u64;
-    if bucket < 2 * COUNTERS_PER_OCTAVE {
+    if bucket < 2 * BUCKETS_PER_OCTAVE {
         return bucket;
     }
-    let (octave, step) = (
-        bucket / COUNTERS_PER_OCTAVE - 1,
-        bucket % COUNTERS_PER_OCTAVE,
-    );
-    ((COUNTERS_PER_OCTAVE + step) << octave) + ((1 << octave) - 1)
+    let (octave, step) = (bucket / BUCKETS_PER_OCTAVE - 1, bucket % BUCKETS_PER_OCTAVE);
+    ((BUCKETS_PER_OCTAVE + step) << octave) + ((1 << octave) - 1)
 }
 
 #[cfg(test)]
@@ -109,7 +108,7 @@ mod tests {
     #[test]
     fn every_span_is_counted_near_its_length() {
         for us in (0..70).chain([1_000, 65_535, 65_536, 7_500_000_000, 1 << 50, u64::MAX]) {
-            let rounded = longest_span(counter_of(us));
+            let rounded = bucket_max_us(bucket_index(us));
             assert!(
                 rounded >= us && rounded - us <= us / 16 + 1,
                 "{us} is counted as {rounded}"
@@ -123,7 +122,10 @@ mod tests {
         (1..=1_000).for_each(|n| quantiles.add(Span::secs(n)));
         for (permille, expected) in [(500, 500.0), (900, 900.0), (990, 990.0)] {
             let got = quantiles.permille(permille);
-            assert!(got >= expected && got < expected * 1.07, "{permille}: {got}");
+            assert!(
+                got >= expected && got < expected * 1.07,
+                "{permille}: {got}"
+            );
         }
         let bars = quantiles.histogram(10);
         assert_eq!(bars.iter().map(|(_, count)| count).sum::<u64>(), 1_000);

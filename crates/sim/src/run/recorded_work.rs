@@ -83,7 +83,7 @@ mod tests {
     use crate::scenario::Scenario;
 
     #[test]
-    fn each_task_takes_its_own_time_and_fails_if_it_failed() {
+    fn replays_recorded_run_times_and_failures() {
         // With one slot, the run times add up. The failing task runs twice.
         let lengths = [1_000, 300, 2_000];
         let work = work(&lengths, 1);

@@ -31,7 +31,7 @@ struct SubmitPlan<'a> {
     task_count: u64,
     /// The number of the last submit's first task. `free_bytes` is the space left in that submit's
     /// frame.
-    last_first: u64,
+    last_submit_first_task: u64,
     free_bytes: usize,
     /// The ID and submit time of each listed task that is part of a dependency graph, by table and
     /// position.
@@ -51,7 +51,11 @@ struct Entry {
 }
 
 /// Returns the submits to `master` by person. The owner, who has no name, is always included.
-pub(super) fn plan(all_work: &[WorkSpec], master: &str, salt: u64) -> BTreeMap<Option<String>, Submits> {
+pub(super) fn plan(
+    all_work: &[WorkSpec],
+    master: &str,
+    salt: u64,
+) -> BTreeMap<Option<String>, Submits> {
     let kinds = Vec::from_iter(all_work.iter().map(WorkSpec::kinds));
     let templates = Vec::from_iter(all_work.iter().map(templates_of));
     let new_plan = || SubmitPlan {
@@ -158,11 +162,11 @@ impl<'a> SubmitPlan<'a> {
             && body
                 .dependencies
                 .iter()
-                .all(|before| before.last.0 < self.last_first)
+                .all(|before| before.last.0 < self.last_submit_first_task)
         {
             bodies.push(body);
         } else {
-            self.last_first = self.task_count;
+            self.last_submit_first_task = self.task_count;
             self.free_bytes = BODY_BYTES_MAX.saturating_sub(template.weight());
             self.actions
                 .push((at, UserAction::Submit(Arc::clone(template), vec![body])));
@@ -228,9 +232,10 @@ impl<'a> SubmitPlan<'a> {
         };
         for input in &links.inputs {
             match writer_of(input) {
-                Some(writer) => body
-                    .dependencies
-                    .push(dependency_on(writer, DependencyKind::Output(input.name.clone()))),
+                Some(writer) => body.dependencies.push(dependency_on(
+                    writer,
+                    DependencyKind::Output(input.name.clone()),
+                )),
                 None => body.inputs.push(named_input(work, input)),
             }
         }
@@ -280,7 +285,11 @@ fn templates_of(work: &WorkSpec) -> Vec<Arc<Template>> {
         category: kind.category.clone(),
         ..common.clone()
     };
-    work.kinds().iter().map(template_for).map(Arc::new).collect()
+    work.kinds()
+        .iter()
+        .map(template_for)
+        .map(Arc::new)
+        .collect()
 }
 
 /// Returns the settings that all tasks of a `[[work]]` table share.

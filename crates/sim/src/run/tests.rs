@@ -14,7 +14,7 @@ mod unequal_sites;
 mod work;
 mod workloads;
 
-fn play(text: &str, seed: u64) -> RunReport {
+fn simulate(text: &str, seed: u64) -> RunReport {
     let scenario = match Scenario::parse(text) {
         Ok(scenario) => scenario,
         Err(error) => panic!("{error}"),
@@ -27,7 +27,7 @@ fn play(text: &str, seed: u64) -> RunReport {
 }
 
 /// Runs a scenario with space-separated `KEY=VALUE` overrides, and lists its tasks.
-fn play_changed(text: &str, changes: &str) -> RunReport {
+fn simulate_with_overrides(text: &str, changes: &str) -> RunReport {
     let pairs = changes
         .split(' ')
         .filter_map(|change| change.split_once('='));
@@ -79,7 +79,7 @@ at_once = 2
 
 #[test]
 fn ten_minutes_of_work_take_two_workers_five_minutes() {
-    let report = play(TWO_CORES, 1);
+    let report = simulate(TWO_CORES, 1);
     assert!(report.is_complete);
     assert_eq!(
         (report.submitted, report.assigned, report.received),
@@ -100,27 +100,27 @@ fn ten_minutes_of_work_take_two_workers_five_minutes() {
 }
 
 #[test]
-fn t1_the_same_seed_makes_the_same_trace_and_another_another() {
+fn t1_trace_is_determined_by_seed() {
     let text = TWO_CORES.replace(
         "run = \"1min\"",
         "run = { exponential = { mean = \"1min\" } }",
     );
-    let first = play(&text, 7);
-    assert_eq!(first, play(&text, 7));
-    assert_ne!(first.trace_hash, play(&text, 8).trace_hash);
+    let first = simulate(&text, 7);
+    assert_eq!(first, simulate(&text, 7));
+    assert_ne!(first.trace_hash, simulate(&text, 8).trace_hash);
 }
 
 #[test]
 fn a_fast_machine_takes_less_time() {
     let text = TWO_CORES.replace("machines = 2", "machines = 2\nspeed = { mean = 2.0 }");
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     assert!((150.0..151.0).contains(&report.makespan_s));
 }
 
 #[test]
 fn evicted_attempts_are_counted_and_rerun() {
     let text = format!("{TWO_CORES}eviction = \"150s\"\nqueue = \"10s\"\nstays = \"1d\"\n");
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     assert!(report.is_complete);
     assert_eq!(report.received, 10);
     assert!(report.losses["evicted"] >= 2, "{:?}", report.losses);
@@ -134,7 +134,7 @@ fn worker_with_eviction_notice_returns_its_tasks() {
     let text = format!(
         "{TWO_CORES}eviction = \"150s\"\nnotice = \"20s\"\nqueue = \"10s\"\nstays = \"1d\"\n"
     );
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     assert!(report.is_complete);
     assert!(report.losses["evicted"] >= 2, "{:?}", report.losses);
     assert_attempts_add_up(&report);
@@ -157,7 +157,7 @@ do = "remove"
 pool = "p"
 workers = 2
 "#;
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     assert!(report.is_complete);
     let marks: Vec<_> = report
         .marks
@@ -176,12 +176,12 @@ workers = 2
 }
 
 #[test]
-fn a_site_that_is_cut_off_works_on_and_loses_nothing() {
+fn partitioned_site_keeps_working_without_losses() {
     let text = files::SITES
         .replace("run = \"30s\"", "run = \"20min\"")
         .to_owned()
         + "[[event]]\nat = \"15min\"\nlabel = \"X\"\ndo = \"cut\"\nsite = \"campus1\"\nlasts = \"4min\"\n";
-    let report = play(&text, 3);
+    let report = simulate(&text, 3);
     assert!(report.is_complete);
     assert_eq!(report.assigned, 80, "{:?}", report.losses);
     assert_attempts_add_up(&report);
@@ -191,7 +191,7 @@ fn a_site_that_is_cut_off_works_on_and_loses_nothing() {
 fn crashed_master_recovers_from_its_journal() {
     let text = TWO_CORES.to_owned()
         + "[[event]]\nat = \"90s\"\nlabel = \"X\"\ndo = \"crash\"\nname = \"m\"\nlasts = \"30s\"\n";
-    let report = play(&text, 3);
+    let report = simulate(&text, 3);
     assert!(report.is_complete);
     assert_eq!(report.received, 10);
     assert_eq!(report.core_days.lost, 0.0, "what ran went on");
@@ -200,7 +200,7 @@ fn crashed_master_recovers_from_its_journal() {
 
 #[test]
 fn exhausted_pool_ends_the_run_and_is_reported() {
-    let report = play(&format!("{TWO_CORES}walltime = \"150s\"\n"), 1);
+    let report = simulate(&format!("{TWO_CORES}walltime = \"150s\"\n"), 1);
     assert!(!report.is_complete);
     assert_eq!((report.assigned, report.received), (4, 4));
     let ended = report.ended_pools.iter().next();
@@ -208,20 +208,20 @@ fn exhausted_pool_ends_the_run_and_is_reported() {
 }
 
 #[test]
-fn work_may_come_late_and_take_long() {
+fn late_submits_and_long_tasks_complete() {
     for run in ["run = \"1min\"\nat = \"70d\"", "run = \"80d\""] {
         let text = TWO_CORES.replace("run = \"1min\"", run);
-        assert!(play(&text, 1).is_complete, "{run}");
+        assert!(simulate(&text, 1).is_complete, "{run}");
     }
     // The simulation must also wait for a pool that opens late.
-    assert!(play(&format!("{TWO_CORES}from = \"300d\"\n"), 1).is_complete);
+    assert!(simulate(&format!("{TWO_CORES}from = \"300d\"\n"), 1).is_complete);
 }
 
 #[test]
 fn results_and_waits_are_shown_by_master_category_pool_and_site() {
     let text =
         TWO_CORES.to_owned() + "[[work]]\ncategory = \"d\"\ntasks = 2\nrun = \"3min\"\nfails = 1\n";
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     let group = |by: &str, name: &str| {
         let mut groups = report.groups.iter();
         let actual = groups.find(|group| (&*group.by, &*group.name) == (by, name));
@@ -253,7 +253,7 @@ fn results_and_waits_are_shown_by_master_category_pool_and_site() {
 fn evictions_below_a_foreman_are_reported_as_evictions() {
     let text = TWO_CORES.replace("[[work]]", "[[site]]\nname = \"s\"\n[[work]]")
         + "site = \"s\"\neviction = \"150s\"\nqueue = \"10s\"\nstays = \"1d\"\n";
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     assert!(report.is_complete);
     let causes: Vec<_> = report.losses.keys().copied().collect();
     assert_eq!(causes, ["evicted"]);
@@ -264,18 +264,21 @@ fn evictions_below_a_foreman_are_reported_as_evictions() {
 fn stragglers_are_judged_by_their_category() {
     let mut text = TWO_CORES.replace("run =", "fast_abort = 2\nrun =");
     text += "[[work]]\ncategory = \"d\"\ntasks = 20\nrun = \"3min\"\nfast_abort = 3\n";
-    let thresholds: Vec<_> = play(&text, 1).abort_lines.into_iter().collect();
-    assert_eq!(thresholds, [("c".to_owned(), 120.0), ("d".to_owned(), 540.0)]);
+    let thresholds: Vec<_> = simulate(&text, 1).abort_lines.into_iter().collect();
+    assert_eq!(
+        thresholds,
+        [("c".to_owned(), 120.0), ("d".to_owned(), 540.0)]
+    );
 }
 
 /// A worker exists only while tasks are waiting or running, and the report accounts for all of its
 /// time.
 #[test]
-fn a_kept_pool_starts_workers_for_waiting_tasks() {
+fn on_demand_pool_starts_workers_for_waiting_tasks() {
     let pool_keys = "max_workers = 2\nbacklog = 2\nidle_timeout = \"1min\"\nqueue = \"30s\"\n";
     let text = TWO_CORES.replace("at_once = 2\n", pool_keys)
         + "[[work]]\ncategory = \"late\"\nat = \"1h\"\ntasks = 1\nrun = \"1min\"\n";
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     assert!(report.is_complete);
     let workers = |minute: u64| {
         let later = report
@@ -300,16 +303,19 @@ fn a_kept_pool_starts_workers_for_waiting_tasks() {
 #[test]
 fn idle_pool_keeps_min_workers() {
     let pool_keys = "max_workers = 2\nmin_workers = 1\nidle_timeout = \"1min\"\n";
-    let text = format!("span = \"2h\"{}", TWO_CORES.replace("at_once = 2\n", pool_keys));
-    let report = play(&text, 1);
+    let text = format!(
+        "span = \"2h\"{}",
+        TWO_CORES.replace("at_once = 2\n", pool_keys)
+    );
+    let report = simulate(&text, 1);
     let last = report.timeline.last().map(|point| point.workers.clone());
     assert_eq!((last, report.workers), (Some(vec![1]), 2));
 }
 
 /// Returns the share of one site's core time that a master with 10-minute tasks gets while
 /// competing with a master with 2-hour tasks.
-fn part_of_short(weight: &str) -> f64 {
-    let report = play(
+fn short_master_share(weight: &str) -> f64 {
+    let report = simulate(
         &format!(
             r#"
 about = "Two masters with plenty of work on one site."
@@ -349,8 +355,11 @@ at_once = 20
 #[test]
 fn masters_with_short_and_with_long_tasks_share_a_site_by_weight() {
     for (weight, expected_share) in [("", 0.5), ("weight = 3", 0.75), ("weight = 0.5", 1.0 / 3.0)] {
-        let share = part_of_short(weight);
-        assert!((0.9 * expected_share..1.1 * expected_share).contains(&share), "{share} of {expected_share}");
+        let share = short_master_share(weight);
+        assert!(
+            (0.9 * expected_share..1.1 * expected_share).contains(&share),
+            "{share} of {expected_share}"
+        );
     }
 }
 
@@ -378,7 +387,7 @@ cores = 8
             "[[work]]\ncategory = \"narrow\"\ntasks = 50\nat = \"{hour}h\"\nrun = {{ uniform = {{ low = \"5min\", high = \"15min\" }} }}\n"
         );
     }
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     let alone = report.timeline.iter();
     let alone = alone.filter(|point| point.at_s > 3_660 && point.running == 1);
     let first = alone.map(|point| point.at_s).next().expect("it runs");
@@ -390,7 +399,7 @@ cores = 8
 
 #[test]
 fn tasks_do_not_wait_at_a_busy_site_while_another_is_idle() {
-    let report = play(
+    let report = simulate(
         r#"
 about = "One site is shared and busy, the other idle."
 span = "6h"
@@ -452,21 +461,21 @@ fn long_tasks_after_many_quick_ones_are_shared_out() {
         if !site.is_empty() {
             text += "site = \"s\"\n";
         }
-        let report = play(&text, 1);
+        let report = simulate(&text, 1);
         // The last ten tasks of each worker take four seconds.
         assert!(report.makespan_s < 14.1, "{}", report.makespan_s);
     }
 }
 
 #[test]
-fn a_pool_closes_by_day_and_all_its_workers_fail_together() {
+fn closing_hours_and_outages_evict_all_workers() {
     // The pool is open until 04:00 and again from 20:00. Each worker has three tasks of three
     // hours.
     let text = TWO_CORES
         .replace("tasks = 10", "tasks = 6")
         .replace("run = \"1min\"", "run = \"3h\"")
         + "hours = \"20:00-04:00\"\n";
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     assert!(report.is_complete);
     // Two tasks finish at 03:00, two are evicted at 04:00, two finish at 23:00 and two at 02:00.
     assert!(
@@ -476,7 +485,7 @@ fn a_pool_closes_by_day_and_all_its_workers_fail_together() {
     );
     assert_eq!(report.losses["evicted"], 2);
     let text = TWO_CORES.to_owned() + "outages = { every = \"150s\", lasts = \"10min\" }\n";
-    let report = play(&text, 1);
+    let report = simulate(&text, 1);
     assert!(report.is_complete);
     assert_eq!(report.losses["evicted"], 4);
     assert!(
@@ -489,8 +498,11 @@ fn a_pool_closes_by_day_and_all_its_workers_fail_together() {
 #[test]
 fn hung_tasks_are_ended_by_fast_abort_and_never_without_it() {
     let run_with_hangs = |extra_keys: &str| {
-        let text = TWO_CORES.replace("tasks = 10", &format!("tasks = 200\nhangs = 0.05\n{extra_keys}"));
-        play(
+        let text = TWO_CORES.replace(
+            "tasks = 10",
+            &format!("tasks = 200\nhangs = 0.05\n{extra_keys}"),
+        );
+        simulate(
             &text.replace("machines = 2\nat_once = 2", "machines = 9\nat_once = 20"),
             1,
         )
@@ -503,7 +515,7 @@ fn hung_tasks_are_ended_by_fast_abort_and_never_without_it() {
 }
 
 #[test]
-fn a_master_takes_no_more_tasks_than_its_processor_can_handle() {
+fn master_cpu_cost_limits_throughput() {
     let makespan_with = |cost: &str| {
         let text = TWO_CORES
             .replace(
@@ -513,7 +525,7 @@ fn a_master_takes_no_more_tasks_than_its_processor_can_handle() {
             .replace("tasks = 10", "tasks = 20_000")
             .replace("run = \"1min\"", "run = \"1s\"")
             .replace("machines = 2\nat_once = 2", "machines = 9\nat_once = 2000");
-        let report = play(&text, 1);
+        let report = simulate(&text, 1);
         assert!(report.is_complete);
         report.makespan_s
     };

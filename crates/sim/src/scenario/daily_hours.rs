@@ -27,17 +27,17 @@ impl DailyHours {
 
     /// Returns when the pool next opens.
     pub fn next_open(&self, now: Time) -> Time {
-        next(now, self.opens)
+        next_occurrence(now, self.opens)
     }
 
     /// Returns when the pool next closes.
     pub fn next_close(&self, now: Time) -> Time {
-        next(now, self.closes)
+        next_occurrence(now, self.closes)
     }
 }
 
 /// Returns the next time after `now` at this time of day.
-fn next(now: Time, time_of_day: u64) -> Time {
+fn next_occurrence(now: Time, time_of_day: u64) -> Time {
     let wait = (time_of_day + DAY - now.0 % DAY - 1) % DAY + 1;
     now + Span(wait)
 }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nights_go_past_midnight() {
+    fn opening_hours_may_span_midnight() {
         let nights: DailyHours = "18:00-08:00".parse().expect("hours");
         let hour = |hour: u64| Time(hour * 3_600_000_000);
         assert!(nights.is_open(hour(0)) && nights.is_open(hour(42)) && !nights.is_open(hour(32)));

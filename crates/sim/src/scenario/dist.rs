@@ -148,9 +148,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn means_and_deviations_are_as_asked_for() {
+    fn sample_moments_match_parameters() {
         for (dist, mean, sd) in cases() {
-            let (drawn_mean, drawn_sd) = spread(&dist);
+            let (drawn_mean, drawn_sd) = sample_mean_and_sd(&dist);
             assert!(
                 (drawn_mean - mean).abs() <= 0.02 * mean,
                 "{dist:?}: mean {drawn_mean}"
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_draws_the_same() {
+    fn draws_are_determined_by_seed() {
         let dist = Dist::Gamma {
             mean: Duration(Span::secs(100)),
             sd: Duration(Span::secs(150)),
@@ -204,7 +204,7 @@ mod tests {
         ]
     }
 
-    fn spread(dist: &Dist) -> (f64, f64) {
+    fn sample_mean_and_sd(dist: &Dist) -> (f64, f64) {
         let mut rng = Rng::new(1);
         let draws: Vec<f64> = (0..100_000)
             .map(|_| dist.draw(&mut rng).as_secs_f64())

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_free_when_the_table_says_so() {
+    fn parses_and_sorts_availability_intervals() {
         let text = "host,from,to\nb,0,1h\na,7200,3h\na,10,20\na,5,5\n";
         let times = HostTimes::read(text).expect("a table");
         let hosts: Vec<_> = times.hosts().collect();

@@ -247,7 +247,8 @@ fn check_submitters(jobs: &[FoundJob]) -> Result<(), InvalidJobs> {
         };
         let writers = links.inputs.iter().filter_map(|input| input.writer);
         let mut predecessors = writers.chain(links.after.iter().copied());
-        if predecessors.any(|predecessor| jobs[predecessor].kind.submitter != found.kind.submitter) {
+        if predecessors.any(|predecessor| jobs[predecessor].kind.submitter != found.kind.submitter)
+        {
             return Err(InvalidJobs::OtherSubmitter(number));
         }
     }

@@ -73,7 +73,9 @@ impl MeasuredTimes {
         }
         let values = rows
             .map(|(row, cells)| {
-                let found = cells.get(column_index).ok_or(InvalidTimes::ShortRow { row })?;
+                let found = cells
+                    .get(column_index)
+                    .ok_or(InvalidTimes::ShortRow { row })?;
                 parse_seconds(found).ok_or_else(|| InvalidTimes::InvalidRow {
                     row,
                     found: found.to_owned(),

@@ -90,7 +90,10 @@ impl<'d> OverrideSet<'d> {
         };
         let is_path = change.key.contains('.');
         let candidates = self.settable.iter().map(String::as_str);
-        let suggestions = nearest_words(change.key, candidates.filter(|key| key.contains('.') == is_path));
+        let suggestions = nearest_words(
+            change.key,
+            candidates.filter(|key| key.contains('.') == is_path),
+        );
         Err(SourceLocation::Override(&change.text).error(format!(
             "the scenario has no key `{}` to set; the nearest are {suggestions}",
             change.key
@@ -107,7 +110,8 @@ impl<'d> OverrideSet<'d> {
 pub fn sweep(specs: &[String]) -> Result<Vec<Vec<Override>>, InvalidScenario> {
     let mut runs: Vec<Vec<(String, String)>> = vec![Vec::new()];
     for spec in specs {
-        let spec_error = |problem: &str| SourceLocation::Whole.error(format!("the change `{spec}` {problem}"));
+        let spec_error =
+            |problem: &str| SourceLocation::Whole.error(format!("the change `{spec}` {problem}"));
         let (key, values) = spec
             .split_once('=')
             .ok_or_else(|| spec_error("must be written as key=value"))?;

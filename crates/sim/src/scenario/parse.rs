@@ -133,7 +133,7 @@ pub(super) fn load(
     };
     let mut scenario = scenario(TableReader::root(&mut reader, document.get_ref()))?;
     reader.overrides.check_all_used()?;
-    totals::deal_out(&mut scenario)?;
+    totals::resolve_totals(&mut scenario)?;
     validate(&scenario, &reader.entry_locations, &reader.references)?;
     scenario.sites.retain(|site| site.count > 0);
     Ok(scenario)
@@ -172,7 +172,7 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
         ("work", work.is_empty()),
     ] {
         if is_empty {
-            return Err(keys.lacking_list(list));
+            return Err(keys.missing_table_error(list));
         }
     }
     keys.finish()?;
@@ -229,7 +229,9 @@ fn link(mut keys: TableReader<'_, '_>, defaults: LinkSpec) -> Result<LinkSpec, I
     let spec = LinkSpec {
         latency: keys.duration("latency")?.unwrap_or(defaults.latency),
         bandwidth: keys.rate("bandwidth")?.unwrap_or(defaults.bandwidth),
-        loss: keys.number("loss", 0.0..=LOSS_MAX)?.unwrap_or(defaults.loss),
+        loss: keys
+            .number("loss", 0.0..=LOSS_MAX)?
+            .unwrap_or(defaults.loss),
     };
     keys.finish().map(|()| spec)
 }
@@ -285,7 +287,7 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
         },
         hosts,
         returns_for: keys.dist("stays")?,
-        kept: kept_pool(&mut keys)?,
+        kept: on_demand_options(&mut keys)?,
     };
     keys.finish().map(|()| spec)
 }
@@ -299,10 +301,12 @@ fn outages(mut keys: TableReader<'_, '_>) -> Result<OutageSpec, InvalidScenario>
 }
 
 /// Reads the options of a pool that starts workers on demand. Returns `None` without `max_workers`.
-fn kept_pool(keys: &mut TableReader<'_, '_>) -> Result<Option<OnDemandSpec>, InvalidScenario> {
+fn on_demand_options(
+    keys: &mut TableReader<'_, '_>,
+) -> Result<Option<OnDemandSpec>, InvalidScenario> {
     let Some(max_workers) = keys.count("max_workers", 1..=WORKERS_MAX)? else {
         if keys.has("size_jobs") {
-            return Err(keys.complain("has `size_jobs`, which needs `max_workers`"));
+            return Err(keys.table_error("has `size_jobs`, which needs `max_workers`"));
         }
         return Ok(None);
     };

@@ -137,7 +137,10 @@ fn parse_amount(
         Some(_) | None => {}
     }
     parse(text).map_err(|error| match error {
-        QuantityError::NoNumber => InvalidQuantity::NoNumber { wanted: example, found },
+        QuantityError::NoNumber => InvalidQuantity::NoNumber {
+            wanted: example,
+            found,
+        },
         QuantityError::NoUnit { .. } => InvalidQuantity::NoUnit {
             found,
             units: units(),
@@ -181,11 +184,11 @@ mod tests {
         ] {
             assert_eq!(text.parse(), Ok(Duration(Span(micros))), "{text}");
         }
-        wrong::<Duration>(&["", "s", "5", "-5s", "NaNs", "1e3s", "1.2.3s", "40000d"]);
+        assert_rejected::<Duration>(&["", "s", "5", "-5s", "NaNs", "1e3s", "1.2.3s", "40000d"]);
     }
 
     #[test]
-    fn sizes_are_plain_or_have_units_of_either_kind() {
+    fn sizes_accept_decimal_binary_or_no_unit() {
         for (text, bytes) in [
             ("0", 0),
             ("512", 512),
@@ -196,7 +199,7 @@ mod tests {
         ] {
             assert_eq!(text.parse(), Ok(Bytes(bytes)), "{text}");
         }
-        wrong::<Bytes>(&[
+        assert_rejected::<Bytes>(&[
             "",
             "KiB",
             "-1",
@@ -217,7 +220,7 @@ mod tests {
         ] {
             assert_eq!(text.parse(), Ok(Rate(rate)), "{text}");
         }
-        wrong::<Rate>(&["", "0Mbit/s", "4bit/s", "1Gbit", "-1B/s", "2000000000GiB/s"]);
+        assert_rejected::<Rate>(&["", "0Mbit/s", "4bit/s", "1Gbit", "-1B/s", "2000000000GiB/s"]);
     }
 
     #[test]
@@ -234,7 +237,7 @@ mod tests {
         );
     }
 
-    fn wrong<T: FromStr>(texts: &[&str]) {
+    fn assert_rejected<T: FromStr>(texts: &[&str]) {
         for text in texts {
             assert!(text.parse::<T>().is_err(), "{text:?}");
         }

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advice_names_the_nearest_or_all() {
+    fn suggests_closest_word_or_lists_all() {
         let known = ["speed", "site", "cores"];
         assert_eq!(suggest("core", known.into_iter()), "the nearest is `cores`");
         assert_eq!(

@@ -192,7 +192,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
 
     /// Reads a distribution with a mean above zero, so that repeated events make progress.
     pub fn nonzero_dist(&mut self, key: &'static str) -> Result<Option<Dist>, InvalidScenario> {
-        let location = self.place_of(key);
+        let location = self.location_of(key);
         match self.dist(key)? {
             Some(zero) if zero.mean() < MEAN_MIN => {
                 Err(self.error(location, key, "must be 1ms or longer on average"))
@@ -457,12 +457,12 @@ impl<'r, 'd> TableReader<'r, 'd> {
     }
 
     /// Creates an error about this table as a whole.
-    pub fn complain(&self, problem: &str) -> InvalidScenario {
+    pub fn table_error(&self, problem: &str) -> InvalidScenario {
         self.location.error(format!("{} {problem}", self.title))
     }
 
     /// Returns the error for a scenario without any `[[key]]` table.
-    pub fn lacking_list(&self, key: &'static str) -> InvalidScenario {
+    pub fn missing_table_error(&self, key: &'static str) -> InvalidScenario {
         self.missing(key, &format!("needs at least one [[{key}]]"))
     }
 
@@ -505,7 +505,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         }
     }
 
-    fn place_of(&mut self, key: &'static str) -> SourceLocation<'d> {
+    fn location_of(&mut self, key: &'static str) -> SourceLocation<'d> {
         self.find_value(key, self.reach)
             .map_or(self.location, |found| found.location)
     }
@@ -532,7 +532,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             .find(|found| is_likely_typo(found.get_ref(), key));
         match typo {
             Some(typo) => self.unknown_key(typo),
-            None => self.complain(problem),
+            None => self.table_error(problem),
         }
     }
 

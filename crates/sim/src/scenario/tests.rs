@@ -46,7 +46,7 @@ fn a_scenario_is_read_with_its_defaults() {
 }
 
 #[test]
-fn every_scenario_that_ships_is_sound_in_all_its_variants() {
+fn all_built_in_scenarios_and_variants_parse() {
     for (name, text) in SHIPPED {
         assert_eq!(shipped(name), Some(text));
         let scenario = Scenario::parse(text).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -63,7 +63,7 @@ fn every_scenario_that_ships_is_sound_in_all_its_variants() {
 }
 
 #[test]
-fn hierarchies_all_have_the_same_workers() {
+fn flat_vs_hierarchy_variants_have_equal_worker_counts() {
     let text = shipped("flat-vs-hierarchy").unwrap();
     let variants = Scenario::variants(text).unwrap();
     let names: Vec<&str> = variants.iter().map(|(name, _)| name.as_str()).collect();
@@ -86,7 +86,7 @@ fn hierarchies_all_have_the_same_workers() {
 }
 
 #[test]
-fn powers_of_ten_have_ten_tasks_for_each_worker() {
+fn million_variants_have_ten_tasks_per_worker() {
     let text = shipped("million").unwrap();
     for (name, overrides) in Scenario::variants(text).unwrap() {
         let scenario = Scenario::load(text, &overrides, &mut no_files).unwrap();
@@ -98,7 +98,9 @@ fn powers_of_ten_have_ten_tasks_for_each_worker() {
 
 #[test]
 fn dotted_override_sets_one_table_and_bare_override_sets_all() {
-    let load = |overrides: &[(&str, &str)]| Scenario::load(SMALL, &owned(overrides), &mut no_files).unwrap();
+    let load = |overrides: &[(&str, &str)]| {
+        Scenario::load(SMALL, &to_overrides(overrides), &mut no_files).unwrap()
+    };
     let scenario = load(&[
         ("span", "2d"),
         (
@@ -132,7 +134,9 @@ fn dotted_override_sets_one_table_and_bare_override_sets_all() {
 
 #[test]
 fn later_override_wins_and_none_removes_a_key() {
-    let load = |overrides: &[(&str, &str)]| Scenario::load(SMALL, &owned(overrides), &mut no_files).unwrap();
+    let load = |overrides: &[(&str, &str)]| {
+        Scenario::load(SMALL, &to_overrides(overrides), &mut no_files).unwrap()
+    };
     let scenario = load(&[
         ("machines", "7"),
         ("pool.condor.machines", "8"),
@@ -170,10 +174,10 @@ fn sites_with_count_zero_are_dropped() {
     let text = SMALL.replace("name = \"campus\"", "name = \"campus\"\nunder = \"region\"")
         + "\n[[site]]\nname = \"region\"\ncount = 0\n";
     let overrides = [("site.campus.under", "none")];
-    let scenario = Scenario::load(&text, &owned(&overrides), &mut no_files).unwrap();
+    let scenario = Scenario::load(&text, &to_overrides(&overrides), &mut no_files).unwrap();
     assert_eq!(scenario.sites.len(), 1);
     let overrides = [("count", "3")];
-    let scenario = Scenario::load(&text, &owned(&overrides), &mut no_files).unwrap();
+    let scenario = Scenario::load(&text, &to_overrides(&overrides), &mut no_files).unwrap();
     let counts: Vec<u32> = scenario.sites.iter().map(|site| site.count).collect();
     assert_eq!((counts, scenario.masters[0].count), (vec![3, 3], 3));
 }
@@ -188,10 +192,10 @@ fn sweep_is_the_cartesian_product() {
     assert_eq!(
         runs(&["fast_abort=1.5, 2", "machines=1,2"]).unwrap(),
         [
-            owned(&[("fast_abort", "1.5"), ("machines", "1")]),
-            owned(&[("fast_abort", "1.5"), ("machines", "2")]),
-            owned(&[("fast_abort", "2"), ("machines", "1")]),
-            owned(&[("fast_abort", "2"), ("machines", "2")]),
+            to_overrides(&[("fast_abort", "1.5"), ("machines", "1")]),
+            to_overrides(&[("fast_abort", "1.5"), ("machines", "2")]),
+            to_overrides(&[("fast_abort", "2"), ("machines", "1")]),
+            to_overrides(&[("fast_abort", "2"), ("machines", "2")]),
         ]
     );
     let gamma = "{ gamma = { mean = \"2h\", sd = \"1h\" } }";
@@ -218,7 +222,10 @@ fn sweep_is_the_cartesian_product() {
     }
     let many = format!("a={}", vec!["1"; 40].join(","));
     let error = runs(&[&many, &many]).unwrap_err();
-    assert!(error.message.ends_with("makes more than 1000 runs"), "{error}");
+    assert!(
+        error.message.ends_with("makes more than 1000 runs"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -230,12 +237,15 @@ fn variants_keep_their_order_and_their_values() {
         [
             (
                 "two".to_owned(),
-                owned(&[
+                to_overrides(&[
                     ("pool.condor.machines", "2"),
                     ("run", "{ exponential = { mean = \"1h\" } }")
                 ])
             ),
-            ("one".to_owned(), owned(&[("work.md.run", "\"5 min\"")])),
+            (
+                "one".to_owned(),
+                to_overrides(&[("work.md.run", "\"5 min\"")])
+            ),
         ]
     );
     assert_eq!(Scenario::variants("about = \"x\"").unwrap(), []);
@@ -243,8 +253,9 @@ fn variants_keep_their_order_and_their_values() {
     assert_eq!(error.line, Some(2));
 }
 
-fn owned(overrides: &[(&str, &str)]) -> Vec<(String, String)> {
-    overrides.iter()
+fn to_overrides(overrides: &[(&str, &str)]) -> Vec<(String, String)> {
+    overrides
+        .iter()
         .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
         .collect()
 }

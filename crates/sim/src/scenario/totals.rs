@@ -95,7 +95,7 @@ fn apply_total_workers(scenario: &mut Scenario) {
 }
 
 /// Applies `total_workers`, `tasks_per_worker`, and the limit on the children of one parent.
-pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
+pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
     apply_total_workers(scenario);
     let (workers, masters) = (
         scenario.initial_workers(),

@@ -72,7 +72,10 @@ impl Validator<'_, '_> {
     fn error_at(&self, list: &str, index: usize, message: String) -> InvalidScenario {
         let list_locations = self.locations.get(list);
         let location = list_locations.and_then(|list_locations| list_locations.get(index));
-        location.copied().unwrap_or(SourceLocation::Whole).error(message)
+        location
+            .copied()
+            .unwrap_or(SourceLocation::Whole)
+            .error(message)
     }
 
     /// Checks that names are unique, including the numbered names of a kind's members.
@@ -131,7 +134,7 @@ impl Validator<'_, '_> {
                 .iter()
                 .map(|master| (master.name.as_str(), master.count))
         };
-        let names_one_member = |(kind, count): (&str, u32)| is_one_of(name, kind, count);
+        let names_one_member = |(kind, count): (&str, u32)| is_member_name(name, kind, count);
         let is_kind = |(kind, count): (&str, u32)| kind == name && count > 0;
         let (exists, message) = match reference.kind {
             ReferenceKind::Masters => (kinds_of_masters().any(is_kind), "[[master]]"),
@@ -144,7 +147,9 @@ impl Validator<'_, '_> {
             ReferenceKind::Pool => (pools.iter().any(|pool| pool.name == name), "[[pool]]"),
             ReferenceKind::OneSite => (kinds_of_sites().any(names_one_member), "site"),
             ReferenceKind::OneProcess => (
-                kinds_of_sites().chain(kinds_of_masters()).any(names_one_member),
+                kinds_of_sites()
+                    .chain(kinds_of_masters())
+                    .any(names_one_member),
                 "site or master",
             ),
         };
@@ -174,7 +179,10 @@ impl Validator<'_, '_> {
                 pools.map(|pool| (pool.name.as_str(), 1)).collect()
             }
         };
-        let names_one_member = matches!(reference_kind, ReferenceKind::OneSite | ReferenceKind::OneProcess);
+        let names_one_member = matches!(
+            reference_kind,
+            ReferenceKind::OneSite | ReferenceKind::OneProcess
+        );
         let many = kinds.iter().find(|(kind, count)| {
             let number = name.strip_prefix(kind);
             let is_numbered = number.is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_digit()));
@@ -264,7 +272,7 @@ impl Validator<'_, '_> {
                     Some(name) => *name == master.name,
                     None => true,
                 });
-            self.check_names_of_work(index)
+            self.check_work_references(index)
                 .map_err(|message| self.error_at("work", index, message))?;
             for master in masters {
                 for (number, kind) in work.kinds().iter().enumerate() {
@@ -280,7 +288,7 @@ impl Validator<'_, '_> {
     }
 
     /// Checks the names in `after` and `prefer`.
-    fn check_names_of_work(&self, index: usize) -> Result<(), String> {
+    fn check_work_references(&self, index: usize) -> Result<(), String> {
         let Scenario {
             work: all,
             sites,
@@ -306,11 +314,11 @@ impl Validator<'_, '_> {
         }
         let is_known = |name: &&String| {
             let is_host = |pool: &PoolSpec| {
-                is_one_of(name, &format!("{}-m", pool.name), pool.machines.max(2))
+                is_member_name(name, &format!("{}-m", pool.name), pool.machines.max(2))
             };
             sites
                 .iter()
-                .any(|site| is_one_of(name, &site.name, site.count))
+                .any(|site| is_member_name(name, &site.name, site.count))
                 || pools
                     .iter()
                     .any(|pool| pool.site.is_none() && pool.name == **name || is_host(pool))
@@ -338,7 +346,8 @@ impl Validator<'_, '_> {
         let bytes = files
             .saturating_add(work.own_input_bytes.0)
             .saturating_add(work.output_bytes.0);
-        let largest = |of: fn(&PoolSpec) -> u64| pools.iter().map(|pool| of(pool)).max().unwrap_or(0);
+        let largest =
+            |of: fn(&PoolSpec) -> u64| pools.iter().map(|pool| of(pool)).max().unwrap_or(0);
         for (requested, largest, of) in [
             (
                 u64::from(kind.cores),
@@ -398,7 +407,7 @@ enum RootMasters<'a> {
 
 /// Returns whether `name` names a member of `kind`: the kind's own name if `count` is 1, or else
 /// that name followed by a number.
-fn is_one_of(name: &str, kind: &str, count: u32) -> bool {
+fn is_member_name(name: &str, kind: &str, count: u32) -> bool {
     match count {
         0 => false,
         1 => name == kind,

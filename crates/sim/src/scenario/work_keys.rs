@@ -48,7 +48,7 @@ pub(super) fn read(
                 .require("tasks", |keys, key| keys.count(key, 1..=TASKS_MAX))?
                 .into();
         } else if keys.count("tasks", 1..=TASKS_MAX)?.is_some() {
-            return Err(keys.complain(
+            return Err(keys.table_error(
                 "has both `tasks` and `tasks_per_worker`; the value `none` removes a key",
             ));
         }
@@ -86,13 +86,12 @@ fn read_settings(
     let fast_abort = keys.number("fast_abort", 1.0..=FAST_ABORT_MAX)?;
     let speculate = keys.number("speculate", 1.0..=FAST_ABORT_MAX)?;
     if fast_abort.is_some() && speculate.is_some() {
-        return Err(
-            keys.complain("has both `fast_abort` and `speculate`; the value `none` removes a key")
-        );
+        return Err(keys
+            .table_error("has both `fast_abort` and `speculate`; the value `none` removes a key"));
     }
     let preferred = keys.texts("prefer")?.unwrap_or_default();
     if preferred.len() > PREFERRED_MAX {
-        return Err(keys.complain(&format!(
+        return Err(keys.table_error(&format!(
             "may prefer at most {PREFERRED_MAX} sites and machines"
         )));
     }
@@ -148,7 +147,7 @@ fn read_run_times(
     for (name, Duration(run_time)) in keys.durations("runs")?.unwrap_or_default() {
         let category = category_name(&name);
         if list.kinds.iter().all(|kind| kind.category != category) {
-            return Err(keys.complain(&format!(
+            return Err(keys.table_error(&format!(
                 "has `{name}` in `runs`, but its list has no such category"
             )));
         }
@@ -163,7 +162,7 @@ fn read_run_times(
         } else if let Some(run_time) = category_run_time {
             (job.run_time, job.is_untimed) = (*run_time, false);
         } else if default_dist.is_none() {
-            return Err(keys.complain(&format!(
+            return Err(keys.table_error(&format!(
                 "has tasks without a run time; give `run`, or `runs = {{ {category} = \"5min\" }}`"
             )));
         }

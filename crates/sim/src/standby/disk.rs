@@ -9,11 +9,11 @@ use muster_proto::{CopyId, Digest, Epoch, Lsn, MirrorId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub id: u64,
-    pub fact: Fact,
+    pub fact: RecordKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fact {
+pub(super) enum RecordKind {
     Opened(Epoch),
     /// References this file, as a submit or a result does.
     Names(u8),
@@ -24,9 +24,9 @@ pub(super) enum Fact {
 impl Record {
     pub fn encode(self) -> Vec<u8> {
         let (kind, value) = match self.fact {
-            Fact::Opened(epoch) => (0, epoch.0),
-            Fact::Names(file) => (1, file.into()),
-            Fact::Releases(file) => (2, file.into()),
+            RecordKind::Opened(epoch) => (0, epoch.0),
+            RecordKind::Names(file) => (1, file.into()),
+            RecordKind::Releases(file) => (2, file.into()),
         };
         ((u128::from(self.id) << 64) | (kind << 32) | u128::from(value))
             .to_le_bytes()
@@ -37,9 +37,9 @@ impl Record {
         let packed =
             u128::from_le_bytes(bytes.try_into().expect("the backlog returns what it got"));
         let fact = match (packed >> 32) as u32 {
-            0 => Fact::Opened(Epoch(packed as u32)),
-            1 => Fact::Names(packed as u8),
-            _ => Fact::Releases(packed as u8),
+            0 => RecordKind::Opened(Epoch(packed as u32)),
+            1 => RecordKind::Names(packed as u8),
+            _ => RecordKind::Releases(packed as u8),
         };
         Record {
             id: (packed >> 64) as u64,
@@ -90,8 +90,8 @@ impl Disk {
             .iter()
             .rev()
             .find_map(|record| match record.fact {
-                Fact::Opened(epoch) => Some(epoch),
-                Fact::Names(_) | Fact::Releases(_) => None,
+                RecordKind::Opened(epoch) => Some(epoch),
+                RecordKind::Names(_) | RecordKind::Releases(_) => None,
             });
         opened.unwrap_or_default()
     }
@@ -109,8 +109,9 @@ pub(super) fn is_needed<'a>(
     records: impl DoubleEndedIterator<Item = &'a Record>,
     file: u8,
 ) -> bool {
-    let mentions_file = |fact: &Fact| *fact == Fact::Names(file) || *fact == Fact::Releases(file);
-    records.rev().map(|record| record.fact).find(mentions_file) == Some(Fact::Names(file))
+    let mentions_file =
+        |fact: &RecordKind| *fact == RecordKind::Names(file) || *fact == RecordKind::Releases(file);
+    records.rev().map(|record| record.fact).find(mentions_file) == Some(RecordKind::Names(file))
 }
 
 /// The number of distinct files. It is small, so that a deleted file is soon referenced again.

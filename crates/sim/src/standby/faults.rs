@@ -77,7 +77,12 @@ impl FaultPlan {
 
 fn draw_fault(rng: &mut Rng) -> Fault {
     let random_host = Target::Host(rng.below(HOSTS as u64) as usize);
-    let target = *rng.pick(&[Target::Primary, Target::Primary, Target::Standby, random_host]);
+    let target = *rng.pick(&[
+        Target::Primary,
+        Target::Primary,
+        Target::Standby,
+        random_host,
+    ]);
     let duration_max = *rng.pick(&[500_000, 7_000_000, FAULT_TIME_MAX.0]);
     let duration = Span(rng.below(duration_max));
     match rng.below(16) {

@@ -13,7 +13,7 @@ use muster_standby::{
 };
 
 use super::StandbyMutant;
-use super::disk::{Disk, FILES, Fact, Record, Role, digest_of, is_needed};
+use super::disk::{Disk, FILES, Record, RecordKind, Role, digest_of, is_needed};
 use super::history::Finding;
 use super::mirror::{Sender, StandbyProcess};
 use super::network::{Message, Stream};
@@ -47,7 +47,7 @@ pub(super) struct PrimaryProcess {
     pub backlog: Option<Backlog>,
     pub sender: Option<Sender>,
     /// The files held by the standby that connected last.
-    pub offered: BTreeSet<Digest>,
+    pub standby_files: BTreeSet<Digest>,
 }
 
 impl Host {
@@ -102,12 +102,12 @@ impl World {
             epoch,
             unwritten: vec![Record {
                 id,
-                fact: Fact::Opened(epoch),
+                fact: RecordKind::Opened(epoch),
             }],
             acknowledged: 0,
             backlog: None,
             sender: None,
-            offered: BTreeSet::new(),
+            standby_files: BTreeSet::new(),
         }));
         Ok(())
     }
@@ -116,11 +116,12 @@ impl World {
     pub fn crash(&mut self, host: usize, downtime: Span) {
         let host = &mut self.hosts[host];
         host.number = 0;
-        let unwritten = match std::mem::replace(&mut host.process, Process::Down(self.now + downtime)) {
-            Process::Down(_) => Vec::new(),
-            Process::Primary(primary) => primary.unwritten,
-            Process::Standby(standby) => standby.unwritten,
-        };
+        let unwritten =
+            match std::mem::replace(&mut host.process, Process::Down(self.now + downtime)) {
+                Process::Down(_) => Vec::new(),
+                Process::Primary(primary) => primary.unwritten,
+                Process::Standby(standby) => standby.unwritten,
+            };
         let kept = self.rng.below(unwritten.len() as u64 + 1) as usize;
         host.disk.journal.extend(&unwritten[..kept]);
     }
@@ -132,7 +133,8 @@ impl World {
         match self.hosts[host].process {
             Process::Down(until) if self.now < until => Ok(()),
             Process::Down(_)
-                if (disk.role == Role::Alone || skips_catalog_check) && !disk.journal.is_empty() =>
+                if (disk.role == Role::Alone || skips_catalog_check)
+                    && !disk.journal.is_empty() =>
             {
                 self.start_primary(host, None)
             }
@@ -148,7 +150,7 @@ impl World {
             }
             Process::Standby(_) => self.tick_standby(host),
             Process::Primary(_) => {
-                self.work(host);
+                self.simulate_master_step(host);
                 self.step_primary(host, PrimaryInput::Tick)?;
                 self.send_to_standby(host);
                 Ok(())
@@ -156,7 +158,11 @@ impl World {
         }
     }
 
-    pub fn take_answer(&mut self, host: usize, answer: CatalogAnswer) -> Result<(), Finding> {
+    pub fn handle_catalog_answer(
+        &mut self,
+        host: usize,
+        answer: CatalogAnswer,
+    ) -> Result<(), Finding> {
         match self.hosts[host].process {
             Process::Down(_) => Ok(()),
             Process::Primary(_) => self.step_primary(host, PrimaryInput::Catalog(answer)),
@@ -166,7 +172,7 @@ impl World {
 
     /// Simulates one step of the master: commits pending records, may delete a file whose release
     /// is acknowledged, and may append a new record.
-    fn work(&mut self, host: usize) {
+    fn simulate_master_step(&mut self, host: usize) {
         let Host {
             disk,
             process: Process::Primary(primary),
@@ -184,7 +190,7 @@ impl World {
         let is_referenced_again = later
             .iter()
             .chain(&primary.unwritten)
-            .any(|record| record.fact == Fact::Names(file));
+            .any(|record| record.fact == RecordKind::Names(file));
         if !is_needed(acknowledged.iter(), file)
             && !is_referenced_again
             && disk.files.remove(&digest_of(file))
@@ -200,9 +206,9 @@ impl World {
             let record = Record {
                 id: self.rng.next(),
                 fact: if referenced.is_some() {
-                    Fact::Names(file)
+                    RecordKind::Names(file)
                 } else {
-                    Fact::Releases(file)
+                    RecordKind::Releases(file)
                 },
             };
             disk.files.extend(referenced);
@@ -258,14 +264,18 @@ impl World {
             PrimaryOutput::Alone => disk.role = Role::Alone,
             PrimaryOutput::Begin(link, mirror) => {
                 primary.backlog = Some(Backlog::after(last));
-                primary.sender = Some(Sender::with_snapshot(link, last, primary.offered.clone()));
+                primary.sender = Some(Sender::with_snapshot(
+                    link,
+                    last,
+                    primary.standby_files.clone(),
+                ));
                 self.send(link, Stream::Items, Message::Start(mirror, epoch));
             }
             PrimaryOutput::Resume(link, position) => {
                 primary.sender = Some(Sender::resuming(
                     link,
                     position.durable,
-                    primary.offered.clone(),
+                    primary.standby_files.clone(),
                 ));
                 self.counts.resumed += 1;
                 self.send(link, Stream::Items, Message::Start(position.mirror, epoch));
@@ -334,7 +344,7 @@ impl World {
         };
         let input = match message {
             Message::Request(position, files) => {
-                primary.offered = files;
+                primary.standby_files = files;
                 PrimaryInput::Connected { link, position }
             }
             Message::Progress(progress) => PrimaryInput::Progress(link, progress),

@@ -55,7 +55,7 @@ impl Sender {
 pub(super) struct StandbyProcess {
     machine: Standby,
     link: Option<LinkId>,
-    heard_at: Time,
+    last_heartbeat_at: Time,
     /// The mirror and the epoch that the primary has announced on this link.
     pub start: Option<(MirrorId, Epoch)>,
     pub unwritten: Vec<Record>,
@@ -104,7 +104,8 @@ impl World {
                 );
                 messages.push(Message::Snapshot(std::mem::take(records)));
                 messages.extend(
-                    standby_files.difference(&disk.files)
+                    standby_files
+                        .difference(&disk.files)
                         .map(|digest| Message::Step(Step::Forget(*digest))),
                 );
                 sender.stage = Stage::Changes(cursor);
@@ -148,7 +149,7 @@ impl World {
         host.process = Process::Standby(Box::new(StandbyProcess {
             machine,
             link: None,
-            heard_at: self.now,
+            last_heartbeat_at: self.now,
             start: None,
             unwritten: Vec::new(),
             items: 0,
@@ -177,8 +178,8 @@ impl World {
                 durable: disk.last(),
             });
         match (standby.link, standby.start) {
-            (Some(_), _) if self.now > standby.heard_at + PRIMARY_TIMEOUT => {
-                self.leave_primary(host)
+            (Some(_), _) if self.now > standby.last_heartbeat_at + PRIMARY_TIMEOUT => {
+                self.disconnect_from_primary(host)
             }
             (Some(link), Some((mirror, _))) => {
                 let durable = position
@@ -195,7 +196,8 @@ impl World {
                     host,
                     (host + 1 + self.rng.below(HOSTS as u64 - 1) as usize) % HOSTS,
                 );
-                (standby.link, standby.heard_at, standby.items) = (Some(link), self.now, 0);
+                (standby.link, standby.last_heartbeat_at, standby.items) =
+                    (Some(link), self.now, 0);
                 let files = disk.files.clone();
                 self.send(link, Stream::ToPrimary, Message::Request(position, files));
             }
@@ -206,7 +208,7 @@ impl World {
     }
 
     /// Closes a standby's link.
-    pub fn leave_primary(&mut self, host: usize) {
+    pub fn disconnect_from_primary(&mut self, host: usize) {
         if let Process::Standby(standby) = &mut self.hosts[host].process
             && let Some(link) = standby.link.take()
         {
@@ -234,10 +236,10 @@ impl World {
         }
         standby.items += u64::from(!matches!(message, Message::Signal(_)));
         match message {
-            Message::Start(_, epoch) if epoch < disk.epoch() => self.leave_primary(host),
+            Message::Start(_, epoch) if epoch < disk.epoch() => self.disconnect_from_primary(host),
             Message::Start(mirror, epoch) => standby.start = Some((mirror, epoch)),
             Message::Signal(Signal::Heartbeat) => {
-                standby.heard_at = self.now;
+                standby.last_heartbeat_at = self.now;
                 return self.step_standby(host, StandbyInput::Heard);
             }
             Message::Signal(Signal::TakeOver) => {
@@ -260,7 +262,7 @@ impl World {
                 let copy = local_copy(disk).expect("a snapshot has the primary's start");
                 return self.step_standby(host, StandbyInput::Installed(copy));
             }
-            Message::Closed => self.leave_primary(host),
+            Message::Closed => self.disconnect_from_primary(host),
             Message::Request(..) | Message::Progress(_) => unreachable!("only standbys send these"),
         }
         Ok(())
@@ -300,7 +302,7 @@ impl World {
     }
 
     fn promote(&mut self, host: usize) -> Result<(), Finding> {
-        self.leave_primary(host);
+        self.disconnect_from_primary(host);
         if matches!(self.hosts[host].disk.role, Role::Mirror(_)) {
             self.counts.take_overs += 1;
             let has_primary_disk = self.hosts.iter().any(|host| host.disk.role == Role::Paired);

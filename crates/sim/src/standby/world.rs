@@ -106,7 +106,9 @@ impl World {
                 primary.machine.standby_state() == Some(StandbyState::InSync)
             })
         };
-        if self.history.acknowledged.len() == acknowledged_before || !self.hosts.iter().any(is_in_sync) {
+        if self.history.acknowledged.len() == acknowledged_before
+            || !self.hosts.iter().any(is_in_sync)
+        {
             return Err((
                 "liveness",
                 "after the faults, no primary acknowledges with a standby in sync".to_owned(),
@@ -182,7 +184,7 @@ impl World {
                 self.check_in_sync()
             }
             Event::Answer((host, process), answer) if self.hosts[host].number == process => {
-                self.take_answer(host, answer)
+                self.handle_catalog_answer(host, answer)
             }
             Event::Answer(..) => Ok(()),
             Event::Fault(fault) => self.inject(fault),
@@ -217,7 +219,7 @@ impl World {
 
     /// Checks that the mirror which the catalog lists as in sync has every acknowledged record.
     pub fn check_in_sync(&self) -> Result<(), Finding> {
-        let listed_mirror = self.recorded().and_then(|found| found.record.standby);
+        let listed_mirror = self.catalog_entry().and_then(|found| found.record.standby);
         let disk = self
             .hosts
             .iter()
@@ -246,7 +248,7 @@ impl World {
         {
             return CatalogAnswer::Failed;
         }
-        CatalogAnswer::Found(self.recorded())
+        CatalogAnswer::Found(self.catalog_entry())
     }
 
     fn apply(&mut self, role: PeerRole, command: CatalogCommand) -> CommandReply {
@@ -275,7 +277,7 @@ impl World {
         )
     }
 
-    fn recorded(&self) -> Option<Recorded> {
+    fn catalog_entry(&self) -> Option<Recorded> {
         let item = self.catalog.get(&Key::of_primary(MASTER))?;
         let Value::Primary(record) = &item.value else {
             return None;
@@ -289,7 +291,7 @@ impl World {
     /// Returns whether the catalog names a host's disk as the primary's or as the in-sync mirror.
     fn may_be_primary(&self, host: usize) -> bool {
         let disk = &self.hosts[host].disk;
-        self.recorded().is_some_and(|Recorded { record, .. }| {
+        self.catalog_entry().is_some_and(|Recorded { record, .. }| {
             record.copy == disk.id
                 || record
                     .standby
@@ -298,7 +300,7 @@ impl World {
     }
 
     fn host_of(&self, target: Target) -> usize {
-        let record = self.recorded().map(|found| found.record);
+        let record = self.catalog_entry().map(|found| found.record);
         let primary = self
             .hosts
             .iter()
@@ -314,7 +316,9 @@ impl World {
         };
         match target {
             Target::Primary => primary,
-            Target::Standby => (0..HOSTS).find(is_following).unwrap_or((primary + 1) % HOSTS),
+            Target::Standby => (0..HOSTS)
+                .find(is_following)
+                .unwrap_or((primary + 1) % HOSTS),
             Target::Host(host) => host,
         }
     }
@@ -325,7 +329,8 @@ impl World {
             Fault::Crash(target, duration) => self.crash(self.host_of(target), duration),
             Fault::LoseDisk(target, duration) => {
                 let host = self.host_of(target);
-                let is_only_copy = !(0..HOSTS).any(|other| other != host && self.may_be_primary(other));
+                let is_only_copy =
+                    !(0..HOSTS).any(|other| other != host && self.may_be_primary(other));
                 self.crash(host, duration);
                 // Usually spare the only complete copy, so that most tests can recover. The
                 // remaining tests verify that a stale standby never takes over.
@@ -359,7 +364,7 @@ impl World {
                 let host = self.host_of(target);
                 self.hosts[host].slow_until = now + duration;
             }
-            Fault::ResetLinks => (0..HOSTS).for_each(|host| self.leave_primary(host)),
+            Fault::ResetLinks => (0..HOSTS).for_each(|host| self.disconnect_from_primary(host)),
             Fault::HandOver => {
                 return self.step_primary(self.host_of(Target::Primary), PrimaryInput::HandOver);
             }

@@ -15,7 +15,7 @@ use super::{User, UserAction, UserOutputs};
 use crate::chaos_task::{CORRECTION, digest_from_seed, path};
 
 /// The delay before a rejected request is resent.
-const REPEAT_PAUSE: Span = Span::secs(1);
+const RETRY_DELAY: Span = Span::secs(1);
 
 /// Maximum number of task ranges that a user watches individually, before it switches to watching
 /// all tasks. Chaos tests stay below this limit, because a restore can lose individual submits.
@@ -47,7 +47,9 @@ impl User {
                     .iter()
                     .flat_map(|(first, last)| first.0..=last.0 + NEIGHBOURS)
                     .chain(self.retries.iter().map(|task| task.0));
-                let chosen = task_ids.filter(|task| task % divisor == remainder).map(TaskId);
+                let chosen = task_ids
+                    .filter(|task| task % divisor == remainder)
+                    .map(TaskId);
                 let ranges: Vec<_> = chosen.map(|task| (task, task)).collect();
                 match remainder % 4 {
                     0 => self.send(CancelTasks { ranges }, out),
@@ -64,10 +66,10 @@ impl User {
                 self.watches_all = true;
                 self.watch_outcomes(out);
                 let tasks = tasks.into_iter().map(|task| (task, None)).collect();
-                self.ask(RetryTasks { tasks }, out);
+                self.send_request(RetryTasks { tasks }, out);
             }
-            UserAction::Update(request) => self.ask(*request, out),
-            UserAction::FindData(find) => self.ask(find, out),
+            UserAction::Update(request) => self.send_request(*request, out),
+            UserAction::FindData(find) => self.send_request(find, out),
             UserAction::Drain(drains) => self.send(drains, out),
         }
     }
@@ -84,7 +86,7 @@ impl User {
             return;
         }
         let Ok((first, count)) = reply.result else {
-            self.resubmit_at = Some(now + REPEAT_PAUSE);
+            self.resubmit_at = Some(now + RETRY_DELAY);
             return;
         };
         let (Some(Frame::Submit(submit)), 1..) = (self.unanswered.take(), count) else {
@@ -108,8 +110,7 @@ impl User {
     }
 
     pub(super) fn handle_retried(&mut self, reply: &Retried) {
-        self.retries
-            .extend(reply.tasks.iter().map(|(_, new)| *new));
+        self.retries.extend(reply.tasks.iter().map(|(_, new)| *new));
         self.unanswered
             .take_if(|request| matches!(request, Frame::RetryTasks(_)));
     }
@@ -124,7 +125,7 @@ impl User {
             if reply.found.is_ok() {
                 self.unanswered = None;
             } else {
-                self.resubmit_at = Some(now + REPEAT_PAUSE);
+                self.resubmit_at = Some(now + RETRY_DELAY);
             }
         }
     }
@@ -136,8 +137,11 @@ impl User {
             .iter()
             .chain(&self.ranges)
             .flat_map(|(first, last)| first.0..=last.0);
-        self.lost
-            .extend(task_ids.map(TaskId).filter(|task| !numbering.is_issued(*task)));
+        self.lost.extend(
+            task_ids
+                .map(TaskId)
+                .filter(|task| !numbering.is_issued(*task)),
+        );
         self.ranges.retain(|(first, _)| !self.lost.contains(first));
         if let Some(Frame::Submit(submit)) = &mut self.unanswered {
             drop_dependencies(&mut submit.tasks, &self.lost);
@@ -146,7 +150,7 @@ impl User {
 
     /// Remembers a failed task for a later retry. Also starts tracking an unknown task ID, as a
     /// retry has.
-    pub(super) fn note_outcome(&mut self, outcome: &Outcome) {
+    pub(super) fn track_outcome(&mut self, outcome: &Outcome) {
         let task = outcome.task;
         if self.watches_all
             && !self
@@ -203,7 +207,7 @@ impl User {
         out: &mut UserOutputs,
     ) {
         self.sequence += 1;
-        self.ask(
+        self.send_request(
             Submit {
                 session: self.session,
                 sequence: self.sequence,
@@ -218,7 +222,7 @@ impl User {
         );
     }
 
-    fn ask(&mut self, request: impl Into<Frame>, out: &mut UserOutputs) {
+    fn send_request(&mut self, request: impl Into<Frame>, out: &mut UserOutputs) {
         self.unanswered = Some(request.into());
         self.repeat_request(out);
     }

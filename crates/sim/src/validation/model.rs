@@ -76,7 +76,7 @@ impl Model {
             at: SUBMIT_AT,
             template: tasks.template.clone(),
             tasks: bodies
-                .map(|(n, (body, length))| (body.clone(), self.ran(n, *length)))
+                .map(|(n, (body, length))| (body.clone(), self.task_result(n, *length)))
                 .collect(),
         };
         let options = RunOptions {
@@ -88,7 +88,7 @@ impl Model {
     }
 
     /// Returns the result of task `n`.
-    fn ran(&self, n: usize, length: Span) -> RunResult {
+    fn task_result(&self, n: usize, length: Span) -> RunResult {
         let wall = length + self.start;
         let output = |own_bytes| {
             ReturnedFile::new(
@@ -150,7 +150,7 @@ fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String
             site_name(worker % SITES),
             workload.cores,
         );
-        toml += &eviction(workload, worker as usize, Span(host.back_us));
+        toml += &eviction_keys(workload, worker as usize, Span(host.back_us));
     }
     toml
 }
@@ -158,7 +158,7 @@ fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String
 /// Returns the pool keys that reproduce a worker's kill in the real run. The worker starts after
 /// `restart_delay`, is evicted at the kill time, restarts after the same delay, and then outlives
 /// the work.
-fn eviction(workload: &Workload, worker: usize, restart_delay: Span) -> String {
+fn eviction_keys(workload: &Workload, worker: usize, restart_delay: Span) -> String {
     let kill = workload.kills.iter().find(|(killed, _)| *killed == worker);
     kill.map_or_else(String::new, |(_, at)| {
         let lifetime = SUBMIT_AT + *at - restart_delay;

@@ -43,12 +43,12 @@ impl SiteCase {
         SiteCase {
             name: "memory",
             description: "each task has its own memory request, and memory limits the workers",
-            sites: &[("a", FAST)],
+            sites: &[("a", FAST_LINK)],
             pools: &[THREE_NODES],
             submits: &[Submit {
                 tasks: 110,
                 memory_mib: (200, 1_600),
-                ..USUAL
+                ..DEFAULT_SUBMIT
             }],
         },
         SiteCase {
@@ -60,55 +60,55 @@ impl SiteCase {
                 tasks: 45,
                 memory_mib: (100, 2_000),
                 is_sorted: true,
-                ..USUAL
+                ..DEFAULT_SUBMIT
             }],
         },
         SiteCase {
             name: "wide",
             description: "tasks request one to eight cores",
-            sites: &[("a", FAST)],
+            sites: &[("a", FAST_LINK)],
             pools: &[THREE_NODES],
             submits: &[Submit {
                 tasks: 80,
                 cores: &[1, 1, 1, 2, 4, 8],
-                ..USUAL
+                ..DEFAULT_SUBMIT
             }],
         },
         SiteCase {
             name: "people",
             description: "a second person submits behind a long queue",
-            sites: &[("a", FAST)],
+            sites: &[("a", FAST_LINK)],
             pools: &[THREE_NODES],
             submits: &[
-                USUAL,
+                DEFAULT_SUBMIT,
                 Submit {
                     keys: "submitter = 'second'",
                     after_s: 5,
                     tasks: 40,
-                    ..USUAL
+                    ..DEFAULT_SUBMIT
                 },
             ],
         },
         SiteCase {
             name: "urgent",
             description: "wide tasks with a higher priority arrive behind a long queue",
-            sites: &[("a", FAST)],
+            sites: &[("a", FAST_LINK)],
             pools: &[THREE_NODES],
             submits: &[
-                USUAL,
+                DEFAULT_SUBMIT,
                 Submit {
                     keys: "priority = 5",
                     after_s: 5,
                     tasks: 18,
                     cores: &[4],
-                    ..USUAL
+                    ..DEFAULT_SUBMIT
                 },
             ],
         },
         SiteCase {
             name: "sites",
             description: "tasks with inputs run at a large site, and at a small site with a slow link",
-            sites: &[("a", FAST), ("b", 500_000)],
+            sites: &[("a", FAST_LINK), ("b", 500_000)],
             pools: &[
                 THREE_NODES,
                 "site = 'b', machines = 2, at_once = 2, cores = 4, memory = '2GiB'",
@@ -117,20 +117,20 @@ impl SiteCase {
                 keys: "own_input = 250000",
                 tasks: 240,
                 memory_mib: (200, 900),
-                ..USUAL
+                ..DEFAULT_SUBMIT
             }],
         },
         SiteCase {
             name: "pool",
             description: "a pool starts workers through a batch queue",
-            sites: &[("a", FAST)],
+            sites: &[("a", FAST_LINK)],
             pools: &["site = 'a', machines = 4, max_workers = 4, cores = 4, queue = '8s'"],
-            submits: &[USUAL],
+            submits: &[DEFAULT_SUBMIT],
         },
         SiteCase {
             name: "sized-pool",
             description: "a pool sizes its batch jobs from the tasks",
-            sites: &[("a", FAST)],
+            sites: &[("a", FAST_LINK)],
             pools: &[
                 "site = 'a', machines = 4, max_workers = 4, cores = 8, queue = '8s', size_jobs = true",
             ],
@@ -138,7 +138,7 @@ impl SiteCase {
                 tasks: 40,
                 cores: &[2],
                 memory_mib: (300, 300),
-                ..USUAL
+                ..DEFAULT_SUBMIT
             }],
         },
     ];
@@ -150,7 +150,7 @@ impl SiteCase {
         let mut text = format!(
             "about = 'Written by `muster sim validate`: {}.'\ncosts = 'measured'\n\n[[master]]\nname = '{MASTER}'\n{}\n",
             self.description,
-            link(FAST)
+            link(FAST_LINK)
         );
         for (name, bytes_per_s) in self.sites {
             text += &format!("\n[[site]]\nname = '{name}'\n{}\n", link(*bytes_per_s));
@@ -179,7 +179,8 @@ impl SiteCase {
 impl Submit {
     fn draw_rows(&self, count: u32, rng: &mut Rng) -> String {
         let (min_mib, max_mib) = self.memory_mib;
-        let mut sizes = Vec::from_iter((0..count).map(|_| min_mib + rng.below(1 + max_mib - min_mib)));
+        let mut sizes =
+            Vec::from_iter((0..count).map(|_| min_mib + rng.below(1 + max_mib - min_mib)));
         if self.is_sorted {
             sizes.sort_unstable_by_key(|mib| Reverse(*mib));
         }
@@ -196,7 +197,7 @@ impl Submit {
     }
 }
 
-const USUAL: Submit = Submit {
+const DEFAULT_SUBMIT: Submit = Submit {
     keys: "",
     after_s: 0,
     tasks: 160,
@@ -206,4 +207,4 @@ const USUAL: Submit = Submit {
 };
 const THREE_NODES: &str = "site = 'a', machines = 3, at_once = 3, cores = 8, memory = '4GiB'";
 /// The bandwidth of a fast link in bytes per second: 1 Gbit/s.
-const FAST: u64 = 125_000_000;
+const FAST_LINK: u64 = 125_000_000;

@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f8_a_simulated_distant_site_is_near_the_least_time_for_each_shape() {
+    fn f8_simulated_makespan_is_close_to_lower_bound() {
         let host = HostParameters {
             fsync_us: 300,
             latency_us: 150,

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_draws_the_same_lengths_and_another_draws_others() {
+    fn sleep_times_are_determined_by_seed() {
         let lengths = |seed| Workload::new(WorkloadKind::Sleeps, None, seed).lengths;
         assert_eq!(lengths(3), lengths(3));
         assert_ne!(lengths(3), lengths(4));

@@ -53,9 +53,9 @@ pub struct Bandwidth {
     channels: Vec<Channel>,
     paths: Vec<ActivePath>,
     /// The index into `paths` of each path that has transfers.
-    numbers: BTreeMap<Path, usize>,
+    path_indices: BTreeMap<Path, usize>,
     /// Free indices in `paths`.
-    unused: Vec<usize>,
+    free_indices: Vec<usize>,
     /// The next completion of each path.
     completions: BTreeSet<(Time, usize)>,
     /// Channels whose transfers have changed since the rates were last computed.
@@ -134,7 +134,7 @@ impl Bandwidth {
         transfer: TransferId,
         bytes: u64,
     ) -> StartedTransfer {
-        let path = self.number_of(path, now);
+        let path = self.path_index(path, now);
         let active = &mut self.paths[path];
         active.advance(now);
         let completes_at = active.virtual_bytes + u128::from(bytes) * BYTE_PARTS;
@@ -180,7 +180,7 @@ impl Bandwidth {
         let active = &mut self.paths[started.path];
         active.advance(now);
         if active.transfers.remove(&(started.completes_at, transfer)) {
-            self.transfers_left(started.path);
+            self.on_transfers_removed(started.path);
         }
     }
 
@@ -210,14 +210,14 @@ impl Bandwidth {
                 active.transfers.pop_first();
                 complete.push(transfer);
             }
-            self.transfers_left(path);
+            self.on_transfers_removed(path);
         }
         complete
     }
 
     /// Returns the index of a path, activating the path if necessary.
-    fn number_of(&mut self, path: Path, now: Time) -> usize {
-        if let Some(index) = self.numbers.get(&path) {
+    fn path_index(&mut self, path: Path, now: Time) -> usize {
+        if let Some(index) = self.path_indices.get(&path) {
             return *index;
         }
         let active = ActivePath {
@@ -229,7 +229,7 @@ impl Bandwidth {
             completion: None,
             round: 0,
         };
-        let index = match self.unused.pop() {
+        let index = match self.free_indices.pop() {
             Some(index) => {
                 self.paths[index] = active;
                 index
@@ -242,13 +242,13 @@ impl Bandwidth {
         for channel in &path.channels {
             self.channels[channel.0 as usize].paths.push(index);
         }
-        self.numbers.insert(path, index);
+        self.path_indices.insert(path, index);
         index
     }
 
     /// Marks a path's channels as changed after transfers have ended, and removes the path if it
     /// has no transfers left.
-    fn transfers_left(&mut self, path: usize) {
+    fn on_transfers_removed(&mut self, path: usize) {
         let active = &mut self.paths[path];
         self.changed.extend(&active.path.channels);
         if !active.transfers.is_empty() {
@@ -263,8 +263,8 @@ impl Bandwidth {
                 paths.swap_remove(at);
             }
         }
-        self.numbers.remove(&active.path);
-        self.unused.push(path);
+        self.path_indices.remove(&active.path);
+        self.free_indices.push(path);
     }
 
     /// Computes the rates of all transfers that a change may have affected.

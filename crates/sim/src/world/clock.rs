@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_kept_at_the_first_instant_at_which_the_clock_shows_it() {
+    fn time_of_reading_is_the_earliest_matching_time() {
         for rate_permille in [900, 1_000, 1_037, 1_100] {
             let clock = HostClock {
                 rate_permille,

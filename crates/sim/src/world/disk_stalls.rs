@@ -39,7 +39,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Returns `event` if it can be handled now. If it needs a stalled disk, defers it and returns
     /// `None`.
-    pub(super) fn pass_disk(&mut self, event: ScheduledEvent) -> Option<ScheduledEvent> {
+    pub(super) fn defer_if_disk_stalled(
+        &mut self,
+        event: ScheduledEvent,
+    ) -> Option<ScheduledEvent> {
         if let ScheduledEvent::FsyncDone { actor, .. }
         | ScheduledEvent::FetchDone { actor, .. }
         | ScheduledEvent::StoreAnswered { actor, .. } = event

@@ -28,7 +28,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     urgency: _,
                 } => self.start_fetch(actor, link, digest, bytes),
                 Output::Hurry { .. } => {}
-                Output::Store(request) => self.request_of_store(actor, request),
+                Output::Store(request) => self.handle_store_request(actor, request),
                 Output::Forget { digest, gate } => self.delete_content(actor, digest, gate),
                 Output::Close { link, .. } => self.close_link(actor, link),
                 Output::Local(LocalEffect::StartRun(run_spec)) => self.start_run(actor, *run_spec),
@@ -41,7 +41,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 Output::Local(LocalEffect::RecallRun(run)) => self.recall_run(actor, run),
                 Output::Local(LocalEffect::KillRun(run)) => self.kill_run(actor, run),
                 Output::Local(LocalEffect::FreeCaches) => {}
-                Output::Local(LocalEffect::ReadOutput(read_request)) => self.read_output(actor, read_request),
+                Output::Local(LocalEffect::ReadOutput(read_request)) => {
+                    self.read_output(actor, read_request)
+                }
             }
         }
         if has_written {

@@ -22,40 +22,40 @@ pub(super) struct Link {
 #[derive(Debug, Default)]
 pub(super) struct LinkTable {
     /// Stores two links inline, because few workers open more than two in their lifetime.
-    by_number: SmallVec<[Option<Link>; 2]>,
+    slots: SmallVec<[Option<Link>; 2]>,
 }
 
 impl LinkTable {
     /// Reserves the next link ID. IDs start at 1.
     pub fn allocate(&mut self) -> LinkId {
-        self.by_number.push(None);
-        LinkId(self.by_number.len() as u32)
+        self.slots.push(None);
+        LinkId(self.slots.len() as u32)
     }
 
     /// Stores a link under an ID from `allocate`.
     pub fn insert(&mut self, id: LinkId, link: Link) {
-        if let Some(slot) = self.by_number.get_mut(index_of(id)) {
+        if let Some(slot) = self.slots.get_mut(index_of(id)) {
             *slot = Some(link);
         }
     }
 
     pub fn get(&self, id: LinkId) -> Option<&Link> {
-        self.by_number.get(index_of(id))?.as_ref()
+        self.slots.get(index_of(id))?.as_ref()
     }
 
     pub fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
-        self.by_number.get_mut(index_of(id))?.as_mut()
+        self.slots.get_mut(index_of(id))?.as_mut()
     }
 
     pub fn remove(&mut self, id: LinkId) {
-        if let Some(link) = self.by_number.get_mut(index_of(id)) {
+        if let Some(link) = self.slots.get_mut(index_of(id)) {
             *link = None;
         }
     }
 
     /// Returns the open links in ID order.
     pub fn iter(&self) -> impl Iterator<Item = &Link> {
-        self.by_number.iter().flatten()
+        self.slots.iter().flatten()
     }
 }
 

@@ -135,11 +135,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns whether the active mutant drops this frame.
-    pub(super) fn loses_frame(&mut self, actor: ActorId, frame: &Frame, is_sending_inventory: bool) -> bool {
+    pub(super) fn loses_frame(
+        &mut self,
+        actor: ActorId,
+        frame: &Frame,
+        is_sending_inventory: bool,
+    ) -> bool {
         match (self.config.mutant, frame) {
             (Some(Mutant::LoseInventoryReports), Frame::Reports(_)) => is_sending_inventory,
             (Some(Mutant::DropReport), Frame::Reports(_)) => {
-                !is_sending_inventory && self.role_of(actor) == Role::Worker && self.rng.below(MUTATED_ONE_IN) == 0
+                !is_sending_inventory
+                    && self.role_of(actor) == Role::Worker
+                    && self.rng.below(MUTATED_ONE_IN) == 0
             }
             (_, _) => false,
         }
@@ -193,7 +200,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 Some(frame)
             }
             (Some(mutant), _) => {
-                self.mutate_long_tasks(mutant, to, &mut frame);
+                self.mutate_other_frames(mutant, to, &mut frame);
                 Some(frame)
             }
             (None, _) => Some(frame),
@@ -201,7 +208,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Applies the mutants that concern checkpoints, task inputs, retries, limits and sites.
-    fn mutate_long_tasks(&self, mutant: Mutant, to: ActorId, frame: &mut Frame) {
+    fn mutate_other_frames(&self, mutant: Mutant, to: ActorId, frame: &mut Frame) {
         match (mutant, self.role_of(to), frame) {
             (Mutant::HideBacklog, _, Frame::Backlog(backlog)) => backlog.tasks.clear(),
             (Mutant::BlameForProgram, _, Frame::Reports(reports)) => {

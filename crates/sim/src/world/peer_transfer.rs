@@ -38,7 +38,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Some(source) = &mut self.actors[parent.0].process {
             source.broadcast_trees = trees;
         }
-        let siblings = upstream_peers.iter().rev().map(|sibling| actor_at(sibling.address));
+        let siblings = upstream_peers
+            .iter()
+            .rev()
+            .map(|sibling| actor_at(sibling.address));
         std::iter::once(parent).chain(siblings).collect()
     }
 

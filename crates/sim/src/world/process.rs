@@ -173,7 +173,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let candidates: Vec<Digest> = details.contents.keys().copied().filter(above).collect();
         if !candidates.is_empty() {
             let index = pick(candidates.len() as u64) as usize;
-            self.actors[actor.0].details.contents.remove(&candidates[index]);
+            self.actors[actor.0]
+                .details
+                .contents
+                .remove(&candidates[index]);
         }
     }
 

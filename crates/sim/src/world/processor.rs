@@ -37,7 +37,7 @@ pub(super) struct Processor {
 }
 
 impl Processor {
-    fn work(&mut self, now: Time, us: f64) {
+    fn add_work(&mut self, now: Time, us: f64) {
         let available_share = 1.0 - self.keep_alive_share.min(KEEP_ALIVE_SHARE_MAX);
         self.used_us += us;
         self.busy_until = self.busy_until.max(now) + Span((us / available_share).round() as u64);
@@ -115,7 +115,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
         {
-            processor.work(self.now, cost(costs).0 as f64 / processor.speed);
+            processor.add_work(self.now, cost(costs).0 as f64 / processor.speed);
         }
     }
 
@@ -125,7 +125,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             (&mut self.actors[actor.0].processor, &self.config.costs)
         {
             let share_per_link = costs.connection.as_secs_f64() / processor.speed;
-            processor.set_keep_alive_share(self.now, processor.keep_alive_share + change * share_per_link);
+            processor.set_keep_alive_share(
+                self.now,
+                processor.keep_alive_share + change * share_per_link,
+            );
         }
     }
 
@@ -143,9 +146,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             Frame::Reports(reports) => reports.reports.len(),
             _ => 0,
         } as u64;
-        let (is_idle, task_cost_override) = (processor.busy_until < self.now, host.details.spec.task_cost);
-        processor.work(self.now, (task_cost_override.0 * tasks / 2) as f64);
-        let tasks = if task_cost_override == Span::ZERO { tasks } else { 0 };
+        let (is_idle, task_cost_override) =
+            (processor.busy_until < self.now, host.details.spec.task_cost);
+        processor.add_work(self.now, (task_cost_override.0 * tasks / 2) as f64);
+        let tasks = if task_cost_override == Span::ZERO {
+            tasks
+        } else {
+            0
+        };
         self.charge(actor, |costs| {
             costs.message
                 + Span(

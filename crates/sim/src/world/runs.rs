@@ -221,7 +221,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return self.kill_run(actor, run);
         }
         let elapsed = now.since(run_spec.started);
-        run_spec.stop_after = Some(run_spec.stop_after.map_or(elapsed, |existing| existing.min(elapsed)));
+        run_spec.stop_after = Some(
+            run_spec
+                .stop_after
+                .map_or(elapsed, |existing| existing.min(elapsed)),
+        );
         // Schedule a new end event. It is no later than the original one, which will then find the
         // run gone.
         let end = if is_modelled {

@@ -83,7 +83,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns whether an actor's disk has at least `bytes` of free space.
-    pub(super) fn has_room(&self, actor: ActorId, bytes: u64) -> bool {
+    pub(super) fn has_free_space(&self, actor: ActorId, bytes: u64) -> bool {
         let (host, role) = (&self.actors[actor.0].details, self.actors[actor.0].role);
         self.config
             .cache_disk_bytes
@@ -115,12 +115,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 .chain(run.files())
                 .map(|input| input.file);
             host.store
-                .grow_for(bytes_of(inputs.chain(ran.files())) + REPLACED_INPUT_BYTES);
-            let new_bytes = bytes_of(
+                .grow_for(distinct_bytes(inputs.chain(ran.files())) + REPLACED_INPUT_BYTES);
+            let new_bytes = distinct_bytes(
                 ran.files()
                     .filter(|file| !host.contents.contains_key(&file.digest)),
             );
-            if !self.has_room(actor, new_bytes) {
+            if !self.has_free_space(actor, new_bytes) {
                 return false;
             }
         }
@@ -147,14 +147,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     .get(&(assign.master, task.template))
                     .into_iter()
                     .flat_map(|template| template.files());
-                store.grow_for(bytes_of(
+                store.grow_for(distinct_bytes(
                     shared.chain(task.body.files()).map(|input| input.file),
                 ));
             }
         } else if let Frame::Reports(frame) = frame {
             for report in &frame.reports {
                 if let AttemptEnd::Ran(ran) = &report.end {
-                    store.grow_for(bytes_of(ran.files()));
+                    store.grow_for(distinct_bytes(ran.files()));
                 }
             }
         } else if let Frame::WriteData(frame) = frame
@@ -170,7 +170,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Saves or loads a file for a state machine, and schedules the reply.
-    pub(super) fn request_of_store(&mut self, actor: ActorId, request: StoreRequest) {
+    pub(super) fn handle_store_request(&mut self, actor: ActorId, request: StoreRequest) {
         let event = match request {
             StoreRequest::Save(_) if self.rng.permille(self.config.disk_full_permille) => {
                 StoreEvent::Saved(None)
@@ -228,7 +228,7 @@ impl StoreState {
     }
 }
 
-fn bytes_of(files: impl Iterator<Item = FileRef>) -> u64 {
+fn distinct_bytes(files: impl Iterator<Item = FileRef>) -> u64 {
     BTreeSet::from_iter(files)
         .iter()
         .map(|file| file.bytes)

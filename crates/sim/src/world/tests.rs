@@ -11,7 +11,7 @@ use crate::event_hash::EventHash;
 
 #[test]
 fn a_short_cut_delays_frames_and_loses_none() {
-    let mut world = pair(1, TestMachine::SENDING);
+    let mut world = master_and_worker(1, TestMachine::SENDING);
     world.run_until(secs(10));
     world.cut_direction(WORKER, MASTER, secs(20));
     world.run_until(secs(20));
@@ -28,7 +28,7 @@ fn a_short_cut_delays_frames_and_loses_none() {
 
 #[test]
 fn long_cut_times_out_each_end_separately_and_the_child_reconnects() {
-    let mut world = pair(2, TestMachine::SENDING);
+    let mut world = master_and_worker(2, TestMachine::SENDING);
     world.run_until(secs(10));
     world.cut_direction(WORKER, MASTER, secs(60));
     world.cut_direction(MASTER, WORKER, secs(60));
@@ -51,7 +51,7 @@ fn long_cut_times_out_each_end_separately_and_the_child_reconnects() {
 
 #[test]
 fn one_way_cut_times_out_the_receiver_first() {
-    let mut world = pair(3, TestMachine::SENDING);
+    let mut world = master_and_worker(3, TestMachine::SENDING);
     world.run_until(secs(10));
     world.cut_direction(WORKER, MASTER, secs(600));
     world.run_until(secs(100));
@@ -68,7 +68,7 @@ fn one_way_cut_times_out_the_receiver_first() {
 
 #[test]
 fn quick_reconnect_replaces_the_old_link() {
-    let mut world = pair(4, TestMachine::SENDING);
+    let mut world = master_and_worker(4, TestMachine::SENDING);
     world.run_until(secs(10));
     world.kill_process(WORKER, Some(Span::millis(500)));
     world.run_until(secs(14));
@@ -82,7 +82,7 @@ fn quick_reconnect_replaces_the_old_link() {
 
 #[test]
 fn dead_peer_is_detected_after_the_idle_timeout() {
-    let mut world = pair(5, TestMachine::SENDING);
+    let mut world = master_and_worker(5, TestMachine::SENDING);
     world.run_until(secs(10));
     world.kill_process(WORKER, None);
     world.run_until(secs(40));
@@ -92,7 +92,7 @@ fn dead_peer_is_detected_after_the_idle_timeout() {
 
 #[test]
 fn paused_process_receives_its_backlog_on_resume() {
-    let mut world = pair(6, TestMachine::SENDING);
+    let mut world = master_and_worker(6, TestMachine::SENDING);
     world.run_until(secs(10));
     world.pause_process(MASTER, Span::secs(8));
     world.run_until(secs(17));
@@ -104,7 +104,7 @@ fn paused_process_receives_its_backlog_on_resume() {
 
 #[test]
 fn gated_frame_is_sent_only_once_its_record_is_durable() {
-    let mut world = pair(7, TestMachine::RECORDING);
+    let mut world = master_and_worker(7, TestMachine::RECORDING);
     world.config.fsync_us = (400_000, 400_000);
     world.run_until(Time(3_100_000));
     let durable = world.observer.times("1 durable");
@@ -115,7 +115,7 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
     );
     let mut lost = 0;
     for seed in 0..20 {
-        let mut world = pair(seed, TestMachine::RECORDING);
+        let mut world = master_and_worker(seed, TestMachine::RECORDING);
         world.config.fsync_us = (400_000, 400_000);
         while !world.has_unsynced_records(WORKER) {
             world.process_next_event();
@@ -136,7 +136,7 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
 
 #[test]
 fn fetch_succeeds_only_if_the_peer_has_the_file() {
-    let mut world = pair(8, TestMachine::FETCHING);
+    let mut world = master_and_worker(8, TestMachine::FETCHING);
     world.put_content(MASTER, chaos_task::digest_from_seed(1), 10);
     world.run_until(secs(5));
     let results: Vec<&str> = world.observer.lines("1 fetched").collect();
@@ -157,7 +157,7 @@ fn fetch_succeeds_only_if_the_peer_has_the_file() {
 }
 
 #[test]
-fn the_same_seed_makes_the_same_world() {
+fn events_are_determined_by_seed() {
     let hash = |seed| {
         let config = WorldConfig {
             loss_permille: 100,
@@ -182,7 +182,7 @@ fn secs(n: u64) -> Time {
     Time(n * 1_000_000)
 }
 
-fn pair(seed: u64, child: TestMachine) -> World<TestMachine, EventRecorder> {
+fn master_and_worker(seed: u64, child: TestMachine) -> World<TestMachine, EventRecorder> {
     let mut world = World::new(seed, WorldConfig::default(), EventRecorder::default());
     populate(&mut world, child);
     world

@@ -250,7 +250,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         parent: ActorId,
     ) -> impl Iterator<Item = LinkChannels> + use<'_, B, O> {
         let spec = &self.actors[actor.0].details.spec;
-        let at = spec.parents.iter().position(|candidate| *candidate == parent);
+        let at = spec
+            .parents
+            .iter()
+            .position(|candidate| *candidate == parent);
         let parent_link = at.and_then(|at| spec.parent_links.get(at));
         parent_link.into_iter().chain(&spec.own_link).copied()
     }
@@ -311,7 +314,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let source_is_up = host.process.is_some()
             && host.incarnation == pending.source_incarnation
             && !host.is_paused;
-        let source_has_file = host.details.contents.contains_key(&digest) || host.is_streaming(digest);
+        let source_has_file =
+            host.details.contents.contains_key(&digest) || host.is_streaming(digest);
         let cut = self.network.is_cut(actor, peer) || self.network.is_cut(peer, actor);
         if !self.is_streamed(pending.bytes) || !source_is_up || !source_has_file || cut {
             return;
@@ -474,9 +478,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             if !is_last_source {
                 return self.fetch_from_next_source(actor, fetch);
             }
-            return self.event_queue.schedule(self.now + STALL_RETRY, retry_event);
+            return self
+                .event_queue
+                .schedule(self.now + STALL_RETRY, retry_event);
         }
-        let source_is_receiving = || host.is_streaming(digest) || (!is_last_source && host.is_fetching(digest));
+        let source_is_receiving =
+            || host.is_streaming(digest) || (!is_last_source && host.is_fetching(digest));
         if host.incarnation == peer_incarnation
             && !host.details.contents.contains_key(&digest)
             && source_is_receiving()
@@ -498,14 +505,16 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let is_parent_of_source = self.parents(peer).contains(&actor);
             if !is_parent_of_source && self.actors[peer.0].is_fetching(digest) {
                 // The source is now fetching the file itself, so try again shortly.
-                return self.event_queue.schedule(self.now + SOURCE_RETRY, retry_event);
+                return self
+                    .event_queue
+                    .schedule(self.now + SOURCE_RETRY, retry_event);
             }
         }
         let is_refused = matches!(end, FetchResult::Absent | FetchResult::Failed);
         if is_refused && !is_last_source {
             return self.fetch_from_next_source(actor, fetch);
         }
-        if end == FetchResult::Stored && !self.has_room(actor, bytes) {
+        if end == FetchResult::Stored && !self.has_free_space(actor, bytes) {
             if self.hides_full_disk(actor, peer) {
                 return self.schedule_fetch(actor, fetch, STALL_RETRY.0);
             }

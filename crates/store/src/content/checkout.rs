@@ -52,7 +52,7 @@ pub enum FileUse {
 #[derive(Debug)]
 pub struct ExclusiveLink {
     file: File,
-    before: Metadata,
+    initial_metadata: Metadata,
     /// Whether the file was written so recently that another write might not change its timestamps.
     is_fresh: bool,
 }
@@ -69,7 +69,8 @@ impl ExclusiveLink {
             )
         };
         let current = self.file.metadata();
-        !self.is_fresh && current.is_ok_and(|current| stamp(&current) == stamp(&self.before))
+        !self.is_fresh
+            && current.is_ok_and(|current| stamp(&current) == stamp(&self.initial_metadata))
     }
 }
 
@@ -117,7 +118,7 @@ impl ContentStore {
                 let is_fresh = age.is_none_or(|age| age < CLOCK_TICK);
                 let link = || ExclusiveLink {
                     file,
-                    before,
+                    initial_metadata: before,
                     is_fresh,
                 };
                 Ok(is_same_file.then(link))

@@ -107,12 +107,12 @@ impl ContentStore {
         results.into_iter().collect::<io::Result<()>>()?;
         state.directories.extend(directories);
         drop(state);
-        self.note_durable(files);
+        self.mark_synced(files);
         Ok(())
     }
 
     /// Records that these files need no further sync unless their stamps change.
-    fn note_durable(&self, files: Vec<(Digest, Stamp)>) {
+    fn mark_synced(&self, files: Vec<(Digest, Stamp)>) {
         let mut state = self.sync_state();
         if state.synced.len() > SYNCED_MAX {
             state.synced.clear();
@@ -142,18 +142,22 @@ impl ContentStore {
 
     /// Decides whether to sync a new file before publishing it. A large file is synced now, so that
     /// the journal does not have to wait for it later.
-    pub(super) fn durability_of_new(&self, digest: Digest, file: &File) -> io::Result<Durability> {
+    pub(super) fn durability_for_new_file(
+        &self,
+        digest: Digest,
+        file: &File,
+    ) -> io::Result<Durability> {
         let is_large =
             self.durability == Durability::Synced && file.metadata()?.len() > LARGE_BYTES;
         Ok(if is_large {
             Durability::Synced
         } else {
-            self.durability_of_replacement(digest)
+            self.durability_for_replacement(digest)
         })
     }
 
     /// Requires a sync if the new file replaces a stored file that a journal record may refer to.
-    pub(super) fn durability_of_replacement(&self, digest: Digest) -> Durability {
+    pub(super) fn durability_for_replacement(&self, digest: Digest) -> Durability {
         let replaces = self.durability == Durability::Synced && self.contains(digest).is_some();
         if replaces {
             Durability::Synced
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn x10_a_file_that_a_power_cut_has_emptied_is_sent_again() {
+    fn x10_file_truncated_by_power_cut_is_reported_missing() {
         let (_dir, store, digest) = store_with_a_file();
         fs::remove_file(store.path(digest)).unwrap();
         fs::write(store.path(digest), "").unwrap();

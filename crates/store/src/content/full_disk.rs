@@ -35,7 +35,7 @@ impl FullDiskTime {
             let mut options = OpenOptions::new();
             options.write(true).create_new(is_new).mode(0o600);
             options.custom_flags(OFlags::NOFOLLOW.bits() as i32);
-            options.open(root.join(FILE_NAME))
+            options.open(root.join(MARKER_FILE))
         };
         let file = match open(true) {
             Ok(file) => file.set_modified(UNIX_EPOCH).map(|()| file)?,
@@ -80,7 +80,7 @@ impl FullDiskTime {
                 .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
             for marker in self
                 .neighbours()
-                .flat_map(|store| options.open(store.join(FILE_NAME)))
+                .flat_map(|store| options.open(store.join(MARKER_FILE)))
             {
                 let _ = marker.set_times(times);
             }
@@ -113,7 +113,9 @@ impl ContentStore {
     /// freeing space.
     pub fn note_full_disk(&self) -> bool {
         let space_error = self.file_system.find_lack_of_space(&self.full_disk.dir);
-        space_error.inspect(|error| self.full_disk.set(error)).is_some()
+        space_error
+            .inspect(|error| self.full_disk.set(error))
+            .is_some()
     }
 
     /// Records a full disk if `error` says that the OS refused a write for lack of space.
@@ -162,7 +164,8 @@ impl ContentStore {
         let was_full = is_since(marker_metadata.modified()?, since_ms);
         Ok(DiskSpace {
             was_full,
-            was_over_quota: was_full && marker_metadata.accessed()? == marker_metadata.modified()?,
+            was_over_quota: was_full
+                && marker_metadata.accessed()? == marker_metadata.modified()?,
             ..space
         })
     }
@@ -174,6 +177,6 @@ fn is_since(full_at: SystemTime, wall_ms: u64) -> bool {
     full_at >= UNIX_EPOCH + Duration::from_millis(wall_ms.max(1)) && full_at.elapsed().is_ok()
 }
 
-const FILE_NAME: &str = "disk-was-full";
+const MARKER_FILE: &str = "disk-was-full";
 
 const NEIGHBOURS_LINK: &str = "neighbours";

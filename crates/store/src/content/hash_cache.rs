@@ -43,15 +43,15 @@ impl Stamp {
 /// Holds a limited number of files and evicts the least recently used one.
 #[derive(Debug)]
 pub struct HashCache {
-    files: BTreeMap<PathBuf, Known>,
+    files: BTreeMap<PathBuf, CacheEntry>,
     /// The cached paths, ordered from least to most recently used.
-    turns: BTreeMap<u64, PathBuf>,
-    turn: u64,
+    paths_by_use: BTreeMap<u64, PathBuf>,
+    use_counter: u64,
     files_max: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Known {
+struct CacheEntry {
     stamp: Stamp,
     digest: Digest,
     turn: u64,
@@ -62,8 +62,8 @@ impl HashCache {
     pub fn new(files_max: usize) -> Self {
         Self {
             files: BTreeMap::new(),
-            turns: BTreeMap::new(),
-            turn: 0,
+            paths_by_use: BTreeMap::new(),
+            use_counter: 0,
             files_max,
         }
     }
@@ -88,7 +88,7 @@ impl HashCache {
         self.forget(path);
         if stamp.mtime_ns.saturating_add(SETTLED_NS) <= wall_ns && self.files_max > 0 {
             if self.files.len() >= self.files_max
-                && let Some((_, oldest)) = self.turns.pop_first()
+                && let Some((_, oldest)) = self.paths_by_use.pop_first()
             {
                 self.files.remove(&oldest);
             }
@@ -105,21 +105,21 @@ impl HashCache {
         self.files.is_empty()
     }
 
-    fn forget(&mut self, path: &Path) -> Option<Known> {
+    fn forget(&mut self, path: &Path) -> Option<CacheEntry> {
         let entry = self.files.remove(path)?;
-        self.turns.remove(&entry.turn);
+        self.paths_by_use.remove(&entry.turn);
         Some(entry)
     }
 
     fn insert(&mut self, path: PathBuf, stamp: Stamp, digest: Digest) {
-        self.turn += 1;
-        self.turns.insert(self.turn, path.clone());
+        self.use_counter += 1;
+        self.paths_by_use.insert(self.use_counter, path.clone());
         self.files.insert(
             path,
-            Known {
+            CacheEntry {
                 stamp,
                 digest,
-                turn: self.turn,
+                turn: self.use_counter,
             },
         );
     }
@@ -164,7 +164,7 @@ mod tests {
                 "and the old digest is forgotten"
             );
         }
-        assert!(cache.is_empty() && cache.turns.is_empty());
+        assert!(cache.is_empty() && cache.paths_by_use.is_empty());
     }
 
     #[test]
@@ -187,6 +187,6 @@ mod tests {
             cache.get(Path::new("a"), STAMP).is_some()
                 && cache.get(Path::new("c"), STAMP).is_some()
         );
-        assert_eq!((cache.len(), cache.turns.len()), (2, 2));
+        assert_eq!((cache.len(), cache.paths_by_use.len()), (2, 2));
     }
 }

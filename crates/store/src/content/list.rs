@@ -27,11 +27,11 @@ pub struct StoredFile {
 pub struct Listing<'a> {
     store: &'a ContentStore,
     /// The lengths of the objects in segments.
-    small: BTreeMap<Digest, u64>,
+    segment_objects: BTreeMap<Digest, u64>,
     objects: PathBuf,
     /// The subdirectories that remain to be read, each named by one hex digit.
     dirs: std::ops::RangeInclusive<u8>,
-    open: Option<ReadDir>,
+    current_dir: Option<ReadDir>,
 }
 
 impl ContentStore {
@@ -39,14 +39,14 @@ impl ContentStore {
     pub fn list(&self) -> Listing<'_> {
         Listing {
             store: self,
-            small: self
+            segment_objects: self
                 .segments
                 .as_ref()
                 .map(Segments::list)
                 .unwrap_or_default(),
             objects: self.objects(FileUse::Data),
             dirs: 0..=0xf,
-            open: None,
+            current_dir: None,
         }
     }
 }
@@ -56,20 +56,20 @@ impl Iterator for Listing<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            match self.open.as_mut().and_then(Iterator::next) {
-                Some(entry) => match entry.and_then(|entry| stored(&entry)).transpose() {
+            match self.current_dir.as_mut().and_then(Iterator::next) {
+                Some(entry) => match entry.and_then(|entry| read_stored_file(&entry)).transpose() {
                     Some(result) => {
                         return Some(result.inspect(|file| {
-                            self.store.note_separate(file.digest);
-                            self.small.remove(&file.digest);
+                            self.store.record_separate_file(file.digest);
+                            self.segment_objects.remove(&file.digest);
                         }));
                     }
                     None => continue,
                 },
-                None => self.open = None,
+                None => self.current_dir = None,
             }
             let Some(digit) = self.dirs.next() else {
-                let (digest, size) = self.small.pop_first()?;
+                let (digest, size) = self.segment_objects.pop_first()?;
                 return Some(Ok(StoredFile {
                     digest,
                     size,
@@ -78,7 +78,7 @@ impl Iterator for Listing<'_> {
             };
             let dir = self.objects.join(format!("{digit:x}"));
             match fs::read_dir(dir) {
-                Ok(entries) => self.open = Some(entries),
+                Ok(entries) => self.current_dir = Some(entries),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Some(Err(error)),
             }
@@ -86,7 +86,7 @@ impl Iterator for Listing<'_> {
     }
 }
 
-fn stored(entry: &fs::DirEntry) -> io::Result<Option<StoredFile>> {
+fn read_stored_file(entry: &fs::DirEntry) -> io::Result<Option<StoredFile>> {
     let Some(Ok(digest)) = entry.file_name().to_str().map(str::parse) else {
         return Ok(None);
     };

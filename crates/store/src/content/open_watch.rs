@@ -22,7 +22,7 @@ impl OpenWatch {
     }
 
     /// Returns whether no process has opened the file since the watch started.
-    pub fn is_quiet(&self) -> bool {
+    pub fn has_seen_no_opens(&self) -> bool {
         rustix::io::ioctl_fionread(&self.0) == Ok(0)
     }
 }
@@ -39,10 +39,10 @@ mod tests {
         let watch = OpenWatch::start(file.as_file()).unwrap();
 
         file.write_all(b"own").unwrap();
-        assert!(watch.is_quiet());
+        assert!(watch.has_seen_no_opens());
 
         std::fs::write(file.path(), "bad").unwrap();
         file.write_all(b"own").unwrap();
-        assert!(!watch.is_quiet());
+        assert!(!watch.has_seen_no_opens());
     }
 }

@@ -18,10 +18,10 @@ use crate::helper_threads::in_parallel;
 use crate::sparse::{HOLE_BYTES_MIN, write_sparse_at};
 
 /// A thread-safe callback that receives a piece of a file and its offset.
-pub(super) type Each<'a> = &'a (dyn Fn(&[u8], u64) -> Result<(), ContentError> + Sync);
+pub(super) type OnPiece<'a> = &'a (dyn Fn(&[u8], u64) -> Result<(), ContentError> + Sync);
 
 /// A callback that receives the pieces of a file range in order, with their offsets.
-type EachInOrder<'a> = dyn FnMut(&[u8], u64) -> Result<(), ContentError> + 'a;
+type OnPieceInOrder<'a> = dyn FnMut(&[u8], u64) -> Result<(), ContentError> + 'a;
 
 /// Returns whether a file of this length should be hashed in parallel.
 pub(super) fn is_worthwhile(bytes: u64) -> bool {
@@ -32,8 +32,12 @@ pub(super) fn is_worthwhile(bytes: u64) -> bool {
 ///
 /// # Errors
 /// Returns any error from `on_piece`, or an IO error such as `UnexpectedEof`.
-pub(super) fn hash(file: &File, bytes: u64, on_piece: Each<'_>) -> Result<TreeHash, ContentError> {
-    let groups = for_each_range(bytes, &|range| read(file, range, on_piece))?;
+pub(super) fn hash(
+    file: &File,
+    bytes: u64,
+    on_piece: OnPiece<'_>,
+) -> Result<TreeHash, ContentError> {
+    let groups = for_each_range(bytes, &|range| hash_range(file, range, on_piece))?;
     Ok(TreeHash::from_groups(&groups.concat()))
 }
 
@@ -46,7 +50,9 @@ pub(crate) fn copy(from: &File, to: &File, bytes: u64) -> Result<(), ContentErro
     if ioctl_ficlone(to, from).is_ok() {
         return Ok(());
     }
-    if bytes > HOLE_BYTES_MIN as u64 && seek(from, SeekFrom::Hole(0)).is_ok_and(|offset| offset < bytes) {
+    if bytes > HOLE_BYTES_MIN as u64
+        && seek(from, SeekFrom::Hole(0)).is_ok_and(|offset| offset < bytes)
+    {
         read_pieces(from, 0..bytes, &mut |piece, offset| {
             Ok(write_sparse_at(to, piece, offset).map(drop)?)
         })?;
@@ -63,7 +69,13 @@ fn copy_range(from: &File, to: &File, range: Range<u64>) -> Result<(), ContentEr
     let (mut read_at, mut write_at) = (range.start, range.start);
     while read_at < range.end {
         let bytes_left = usize::try_from(range.end - read_at).unwrap_or(usize::MAX);
-        match copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), bytes_left) {
+        match copy_file_range(
+            from,
+            Some(&mut read_at),
+            to,
+            Some(&mut write_at),
+            bytes_left,
+        ) {
             Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG | Errno::IO)) => {
@@ -73,7 +85,9 @@ fn copy_range(from: &File, to: &File, range: Range<u64>) -> Result<(), ContentEr
             // some file systems.
             Err(_) => {
                 let write = |piece: &[u8], offset| Ok(to.write_all_at(piece, offset)?);
-                return read_pieces(from, read_at..range.end, &mut |piece, offset| write(piece, offset));
+                return read_pieces(from, read_at..range.end, &mut |piece, offset| {
+                    write(piece, offset)
+                });
             }
         }
     }
@@ -98,10 +112,10 @@ fn for_each_range<T: Send>(
 }
 
 /// Reads a file range and returns the hash of each 16 KiB group in it.
-fn read(
+fn hash_range(
     file: &File,
     range: Range<u64>,
-    on_piece: Each<'_>,
+    on_piece: OnPiece<'_>,
 ) -> Result<Vec<ChainingValue>, ContentError> {
     let mut tree_hasher = TreeHasher::from_offset(range.start);
     read_pieces(file, range, &mut |piece, offset| {
@@ -114,7 +128,7 @@ fn read(
 fn read_pieces(
     file: &File,
     range: Range<u64>,
-    on_piece: &mut EachInOrder<'_>,
+    on_piece: &mut OnPieceInOrder<'_>,
 ) -> Result<(), ContentError> {
     let mut piece = vec![0; READ_BYTES];
     let mut offset = range.start;
@@ -148,13 +162,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_file_is_copied_whole_and_has_the_digest_and_pairs_that_it_has_in_one_go() {
+    fn parallel_import_matches_sequential_write() {
         let dir = tempfile::tempdir().unwrap();
         let [parallel_store, sequential_store] =
             ["a", "b"].map(|name| ContentStore::open(&dir.path().join(name)).unwrap());
         let path = dir.path().join("file");
         let threshold = PARALLEL_BYTES_MIN as usize;
-        for bytes in [threshold, threshold + 1, threshold + 3 * GROUP_BYTES as usize + 7] {
+        for bytes in [
+            threshold,
+            threshold + 1,
+            threshold + 3 * GROUP_BYTES as usize + 7,
+        ] {
             let contents: Vec<u8> = (0..bytes).map(|offset| (offset / 999) as u8).collect();
             fs::write(&path, &contents).unwrap();
             let (digest, size) = parallel_store.import(&path).unwrap();
@@ -164,7 +182,8 @@ mod tests {
             let mut writer = sequential_store.writer(size).unwrap();
             writer.write_all(&contents).unwrap();
             writer.finish(Some(digest)).unwrap();
-            let pairs = [&parallel_store, &sequential_store].map(|store| fs::read(store.proof_path(digest)).unwrap());
+            let pairs = [&parallel_store, &sequential_store]
+                .map(|store| fs::read(store.proof_path(digest)).unwrap());
             assert!(pairs[0] == pairs[1], "{bytes} bytes");
             assert!(parallel_store.verify(digest).unwrap());
         }

@@ -44,7 +44,7 @@ pub struct Partial {
     /// The file's metadata after our last write, or `None` if another process may have written to
     /// it. The mutex also serializes writers, which would otherwise spin on the kernel's inode
     /// lock.
-    own_stamp: Mutex<Option<Stamp>>,
+    last_write_stamp: Mutex<Option<Stamp>>,
     /// Detects other writers. Without a watch, the complete file is hashed again.
     watch: Option<OpenWatch>,
     reservation: SpaceReservation,
@@ -53,18 +53,18 @@ pub struct Partial {
 /// Disk space reserved for data that has not arrived yet.
 #[derive(Debug)]
 struct SpaceReservation {
-    left: AtomicU64,
+    remaining: AtomicU64,
     /// The total of all reservations in the store.
-    all: Arc<AtomicU64>,
+    store_total: Arc<AtomicU64>,
 }
 
 impl SpaceReservation {
     /// Shrinks the reservation by `bytes`.
     fn release(&self, bytes: u64) {
         let subtract = |left: u64| Some(left.saturating_sub(bytes));
-        let before = self.left.fetch_update(Relaxed, Relaxed, subtract);
+        let before = self.remaining.fetch_update(Relaxed, Relaxed, subtract);
         let released = bytes.min(before.unwrap_or_default());
-        self.all.fetch_sub(released, Relaxed);
+        self.store_total.fetch_sub(released, Relaxed);
     }
 }
 
@@ -113,10 +113,11 @@ impl Partial {
         mut slices: &mut [io::IoSlice<'_>],
     ) -> io::Result<()> {
         let mut last_write_stamp = self
-            .own_stamp
+            .last_write_stamp
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let is_unmodified = last_write_stamp.is_some() && last_write_stamp.take() == stamp_of(&self.contents);
+        let is_unmodified =
+            last_write_stamp.is_some() && last_write_stamp.take() == stamp_of(&self.contents);
         io::IoSlice::advance_slices(&mut slices, 0);
         while !slices.is_empty() {
             let count = rustix::io::pwritev(&self.contents, slices, offset)?;
@@ -138,16 +139,19 @@ impl Partial {
     /// Returns whether nobody else has modified the file, so that it need not be hashed again.
     fn is_untouched(&self) -> bool {
         let last_write_stamp = *self
-            .own_stamp
+            .last_write_stamp
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         last_write_stamp.is_some()
             && last_write_stamp == stamp_of(&self.contents)
-            && self.watch.as_ref().is_some_and(OpenWatch::is_quiet)
+            && self
+                .watch
+                .as_ref()
+                .is_some_and(OpenWatch::has_seen_no_opens)
     }
 
     /// Returns whether the group that begins with chunk `start` is present.
-    pub(super) fn has(&self, start: ChunkNum) -> bool {
+    pub(super) fn has_group(&self, start: ChunkNum) -> bool {
         self.present().contains(&start)
     }
 
@@ -171,17 +175,17 @@ impl Partial {
     /// Records that the group that begins with chunk `start` is present.
     fn mark_present(&self, start: ChunkNum) {
         let group = start.0 >> GROUP_CHUNKS_LOG;
-        *self.present() |= self.tree.run(&(group..group + 1));
+        *self.present() |= self.tree.chunk_range(&(group..group + 1));
     }
 
     /// Records that `count` groups have been written, starting at chunk `start`.
     pub(super) fn mark_written(&self, start: ChunkNum, count: u64) {
         self.reservation.release(count * GROUP_BYTES);
         let first = start.0 >> GROUP_CHUNKS_LOG;
-        *self.present() |= self.tree.run(&(first..first + count));
+        *self.present() |= self.tree.chunk_range(&(first..first + count));
     }
 
-    pub(super) fn not_proved(&self) -> ContentError {
+    pub(super) fn verification_error(&self) -> ContentError {
         ContentError::NotProved {
             digest: self.tree.digest,
         }
@@ -263,7 +267,7 @@ impl ContentStore {
             !is_resumed && !self.file_system().is_remote() && tree.bytes >= WATCHED_BYTES_MIN;
         let partial = Partial {
             watch: is_watched.then(|| OpenWatch::start(&contents)).flatten(),
-            own_stamp: Mutex::new(is_watched.then(|| stamp_of(&contents)).flatten()),
+            last_write_stamp: Mutex::new(is_watched.then(|| stamp_of(&contents)).flatten()),
             is_new: !is_resumed,
             reservation,
             tree,
@@ -285,13 +289,16 @@ impl ContentStore {
         // Skip the check if the file system reports zero blocks, which means that its size is
         // unknown.
         let is_known = disk.f_blocks > 0;
-        let missing_bytes = bytes.saturating_sub(file.metadata()?.blocks().saturating_mul(BLOCK_BYTES));
+        let missing_bytes =
+            bytes.saturating_sub(file.metadata()?.blocks().saturating_mul(BLOCK_BYTES));
         let reservation = SpaceReservation {
-            left: AtomicU64::new(missing_bytes),
-            all: Arc::clone(&self.reserved_bytes),
+            remaining: AtomicU64::new(missing_bytes),
+            store_total: Arc::clone(&self.reserved_bytes),
         };
         let already_reserved = self.reserved_bytes.fetch_add(missing_bytes, Relaxed);
-        let required_bytes = missing_bytes.saturating_add(already_reserved).saturating_add(SPACE_LEFT_BYTES);
+        let required_bytes = missing_bytes
+            .saturating_add(already_reserved)
+            .saturating_add(SPACE_LEFT_BYTES);
         if is_known && missing_bytes > 0 && required_bytes > free {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -313,18 +320,18 @@ impl ContentStore {
     /// Returns [`ContentError::NotProved`] if a part is missing. Also fails on an IO error.
     pub fn publish(&self, partial: &Partial) -> Result<(), ContentError> {
         if !partial.missing().is_empty() {
-            return Err(partial.not_proved());
+            return Err(partial.verification_error());
         }
         let tree = partial.tree;
         flush(&partial.pairs, Durability::Unsynced)?;
         flush(
             &partial.contents,
-            self.durability_of_replacement(tree.digest),
+            self.durability_for_replacement(tree.digest),
         )?;
         if partial.is_untouched() {
             self.seal(&partial.contents, tree.digest);
         }
-        self.note_separate(tree.digest);
+        self.record_separate_file(tree.digest);
         let [name, pairs_name] = partial_names(tree.digest);
         for (file, from, to, mode) in [
             (
@@ -374,7 +381,8 @@ impl ContentStore {
         let mut removed = 0;
         for (path, modified) in newest {
             let is_old = modified.elapsed().is_ok_and(|elapsed| elapsed > age);
-            let is_unlocked = || match SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK) {
+            let is_unlocked = || match SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK)
+            {
                 Ok(source) => try_lock(&source.file),
                 // Only a regular file can have a transfer in progress.
                 Err(ContentError::NotAFile { .. }) => Ok(true),
@@ -384,7 +392,7 @@ impl ContentStore {
                 Err(error) => Err(io::Error::other(error)),
             };
             if is_old && is_unlocked()? {
-                fs::remove_file(path.with_extension(PAIRS)).ok();
+                fs::remove_file(path.with_extension(PAIRS_EXTENSION)).ok();
                 fs::remove_file(&path).ok();
                 removed += 1;
             }
@@ -399,7 +407,7 @@ fn stamp_of(file: &File) -> Option<Stamp> {
 
 /// Returns the names of the data file and the hash pair file.
 fn partial_names(digest: Digest) -> [String; 2] {
-    [digest.to_string(), format!("{digest}.{PAIRS}")]
+    [digest.to_string(), format!("{digest}.{PAIRS_EXTENSION}")]
 }
 
 pub(super) fn split_pair(pair: [u8; PAIR_BYTES]) -> (Hash, Hash) {
@@ -435,4 +443,4 @@ const SPACE_LEFT_BYTES: u64 = 1 << 20;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 /// The extension of the hash pair file.
-const PAIRS: &str = "pairs";
+const PAIRS_EXTENSION: &str = "pairs";

@@ -55,13 +55,16 @@ impl HashTree {
     /// Returns the chunks of the groups in `ranges`, excluding chunks past the end of the file.
     pub(super) fn chunks(&self, ranges: &[Range<u64>]) -> ChunkRanges {
         let is_in_file = |range: &&Range<u64>| range.start < range.end.min(self.groups());
-        let runs = ranges.iter().filter(is_in_file).map(|range| self.run(range));
+        let runs = ranges
+            .iter()
+            .filter(is_in_file)
+            .map(|range| self.chunk_range(range));
         runs.fold(ChunkRanges::empty(), |chunks, run| chunks | run)
     }
 
     /// Returns the chunks of consecutive groups. A range that reaches the end of the file is
     /// open-ended, so that a short last group counts as complete.
-    pub(super) fn run(&self, groups: &Range<u64>) -> ChunkRanges {
+    pub(super) fn chunk_range(&self, groups: &Range<u64>) -> ChunkRanges {
         let chunk = |group: u64| ChunkNum(group << GROUP_CHUNKS_LOG);
         if groups.end < self.groups() {
             ChunkRanges::from(chunk(groups.start)..chunk(groups.end))
@@ -145,7 +148,7 @@ impl PartsReader {
                 BaoChunk::Leaf {
                     start_chunk, size, ..
                 } => {
-                    if !self.source.has(*start_chunk) {
+                    if !self.source.has_group(*start_chunk) {
                         break;
                     }
                     let position = bytes.len();
@@ -193,10 +196,10 @@ impl PartsSource {
         }
     }
 
-    fn has(&self, start: ChunkNum) -> bool {
+    fn has_group(&self, start: ChunkNum) -> bool {
         match self {
             PartsSource::Object { .. } => true,
-            PartsSource::Partial(partial) => partial.has(start),
+            PartsSource::Partial(partial) => partial.has_group(start),
         }
     }
 
@@ -212,21 +215,21 @@ impl PartsSource {
 #[derive(Debug)]
 struct PairCache {
     file: File,
-    begins: u64,
+    start_offset: u64,
     bytes: Vec<u8>,
 }
 
 impl PairCache {
     fn pair(&mut self, offset: u64) -> io::Result<[u8; PAIR_BYTES]> {
-        let is_cached = offset >= self.begins
-            && offset + PAIR_BYTES as u64 <= self.begins + self.bytes.len() as u64;
+        let is_cached = offset >= self.start_offset
+            && offset + PAIR_BYTES as u64 <= self.start_offset + self.bytes.len() as u64;
         if !is_cached {
-            self.begins = offset;
+            self.start_offset = offset;
             self.bytes.resize(CACHE_BYTES, 0);
             let count = self.file.read_at(&mut self.bytes, offset)?;
             self.bytes.truncate(count);
         }
-        let position = (offset - self.begins) as usize;
+        let position = (offset - self.start_offset) as usize;
         let pair = self.bytes.get(position..position + PAIR_BYTES);
         let pair = pair.and_then(|pair| pair.try_into().ok());
         pair.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
@@ -236,37 +239,38 @@ impl PairCache {
 /// Collects the buffer ranges of consecutive groups, to fill them with one `preadv`.
 #[derive(Default)]
 struct ReadBatch {
-    begins: u64,
+    start_offset: u64,
     bytes: u64,
-    places: Vec<Range<usize>>,
+    buffer_ranges: Vec<Range<usize>>,
 }
 
 impl ReadBatch {
     /// Adds the buffer range for the group at file offset `offset`. Returns false if the batch is
     /// full or the group does not follow the previous group.
     fn add(&mut self, offset: u64, buffer_range: Range<usize>) -> bool {
-        if self.places.is_empty() {
-            (self.begins, self.bytes) = (offset, 0);
+        if self.buffer_ranges.is_empty() {
+            (self.start_offset, self.bytes) = (offset, 0);
         }
-        let fits = offset == self.begins + self.bytes && self.places.len() < BATCH_GROUPS_MAX;
+        let fits =
+            offset == self.start_offset + self.bytes && self.buffer_ranges.len() < BATCH_GROUPS_MAX;
         if fits {
             self.bytes += buffer_range.len() as u64;
-            self.places.push(buffer_range);
+            self.buffer_ranges.push(buffer_range);
         }
         fits
     }
 
     fn fill(&mut self, contents: &File, bytes: &mut [u8]) -> io::Result<()> {
         let (mut remaining, mut position) = (bytes, 0);
-        let mut slices = Vec::with_capacity(self.places.len());
-        for buffer_range in self.places.drain(..) {
+        let mut slices = Vec::with_capacity(self.buffer_ranges.len());
+        for buffer_range in self.buffer_ranges.drain(..) {
             let (_, rest) = remaining.split_at_mut(buffer_range.start - position);
             let (slice, rest) = rest.split_at_mut(buffer_range.len());
             slices.push(IoSliceMut::new(slice));
             (remaining, position) = (rest, buffer_range.end);
         }
-        let (mut offset, mut slices) = (self.begins, &mut slices[..]);
-        let end = self.begins + self.bytes;
+        let (mut offset, mut slices) = (self.start_offset, &mut slices[..]);
+        let end = self.start_offset + self.bytes;
         while offset < end {
             let count = rustix::io::preadv(contents, slices, offset)?;
             if count == 0 {
@@ -305,7 +309,7 @@ impl ContentStore {
         }
         let pairs = PairCache {
             file: pairs.ok_or(ContentError::Absent { digest })?,
-            begins: 0,
+            start_offset: 0,
             bytes: Vec::new(),
         };
         let source = PartsSource::Object { contents, pairs };

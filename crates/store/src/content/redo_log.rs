@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn x10_a_released_redo_log_that_is_cut_anywhere_restores_its_whole_entries() {
+    fn x10_truncated_legacy_redo_log_restores_complete_entries() {
         let entry = |contents: &[u8; 3]| {
             [
                 &blake3::hash(contents).as_bytes()[..],

@@ -48,9 +48,8 @@ impl ContentStore {
                 // recreates the directory.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                create_result => {
-                    fill(&create_result?, RESERVE_BYTES).inspect_err(|_| drop(fs::remove_file(&path)))?
-                }
+                create_result => fill(&create_result?, RESERVE_BYTES)
+                    .inspect_err(|_| drop(fs::remove_file(&path)))?,
             }
             *has_reserve = true;
         }

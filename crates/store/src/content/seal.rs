@@ -111,7 +111,7 @@ impl SourceFile {
 /// Fails if the file's modification time cannot be set.
 pub fn seal(file: &File, digest: Digest) -> io::Result<bool> {
     let second = one_second_ago();
-    let Some(nanoseconds) = nanoseconds(digest, file.metadata()?.len(), second) else {
+    let Some(nanoseconds) = seal_nanoseconds(digest, file.metadata()?.len(), second) else {
         return Ok(false);
     };
     set_modified_time(file, second, nanoseconds)?;
@@ -145,12 +145,12 @@ fn one_second_ago() -> i64 {
 /// Returns whether the modification time in `stamp` is a valid seal for `digest`.
 pub(super) fn is_sealed(stamp: &Stamp, digest: Digest) -> bool {
     let second = stamp.mtime_ns.div_euclid(SECOND_NS) as i64;
-    let expected = nanoseconds(digest, stamp.size, second);
+    let expected = seal_nanoseconds(digest, stamp.size, second);
     expected.map(i128::from) == Some(stamp.mtime_ns.rem_euclid(SECOND_NS))
 }
 
 /// Computes the nanosecond part of a seal. Returns `None` if the boot ID is unavailable.
-fn nanoseconds(digest: Digest, size: u64, second: i64) -> Option<u32> {
+fn seal_nanoseconds(digest: Digest, size: u64, second: i64) -> Option<u32> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(BOOT_ID.as_deref()?);
     hasher.update(&digest.0);
@@ -173,7 +173,7 @@ mod tests {
 
     use super::*;
 
-    const CONTENTS: Digest = Digest([7; 32]);
+    const DIGEST: Digest = Digest([7; 32]);
 
     fn is_sealed_now(file: &File, digest: Digest) -> bool {
         is_sealed(&Stamp::of(&file.metadata().unwrap()), digest)
@@ -183,14 +183,14 @@ mod tests {
     fn a_seal_holds_until_the_next_write() {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(b"contents").unwrap();
-        assert!(!is_sealed_now(&file, CONTENTS));
-        assert!(seal(&file, CONTENTS).unwrap());
-        assert!(is_sealed_now(&file, CONTENTS));
+        assert!(!is_sealed_now(&file, DIGEST));
+        assert!(seal(&file, DIGEST).unwrap());
+        assert!(is_sealed_now(&file, DIGEST));
         assert!(!is_sealed_now(&file, Digest([8; 32])), "of other contents");
         file.write_all(b"").unwrap();
-        assert!(is_sealed_now(&file, CONTENTS), "nothing was written");
+        assert!(is_sealed_now(&file, DIGEST), "nothing was written");
         file.write_all(b"!").unwrap();
-        assert!(!is_sealed_now(&file, CONTENTS), "at once");
+        assert!(!is_sealed_now(&file, DIGEST), "at once");
     }
 
     #[test]
@@ -213,10 +213,10 @@ mod tests {
     fn truncation_breaks_the_seal_even_if_mtime_is_restored() {
         let file = tempfile::tempfile().unwrap();
         file.set_len(8).unwrap();
-        assert!(seal(&file, CONTENTS).unwrap());
+        assert!(seal(&file, DIGEST).unwrap());
         let before = file.metadata().unwrap().modified().unwrap();
         file.set_len(7).unwrap();
         file.set_modified(before).unwrap();
-        assert!(!is_sealed_now(&file, CONTENTS));
+        assert!(!is_sealed_now(&file, DIGEST));
     }
 }

@@ -42,7 +42,10 @@ impl ContentStore {
     }
 
     /// Reads an output into memory, and returns its digest. Returns `None` if it does not fit.
-    pub(super) fn hold_output(&self, source: &SourceFile) -> Result<Option<Digest>, ContentError> {
+    pub(super) fn keep_output_in_memory(
+        &self,
+        source: &SourceFile,
+    ) -> Result<Option<Digest>, ContentError> {
         let (mut slot, bytes) = (lock(&self.slot_files), source.stamp.size);
         if bytes > SMALL_FILE_BYTES_MAX || bytes >= slot.free_bytes {
             return Ok(None);
@@ -63,7 +66,8 @@ impl SlotFiles {
         if let Some(contents) = self.outputs.get(&digest) {
             return Ok(Some(contents.clone()));
         }
-        let Some(mut last_searched) = self.inputs.get(&digest).map(|location| location.segment) else {
+        let Some(mut last_searched) = self.inputs.get(&digest).map(|location| location.segment)
+        else {
             return Ok(None);
         };
         loop {

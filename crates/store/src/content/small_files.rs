@@ -61,7 +61,7 @@ impl ContentStore {
     pub fn store_all(&self, files: &[(Digest, Vec<u8>)]) -> Result<Vec<bool>, ContentError> {
         let (mut segment_entries, mut matches) = (Vec::new(), Vec::new());
         for (digest, contents) in files {
-            if self.appends(contents.len() as u64) {
+            if self.belongs_in_segment(contents.len() as u64) {
                 let is_intact = digest_of(contents) == *digest;
                 segment_entries.extend(is_intact.then_some((*digest, &contents[..])));
                 matches.push(is_intact);
@@ -170,7 +170,7 @@ impl ContentStore {
     }
 
     /// Returns whether a new object of this length goes into a segment.
-    pub(super) fn appends(&self, bytes: u64) -> bool {
+    pub(super) fn belongs_in_segment(&self, bytes: u64) -> bool {
         self.small_files == SmallFiles::InSegments && bytes <= SMALL_FILE_BYTES_MAX
     }
 
@@ -198,7 +198,7 @@ impl ContentStore {
         Ok(Some(file))
     }
 
-    pub(super) fn note_separate(&self, digest: Digest) {
+    pub(super) fn record_separate_file(&self, digest: Digest) {
         if self.segments.is_some() {
             let mut separate = lock(&self.separate_files);
             separate.expected.remove(&digest);

@@ -10,14 +10,14 @@ mod hostile;
 mod parts;
 
 #[test]
-fn contents_appear_under_their_digest_when_whole() {
+fn object_appears_only_when_complete() {
     let world = World::new();
     let mut writer = world.store.writer(100).unwrap();
     writer.write_all(b"hello ").unwrap();
-    assert_eq!(world.listed(), []);
+    assert_eq!(world.list_objects(), []);
     writer.write_all(b"world").unwrap();
-    let (digest, size) = writer.finish(Some(of(b"hello world"))).unwrap();
-    assert_eq!((digest, size), (of(b"hello world"), 11));
+    let (digest, size) = writer.finish(Some(digest_of(b"hello world"))).unwrap();
+    assert_eq!((digest, size), (digest_of(b"hello world"), 11));
     assert_eq!(world.store.contains(digest), Some(11));
     let mut text = String::new();
     world
@@ -28,7 +28,7 @@ fn contents_appear_under_their_digest_when_whole() {
         .unwrap();
     assert_eq!(text, "hello world");
     assert_eq!(mode(&world.store.path(digest)), 0o444);
-    world.no_temp_files_left();
+    world.assert_no_temp_files();
 }
 
 #[test]
@@ -36,12 +36,12 @@ fn wrong_bytes_never_become_visible() {
     let world = World::new();
     let mut writer = world.store.writer(100).unwrap();
     writer.write_all(b"poison").unwrap();
-    let error = writer.finish(Some(of(b"medicine"))).unwrap_err();
+    let error = writer.finish(Some(digest_of(b"medicine"))).unwrap_err();
     assert!(
-        matches!(error, ContentError::WrongDigest { wanted, found } if wanted == of(b"medicine") && found == of(b"poison"))
+        matches!(error, ContentError::WrongDigest { wanted, found } if wanted == digest_of(b"medicine") && found == digest_of(b"poison"))
     );
-    assert_eq!(world.store.contains(of(b"medicine")), None);
-    assert_eq!(world.store.contains(of(b"poison")), None);
+    assert_eq!(world.store.contains(digest_of(b"medicine")), None);
+    assert_eq!(world.store.contains(digest_of(b"poison")), None);
 
     let mut writer = world.store.writer(6).unwrap();
     writer.write_all(b"poison").unwrap();
@@ -50,12 +50,12 @@ fn wrong_bytes_never_become_visible() {
         Err(ContentError::TooLong { bytes_max: 6 })
     ));
     drop(writer);
-    assert_eq!(world.listed(), []);
-    world.no_temp_files_left();
+    assert_eq!(world.list_objects(), []);
+    world.assert_no_temp_files();
 }
 
 #[test]
-fn many_may_write_the_same_contents_at_once() {
+fn concurrent_writers_can_store_the_same_object() {
     let world = World::new();
     let bytes = vec![5; 300_000];
     std::thread::scope(|scope| {
@@ -65,21 +65,21 @@ fn many_may_write_the_same_contents_at_once() {
                 bytes
                     .chunks(1_000)
                     .for_each(|piece| writer.write_all(piece).unwrap());
-                writer.finish(Some(of(&bytes))).unwrap();
-                assert!(world.store.verify(of(&bytes)).unwrap());
+                writer.finish(Some(digest_of(&bytes))).unwrap();
+                assert!(world.store.verify(digest_of(&bytes)).unwrap());
             });
         }
     });
-    assert_eq!(world.listed(), [(of(&bytes), 300_000)]);
-    world.no_temp_files_left();
+    assert_eq!(world.list_objects(), [(digest_of(&bytes), 300_000)]);
+    world.assert_no_temp_files();
 }
 
 #[test]
-fn imports_copy_and_adoptions_move() {
+fn import_copies_and_adopt_moves() {
     let world = World::new();
     let file = world.file("input", b"bytes of an input");
     symlink(&file, world.dir.path().join("alias")).unwrap();
-    let stored = (of(b"bytes of an input"), 17);
+    let stored = (digest_of(b"bytes of an input"), 17);
     assert_eq!(world.store.import(&file).unwrap(), stored);
     assert_eq!(
         world.store.import(&world.dir.path().join("alias")).unwrap(),
@@ -89,9 +89,9 @@ fn imports_copy_and_adoptions_move() {
     assert!(file.exists());
     assert_eq!(world.store.adopt(&file).unwrap(), stored);
     assert!(!file.exists());
-    assert_eq!(world.listed(), [stored]);
+    assert_eq!(world.list_objects(), [stored]);
     assert_eq!(mode(&world.store.path(stored.0)), 0o444);
-    world.no_temp_files_left();
+    world.assert_no_temp_files();
 }
 
 #[test]
@@ -124,10 +124,7 @@ fn only_regular_files_are_adopted() {
     symlink("/dev/zero", &paths[4]).unwrap();
     for path in &paths {
         let error = world.store.adopt(path).unwrap_err();
-        assert!(
-            matches!(error, ContentError::NotAFile { .. }),
-            "{error}"
-        );
+        assert!(matches!(error, ContentError::NotAFile { .. }), "{error}");
         assert!(path.symlink_metadata().is_ok(), "and it stays where it was");
     }
     for path in &paths[1..] {
@@ -140,8 +137,8 @@ fn only_regular_files_are_adopted() {
         world.store.adopt(Path::new("/nowhere")),
         Err(ContentError::Disk(_))
     ));
-    assert_eq!(world.listed(), []);
-    world.no_temp_files_left();
+    assert_eq!(world.list_objects(), []);
+    world.assert_no_temp_files();
 }
 
 #[test]
@@ -158,7 +155,7 @@ fn a_file_that_changes_while_it_is_read_is_not_stored() {
                 .set_modified(std::time::UNIX_EPOCH)
                 .unwrap()
         },
-        |file| fs::rename(replacement(file), file).unwrap(),
+        |file| fs::rename(write_replacement(file), file).unwrap(),
     ];
     for change in changes {
         let file = world.file("input", b"before");
@@ -170,15 +167,15 @@ fn a_file_that_changes_while_it_is_read_is_not_stored() {
             .and_then(|()| source.check_unchanged(&fs::metadata(&file).unwrap()));
         assert!(matches!(copied, Err(ContentError::Changed { .. })));
     }
-    assert_eq!(world.listed(), []);
-    world.no_temp_files_left();
+    assert_eq!(world.list_objects(), []);
+    world.assert_no_temp_files();
 }
 
 #[test]
 fn import_by_digest_tolerates_new_mtime_but_not_new_contents() {
     let world = World::new();
     let file = world.file("input", b"before");
-    let digest = of(b"before");
+    let digest = digest_of(b"before");
     // Simulates another process that seals the file.
     let set_time = || {
         let file = File::options().write(true).open(&file).unwrap();
@@ -190,17 +187,17 @@ fn import_by_digest_tolerates_new_mtime_but_not_new_contents() {
     let append = || fs::write(&file, b"before and after").unwrap();
     let copied = world.store.import_as(&file, digest, &append);
     assert!(matches!(copied, Err(ContentError::Changed { .. })));
-    assert_eq!(world.listed(), []);
-    world.no_temp_files_left();
+    assert_eq!(world.list_objects(), []);
+    world.assert_no_temp_files();
 }
 
 #[test]
-fn a_file_swapped_between_hashing_and_moving_is_given_back() {
+fn file_replaced_during_adopt_is_moved_back() {
     let world = World::new();
     let file = world.file("output", b"hashed");
     let mut source = SourceFile::open(&file, OFlags::NOFOLLOW).unwrap();
     let hashed = source.hash().unwrap();
-    fs::rename(replacement(&file), &file).unwrap();
+    fs::rename(write_replacement(&file), &file).unwrap();
     let temp = random_path(&world.store.temp_dir()).expect("the system gives random bytes");
     fs::rename(&file, &temp).unwrap();
     assert!(matches!(
@@ -208,12 +205,12 @@ fn a_file_swapped_between_hashing_and_moving_is_given_back() {
         Err(ContentError::Changed { .. })
     ));
     assert_eq!(fs::read(&file).unwrap(), b"before");
-    assert_eq!(world.listed(), []);
-    world.no_temp_files_left();
+    assert_eq!(world.list_objects(), []);
+    world.assert_no_temp_files();
 }
 
 #[test]
-fn directories_that_somebody_has_removed_are_created_again() {
+fn removed_store_directories_are_recreated() {
     let world = World::new();
     for removed in ["", "objects", "tmp"] {
         world.put(b"before");
@@ -224,7 +221,7 @@ fn directories_that_somebody_has_removed_are_created_again() {
 }
 
 #[test]
-fn all_processes_of_a_store_learn_when_its_disk_was_full() {
+fn full_disk_time_is_shared_between_store_handles() {
     let world = World::new();
     let other = ContentStore::open(world.store.root()).unwrap();
     assert!(!other.was_full_since(0).unwrap());
@@ -237,7 +234,7 @@ fn all_processes_of_a_store_learn_when_its_disk_was_full() {
 }
 
 #[test]
-fn the_rescan_lists_objects_and_nothing_else() {
+fn listing_skips_unrelated_files() {
     let world = World::new();
     let mut objects: Vec<_> = (0..40_u8).map(|n| world.put(&vec![n; n.into()])).collect();
     fs::write(
@@ -251,11 +248,11 @@ fn the_rescan_lists_objects_and_nothing_else() {
     )
     .unwrap();
     objects.sort_unstable();
-    assert_eq!(world.listed(), objects);
+    assert_eq!(world.list_objects(), objects);
     assert!(world.store.remove(objects[3].0).unwrap());
     assert!(!world.store.remove(objects[3].0).unwrap());
     objects.remove(3);
-    assert_eq!(world.listed(), objects);
+    assert_eq!(world.list_objects(), objects);
     let reopened = ContentStore::open(&world.dir.path().join("store")).unwrap();
     assert_eq!(reopened.list().count(), 39);
 }
@@ -274,7 +271,7 @@ fn corrupt_contents_are_found_removed_and_counted() {
     assert!(!world.store.verify(corrupt).unwrap());
     assert!(!world.store.verify(truncated).unwrap());
     assert_eq!(world.store.corrupt_found(), 2);
-    assert_eq!(world.listed(), [(intact, 5)]);
+    assert_eq!(world.list_objects(), [(intact, 5)]);
     assert!(matches!(
         world.store.verify(corrupt),
         Err(ContentError::Absent { .. })
@@ -316,7 +313,7 @@ fn contents_are_placed_as_links_or_copies() {
             .checkout(digest, &copied, CheckoutMode::Copy, FileUse::Data)
             .is_err()
     );
-    let absent = of(b"absent");
+    let absent = digest_of(b"absent");
     for usage in [FileUse::Data, FileUse::Program] {
         for placement in [CheckoutMode::HardLink, CheckoutMode::Copy] {
             let error = world
@@ -346,19 +343,16 @@ fn corrupt_contents_are_not_copied_to_a_task() {
             .store
             .checkout(digest, &target, placement, usage)
             .unwrap_err();
-        assert!(
-            matches!(error, ContentError::WrongDigest { .. }),
-            "{error}"
-        );
+        assert!(matches!(error, ContentError::WrongDigest { .. }), "{error}");
         assert!(!target.exists());
     }
-    world.no_temp_files_left();
+    world.assert_no_temp_files();
 }
 
 /// A file that was verified for an earlier checkout is verified again after it has been modified
 /// (guarantee X4).
 #[test]
-fn a_file_that_was_written_to_is_read_again_before_it_is_linked() {
+fn modified_object_is_verified_again_before_linking() {
     let world = World::new();
     let (digest, _) = world.put(b"good");
     let before = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
@@ -381,10 +375,7 @@ fn a_file_that_was_written_to_is_read_again_before_it_is_linked() {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         fs::write(&path, b"evil").unwrap();
         let error = checkout(&format!("{usage:?}-fourth"), usage).unwrap_err();
-        assert!(
-            matches!(error, ContentError::WrongDigest { .. }),
-            "{error}"
-        );
+        assert!(matches!(error, ContentError::WrongDigest { .. }), "{error}");
         fs::write(&path, b"good").unwrap();
     }
 }
@@ -393,7 +384,8 @@ fn a_file_that_was_written_to_is_read_again_before_it_is_linked() {
 fn executable_variant_is_created_once_and_removed_with_its_object() {
     let world = World::new();
     let (digest, _) = world.put(b"#!/bin/sh\nexit 7\n");
-    let [first, second, private_copy] = ["first", "second", "own"].map(|name| world.dir.path().join(name));
+    let [first, second, private_copy] =
+        ["first", "second", "own"].map(|name| world.dir.path().join(name));
     world
         .store
         .checkout(digest, &first, CheckoutMode::HardLink, FileUse::Program)
@@ -410,7 +402,7 @@ fn executable_variant_is_created_once_and_removed_with_its_object() {
     assert_eq!((mode(&first), mode(&private_copy)), (0o555, 0o755));
     assert_eq!(mode(&world.store.path(digest)), 0o444);
     assert!(world.store.verify(digest).unwrap());
-    assert_eq!(world.listed().len(), 1, "the variant is not listed");
+    assert_eq!(world.list_objects().len(), 1, "the variant is not listed");
     assert!(world.store.remove(digest).unwrap());
     assert!(!world.store.path_for(digest, FileUse::Program).exists());
 }
@@ -425,8 +417,8 @@ fn only_temporary_files_of_dead_processes_are_removed() {
     let reopened = ContentStore::open(&world.dir.path().join("store")).unwrap();
     assert_eq!(reopened.remove_leftovers().unwrap(), 1);
     assert!(!leftover.exists());
-    writer.finish(Some(of(b"alive"))).unwrap();
-    world.no_temp_files_left();
+    writer.finish(Some(digest_of(b"alive"))).unwrap();
+    world.assert_no_temp_files();
 }
 
 struct World {
@@ -450,7 +442,7 @@ impl World {
     fn put(&self, bytes: &[u8]) -> (Digest, u64) {
         let mut writer = self.store.writer(u64::MAX).unwrap();
         writer.write_all(bytes).unwrap();
-        writer.finish(Some(of(bytes))).unwrap()
+        writer.finish(Some(digest_of(bytes))).unwrap()
     }
 
     /// Replaces an object's bytes, to simulate disk corruption.
@@ -460,7 +452,7 @@ impl World {
         fs::write(&path, bytes).unwrap();
     }
 
-    fn listed(&self) -> Vec<(Digest, u64)> {
+    fn list_objects(&self) -> Vec<(Digest, u64)> {
         let mut objects: Vec<_> = self
             .store
             .list()
@@ -471,13 +463,13 @@ impl World {
         objects
     }
 
-    fn no_temp_files_left(&self) {
+    fn assert_no_temp_files(&self) {
         assert_eq!(fs::read_dir(self.store.temp_dir()).unwrap().count(), 0);
     }
 }
 
 /// Writes "before" to a new file next to `file`, with the same modification time as `file`.
-fn replacement(file: &Path) -> PathBuf {
+fn write_replacement(file: &Path) -> PathBuf {
     let path = file.with_extension("new");
     fs::write(&path, b"before").unwrap();
     let time = fs::metadata(file).unwrap().modified().unwrap();
@@ -490,7 +482,7 @@ fn replacement(file: &Path) -> PathBuf {
     path
 }
 
-fn of(bytes: &[u8]) -> Digest {
+fn digest_of(bytes: &[u8]) -> Digest {
     Digest(*blake3::hash(bytes).as_bytes())
 }
 

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_are_those_that_the_contents_would_give() {
+    fn stored_pairs_match_recomputed_pairs() {
         let dir = tempfile::tempdir().unwrap();
         let store = ContentStore::open(dir.path()).unwrap();
         let group = GROUP_BYTES as usize;

@@ -32,7 +32,7 @@ pub struct Upload {
 #[derive(Debug)]
 struct UploadClaim {
     store: Arc<ContentStore>,
-    wanted: FileRef,
+    expected: FileRef,
 }
 
 impl Upload {
@@ -46,10 +46,10 @@ impl Upload {
                 digest: expected.digest,
             });
         }
-        let claim = UploadClaim { store, wanted: expected };
+        let claim = UploadClaim { store, expected };
         claim.store.restore_reserve()?;
-        let file =
-            open_or_create(&claim.store.partial_dir())?.open_private(&file_name(expected.digest))?;
+        let file = open_or_create(&claim.store.partial_dir())?
+            .open_private(&file_name(expected.digest))?;
         let (mut hasher, mut chunk, mut received_bytes) =
             (TreeHasher::new(expected.bytes), Vec::new(), 0);
         let mut received_data = (&file).take(expected.bytes);
@@ -75,11 +75,17 @@ impl Upload {
     /// # Errors
     /// See [`Upload::resume`].
     pub fn start(store: Arc<ContentStore>, expected: FileRef) -> Result<Upload, ContentError> {
-        let mut upload = Upload::resume(store, FileRef { bytes: 0, ..expected })?;
+        let mut upload = Upload::resume(
+            store,
+            FileRef {
+                bytes: 0,
+                ..expected
+            },
+        )?;
         if upload.file.metadata()?.len() > 0 {
             upload.file.set_len(0)?;
         }
-        (upload.claim.wanted, upload.hasher) = (expected, TreeHasher::new(expected.bytes));
+        (upload.claim.expected, upload.hasher) = (expected, TreeHasher::new(expected.bytes));
         Ok(upload)
     }
 
@@ -100,7 +106,7 @@ impl Upload {
     /// removed.
     pub fn write_all(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         let (bytes_max, end) = (
-            self.claim.wanted.bytes,
+            self.claim.expected.bytes,
             self.received_bytes + bytes.len() as u64,
         );
         let write = || {
@@ -126,7 +132,7 @@ impl Upload {
     /// # Errors
     /// Fails if the bytes do not match the digest, or if the disk fails. The upload is then removed.
     pub fn finish(self) -> Result<(), ContentError> {
-        let (store, expected) = (&self.claim.store, self.claim.wanted.digest);
+        let (store, expected) = (&self.claim.store, self.claim.expected.digest);
         let (temp, tree_hash) = (
             TempFile::from_moved(self.file, self.claim.path()),
             self.hasher.finish(),
@@ -145,13 +151,15 @@ impl Upload {
 
 impl UploadClaim {
     fn path(&self) -> PathBuf {
-        self.store.partial_dir().join(file_name(self.wanted.digest))
+        self.store
+            .partial_dir()
+            .join(file_name(self.expected.digest))
     }
 }
 
 impl Drop for UploadClaim {
     fn drop(&mut self) {
-        lock(&self.store.uploads).remove(&self.wanted.digest);
+        lock(&self.store.uploads).remove(&self.expected.digest);
     }
 }
 

@@ -61,7 +61,7 @@ impl ContentStore {
         let Some(expected_seal) = expected_seal else {
             return Ok(None);
         };
-        match read_value(&file) {
+        match read_seal(&file) {
             Some(stored_seal) if stored_seal == expected_seal => {}
             // The object already has another file's attributes.
             Some(_) => return Ok(None),
@@ -84,7 +84,7 @@ impl ContentStore {
 
 /// Checks the seal in an object's extended attribute.
 pub(super) fn attribute_seal(file: &File, digest: Digest) -> Result<AttributeSeal, ContentError> {
-    let Some(stored_seal) = read_value(file) else {
+    let Some(stored_seal) = read_seal(file) else {
         return Ok(AttributeSeal::None);
     };
     let metadata = file.metadata()?;
@@ -118,7 +118,7 @@ pub(super) fn unseal_attributes(file: &File) -> Result<bool, Errno> {
     }
 }
 
-fn read_value(file: &File) -> Option<Vec<u8>> {
+fn read_seal(file: &File) -> Option<Vec<u8>> {
     let mut value = [0; SEAL_BYTES];
     let bytes = fgetxattr(file, SEAL_NAME, &mut value).ok()?;
     Some(value[..bytes].to_vec())
@@ -184,7 +184,7 @@ mod tests {
     };
 
     #[test]
-    fn an_object_has_the_attributes_of_its_first_user_and_stays_sealed() {
+    fn object_keeps_first_applied_attributes_and_stays_sealed() {
         let dir = tempfile::tempdir().unwrap();
         let store = ContentStore::open(dir.path()).unwrap();
         let mut writer = store.writer(8).unwrap();

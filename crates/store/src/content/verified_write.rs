@@ -22,7 +22,7 @@ pub struct VerifiedWriter {
     items: ResponseIter,
     next: Option<BaoChunk>,
     /// A stack of the expected hashes, with the next item's hash on top.
-    wanted: Vec<Hash>,
+    expected_hashes: Vec<Hash>,
     /// The bytes received so far of an item that is split across calls to `push`.
     incomplete: Vec<u8>,
 }
@@ -46,7 +46,7 @@ impl VerifiedWriter {
         Self {
             next: items.next(),
             items,
-            wanted: vec![partial.tree().root()],
+            expected_hashes: vec![partial.tree().root()],
             incomplete: Vec::new(),
             partial,
         }
@@ -91,8 +91,8 @@ impl VerifiedWriter {
             };
             bytes = rest;
             match self.verify_item(&item, item_data)? {
-                VerifiedItem::Pair(offset) => batch.pair(offset, item_data)?,
-                VerifiedItem::Group(start) => batch.add(start, item_data)?,
+                VerifiedItem::Pair(offset) => batch.add_pair(offset, item_data)?,
+                VerifiedItem::Group(start) => batch.add_group(start, item_data)?,
             }
             self.next = self.items.next();
         }
@@ -100,7 +100,7 @@ impl VerifiedWriter {
     }
 
     fn verify_item(&mut self, item: &BaoChunk, bytes: &[u8]) -> Result<VerifiedItem, ContentError> {
-        let expected_hash = self.wanted.pop();
+        let expected_hash = self.expected_hashes.pop();
         match item {
             BaoChunk::Parent {
                 node,
@@ -111,9 +111,9 @@ impl VerifiedWriter {
             } => {
                 let pair = bytes.try_into().map(split_pair).ok();
                 let pair = pair.filter(|pair| expected_hash == Some(parent_hash(pair, *is_root)));
-                let pair = pair.ok_or_else(|| self.partial.not_proved())?;
-                self.wanted.extend(right.then_some(pair.1));
-                self.wanted.extend(left.then_some(pair.0));
+                let pair = pair.ok_or_else(|| self.partial.verification_error())?;
+                self.expected_hashes.extend(right.then_some(pair.1));
+                self.expected_hashes.extend(left.then_some(pair.0));
                 let offset = self.partial.tree().pair_offset(*node);
                 Ok(VerifiedItem::Pair(offset.unwrap_or_default()))
             }
@@ -124,7 +124,7 @@ impl VerifiedWriter {
             } if expected_hash == Some(leaf_hash(*start_chunk, bytes, *is_root)) => {
                 Ok(VerifiedItem::Group(*start_chunk))
             }
-            BaoChunk::Leaf { .. } => Err(self.partial.not_proved()),
+            BaoChunk::Leaf { .. } => Err(self.partial.verification_error()),
         }
     }
 }
@@ -144,7 +144,7 @@ struct WriteBatch<'a, 'p> {
     slices: Vec<IoSlice<'a>>,
     bytes: u64,
     /// Offset of the first pair.
-    pairs_begin: u64,
+    pairs_offset: u64,
     pairs: Vec<u8>,
     written: u64,
 }
@@ -156,13 +156,13 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
             groups: Vec::new(),
             slices: Vec::new(),
             bytes: 0,
-            pairs_begin: 0,
+            pairs_offset: 0,
             pairs: Vec::new(),
             written: 0,
         }
     }
 
-    fn add(&mut self, start: ChunkNum, group: &'a [u8]) -> io::Result<()> {
+    fn add_group(&mut self, start: ChunkNum, group: &'a [u8]) -> io::Result<()> {
         if self.partial.is_new() && is_zero(group) {
             // Do not write a group of zeros, so that the file stays sparse. Flush first, because a
             // group's pairs must be on disk before it is marked as present.
@@ -181,18 +181,18 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
         Ok(())
     }
 
-    fn pair(&mut self, offset: u64, pair: &[u8]) -> io::Result<()> {
-        if offset != self.pairs_begin + self.pairs.len() as u64 {
+    fn add_pair(&mut self, offset: u64, pair: &[u8]) -> io::Result<()> {
+        if offset != self.pairs_offset + self.pairs.len() as u64 {
             self.write_pairs()?;
-            self.pairs_begin = offset;
+            self.pairs_offset = offset;
         }
         self.pairs.extend_from_slice(pair);
         Ok(())
     }
 
     fn write_pairs(&mut self) -> io::Result<()> {
-        self.partial.write_pairs(self.pairs_begin, &self.pairs)?;
-        self.pairs_begin += self.pairs.len() as u64;
+        self.partial.write_pairs(self.pairs_offset, &self.pairs)?;
+        self.pairs_offset += self.pairs.len() as u64;
         self.pairs.clear();
         Ok(())
     }

@@ -30,7 +30,7 @@ pub struct Writer<S> {
     destination: Destination,
     tree_hasher: TreeHasher,
     /// The file's hash, if `copy_in_parallel` has computed it.
-    hashed: Option<TreeHash>,
+    precomputed_hash: Option<TreeHash>,
     bytes: u64,
     bytes_max: u64,
     /// Whether runs of zeros were skipped, so that the file's length must be set at the end.
@@ -51,7 +51,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
     /// Fails if the file cannot be created.
     pub fn new(store: S, bytes_max: u64) -> Result<Self, ContentError> {
         store.restore_reserve()?;
-        let destination = if store.appends(bytes_max) {
+        let destination = if store.belongs_in_segment(bytes_max) {
             Destination::Segment(Vec::new())
         } else {
             Destination::File(TempFile::create(&store.temp_dir())?)
@@ -60,7 +60,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
             store,
             destination,
             tree_hasher: TreeHasher::new(bytes_max),
-            hashed: None,
+            precomputed_hash: None,
             bytes: 0,
             bytes_max,
             has_holes: false,
@@ -114,7 +114,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
             Ok(write_sparse_at(target, piece, offset).map(drop)?)
         })?;
         self.has_holes = true;
-        (self.hashed, self.bytes) = (Some(tree_hash), bytes);
+        (self.precomputed_hash, self.bytes) = (Some(tree_hash), bytes);
         Ok(())
     }
 
@@ -131,7 +131,9 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         expected: Option<Digest>,
         usage: FileUse,
     ) -> Result<(Digest, u64), ContentError> {
-        let tree_hash = self.hashed.unwrap_or_else(|| self.tree_hasher.finish());
+        let tree_hash = self
+            .precomputed_hash
+            .unwrap_or_else(|| self.tree_hasher.finish());
         let found = tree_hash.digest;
         if let Some(wanted) = expected
             && wanted != found
@@ -210,9 +212,12 @@ impl TempFile {
     ) -> io::Result<()> {
         // Flush first. `seal` marks the file as verified through its modification time, which NFS
         // would overwrite when the last bytes reach the server.
-        flush(&self.file, store.durability_of_new(digest, &self.file)?)?;
+        flush(
+            &self.file,
+            store.durability_for_new_file(digest, &self.file)?,
+        )?;
         store.seal(&self.file, digest);
-        store.note_separate(digest);
+        store.record_separate_file(digest);
         self.rename_to(&store.path_for(digest, usage), usage.mode())
     }
 

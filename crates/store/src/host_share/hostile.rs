@@ -11,18 +11,23 @@ use rustix::fs::{CWD, FileType, Mode};
 use super::*;
 
 /// A case's name, a function that plants the entry, and the expected result of `copy_or_claim`.
-type Case = (&'static str, fn(&Host), Answer);
+type Case = (&'static str, fn(&Host), LookupResult);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answer {
+enum LookupResult {
     Stored,
     Claimed,
     Refused,
 }
 
 #[test]
-fn other_stores_are_not_trusted_and_hostile_entries_hide_none() {
-    let cases: Vec<Case> = [entries(), contents(), claims()].concat();
+fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
+    let cases: Vec<Case> = [
+        registration_entry_cases(),
+        stored_file_cases(),
+        claim_file_cases(),
+    ]
+    .concat();
     for (case, plant, expected) in &cases {
         let needs_root = case.ends_with("another-user") || case.ends_with("device");
         if needs_root && !require_root(case) {
@@ -30,42 +35,55 @@ fn other_stores_are_not_trusted_and_hostile_entries_hide_none() {
         }
         let host = Host::new();
         plant(&host);
-        let answer = match host.host_share.copy_or_claim(&host.own, tree()) {
-            Ok(ShareResult::Stored) => Answer::Stored,
+        let answer = match host.host_share.copy_or_claim(&host.local_store, tree()) {
+            Ok(ShareResult::Stored) => LookupResult::Stored,
             Ok(ShareResult::Claimed(claim)) => {
                 claim.renew().unwrap();
-                Answer::Claimed
+                LookupResult::Claimed
             }
             Ok(ShareResult::InProgress(_)) => panic!("{case}: there is no claim"),
-            Err(_) => Answer::Refused,
+            Err(_) => LookupResult::Refused,
         };
         assert_eq!(answer, *expected, "{case}");
-        let stored_length = host.own.contains(tree().digest);
-        assert_eq!(stored_length.is_some(), answer == Answer::Stored, "{case}");
+        let stored_length = host.local_store.contains(tree().digest);
+        assert_eq!(
+            stored_length.is_some(),
+            answer == LookupResult::Stored,
+            "{case}"
+        );
         host.protected.assert_untouched(case);
         // The planted entry must not prevent finding the file in an honest store.
-        if answer == Answer::Claimed {
+        if answer == LookupResult::Claimed {
             let honest = host.store("honest", CONTENTS);
             let _registration =
                 HostShare::register(&host.shared, &honest, "honest", StoreOwner::Worker).unwrap();
-            let shared = host.host_share.copy_or_claim(&host.own, tree()).unwrap();
+            let shared = host
+                .host_share
+                .copy_or_claim(&host.local_store, tree())
+                .unwrap();
             assert!(matches!(shared, ShareResult::Stored), "{case}");
         }
         drop(host.host_share);
         host.protected.assert_untouched(case);
     }
-    joins();
+    assert_unsafe_directories_are_rejected();
     let registration_cases = [
         "share/directory-is-a-link",
         "share/directory-is-open",
         "share/directory-of-another-user",
     ];
-    assert_listed("share", cases.iter().map(|(case, ..)| *case).chain(registration_cases));
+    assert_listed(
+        "share",
+        cases
+            .iter()
+            .map(|(case, ..)| *case)
+            .chain(registration_cases),
+    );
 }
 
 /// Checks that registration fails if the directory is a symbolic link, is accessible to others, or
 /// belongs to another user.
-fn joins() {
+fn assert_unsafe_directories_are_rejected() {
     let host = Host::new();
     let private_dir = host.dir.path().join("alone");
     fs::create_dir(&private_dir).unwrap();
@@ -76,7 +94,7 @@ fn joins() {
         let link = host.dir.path().join("link");
         symlink(link_target, &link).unwrap();
         assert!(
-            HostShare::register(&link, &host.own, "x", StoreOwner::Worker).is_err(),
+            HostShare::register(&link, &host.local_store, "x", StoreOwner::Worker).is_err(),
             "{case}"
         );
         fs::remove_file(link).unwrap();
@@ -84,24 +102,26 @@ fn joins() {
     for mode in [0o755, 0o710, 0o1777] {
         fs::set_permissions(&private_dir, fs::Permissions::from_mode(mode)).unwrap();
         assert!(
-            HostShare::register(&private_dir, &host.own, "x", StoreOwner::Worker).is_err(),
+            HostShare::register(&private_dir, &host.local_store, "x", StoreOwner::Worker).is_err(),
             "{mode:o}"
         );
     }
     fs::set_permissions(&private_dir, fs::Permissions::from_mode(0o700)).unwrap();
     if require_root("share/directory-of-another-user") {
         std::os::unix::fs::chown(&private_dir, Some(12_345), None).unwrap();
-        assert!(HostShare::register(&private_dir, &host.own, "x", StoreOwner::Worker).is_err());
+        assert!(
+            HostShare::register(&private_dir, &host.local_store, "x", StoreOwner::Worker).is_err()
+        );
     }
     host.protected.assert_untouched("a directory to be joined");
 }
 
-fn entries() -> Vec<Case> {
-    let claimed = Answer::Claimed;
+fn registration_entry_cases() -> Vec<Case> {
+    let claimed = LookupResult::Claimed;
     vec![
         (
             "share/entry-is-a-pipe",
-            |host| pipe(&host.shared.join("copies-x")),
+            |host| create_fifo(&host.shared.join("copies-x")),
             claimed,
         ),
         (
@@ -126,29 +146,31 @@ fn entries() -> Vec<Case> {
         ),
         (
             "share/entry-leads-to-what-is-no-store",
-            |host| host.enter(host.protected.path()),
+            |host| host.register_path(host.protected.path()),
             claimed,
         ),
         (
             "share/entry-leads-to-a-file",
-            |host| host.enter(&host.protected.path().join("precious")),
+            |host| host.register_path(&host.protected.path().join("precious")),
             claimed,
         ),
         (
             "share/entry-leads-to-a-pipe",
-            |host| host.enter(&host.protected.path().join("pipe")),
+            |host| host.register_path(&host.protected.path().join("pipe")),
             claimed,
         ),
     ]
 }
 
-fn contents() -> Vec<Case> {
-    let claimed = Answer::Claimed;
+fn stored_file_cases() -> Vec<Case> {
+    let claimed = LookupResult::Claimed;
     vec![
         (
             "share/contents-are-a-link",
             |host| {
-                host.replace(|path| symlink(host.protected.path().join("precious"), path).unwrap())
+                host.register_tampered_store(|path| {
+                    symlink(host.protected.path().join("precious"), path).unwrap()
+                })
             },
             claimed,
         ),
@@ -157,34 +179,34 @@ fn contents() -> Vec<Case> {
             |host| {
                 let right = host.dir.path().join("right");
                 fs::write(&right, CONTENTS).unwrap();
-                host.replace(|path| symlink(&right, path).unwrap());
+                host.register_tampered_store(|path| symlink(&right, path).unwrap());
             },
             claimed,
         ),
         (
             "share/contents-are-a-pipe",
-            |host| host.replace(pipe),
+            |host| host.register_tampered_store(create_fifo),
             claimed,
         ),
         (
             "share/contents-are-a-directory",
-            |host| host.replace(|path| fs::create_dir(path).unwrap()),
+            |host| host.register_tampered_store(|path| fs::create_dir(path).unwrap()),
             claimed,
         ),
         (
             "share/contents-are-wrong",
-            |host| host.replace(|path| fs::write(path, "c0ntents").unwrap()),
+            |host| host.register_tampered_store(|path| fs::write(path, "c0ntents").unwrap()),
             claimed,
         ),
         (
             "share/contents-are-shorter",
-            |host| host.replace(|path| fs::write(path, "c").unwrap()),
+            |host| host.register_tampered_store(|path| fs::write(path, "c").unwrap()),
             claimed,
         ),
         (
             "share/contents-are-all-hole",
             |host| {
-                host.replace(|path| {
+                host.register_tampered_store(|path| {
                     File::create(path).unwrap().set_len(1 << 43).unwrap();
                 })
             },
@@ -193,42 +215,48 @@ fn contents() -> Vec<Case> {
         (
             "share/contents-of-another-user",
             |host| {
-                host.replace(|path| {
+                host.register_tampered_store(|path| {
                     fs::write(path, CONTENTS).unwrap();
                     std::os::unix::fs::chown(path, Some(12_345), Some(12_345)).unwrap();
                 })
             },
-            Answer::Stored,
+            LookupResult::Stored,
         ),
     ]
 }
 
-fn claims() -> Vec<Case> {
-    let claimed = Answer::Claimed;
+fn claim_file_cases() -> Vec<Case> {
+    let claimed = LookupResult::Claimed;
     vec![
         (
             "share/claim-is-a-link",
-            |host| symlink(host.protected.path().join("precious"), host.claim()).unwrap(),
+            |host| symlink(host.protected.path().join("precious"), host.claim_path()).unwrap(),
             claimed,
         ),
         (
             "share/claim-is-a-dangling-link",
-            |host| symlink(host.protected.path().join("new"), host.claim()).unwrap(),
+            |host| symlink(host.protected.path().join("new"), host.claim_path()).unwrap(),
             claimed,
         ),
         (
             "share/claim-has-another-name",
-            |host| fs::hard_link(host.protected.path().join("precious"), host.claim()).unwrap(),
+            |host| {
+                fs::hard_link(host.protected.path().join("precious"), host.claim_path()).unwrap()
+            },
             claimed,
         ),
-        ("share/claim-is-a-pipe", |host| pipe(&host.claim()), claimed),
+        (
+            "share/claim-is-a-pipe",
+            |host| create_fifo(&host.claim_path()),
+            claimed,
+        ),
         (
             "share/claim-is-a-device",
             |host| {
                 let null = rustix::fs::makedev(1, 3);
                 rustix::fs::mknodat(
                     CWD,
-                    host.claim(),
+                    host.claim_path(),
                     FileType::CharacterDevice,
                     Mode::RUSR,
                     null,
@@ -239,8 +267,8 @@ fn claims() -> Vec<Case> {
         ),
         (
             "share/claim-is-a-directory",
-            |host| fs::create_dir(host.claim()).unwrap(),
-            Answer::Refused,
+            |host| fs::create_dir(host.claim_path()).unwrap(),
+            LookupResult::Refused,
         ),
         (
             "share/directory-becomes-a-link",
@@ -248,7 +276,7 @@ fn claims() -> Vec<Case> {
                 fs::rename(&host.shared, host.dir.path().join("moved")).unwrap();
                 symlink(host.protected.path(), &host.shared).unwrap();
             },
-            Answer::Refused,
+            LookupResult::Refused,
         ),
     ]
 }
@@ -257,7 +285,7 @@ fn claims() -> Vec<Case> {
 struct Host {
     dir: tempfile::TempDir,
     shared: PathBuf,
-    own: ContentStore,
+    local_store: ContentStore,
     host_share: HostShare,
     protected: ProtectedTree,
 }
@@ -267,12 +295,13 @@ impl Host {
         let dir = tempfile::tempdir().unwrap();
         let shared = dir.path().join("shared");
         let local_store = ContentStore::open(&dir.path().join("own")).unwrap();
-        let host_share = HostShare::register(&shared, &local_store, "own", StoreOwner::Worker).unwrap();
+        let host_share =
+            HostShare::register(&shared, &local_store, "own", StoreOwner::Worker).unwrap();
         let protected = ProtectedTree::create(&dir.path().join("protected"));
         Self {
             dir,
             shared,
-            own: local_store,
+            local_store,
             host_share,
             protected,
         }
@@ -287,20 +316,20 @@ impl Host {
         store
     }
 
-    fn enter(&self, path: &Path) {
+    fn register_path(&self, path: &Path) {
         symlink(path, self.shared.join("copies-x")).unwrap();
     }
 
     /// Registers another store, in which `plant` has replaced the requested file.
-    fn replace(&self, plant: impl Fn(&Path)) {
+    fn register_tampered_store(&self, plant: impl Fn(&Path)) {
         let store = self.store("rotten", CONTENTS);
         let path = store.path(tree().digest);
         fs::remove_file(&path).unwrap();
         plant(&path);
-        self.enter(store.root());
+        self.register_path(store.root());
     }
 
-    fn claim(&self) -> PathBuf {
+    fn claim_path(&self) -> PathBuf {
         self.shared.join(format!("{CLAIM_PREFIX}{}", tree().digest))
     }
 }
@@ -312,7 +341,7 @@ fn tree() -> HashTree {
     }
 }
 
-fn pipe(path: &Path) {
+fn create_fifo(path: &Path) {
     rustix::fs::mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR).unwrap();
 }
 

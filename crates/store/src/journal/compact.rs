@@ -37,7 +37,7 @@ impl Journal {
         self.commit()?;
         let header = self.next_generation(self.next)?;
         let write_result = write_generation(&self.dir, header, self.limits.segment_bytes, records);
-        self.switch(header.generation, write_result)?;
+        self.switch_generation(header.generation, write_result)?;
         Ok(self.durable)
     }
 
@@ -59,7 +59,7 @@ impl Journal {
             self.limits.segment_bytes,
             records.into_iter(),
         );
-        self.switch(header.generation, write_result)
+        self.switch_generation(header.generation, write_result)
     }
 
     /// Commits pending records, and begins a compaction of all records so far.
@@ -68,7 +68,7 @@ impl Journal {
     /// Fails if the commit fails, or if no random salt can be generated.
     pub fn begin_compaction(&mut self) -> Result<Compaction, JournalError> {
         self.commit()?;
-        self.appended = Some(Vec::new());
+        self.appended_during_compaction = Some(Vec::new());
         Ok(Compaction {
             dir: self.dir.clone(),
             segment_bytes: self.limits.segment_bytes,
@@ -87,7 +87,7 @@ impl Journal {
         compacted: Result<CompactedRecords, JournalError>,
     ) -> Result<(), JournalError> {
         let commit_result = self.commit();
-        let appended = self.appended.take().unwrap_or_default();
+        let appended = self.appended_during_compaction.take().unwrap_or_default();
         let generation = self.header.generation + 1;
         let CompactedRecords(mut replacement) = compacted.inspect_err(|_| {
             let _ = remove_generation(&self.dir, generation);
@@ -103,7 +103,7 @@ impl Journal {
             replacement.writer.sync()?;
             Ok(replacement)
         });
-        self.switch(generation, write_result)
+        self.switch_generation(generation, write_result)
     }
 
     /// Returns the header for the next generation's first segment.
@@ -117,7 +117,7 @@ impl Journal {
     }
 
     /// Switches to the new generation of segments, or removes it if `write_result` is an error.
-    fn switch(
+    fn switch_generation(
         &mut self,
         generation: u64,
         write_result: io::Result<NewGeneration>,
@@ -173,7 +173,7 @@ impl Compaction {
     /// Fails if the journal cannot be read.
     pub fn read(&self, mut on_record: impl FnMut(&[u8])) -> Result<(), JournalError> {
         let mut replay = Replay::open(&self.dir)?;
-        while replay.wanted <= self.last && replay.next()?.is_some() {
+        while replay.next_lsn <= self.last && replay.next()?.is_some() {
             on_record(replay.payload());
         }
         Ok(())
@@ -193,7 +193,8 @@ impl Compaction {
             lsn: Lsn(self.last.0 + 1 - count),
             ..self.header
         };
-        let write_result = write_generation(&self.dir, header, self.segment_bytes, records.into_iter());
+        let write_result =
+            write_generation(&self.dir, header, self.segment_bytes, records.into_iter());
         Ok(CompactedRecords(write_result?))
     }
 }
@@ -241,7 +242,9 @@ fn write_generation(
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     for record in records {
         let frame_bytes = (FRAME_HEADER_BYTES + record.len()) as u64;
-        let is_full = !replacement.writer.has_room(buffer.len() as u64, frame_bytes);
+        let is_full = !replacement
+            .writer
+            .has_capacity(buffer.len() as u64, frame_bytes);
         if is_full || buffer.len() >= BUFFER_BYTES {
             replacement.writer.write(&buffer)?;
             buffer.clear();

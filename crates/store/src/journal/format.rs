@@ -57,7 +57,7 @@ impl FileHeader {
         if bytes.len() < 10 || bytes[..8] != *kind.magic() {
             return Err(JournalError::Foreign { file: file.into() });
         }
-        let version = u16::from_le_bytes(array(bytes, 8));
+        let version = u16::from_le_bytes(read_array(bytes, 8));
         if version > VERSION_WITH_SEGMENTS {
             return Err(JournalError::Newer {
                 file: file.into(),
@@ -67,7 +67,7 @@ impl FileHeader {
         let mut padded = [0; FILE_HEADER_BYTES];
         let available = bytes.len().min(FILE_HEADER_BYTES);
         padded[..available].copy_from_slice(&bytes[..available]);
-        let wanted = u32::from_le_bytes(array(&padded, 40));
+        let wanted = u32::from_le_bytes(read_array(&padded, 40));
         let found = crc32fast::hash(&padded[..40]);
         if found != wanted || available < FILE_HEADER_BYTES || version < VERSION {
             return Err(JournalError::Corrupt {
@@ -79,10 +79,10 @@ impl FileHeader {
             });
         }
         Ok(Self {
-            salt: u32::from_le_bytes(array(&padded, 12)),
-            generation: u64::from_le_bytes(array(&padded, 16)),
-            number: u64::from_le_bytes(array(&padded, 24)),
-            lsn: Lsn(u64::from_le_bytes(array(&padded, 32))),
+            salt: u32::from_le_bytes(read_array(&padded, 12)),
+            generation: u64::from_le_bytes(read_array(&padded, 16)),
+            number: u64::from_le_bytes(read_array(&padded, 24)),
+            lsn: Lsn(u64::from_le_bytes(read_array(&padded, 32))),
         })
     }
 }
@@ -113,10 +113,10 @@ impl Frame {
     /// Reads the first [`FRAME_HEADER_BYTES`] of `bytes`.
     pub(super) fn decode(bytes: &[u8]) -> Self {
         Self {
-            len: u32::from_le_bytes(array(bytes, 0)),
-            crc: u32::from_le_bytes(array(bytes, 4)),
-            lsn: Lsn(u64::from_le_bytes(array(bytes, 8))),
-            durable: Lsn(u64::from_le_bytes(array(bytes, 16))),
+            len: u32::from_le_bytes(read_array(bytes, 0)),
+            crc: u32::from_le_bytes(read_array(bytes, 4)),
+            lsn: Lsn(u64::from_le_bytes(read_array(bytes, 8))),
+            durable: Lsn(u64::from_le_bytes(read_array(bytes, 16))),
         }
     }
 
@@ -198,7 +198,10 @@ impl FileName {
             .strip_suffix(".seg")
             .and_then(|stem| {
                 let (generation, number) = stem.split_once('-')?;
-                Some((twenty_digits(generation)?, twenty_digits(number)?))
+                Some((
+                    parse_twenty_digits(generation)?,
+                    parse_twenty_digits(number)?,
+                ))
             });
         match (segment, without_tmp_suffix) {
             (Some(_), Some(_)) | (None, Some("manifest")) => Self::Unfinished,
@@ -223,13 +226,13 @@ pub(super) fn list_files(dir: &Path) -> io::Result<Vec<(PathBuf, FileName)>> {
     Ok(names)
 }
 
-fn twenty_digits(text: &str) -> Option<u64> {
+fn parse_twenty_digits(text: &str) -> Option<u64> {
     let is_valid = text.len() == 20 && text.bytes().all(|byte| byte.is_ascii_digit());
     if is_valid { text.parse().ok() } else { None }
 }
 
 /// Returns the `N` bytes at `offset`, padded with zeros.
-fn array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+fn read_array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     std::array::from_fn(|i| bytes.get(offset + i).copied().unwrap_or(0))
 }
 
@@ -281,7 +284,10 @@ mod tests {
             crc32fast::hash(salted_frame).to_le_bytes(),
             "a changed frame needs a new VERSION"
         );
-        assert_eq!((&frame[..4], &frame[8..]), (&salted_frame[..4], &salted_frame[8..]));
+        assert_eq!(
+            (&frame[..4], &frame[8..]),
+            (&salted_frame[..4], &salted_frame[8..])
+        );
     }
 
     #[test]

@@ -92,12 +92,12 @@ pub(super) struct Replay {
     /// the current file has more bytes.
     next_segment: Option<SegmentReader>,
     /// The number that the next record must have.
-    pub(super) wanted: Lsn,
+    pub(super) next_lsn: Lsn,
     /// The offset in the current segment at which the latest batch (the records of one commit)
     /// starts.
-    pub(super) batch_at: u64,
+    pub(super) batch_offset: u64,
     /// The `durable` field of the last frame read. A change marks the start of a new batch.
-    batch_after: Option<Lsn>,
+    batch_durable_lsn: Option<Lsn>,
     records: u64,
     bytes: u64,
     pub(super) torn: Option<Torn>,
@@ -110,11 +110,11 @@ impl Replay {
         let mut replay = Self {
             dir: dir.into(),
             manifest,
-            wanted: segment.header.lsn,
+            next_lsn: segment.header.lsn,
             segment,
             next_segment: None,
-            batch_at: FILE_HEADER_BYTES as u64,
-            batch_after: None,
+            batch_offset: FILE_HEADER_BYTES as u64,
+            batch_durable_lsn: None,
             records: 0,
             bytes: 0,
             torn: None,
@@ -128,21 +128,21 @@ impl Replay {
     pub(super) fn next(&mut self) -> Result<Option<Lsn>, JournalError> {
         while let Some(next_segment) = self
             .next_segment
-            .take_if(|next_segment| next_segment.header.lsn == self.wanted)
+            .take_if(|next_segment| next_segment.header.lsn == self.next_lsn)
         {
             self.segment = next_segment;
-            (self.batch_at, self.batch_after) = (FILE_HEADER_BYTES as u64, None);
+            (self.batch_offset, self.batch_durable_lsn) = (FILE_HEADER_BYTES as u64, None);
             self.open_next_segment()?;
         }
         let at = self.segment.at;
         match self.segment.read_frame()? {
-            ReadStep::Record(frame) if frame.lsn == self.wanted => {
-                if self.batch_after != Some(frame.durable) {
-                    (self.batch_at, self.batch_after) = (at, Some(frame.durable));
+            ReadStep::Record(frame) if frame.lsn == self.next_lsn => {
+                if self.batch_durable_lsn != Some(frame.durable) {
+                    (self.batch_offset, self.batch_durable_lsn) = (at, Some(frame.durable));
                 }
                 self.records += 1;
                 self.bytes += frame.bytes();
-                self.wanted.0 += 1;
+                self.next_lsn.0 += 1;
                 Ok(Some(frame.lsn))
             }
             ReadStep::Record(frame) => Err(self.gap_error(at, frame.lsn)),
@@ -160,7 +160,7 @@ impl Replay {
             segments: self.segment.header.number,
             records: self.records,
             bytes: self.bytes,
-            last: Lsn(self.wanted.0 - 1),
+            last: Lsn(self.next_lsn.0 - 1),
             torn: self.torn.clone(),
         }
     }
@@ -168,10 +168,10 @@ impl Replay {
     /// Decides whether the place where reading stopped is a clean end, a torn tail or corruption.
     fn check_end(&mut self, checksums: Checksums) -> Result<(), JournalError> {
         let at = self.segment.at;
-        let tail_state = self.segment.examine_tail(self.wanted)?;
+        let tail_state = self.segment.examine_tail(self.next_lsn)?;
         let acknowledged_end = match &self.next_segment {
             Some(next_segment) => Some(next_segment.header.lsn),
-            None if self.manifest.lsn >= self.wanted => Some(Lsn(self.manifest.lsn.0 + 1)),
+            None if self.manifest.lsn >= self.next_lsn => Some(Lsn(self.manifest.lsn.0 + 1)),
             None => None,
         };
         match (tail_state, acknowledged_end) {
@@ -181,7 +181,7 @@ impl Replay {
                 Err(JournalError::Corrupt {
                     file: self.segment.path.clone(),
                     at,
-                    lsn: self.wanted,
+                    lsn: self.next_lsn,
                     found,
                     wanted,
                 })
@@ -212,7 +212,7 @@ impl Replay {
             file: self.segment.path.clone(),
             at,
             found,
-            wanted: self.wanted,
+            wanted: self.next_lsn,
         }
     }
 }

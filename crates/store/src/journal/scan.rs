@@ -125,21 +125,22 @@ impl SegmentReader {
     ///
     /// Reads the rest of the file up to twice, in pieces.
     pub(super) fn examine_tail(&self, expected_lsn: Lsn) -> io::Result<TailState> {
-        let Some(end) = self.find_last_written(self.at)? else {
+        let Some(end) = self.find_last_nonzero_byte(self.at)? else {
             return Ok(TailState::Clean);
         };
         let torn = TailState::Torn(end + 1 - self.at);
-        let Some((mut at, mut frame)) = self.find_whole_frame(self.at + 1, end, expected_lsn)? else {
+        let Some((mut at, mut frame)) = self.find_intact_frame(self.at + 1, end, expected_lsn)?
+        else {
             return Ok(torn);
         };
-        if !self.has_hole(self.at, at)? {
+        if !self.has_zeroed_sector(self.at, at)? {
             return Ok(TailState::Corrupt);
         }
         loop {
             if frame.durable >= expected_lsn {
                 return Ok(TailState::Corrupt);
             }
-            match self.find_whole_frame(at + frame.bytes(), end, expected_lsn)? {
+            match self.find_intact_frame(at + frame.bytes(), end, expected_lsn)? {
                 Some(next) => (at, frame) = next,
                 None => return Ok(torn),
             }
@@ -147,7 +148,7 @@ impl SegmentReader {
     }
 
     /// Returns the offset of the last non-zero byte at or after `from`.
-    fn find_last_written(&self, from: u64) -> io::Result<Option<u64>> {
+    fn find_last_nonzero_byte(&self, from: u64) -> io::Result<Option<u64>> {
         let mut piece = vec![0; READ_BYTES];
         let (mut at, mut last) = (from, None);
         while at < self.size {
@@ -164,7 +165,7 @@ impl SegmentReader {
     }
 
     /// Finds the first intact frame of a record after `expected_lsn` that begins in `from..=end`.
-    fn find_whole_frame(
+    fn find_intact_frame(
         &self,
         from: u64,
         end: u64,
@@ -184,7 +185,7 @@ impl SegmentReader {
                     && frame.lsn.0 <= lsn_max
                     && frame.durable < frame.lsn
                     && at <= end;
-                if is_plausible && self.is_whole(at, frame)? {
+                if is_plausible && self.is_intact(at, frame)? {
                     return Ok(Some((at, frame)));
                 }
             }
@@ -196,7 +197,7 @@ impl SegmentReader {
         Ok(None)
     }
 
-    fn is_whole(&self, at: u64, frame: Frame) -> io::Result<bool> {
+    fn is_intact(&self, at: u64, frame: Frame) -> io::Result<bool> {
         let (mut at, end) = (at + FRAME_HEADER_BYTES as u64, at + frame.bytes());
         if end > self.size {
             return Ok(false);
@@ -217,7 +218,7 @@ impl SegmentReader {
 
     /// Returns whether `from..until` contains a zeroed sector, which indicates a write that never
     /// reached the disk. The first sector is checked only from `from` onwards.
-    fn has_hole(&self, from: u64, until: u64) -> io::Result<bool> {
+    fn has_zeroed_sector(&self, from: u64, until: u64) -> io::Result<bool> {
         let mut at = from;
         loop {
             let sector_end = (at / SECTOR_BYTES + 1) * SECTOR_BYTES;

@@ -20,9 +20,9 @@ use crate::disk;
 pub(super) struct SegmentWriter {
     file: File,
     /// The position of the next frame.
-    at: u64,
+    offset: u64,
     /// The offset up to which preallocation has been attempted.
-    reserved: u64,
+    preallocated_end: u64,
     /// Length at which the segment is full.
     segment_bytes: u64,
 }
@@ -36,8 +36,8 @@ impl SegmentWriter {
         disk::sync_dir(dir)?;
         Ok(Self {
             file,
-            at: FILE_HEADER_BYTES as u64,
-            reserved: FILE_HEADER_BYTES as u64,
+            offset: FILE_HEADER_BYTES as u64,
+            preallocated_end: FILE_HEADER_BYTES as u64,
             segment_bytes,
         })
     }
@@ -48,8 +48,12 @@ impl SegmentWriter {
     /// The last batch is rewritten because an earlier process's fsync may have failed. The kernel
     /// then marks pages as clean although they never reached the disk.
     pub(super) fn resume(replay: &Replay, segment_bytes: u64) -> io::Result<Self> {
-        let SegmentReader { path, at: end_offset, .. } = &replay.segment;
-        let (mut from, end_offset) = (replay.batch_at, *end_offset);
+        let SegmentReader {
+            path,
+            at: end_offset,
+            ..
+        } = &replay.segment;
+        let (mut from, end_offset) = (replay.batch_offset, *end_offset);
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         if replay.torn.is_some() {
             disk::set_len(&file, end_offset)?;
@@ -64,30 +68,32 @@ impl SegmentWriter {
         disk::sync_all(&file)?;
         Ok(Self {
             file,
-            at: end_offset,
-            reserved: end_offset,
+            offset: end_offset,
+            preallocated_end: end_offset,
             segment_bytes,
         })
     }
 
     /// Returns whether `additional_bytes` bytes fit after `pending` buffered bytes. An empty segment accepts
     /// any length.
-    pub(super) fn has_room(&self, pending: u64, additional_bytes: u64) -> bool {
-        let end = self.at + pending;
+    pub(super) fn has_capacity(&self, pending: u64, additional_bytes: u64) -> bool {
+        let end = self.offset + pending;
         end == FILE_HEADER_BYTES as u64 || end + additional_bytes <= self.segment_bytes
     }
 
     /// Appends bytes. After an error this writer must be dropped.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let end = self.at + bytes.len() as u64;
-        if end > self.reserved {
-            let capacity_left = self.segment_bytes.saturating_sub(self.reserved);
-            let additional_bytes = RESERVE_BYTES.min(capacity_left).max(end - self.reserved);
-            disk::reserve(&self.file, self.reserved, additional_bytes);
-            self.reserved += additional_bytes;
+        let end = self.offset + bytes.len() as u64;
+        if end > self.preallocated_end {
+            let capacity_left = self.segment_bytes.saturating_sub(self.preallocated_end);
+            let additional_bytes = PREALLOCATION_BYTES
+                .min(capacity_left)
+                .max(end - self.preallocated_end);
+            disk::preallocate(&self.file, self.preallocated_end, additional_bytes);
+            self.preallocated_end += additional_bytes;
         }
-        disk::write_at(&self.file, bytes, self.at)?;
-        self.at = end;
+        disk::write_at(&self.file, bytes, self.offset)?;
+        self.offset = end;
         Ok(())
     }
 
@@ -146,7 +152,7 @@ pub(super) fn activate_manifest(dir: &Path) -> io::Result<()> {
 /// Removes the files that `manifest` does not refer to: unfinished files, and segments of other
 /// generations or with later numbers.
 pub(super) fn remove_leftovers(dir: &Path, manifest: FileHeader) -> io::Result<()> {
-    remove_names(dir, |name| match name {
+    remove_matching_files(dir, |name| match name {
         FileName::Segment(generation, number) => {
             generation != manifest.generation || number > manifest.number
         }
@@ -157,14 +163,14 @@ pub(super) fn remove_leftovers(dir: &Path, manifest: FileHeader) -> io::Result<(
 
 /// Removes the segments of a generation, and unfinished files.
 pub(super) fn remove_generation(dir: &Path, removed_generation: u64) -> io::Result<()> {
-    remove_names(dir, |name| match name {
+    remove_matching_files(dir, |name| match name {
         FileName::Segment(generation, _) => generation == removed_generation,
         FileName::Unfinished => true,
         FileName::Other => false,
     })
 }
 
-fn remove_names(dir: &Path, should_remove: impl Fn(FileName) -> bool) -> io::Result<()> {
+fn remove_matching_files(dir: &Path, should_remove: impl Fn(FileName) -> bool) -> io::Result<()> {
     for (path, name) in list_files(dir)? {
         if should_remove(name) {
             disk::remove(&path)?;
@@ -183,6 +189,6 @@ fn write_temporary(path: &Path, bytes: &[u8]) -> io::Result<File> {
 
 /// How much space is preallocated at a time: enough for a thousand small commits, but not too much
 /// for a small tmpfs.
-const RESERVE_BYTES: u64 = 4 << 20;
+const PREALLOCATION_BYTES: u64 = 4 << 20;
 /// The buffer size for rewriting the last batch.
 const PIECE_BYTES: usize = 1 << 20;

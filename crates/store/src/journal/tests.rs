@@ -13,7 +13,7 @@ mod damage;
 mod faults;
 
 #[test]
-fn what_was_committed_is_replayed_and_nothing_else() {
+fn only_committed_records_are_replayed() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, recovery) = open(dir.path());
     assert_eq!(
@@ -42,7 +42,7 @@ fn what_was_committed_is_replayed_and_nothing_else() {
     journal.append(b"never committed");
     drop(journal);
 
-    assert_eq!(replayed(dir.path()), ["1 one", "2 ", "3 three"]);
+    assert_eq!(replay_records(dir.path()), ["1 one", "2 ", "3 three"]);
     let (mut journal, recovery) = open(dir.path());
     assert_eq!(
         recovery,
@@ -56,7 +56,7 @@ fn what_was_committed_is_replayed_and_nothing_else() {
     journal.commit().unwrap();
     let bytes = journal.live_bytes();
     drop(journal);
-    assert_eq!(replayed(dir.path()).len(), 4);
+    assert_eq!(replay_records(dir.path()).len(), 4);
     assert_eq!(open(dir.path()).0.live_bytes(), bytes);
 }
 
@@ -65,7 +65,7 @@ fn a_batch_of_any_size_costs_one_write_and_one_sync() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = Journal::open(dir.path(), Limits::default(), |_, _| {}).unwrap();
     for size in [1, 1_000] {
-        let (_, call_count) = fault::with(NEVER, Errno::IO, || {
+        let (_, call_count) = fault::with(NO_FAULTS, Errno::IO, || {
             append_all(&mut journal, &vec!["a record"; size]);
             journal.commit().unwrap()
         });
@@ -76,7 +76,7 @@ fn a_batch_of_any_size_costs_one_write_and_one_sync() {
 }
 
 #[test]
-fn segments_follow_one_another_and_a_long_batch_stays_whole() {
+fn records_span_segments_and_batch_may_exceed_segment_size() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     for n in 0..20 {
@@ -92,15 +92,15 @@ fn segments_follow_one_another_and_a_long_batch_stays_whole() {
         (report.records, report.last, report.torn),
         (40, Lsn(40), None)
     );
-    assert_eq!(replayed(dir.path()).len(), 40);
-    assert_eq!(replayed(dir.path())[19], "20 record 19");
+    assert_eq!(replay_records(dir.path()).len(), 40);
+    assert_eq!(replay_records(dir.path())[19], "20 record 19");
 }
 
 #[test]
-fn a_second_opener_is_refused_and_readers_are_not() {
+fn lock_excludes_second_writer_but_not_readers() {
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = filled(dir.path(), &["a"]);
-    let error = Journal::open(dir.path(), SMALL, |_, _| {}).unwrap_err();
+    let mut journal = journal_with_records(dir.path(), &["a"]);
+    let error = Journal::open(dir.path(), SMALL_SEGMENTS, |_, _| {}).unwrap_err();
     assert!(
         matches!(&error, JournalError::Locked { by: Some(by), .. } if by.pid == std::process::id()),
         "{error}"
@@ -121,31 +121,34 @@ fn record_of_maximum_length_round_trips() {
     journal.commit().unwrap();
     drop(journal);
     let mut lengths = Vec::new();
-    Journal::open(dir.path(), SMALL, |_, payload| lengths.push(payload.len())).unwrap();
+    Journal::open(dir.path(), SMALL_SEGMENTS, |_, payload| {
+        lengths.push(payload.len())
+    })
+    .unwrap();
     assert_eq!(lengths, [longest.len()]);
 }
 
 #[test]
-fn files_that_are_not_the_journals_are_left_alone() {
+fn unrelated_files_are_not_removed() {
     let dir = tempfile::tempdir().unwrap();
     let notes = dir.path().join("notes.tmp");
     std::fs::write(&notes, "mine").unwrap();
-    drop(filled(dir.path(), &["a"]));
+    drop(journal_with_records(dir.path(), &["a"]));
     open(dir.path());
     assert_eq!(std::fs::read(&notes).unwrap(), b"mine");
 }
 
 /// Limits under which a few records fill a segment.
-const SMALL: Limits = Limits { segment_bytes: 256 };
+const SMALL_SEGMENTS: Limits = Limits { segment_bytes: 256 };
 /// A fault plan in which nothing fails; it only counts calls.
-const NEVER: Plan = Plan::Once(u32::MAX);
+const NO_FAULTS: Plan = Plan::Once(u32::MAX);
 
 fn open(dir: &Path) -> (Journal, Recovery) {
-    Journal::open(dir, SMALL, |_, _| {}).unwrap()
+    Journal::open(dir, SMALL_SEGMENTS, |_, _| {}).unwrap()
 }
 
 /// Creates a journal with one commit per record.
-fn filled(dir: &Path, records: &[&str]) -> Journal {
+fn journal_with_records(dir: &Path, records: &[&str]) -> Journal {
     let (mut journal, _) = open(dir);
     for record in records {
         journal.append(record.as_bytes());
@@ -162,7 +165,7 @@ fn append_all(journal: &mut Journal, records: &[&str]) {
 
 /// Opens the journal and returns its records as `"lsn payload"`. Also checks that `read` returns
 /// the same records.
-fn replayed(dir: &Path) -> Vec<String> {
+fn replay_records(dir: &Path) -> Vec<String> {
     let describe =
         |lsn: Lsn, payload: &[u8]| format!("{} {}", lsn.0, String::from_utf8_lossy(payload));
     let exported: Vec<_> = read(dir)
@@ -171,7 +174,7 @@ fn replayed(dir: &Path) -> Vec<String> {
         .map(|(lsn, payload)| describe(lsn, &payload))
         .collect();
     let mut records = Vec::new();
-    Journal::open(dir, SMALL, |lsn, payload| {
+    Journal::open(dir, SMALL_SEGMENTS, |lsn, payload| {
         records.push(describe(lsn, payload))
     })
     .unwrap();
@@ -189,7 +192,7 @@ fn last_segment(dir: &Path) -> std::path::PathBuf {
 }
 
 /// Returns every file of the directory except the lock, with its contents.
-fn image(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
+fn read_all_files(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
     let files = list_files(dir)
         .unwrap()
         .into_iter()
@@ -199,9 +202,9 @@ fn image(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
         .collect()
 }
 
-fn copy_of(source: &Path) -> tempfile::TempDir {
+fn copy_journal(source: &Path) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    for (path, bytes) in image(source) {
+    for (path, bytes) in read_all_files(source) {
         std::fs::write(dir.path().join(path.file_name().unwrap()), bytes).unwrap();
     }
     dir

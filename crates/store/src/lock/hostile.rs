@@ -66,16 +66,19 @@ fn hostile_state_entries_cannot_modify_other_files() {
         protected.assert_untouched(case);
     }
     let journal_case = "state/unfinished-journal-is-links";
-    unfinished_journal(journal_case);
+    assert_journal_replaces_symlinks(journal_case);
     assert_listed(
         "state",
-        lock_cases.iter().map(|(case, ..)| *case).chain([journal_case]),
+        lock_cases
+            .iter()
+            .map(|(case, ..)| *case)
+            .chain([journal_case]),
     );
 }
 
 /// Checks that a journal is created normally although there are symbolic links at the paths of its
 /// temporary files.
-fn unfinished_journal(case: &str) {
+fn assert_journal_replaces_symlinks(case: &str) {
     let dir = tempfile::tempdir().unwrap();
     let protected = ProtectedTree::create(&dir.path().join("protected"));
     let [reference_dir, state] = ["model", "state"].map(|name| dir.path().join(name));
@@ -98,6 +101,10 @@ fn unfinished_journal(case: &str) {
         names.sort();
         names
     };
-    assert_eq!(names(&state), names(&reference_dir), "a journal like any other");
+    assert_eq!(
+        names(&state),
+        names(&reference_dir),
+        "a journal like any other"
+    );
     protected.assert_untouched(case);
 }

@@ -52,8 +52,11 @@ pub fn measure_quic(
         let (mut streams, mut requested) = (Tasks::new(), 0);
         for received in 0..segments {
             while requested < segments && (requested == received || link.window().room() > 0) {
-                let (link, credit, sender) =
-                    (link.clone(), link.window().receive(segment_bytes), sender.clone());
+                let (link, credit, sender) = (
+                    link.clone(),
+                    link.window().receive(segment_bytes),
+                    sender.clone(),
+                );
                 requested += 1;
                 streams.spawn("bare stream", async move {
                     let bytes = receive_segment(&link).await;

@@ -122,14 +122,14 @@ impl UdpProxy {
             is_closed: false,
         }));
         let proxy = ProxyThread {
-            front: client_socket,
+            client_socket,
             target,
             flows: Vec::new(),
             in_flight: BTreeMap::new(),
-            taken: 0,
+            arrival_count: 0,
             host,
             dropped: 0,
-            free: [Time(0); 2],
+            busy_until: [Time(0); 2],
             rng: Rng::new(seed),
             clock: Clock::start(),
         };
@@ -185,23 +185,23 @@ fn lock(shared: &Mutex<ProxyState>) -> MutexGuard<'_, ProxyState> {
 }
 
 struct ProxyThread {
-    front: UdpSocket,
+    client_socket: UdpSocket,
     target: SocketAddr,
     flows: Vec<Flow>,
     /// Delayed datagrams, keyed by delivery time and then by arrival order.
     in_flight: BTreeMap<(Time, u64), InFlight>,
-    taken: u64,
+    arrival_count: u64,
     host: Ipv4Addr,
     dropped: u64,
     /// For each direction, when the rate-limited link finishes sending its queued datagrams.
-    free: [Time; 2],
+    busy_until: [Time; 2],
     rng: Rng,
     clock: Clock,
 }
 
 /// A client, and the socket that forwards its datagrams to the target.
 struct Flow {
-    dialer: SocketAddr,
+    client: SocketAddr,
     socket: UdpSocket,
 }
 
@@ -229,7 +229,7 @@ impl ProxyThread {
                 return;
             }
             self.wait();
-            self.take(&conditions, &mut buffer);
+            self.receive(&conditions, &mut buffer);
             let passed = self.deliver();
             let mut shared = lock(shared);
             shared.passed.up += passed.up;
@@ -246,7 +246,7 @@ impl ProxyThread {
         });
         let sockets = self.flows.iter().map(|flow| &flow.socket);
         let mut poll_fds: Vec<PollFd<'_>> = sockets
-            .chain([&self.front])
+            .chain([&self.client_socket])
             .map(|socket| PollFd::new(socket, PollFlags::IN))
             .collect();
         let limit = Timespec {
@@ -258,12 +258,12 @@ impl ProxyThread {
     }
 
     /// Receives a limited number of datagrams from each socket.
-    fn take(&mut self, conditions: &NetworkConditions, buffer: &mut [u8]) {
+    fn receive(&mut self, conditions: &NetworkConditions, buffer: &mut [u8]) {
         for _ in 0..BURST {
-            let Ok((length, client)) = self.front.recv_from(buffer) else {
+            let Ok((length, client)) = self.client_socket.recv_from(buffer) else {
                 break;
             };
-            if let Some(flow) = self.flow_of(client) {
+            if let Some(flow) = self.find_or_create_flow(client) {
                 self.schedule(conditions, flow, Direction::Up, &buffer[..length]);
             }
         }
@@ -279,13 +279,13 @@ impl ProxyThread {
 
     /// Returns the index of a client's flow, creating the flow if necessary. Returns `None` if no
     /// socket can be created, which drops the datagram.
-    fn flow_of(&mut self, client: SocketAddr) -> Option<usize> {
-        if let Some(index) = self.flows.iter().position(|flow| flow.dialer == client) {
+    fn find_or_create_flow(&mut self, client: SocketAddr) -> Option<usize> {
+        if let Some(index) = self.flows.iter().position(|flow| flow.client == client) {
             return Some(index);
         }
         let socket = socket(self.host).ok()?;
         socket.connect(self.target).ok()?;
-        self.flows.push(Flow { dialer: client, socket });
+        self.flows.push(Flow { client, socket });
         Some(self.flows.len() - 1)
     }
 
@@ -306,7 +306,7 @@ impl ProxyThread {
         let now = self.clock.now();
         let mut send_end = now;
         if let Some(bytes_per_s) = conditions.bytes_per_s {
-            let busy_until = &mut self.free[direction as usize];
+            let busy_until = &mut self.busy_until[direction as usize];
             let send_start = (*busy_until).max(now);
             if send_start.since(now) > conditions.queue_time {
                 self.dropped += bytes.len() as u64;
@@ -316,13 +316,13 @@ impl ProxyThread {
             *busy_until = send_end;
         }
         let due = send_end + conditions.delay + Span(self.rng.below(conditions.jitter.0 + 1));
-        self.taken += 1;
+        self.arrival_count += 1;
         let in_flight = InFlight {
             flow,
             direction,
             bytes: bytes.to_vec(),
         };
-        self.in_flight.insert((due, self.taken), in_flight);
+        self.in_flight.insert((due, self.arrival_count), in_flight);
     }
 
     fn deliver(&mut self) -> TrafficBytes {
@@ -332,7 +332,7 @@ impl ProxyThread {
             && first.key().0 <= now
         {
             let in_flight = first.remove();
-            let Flow { dialer: client, socket } = &self.flows[in_flight.flow];
+            let Flow { client, socket } = &self.flows[in_flight.flow];
             let bytes = in_flight.bytes.len() as u64;
             // Ignore send errors, which act like packet loss.
             match in_flight.direction {
@@ -341,7 +341,7 @@ impl ProxyThread {
                     passed.up += bytes;
                 }
                 Direction::Down => {
-                    self.front.send_to(&in_flight.bytes, client).ok();
+                    self.client_socket.send_to(&in_flight.bytes, client).ok();
                     passed.down += bytes;
                 }
             }

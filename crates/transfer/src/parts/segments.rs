@@ -22,7 +22,7 @@ use muster_transport::tasks::Tasks;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
-use super::{IncomingParts, PARTS_CHUNK_BYTES, groups, log_disk_error};
+use super::{IncomingParts, PARTS_CHUNK_BYTES, log_disk_error, to_wire_groups};
 use crate::SEGMENT_BYTES;
 use crate::carrier::{Source, Streams};
 use crate::fetch::ReceiveError;
@@ -40,21 +40,21 @@ pub(super) async fn fetch_all(
         store: store.clone(),
         incoming: Arc::clone(incoming),
         writers: Semaphore::new(transfer_threads()),
-        is_first: AtomicBool::new(true),
+        is_first_write: AtomicBool::new(true),
     });
     let missing = incoming.partial.missing();
     let groups: u64 = missing.iter().map(|range| range.end - range.start).sum();
     if link.prefers_tcp(groups * GROUP_BYTES) {
         match fetch_segments(link, &target, StreamKind::Tcp).await? {
-            SegmentEnd::Received => return Ok(FetchResult::Stored),
-            SegmentEnd::Absent => return Ok(FetchResult::Absent),
-            SegmentEnd::NoTcp => {}
+            SegmentOutcome::Received => return Ok(FetchResult::Stored),
+            SegmentOutcome::Absent => return Ok(FetchResult::Absent),
+            SegmentOutcome::NoTcp => {}
         }
     }
     Ok(
         match fetch_segments(link, &target, StreamKind::Quic).await? {
-            SegmentEnd::Received => FetchResult::Stored,
-            SegmentEnd::Absent | SegmentEnd::NoTcp => FetchResult::Absent,
+            SegmentOutcome::Received => FetchResult::Stored,
+            SegmentOutcome::Absent | SegmentOutcome::NoTcp => FetchResult::Absent,
         },
     )
 }
@@ -66,7 +66,7 @@ enum StreamKind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SegmentEnd {
+enum SegmentOutcome {
     Received,
     /// The peer does not have the file.
     Absent,
@@ -80,10 +80,10 @@ async fn fetch_segments(
     link: &Link,
     target: &Arc<Destination>,
     kind: StreamKind,
-) -> Result<SegmentEnd, ReceiveError> {
+) -> Result<SegmentOutcome, ReceiveError> {
     let mut missing = VecDeque::from(target.incoming.partial.missing());
     let (sender, mut finished_segments) = mpsc::channel(1);
-    let (mut tasks, mut in_flight, mut result) = (Tasks::new(), 0, Ok(SegmentEnd::Received));
+    let (mut tasks, mut in_flight, mut result) = (Tasks::new(), 0, Ok(SegmentOutcome::Received));
     loop {
         while !missing.is_empty()
             && let Some(link) = choose_link(link, kind, in_flight)
@@ -106,7 +106,7 @@ async fn fetch_segments(
         }
         if let Ok(Some(end)) = timeout(REFILL_INTERVAL, finished_segments.recv()).await {
             in_flight -= 1;
-            if end != Ok(SegmentEnd::Received) {
+            if end != Ok(SegmentOutcome::Received) {
                 missing.clear();
                 result = result.and(end);
             }
@@ -135,7 +135,7 @@ struct Destination {
     /// Limits the threads that verify and write.
     writers: Semaphore,
     /// Whether nothing has been written yet.
-    is_first: AtomicBool,
+    is_first_write: AtomicBool,
 }
 
 /// One request for part of a file.
@@ -182,35 +182,35 @@ impl Segment {
         }
     }
 
-    async fn fetch(mut self, kind: StreamKind) -> Result<SegmentEnd, ReceiveError> {
+    async fn fetch(mut self, kind: StreamKind) -> Result<SegmentOutcome, ReceiveError> {
         let tree = self.target.incoming.partial.tree();
         let request = BulkRequest::Parts {
             digest: tree.digest,
-            groups: self.groups.iter().map(groups).collect(),
+            groups: self.groups.iter().map(to_wire_groups).collect(),
         };
         let opened = match kind {
             StreamKind::Quic => Some(Streams::request(&self.link, &request).await?),
             StreamKind::Tcp => Box::pin(Streams::request_over_tcp(&self.link, &request)).await,
         };
         let Some(mut streams) = opened else {
-            return Ok(SegmentEnd::NoTcp);
+            return Ok(SegmentOutcome::NoTcp);
         };
         let received = self.receive(&mut streams.receiving).await;
         match received {
             Err(ReceiveError::WrongContents) => streams.refuse(RefusalReason::WrongContents),
             Err(ReceiveError::Disk) => streams.refuse(RefusalReason::Disk),
             Err(ReceiveError::Stream(error)) if streams.fall_back_after(error) => {
-                return Ok(SegmentEnd::NoTcp);
+                return Ok(SegmentOutcome::NoTcp);
             }
             Err(ReceiveError::Stream(_)) | Ok(_) => {}
         }
         received
     }
 
-    async fn receive(&mut self, stream: &mut impl Source) -> Result<SegmentEnd, ReceiveError> {
+    async fn receive(&mut self, stream: &mut impl Source) -> Result<SegmentOutcome, ReceiveError> {
         let tree = self.target.incoming.partial.tree();
         match stream::read_length(stream).await? {
-            ABSENT => return Ok(SegmentEnd::Absent),
+            ABSENT => return Ok(SegmentOutcome::Absent),
             bytes if bytes == tree.bytes => {}
             bytes => {
                 // The peer's file was truncated or overwritten. Report wrong contents, which makes
@@ -223,7 +223,7 @@ impl Segment {
             .target
             .store
             .threads()
-            .own(self.target.incoming.partial.writer(&self.groups));
+            .drop_on_pool(self.target.incoming.partial.writer(&self.groups));
         let mut chunk = Vec::new();
         let mut status = self.read_chunk(stream, &mut chunk).await;
         loop {
@@ -238,7 +238,9 @@ impl Segment {
             let written = async {
                 let open_writer = write.await;
                 write_done.notify_one();
-                open_writer.map_err(Err)?.ok_or(Ok(SegmentEnd::Received))
+                open_writer
+                    .map_err(Err)?
+                    .ok_or(Ok(SegmentOutcome::Received))
             };
             let read = async {
                 Ok(match status {
@@ -353,7 +355,8 @@ impl Destination {
             .map_err(|error| log_disk_error(&error.into()))?;
         match push_result {
             Ok((written, progress)) => {
-                let mut is_first = written > 0 && self.is_first.swap(false, Ordering::Relaxed);
+                let mut is_first =
+                    written > 0 && self.is_first_write.swap(false, Ordering::Relaxed);
                 self.incoming
                     .record_received(written, &mut is_first, &self.store);
                 Ok((progress == WriteProgress::Incomplete).then_some(writer))

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{JOBS_MAX, StoreResult};
 use crate::SMALL_BYTES;
 use crate::parts::IncomingParts;
-use crate::store_threads::with_descriptors;
+use crate::store_threads::retry_on_descriptor_shortage;
 
 /// Access to the other stores on this host, and the name under which the peer's store would be
 /// registered there.
@@ -41,7 +41,7 @@ pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiv
                         .send(
                             digests
                                 .into_iter()
-                                .map(|digest| has_or_expects(store, digest))
+                                .map(|digest| contains_or_mark_expected(store, digest))
                                 .collect(),
                         )
                         .ok();
@@ -60,14 +60,15 @@ pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiv
                 // one write.
                 Job::Store(files, answer) => packs.push(Pack { files, answer }),
                 Job::Publish(incoming, answer) => {
-                    let published = with_descriptors(|| store.publish(incoming.partial()));
+                    let published =
+                        retry_on_descriptor_shortage(|| store.publish(incoming.partial()));
                     answer
                         .send(published.inspect_err(|error| store.note_error(error)))
                         .ok();
                 }
                 Job::Forget(digests) => {
                     store_packs(store, disk, std::mem::take(&mut packs));
-                    forget(store, digests);
+                    remove_files(store, digests);
                 }
             }
         }
@@ -81,7 +82,7 @@ struct Pack {
     answer: oneshot::Sender<Vec<StoreResult>>,
 }
 
-fn has_or_expects(store: &ContentStore, digest: Digest) -> bool {
+fn contains_or_mark_expected(store: &ContentStore, digest: Digest) -> bool {
     let is_stored = store.may_have(digest) && store.has_intact(digest);
     if !is_stored {
         store.expect_separate(digest);
@@ -101,7 +102,7 @@ fn find_local(store: &ContentStore, peer_store: Option<&PeerStore>, wanted: Hash
                 .is_some_and(|(host_share, name)| host_share.copy_from(name, store, wanted))
 }
 
-fn forget(store: &ContentStore, mut digests: Vec<Digest>) {
+fn remove_files(store: &ContentStore, mut digests: Vec<Digest>) {
     digests.retain(|digest| !store.remove_small(*digest));
     if !digests.is_empty() {
         store.note_full_disk();
@@ -123,8 +124,9 @@ fn remove(store: &ContentStore, digest: Digest) {
 fn store_packs(store: &ContentStore, disk: &Disk, mut packs: Vec<Pack>) {
     let counts = Vec::from_iter(packs.iter().map(|pack| pack.files.len()));
     let files = Vec::from_iter(packs.iter_mut().flat_map(|pack| pack.files.drain(..)));
-    let groups = files
-        .chunk_by(|(_, current), (_, next)| current.len().max(next.len()) as u64 <= SMALL_FILE_BYTES_MAX);
+    let groups = files.chunk_by(|(_, current), (_, next)| {
+        current.len().max(next.len()) as u64 <= SMALL_FILE_BYTES_MAX
+    });
     let mut results = groups.flat_map(|group| store_group(store, disk, group));
     for (pack, count) in packs.into_iter().zip(counts) {
         pack.answer
@@ -136,7 +138,7 @@ fn store_packs(store: &ContentStore, disk: &Disk, mut packs: Vec<Pack>) {
 /// Stores files together. If they do not all fit on the disk, stores as many as possible.
 fn store_group(store: &ContentStore, disk: &Disk, files: &[(Digest, Vec<u8>)]) -> Vec<StoreResult> {
     match disk
-        .watch(|| with_descriptors(|| store.store_all(files)))
+        .watch(|| retry_on_descriptor_shortage(|| store.store_all(files)))
         .inspect_err(|error| store.note_error(error))
     {
         Ok(matches) => matches

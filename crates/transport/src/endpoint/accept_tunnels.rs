@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::link::Carrier;
-use super::listen::{Arrived, HandshakeContext};
+use super::listen::{HandshakeContext, HandshakeOutcome};
 use super::tuning::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
 use super::{EndpointError, log_refusal, stateless_reset, tcp_streams, tls, tunnel};
 use crate::tasks::Tasks;
@@ -47,7 +47,7 @@ pub(super) struct AcceptTunnels {
 }
 
 /// Delay after a failed `accept`, for example because too many files are open.
-const ERROR_WAIT: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl AcceptTunnels {
     pub(super) fn new(
@@ -78,12 +78,12 @@ impl AcceptTunnels {
                 next = next => next,
             };
             let (Some(permit), Ok((stream, remote))) = (permit, accepted) else {
-                sleep(ERROR_WAIT).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             // Under overload, peers that get no UDP answer also try TCP, which would double the
             // work. Drop the connection; the peer dials again.
-            if self.context.is_crowded.load(Ordering::Relaxed) {
+            if self.context.is_overloaded.load(Ordering::Relaxed) {
                 continue;
             }
             let tunnel = Tunnel {
@@ -104,7 +104,7 @@ impl AcceptTunnels {
 
 /// Waits for the listener to shut down. Returns the close code, or `None` if the listener was
 /// dropped.
-async fn stopped(stop: &mut watch::Receiver<Option<CloseCode>>) -> Option<CloseCode> {
+async fn wait_for_stop(stop: &mut watch::Receiver<Option<CloseCode>>) -> Option<CloseCode> {
     *stop.wait_for(Option::is_some).await.ok()?
 }
 
@@ -157,13 +157,15 @@ impl Tunnel {
         drop(permit);
         match accepted {
             // If the listener is gone, the send fails and dropping the link closes it.
-            Some(Arrived::Link(link)) => drop(self.context.links.send(link).await),
-            Some(Arrived::Applicant(connection)) => self.context.answer(connection).await,
+            Some(HandshakeOutcome::Link(link)) => drop(self.context.links.send(link).await),
+            Some(HandshakeOutcome::Applicant(connection)) => {
+                self.context.serve_certificate_request(connection).await
+            }
             None => return,
         }
         tokio::select! {
             () = endpoint.wait_idle() => {}
-            code = stopped(&mut self.stop) => {
+            code = wait_for_stop(&mut self.stop) => {
                 // Close the link only on an explicit shutdown. Dropping the listener leaves links
                 // open.
                 if let Some(code) = code {

@@ -27,8 +27,8 @@ impl<P> Arrivals<P> {
     }
 
     /// Returns whether the backlog is so long that this process counts as overloaded.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.waiting.len() > BACKLOG_MIN
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.waiting.len() > OVERLOAD_BACKLOG
     }
 
     pub(super) fn push(&mut self, now: Time, peer: P) {
@@ -50,7 +50,7 @@ impl<P> Arrivals<P> {
 }
 
 /// Backlog above which the process is overloaded: about a tenth of a second's worth of handshakes.
-const BACKLOG_MIN: usize = 32;
+const OVERLOAD_BACKLOG: usize = 32;
 /// How long a peer stays queued. This is a little less than `ANSWER_TIMEOUT`, after which it
 /// redials.
 const WAIT_MAX: Span = Span::millis(1_500);
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_peer_is_answered_first_and_old_ones_not_at_all() {
+    fn newest_peer_is_served_first_and_stale_peers_are_dropped() {
         let at = |ms: u64| Time(ms * 1_000);
         let mut arrivals = Arrivals::new();
         for (ms, peer) in [(0, "a"), (400, "b"), (1_000, "c"), (1_600, "d")] {

@@ -12,7 +12,7 @@ use quinn::{RecvStream, SendStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::dial::{DialError, Patience, dial_once};
+use super::dial::{DialError, DialTimeouts, dial_once};
 use super::unanswered_tries::TCP_DELAY;
 use super::{CloseReason, Link, LinkKind};
 use crate::identity::Credentials;
@@ -41,7 +41,7 @@ pub(crate) async fn ask_any(
                 (credentials.clone(), request.encode(), sender.clone());
             requests.spawn("certificate request", async move {
                 sender
-                    .send(ask(address, &credentials, &bytes).await)
+                    .send(send_request(address, &credentials, &bytes).await)
                     .await
                     .ok();
             });
@@ -63,7 +63,7 @@ pub(crate) async fn ask_any(
     }
 }
 
-async fn ask(
+async fn send_request(
     address: SocketAddr,
     credentials: &Credentials,
     request: &[u8],
@@ -87,7 +87,7 @@ pub(crate) async fn connect(
     address: SocketAddr,
     credentials: &Credentials,
 ) -> Result<Link, DialError> {
-    let timeouts = Patience {
+    let timeouts = DialTimeouts {
         answer: ANSWER_TIMEOUT,
         before_tcp: Some(TCP_DELAY),
     };
@@ -109,7 +109,7 @@ pub(super) async fn exchange(link: &Link, message: &[u8]) -> Option<Vec<u8>> {
         write(&mut send_stream, message).await?;
         read(&mut recv_stream, CERTIFICATE_MESSAGE_BYTES_MAX).await
     };
-    timeout(ASK_TIMEOUT, round_trip).await.ok().flatten()
+    timeout(REQUEST_TIMEOUT, round_trip).await.ok().flatten()
 }
 
 pub(super) async fn write(send_stream: &mut SendStream, bytes: &[u8]) -> Option<()> {
@@ -122,7 +122,7 @@ pub(super) async fn read(recv_stream: &mut RecvStream, bytes_max: usize) -> Opti
 }
 
 /// The timeout for one request and its reply.
-pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time limit for a peer to answer the first packet.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for a reply before also trying the next address.

@@ -18,8 +18,8 @@ use quinn::{Connection, VarInt};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::certificate_requests::{ASK_TIMEOUT, ask_any, read, write};
-use super::{chain_of, log_refusal, trust_exchange};
+use super::certificate_requests::{REQUEST_TIMEOUT, ask_any, read, write};
+use super::{log_refusal, peer_chain, trust_exchange};
 use crate::clock::Clock;
 use crate::identity::requests::{self, Applicant};
 use crate::identity::{Credentials, is_applicant, worker_tokens};
@@ -31,16 +31,16 @@ pub(super) struct CertificateService {
     connections: Semaphore,
     /// Limits concurrent requests. The queue is FIFO, so a peer gains nothing by repeating a
     /// request.
-    turns: Semaphore,
+    request_permits: Semaphore,
     /// Limits how many lists of trusted keys are received concurrently.
-    lists: Semaphore,
+    trust_list_permits: Semaphore,
     threads: ThreadPool,
     clock: Clock,
-    relayed: Mutex<Relayed>,
+    relayed: Mutex<RelayState>,
 }
 
 #[derive(Default)]
-struct Relayed {
+struct RelayState {
     /// The signatures of the requests being forwarded. A duplicate indicates a forwarding loop.
     open: BTreeSet<Vec<u8>>,
     /// The authority is assumed to be unreachable until this time.
@@ -48,9 +48,9 @@ struct Relayed {
 }
 
 /// A guard that marks a request as being forwarded.
-struct OpenRequest<'a>(&'a CertificateService, &'a [u8]);
+struct RelayGuard<'a>(&'a CertificateService, &'a [u8]);
 
-impl Drop for OpenRequest<'_> {
+impl Drop for RelayGuard<'_> {
     fn drop(&mut self) {
         self.0.with_relayed(|relayed| relayed.open.remove(self.1));
     }
@@ -61,8 +61,8 @@ impl CertificateService {
         CertificateService {
             credentials,
             connections: Semaphore::new(CONNECTIONS_MAX),
-            turns: Semaphore::new(REQUESTS_MAX),
-            lists: Semaphore::new(LISTS_MAX),
+            request_permits: Semaphore::new(REQUESTS_MAX),
+            trust_list_permits: Semaphore::new(LISTS_MAX),
             threads: ThreadPool::new("certificates", 2),
             clock: Clock::start(),
             relayed: Mutex::default(),
@@ -92,12 +92,20 @@ impl CertificateService {
     async fn answer_message(&self, connection: &Connection) -> Option<()> {
         let received = async {
             let (send_stream, mut recv_stream) = connection.accept_bi().await.ok()?;
-            Some((send_stream, read(&mut recv_stream, REQUEST_BYTES_MAX).await?))
+            Some((
+                send_stream,
+                read(&mut recv_stream, REQUEST_BYTES_MAX).await?,
+            ))
         };
         let (mut send_stream, bytes) = timeout(TRANSFER_TIMEOUT, received).await.ok()??;
         if let Some(query) = TrustQuery::decode(&bytes) {
-            let response =
-                trust_exchange::answer(connection, send_stream, &self.credentials, query, &self.lists);
+            let response = trust_exchange::answer(
+                connection,
+                send_stream,
+                &self.credentials,
+                query,
+                &self.trust_list_permits,
+            );
             let mut changes = self.credentials.trusted().changes();
             let Ok(Some(hold)) = timeout(TRANSFER_TIMEOUT, response).await else {
                 return Some(());
@@ -142,9 +150,9 @@ impl CertificateService {
         if let Some(reply) = self.redeem_token(connection, &request).await {
             return reply;
         }
-        let shared = chain_of(connection)
-            .first()
-            .and_then(|peer_certificate| requests::shared_for(credentials, &request, peer_certificate));
+        let shared = peer_chain(connection).first().and_then(|peer_certificate| {
+            requests::shared_credentials_reply(credentials, &request, peer_certificate)
+        });
         let is_unreachable =
             self.with_relayed(|relayed| self.clock.now() < relayed.unreachable_until);
         let limit = match shared {
@@ -158,9 +166,10 @@ impl CertificateService {
             .ok()
             .flatten();
         if let Some(CertificateReply::Refused(refusal)) = &reply
-            && let Some(member) = requests::member_of(credentials.trusted(), credentials.federation(), &signer)
+            && let Some(member) =
+                requests::member_of(credentials.trusted(), credentials.federation(), &signer)
         {
-            credentials.note_refusal(member, refusal);
+            credentials.record_refusal(member, refusal);
         }
         if reply.is_none() && shared.is_some() {
             self.with_relayed(|relayed| {
@@ -180,7 +189,8 @@ impl CertificateService {
     ) -> Option<CertificateReply> {
         let uses_token = is_applicant(&request.signer.clone().into());
         let pools = self.credentials.pools_dir().filter(|_| uses_token)?;
-        let (request, peer_certificate) = (request.clone(), chain_of(connection).first()?.clone());
+        let (request, peer_certificate) =
+            (request.clone(), peer_chain(connection).first()?.clone());
         self.threads
             .run(move || worker_tokens::redeem(&pools, &request, &peer_certificate))
             .await
@@ -191,7 +201,7 @@ impl CertificateService {
     /// unreachable.
     async fn reach_authority(&self, mut request: CertificateRequest) -> Option<CertificateReply> {
         if let Some(dir) = self.credentials.authority_dir() {
-            let _permit = self.turns.acquire().await;
+            let _permit = self.request_permits.acquire().await;
             let response = self
                 .threads
                 .run(move || requests::answer(&dir, &request))
@@ -204,8 +214,8 @@ impl CertificateService {
         {
             return None;
         }
-        let _open = OpenRequest(self, &request.signature);
-        let _permit = self.turns.acquire().await;
+        let _open = RelayGuard(self, &request.signature);
+        let _permit = self.request_permits.acquire().await;
         // Connect anonymously, because this process's own certificate may have expired.
         let anonymous = Applicant::of(&self.credentials)
             .and_then(|applicant| applicant.credentials())
@@ -219,7 +229,7 @@ impl CertificateService {
         (reply != CertificateReply::Refused(CertificateRefusal::NoAuthority)).then_some(reply)
     }
 
-    fn with_relayed<T>(&self, access: impl FnOnce(&mut Relayed) -> T) -> T {
+    fn with_relayed<T>(&self, access: impl FnOnce(&mut RelayState) -> T) -> T {
         access(&mut self.relayed.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -236,7 +246,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for sending a refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a forwarded request, shorter than the requester's own timeout.
-const RELAY_TIMEOUT: Duration = ASK_TIMEOUT.saturating_sub(Duration::from_secs(1));
+const RELAY_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_sub(Duration::from_secs(1));
 /// The timeout for a worker's forwarded request, after which the worker gets the shared
 /// credentials.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(2_500);

@@ -29,20 +29,20 @@ pub(super) struct AdaptiveCongestion {
 impl ControllerFactory for AdaptiveCongestion {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         Box::new(AdaptiveController {
-            began: now,
+            started_at: now,
             cubic: Cubic::new(Arc::new(CubicConfig::default()), now, current_mtu),
-            far: Some(RateModel::new(current_mtu, self.known_bytes_per_s)),
+            rate_model: Some(RateModel::new(current_mtu, self.known_bytes_per_s)),
         })
     }
 }
 
 #[derive(Clone, Debug)]
 struct AdaptiveController {
-    began: Instant,
+    started_at: Instant,
     cubic: Cubic,
     /// The controller for a distant peer. Dropped in favour of Cubic once a round trip shows that
     /// the peer is near.
-    far: Option<RateModel>,
+    rate_model: Option<RateModel>,
 }
 
 impl Controller for AdaptiveController {
@@ -54,13 +54,13 @@ impl Controller for AdaptiveController {
         is_app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.far.take_if(|_| rtt.min() < LONG_RTT_MIN);
-        let Some(rate_model) = &mut self.far else {
+        self.rate_model.take_if(|_| rtt.min() < LONG_RTT_MIN);
+        let Some(rate_model) = &mut self.rate_model else {
             return self.cubic.on_ack(now, sent, bytes, is_app_limited, rtt);
         };
-        let sent = sent - self.began;
+        let sent = sent - self.started_at;
         rate_model.on_ack(
-            now - self.began,
+            now - self.started_at,
             &Ack {
                 sent,
                 bytes,
@@ -76,12 +76,12 @@ impl Controller for AdaptiveController {
         is_persistent: bool,
         lost_bytes: u64,
     ) {
-        let Some(rate_model) = &mut self.far else {
+        let Some(rate_model) = &mut self.rate_model else {
             return self
                 .cubic
                 .on_congestion_event(now, sent, is_persistent, lost_bytes);
         };
-        let (now, sent) = (now - self.began, sent - self.began);
+        let (now, sent) = (now - self.started_at, sent - self.started_at);
         match lost_bytes {
             _ if is_persistent => rate_model.on_outage(now),
             // No bytes were lost, so this is an ECN mark from a router.
@@ -92,13 +92,13 @@ impl Controller for AdaptiveController {
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
         self.cubic.on_mtu_update(new_mtu);
-        if let Some(rate_model) = &mut self.far {
+        if let Some(rate_model) = &mut self.rate_model {
             rate_model.set_packet_bytes(new_mtu);
         }
     }
 
     fn window(&self) -> u64 {
-        self.far
+        self.rate_model
             .as_ref()
             .map_or_else(|| self.cubic.window(), RateModel::window)
     }

@@ -19,7 +19,9 @@ use super::link::{Carrier, CloseReason, Link, OTHER_FEDERATION};
 use super::proxy::Proxy;
 use super::transfer_threads::next_runtime;
 use super::tuning::{self, HANDSHAKE_TIMEOUT, Profile, Route};
-use super::unanswered_tries::{KNOWN_TCP_DELAY, Reached, TCP_DELAY, UDP_PROBE_TIME, tries_of};
+use super::unanswered_tries::{
+    DialOutcome, KNOWN_TCP_DELAY, TCP_DELAY, UDP_PROBE_TIME, dial_history,
+};
 use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls, tunnel};
 use crate::certificates::renew;
 use crate::identity::{Credentials, SERVER_NAME};
@@ -78,7 +80,7 @@ pub fn dial<'a>(
     expected: &'a [Role],
 ) -> BoxFuture<'a, Result<Link, DialError>> {
     Box::pin(async move {
-        let timeouts = Patience {
+        let timeouts = DialTimeouts {
             answer: HANDSHAKE_TIMEOUT,
             before_tcp: Some(TCP_DELAY),
         };
@@ -110,7 +112,7 @@ pub fn dial_parallel(
 
 /// The timeouts of one dial attempt.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct DialTimeouts {
     /// How long to wait for the peer's first packet.
     pub answer: Duration,
     /// The delay before also trying TCP, for an address that has answered over UDP before. With
@@ -128,7 +130,7 @@ pub(crate) async fn dial_within(
     credentials: &Credentials,
     kind: LinkKind,
     expected: &[Role],
-    timeouts: Patience,
+    timeouts: DialTimeouts,
 ) -> Result<Link, DialError> {
     let dialled = dial_once(address, credentials, kind, expected, timeouts).await;
     let is_untrusted = matches!(
@@ -140,7 +142,7 @@ pub(crate) async fn dial_within(
     );
     if is_untrusted && !credentials.has_authority() && credentials.is_due_for(Need::UrgentRenewal) {
         let renewed = Box::pin(renew(credentials, &[address])).await;
-        credentials.note_attempt(
+        credentials.record_attempt(
             if renewed.is_ok() {
                 Need::Nothing
             } else {
@@ -160,7 +162,7 @@ pub(super) async fn dial_once(
     credentials: &Credentials,
     kind: LinkKind,
     expected: &[Role],
-    timeouts: Patience,
+    timeouts: DialTimeouts,
 ) -> Result<Link, DialError> {
     let target = Target {
         address,
@@ -172,10 +174,10 @@ pub(super) async fn dial_once(
     if route::is_tunnelled(address) {
         return Box::pin(target.dial_ssh_tunnel()).await;
     }
-    let ssh_tunnel = ssh_tunnel_of(credentials);
+    let ssh_tunnel = legacy_ssh_tunnel(credentials);
     let before_tcp = match ssh_tunnel {
         Some(_) => Some(KNOWN_TCP_DELAY),
-        None => tries_of(credentials.peer())
+        None => dial_history(credentials.peer())
             .tcp_delay(address)
             .or(timeouts.before_tcp),
     };
@@ -213,12 +215,12 @@ pub(super) async fn dial_once(
         dialled = &mut tcp => if is_final(&dialled) { dialled } else { udp.await },
     };
     let reached = match &dialled {
-        Ok(link) if link.carrier() == Carrier::Tcp => Reached::ByTcp,
-        Err(DialError::NoAnswer { .. }) => Reached::Not,
+        Ok(link) if link.carrier() == Carrier::Tcp => DialOutcome::ByTcp,
+        Err(DialError::NoAnswer { .. }) => DialOutcome::Not,
         // A refusal also shows that the peer is reachable.
-        Ok(_) | Err(_) => Reached::ByUdp,
+        Ok(_) | Err(_) => DialOutcome::ByUdp,
     };
-    tries_of(credentials.peer()).note(address, reached);
+    dial_history(credentials.peer()).record(address, reached);
     dialled
 }
 
@@ -235,14 +237,14 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
     let dialled = target.dial_udp(HANDSHAKE_TIMEOUT).await;
     if let Ok(link) = &dialled {
         link.close(CloseCode::Done);
-        tries_of(credentials.peer()).note(address, Reached::ByUdp);
+        dial_history(credentials.peer()).record(address, DialOutcome::ByUdp);
     }
     dialled.is_ok()
 }
 
 /// Returns this account's legacy SSH port forward, set up by release 0.5, if this process can use
 /// it.
-pub(super) fn ssh_tunnel_of(credentials: &Credentials) -> Option<Proxy> {
+pub(super) fn legacy_ssh_tunnel(credentials: &Credentials) -> Option<Proxy> {
     // Workers cannot use the forward: they see its port file in the shared home directory, but run
     // on other hosts.
     if credentials.peer().role == Role::Worker {
@@ -326,7 +328,7 @@ impl Target<'_> {
         };
         let stream = match timeout(HANDSHAKE_TIMEOUT, tls_handshake).await {
             Ok(Ok(Some(stream))) => stream,
-            Ok(Err(error)) => return Err(self.explain(&error)),
+            Ok(Err(error)) => return Err(self.to_dial_error(&error)),
             Ok(Ok(None)) | Err(_) => return Err(no_answer()),
         };
         let endpoint = tunnel::endpoint(
@@ -340,11 +342,11 @@ impl Target<'_> {
     }
 
     /// Converts an error from a tunnel's TLS handshake to a `DialError`.
-    fn explain(&self, error: &io::Error) -> DialError {
+    fn to_dial_error(&self, error: &io::Error) -> DialError {
         let address = self.address;
         let inner = error.get_ref().and_then(|error| error.downcast_ref());
         let reason = match inner {
-            Some(rustls::Error::AlertReceived(alert)) => CloseReason::of_alert((*alert).into()),
+            Some(rustls::Error::AlertReceived(alert)) => CloseReason::from_alert((*alert).into()),
             Some(rustls::Error::InvalidCertificate(refusal)) => {
                 let is_foreign = matches!(
                     refusal,

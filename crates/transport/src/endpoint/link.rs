@@ -16,7 +16,8 @@ use tokio::runtime::Handle;
 
 use super::tcp_streams::TcpPath;
 use super::{
-    Admitted, BULK_ALPN, LinkKind, LinkRate, PathWindow, RANGES_ALPN, RateLimiter, alpn_of, tuning,
+    AdmittedPeer, BULK_ALPN, LinkKind, LinkRate, PathWindow, RANGES_ALPN, RateLimiter, alpn_of,
+    tuning,
 };
 use crate::identity::{Credentials, TrustedKeys};
 
@@ -36,7 +37,7 @@ pub struct Link {
     /// The certificate that the peer presented.
     certificate: Arc<CertificateDer<'static>>,
     trusted: Arc<TrustedKeys>,
-    heard: Arc<Mutex<Heard>>,
+    last_traffic: Arc<Mutex<LastTraffic>>,
     window: Arc<PathWindow>,
     /// The transfer thread of a parallel connection.
     thread: Option<Handle>,
@@ -53,7 +54,7 @@ struct ParallelLinks {
 
 /// The time and datagram counts at which [`Link::silence`] last saw traffic from the peer.
 #[derive(Clone, Copy, Debug, Default)]
-struct Heard {
+struct LastTraffic {
     at: Time,
     received: u64,
     sent: u64,
@@ -70,7 +71,7 @@ pub enum Carrier {
 impl Link {
     pub(super) fn new(
         connection: Connection,
-        admitted: Admitted,
+        admitted: AdmittedPeer,
         carrier: Carrier,
         thread: Option<Handle>,
         dialer: Option<Credentials>,
@@ -88,7 +89,7 @@ impl Link {
             trusted: admitted.trusted,
             carrier,
             rate_limiter: Arc::default(),
-            heard: Arc::default(),
+            last_traffic: Arc::default(),
         }
     }
 
@@ -249,9 +250,12 @@ impl Link {
     /// connection times out.
     pub fn silence(&self, now: Time) -> Option<Span> {
         let stats = self.connection.stats();
-        let mut last_traffic = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_traffic = self
+            .last_traffic
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if stats.udp_rx.datagrams != last_traffic.received {
-            *last_traffic = Heard {
+            *last_traffic = LastTraffic {
                 at: now,
                 received: stats.udp_rx.datagrams,
                 sent: stats.udp_tx.datagrams,
@@ -347,7 +351,8 @@ impl Link {
         self.close(code);
         let close_sent = async {
             // Stop waiting if the peer closed first, because no close packet is sent then.
-            let is_closed_locally = || self.connection.close_reason() == Some(ConnectionError::LocallyClosed);
+            let is_closed_locally =
+                || self.connection.close_reason() == Some(ConnectionError::LocallyClosed);
             while sent() == before && is_closed_locally() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -436,17 +441,17 @@ pub enum CloseReason {
 
 impl CloseReason {
     /// Converts a TLS alert received from the peer.
-    pub(super) fn of_alert(alert: u8) -> CloseReason {
-        CloseReason::of_transport_code(ALERT_CODES + u64::from(alert))
+    pub(super) fn from_alert(alert: u8) -> CloseReason {
+        CloseReason::from_transport_code(ALERT_CODE_BASE + u64::from(alert))
     }
 
-    fn of_transport_code(code: u64) -> CloseReason {
+    fn from_transport_code(code: u64) -> CloseReason {
         match code {
             EXPIRED_CODE => CloseReason::NotValidToday(
                 "the peer finds this process's certificate not valid yet, or expired".to_owned(),
             ),
-            code @ ALERT_CODES..0x200 => CloseReason::Refused {
-                alert: code - ALERT_CODES,
+            code @ ALERT_CODE_BASE..0x200 => CloseReason::Refused {
+                alert: code - ALERT_CODE_BASE,
             },
             code => CloseReason::Failed(code),
         }
@@ -465,7 +470,7 @@ impl From<ConnectionError> for CloseReason {
                 close_code(code).map_or(CloseReason::ClosedUnknown(code), CloseReason::Closed)
             }
             ConnectionError::ConnectionClosed(close) => {
-                CloseReason::of_transport_code(close.error_code.into())
+                CloseReason::from_transport_code(close.error_code.into())
             }
             ConnectionError::LocallyClosed => CloseReason::Local,
             // quinn reports a failed socket, such as a closed tunnel, as an internal error.
@@ -492,7 +497,7 @@ impl From<ConnectionError> for CloseReason {
 }
 
 fn describe_alert(alert: u64) -> String {
-    match ALERT_CODES + alert {
+    match ALERT_CODE_BASE + alert {
         code if FOREIGN_CODES.contains(&code) => OTHER_FEDERATION.to_owned(),
         _ => format!("the peer refused the handshake (alert {alert})"),
     }
@@ -504,11 +509,11 @@ pub(super) const OTHER_FEDERATION: &str = "one of the two hosts has keys of anot
 /// QUIC's codes for the TLS alerts `unknown_ca` and `decrypt_error`. Successive authorities of a
 /// federation share one name, so a certificate from an earlier authority appears to have a bad
 /// signature.
-const FOREIGN_CODES: [u64; 2] = [ALERT_CODES + 48, ALERT_CODES + 51];
+const FOREIGN_CODES: [u64; 2] = [ALERT_CODE_BASE + 48, ALERT_CODE_BASE + 51];
 /// QUIC's code for the TLS alert `certificate_expired`, which also stands for a certificate that is not valid yet.
-const EXPIRED_CODE: u64 = ALERT_CODES + 45;
+const EXPIRED_CODE: u64 = ALERT_CODE_BASE + 45;
 /// QUIC reports a TLS alert as this base code plus the alert number.
-const ALERT_CODES: u64 = 0x100;
+const ALERT_CODE_BASE: u64 = 0x100;
 
 fn close_code(number: u64) -> Option<CloseCode> {
     use CloseCode::{

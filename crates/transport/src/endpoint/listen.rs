@@ -89,7 +89,7 @@ pub fn listen(
         configs,
         policy,
         links: sender,
-        is_crowded: AtomicBool::new(false),
+        is_overloaded: AtomicBool::new(false),
     });
     let mut accept_task = Tasks::new();
     accept_task.spawn(
@@ -171,11 +171,11 @@ pub(super) struct HandshakeContext {
     pub(super) credentials: Credentials,
     certificates: CertificateService,
     /// Whether there is a long backlog of UDP handshakes.
-    pub(super) is_crowded: AtomicBool,
+    pub(super) is_overloaded: AtomicBool,
 }
 
 /// The result of a successful handshake.
-pub(super) enum Arrived {
+pub(super) enum HandshakeOutcome {
     /// A link to an admitted peer.
     Link(Link),
     /// A connection for a certificate request.
@@ -205,17 +205,17 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
             .remove_stale(clock.now())
             .for_each(Incoming::ignore);
         context
-            .is_crowded
-            .store(arrivals.is_crowded(), Ordering::Relaxed);
+            .is_overloaded
+            .store(arrivals.is_overloaded(), Ordering::Relaxed);
         let Some(incoming) = newest else { continue };
         let context = Arc::clone(&context);
         handshakes.spawn("handshake", async move {
             match context.handshake(incoming, Carrier::Udp).await {
                 // If the listener is gone, the send fails and dropping the link closes it.
-                Some(Arrived::Link(link)) => drop(context.links.send(link).await),
-                Some(Arrived::Applicant(connection)) => {
+                Some(HandshakeOutcome::Link(link)) => drop(context.links.send(link).await),
+                Some(HandshakeOutcome::Applicant(connection)) => {
                     drop(permit);
-                    context.answer(connection).await;
+                    context.serve_certificate_request(connection).await;
                 }
                 None => {}
             }
@@ -228,14 +228,18 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
 
 impl HandshakeContext {
     /// Serves a certificate request, unless too many are in progress.
-    pub(super) async fn answer(&self, connection: Connection) {
+    pub(super) async fn serve_certificate_request(&self, connection: Connection) {
         self.certificates.serve(connection).await;
     }
 
     /// Performs one handshake. A failure is logged.
-    pub(super) async fn handshake(&self, incoming: Incoming, carrier: Carrier) -> Option<Arrived> {
+    pub(super) async fn handshake(
+        &self,
+        incoming: Incoming,
+        carrier: Carrier,
+    ) -> Option<HandshakeOutcome> {
         let remote = incoming.remote_address();
-        let profile = Profile::of(&incoming.orig_dst_cid());
+        let profile = Profile::from_connection_id(&incoming.orig_dst_cid());
         let thread = (profile == Profile::Parallel).then(next_runtime);
         let config = &self.configs[Route::to(remote) as usize][profile as usize];
         let connecting = {
@@ -246,7 +250,7 @@ impl HandshakeContext {
         match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(connection)) => {
                 if kind_of(&connection) == Some(LinkKind::Certificates) {
-                    return Some(Arrived::Applicant(connection));
+                    return Some(HandshakeOutcome::Applicant(connection));
                 }
                 let admitted = self.policy.admit(&connection).ok()?;
                 let limits = tuning::streams_from_dialer(admitted.kind);
@@ -260,9 +264,9 @@ impl HandshakeContext {
                     .member_key()
                     .filter(|_| is_member && link.peer().role != Role::Worker)
                 {
-                    contacts::note(&self.credentials, key, remote.ip());
+                    contacts::record(&self.credentials, key, remote.ip());
                 }
-                return Some(Arrived::Link(link));
+                return Some(HandshakeOutcome::Link(link));
             }
             Ok(Err(quinn::ConnectionError::LocallyClosed)) => {}
             // Not worth logging: the peer dialled several addresses, and another answered first.

@@ -67,7 +67,7 @@ impl ProxyError {
 /// Time limit for connecting through a proxy.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a proxy's response header.
-const ANSWER_BYTES_MAX: usize = 16 << 10;
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// The default proxy port, the same as curl's.
 const DEFAULT_PORT: &str = "1080";
 
@@ -134,10 +134,10 @@ impl Proxy {
         let no_proxy = variable(["no_proxy", "NO_PROXY"]).unwrap_or_default();
         let name = host_name_of(target);
         let is_match = |entry: &str| {
-            is_in(entry, target.ip())
+            matches_ip(entry, target.ip())
                 || name
                     .as_deref()
-                    .is_some_and(|name| is_in_domain(entry, name))
+                    .is_some_and(|name| matches_domain(entry, name))
         };
         if target.ip().is_loopback() || no_proxy.split([',', ' ']).any(is_match) {
             return None;
@@ -178,15 +178,16 @@ impl Proxy {
         };
         match self.connect_to(&format!("{name}:{}", target.port())).await {
             // Retry with the IP address, because the proxy may be unable to resolve the name.
-            Err(refusal @ ProxyError::Refused { .. }) => {
-                self.connect_to(&target.to_string()).await.map_err(|_| refusal)
-            }
+            Err(refusal @ ProxyError::Refused { .. }) => self
+                .connect_to(&target.to_string())
+                .await
+                .map_err(|_| refusal),
             connected => connected,
         }
     }
 
     async fn connect_to(&self, target: &str) -> Result<TcpStream, ProxyError> {
-        let connected = timeout(CONNECT_TIMEOUT, self.ask(target)).await;
+        let connected = timeout(CONNECT_TIMEOUT, self.send_connect(target)).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let (stream, response) = connected.map_err(|source| ProxyError::Unreachable {
             proxy: self.address.clone(),
@@ -204,7 +205,7 @@ impl Proxy {
         }
     }
 
-    async fn ask(&self, target: &str) -> io::Result<(TcpStream, String)> {
+    async fn send_connect(&self, target: &str) -> io::Result<(TcpStream, String)> {
         let name = self.address.clone();
         let addresses = spawn_blocking(move || name.to_socket_addrs()).await??;
         let mut stream = TcpStream::connect(addresses.as_slice()).await?;
@@ -216,7 +217,7 @@ impl Proxy {
         stream.write_all(request.as_bytes()).await?;
         let mut response = Vec::new();
         // Read byte by byte, because everything after the empty line comes from the peer.
-        while !response.ends_with(b"\r\n\r\n") && response.len() < ANSWER_BYTES_MAX {
+        while !response.ends_with(b"\r\n\r\n") && response.len() < RESPONSE_BYTES_MAX {
             response.push(stream.read_u8().await?);
         }
         Ok((stream, String::from_utf8_lossy(&response).into_owned()))
@@ -247,7 +248,7 @@ fn percent_decode(text: &str) -> Vec<u8> {
 
 /// Returns whether a `no_proxy` entry matches `ip`: `*`, the address itself, or a network such as
 /// 10.0.0.0/8.
-fn is_in(entry: &str, ip: IpAddr) -> bool {
+fn matches_ip(entry: &str, ip: IpAddr) -> bool {
     let (network, bits) = match entry.split_once('/') {
         Some((network, bits)) => (network, bits.parse().ok()),
         None => (entry, None),
@@ -261,12 +262,14 @@ fn is_in(entry: &str, ip: IpAddr) -> bool {
     };
     let ((network_bits, length), (ip_bits, _)) = (to_bits(network), to_bits(ip));
     let bits: u32 = bits.unwrap_or(length).min(length);
-    let differing = (network_bits ^ ip_bits).checked_shr(128 - bits).unwrap_or(0);
+    let differing = (network_bits ^ ip_bits)
+        .checked_shr(128 - bits)
+        .unwrap_or(0);
     network.is_ipv4() == ip.is_ipv4() && differing == 0
 }
 
 /// Returns whether a `no_proxy` entry matches the host `name` or one of its parent domains.
-fn is_in_domain(entry: &str, name: &str) -> bool {
+fn matches_domain(entry: &str, name: &str) -> bool {
     let domain = entry.trim_start_matches(['*', '.']).to_lowercase();
     !domain.is_empty()
         && name
@@ -279,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proxies_are_read_as_other_programs_read_them() {
+    fn proxy_urls_are_parsed() {
         let parse = |text: &str| Proxy::parse(text).map(|proxy| (proxy.address, proxy.login));
         let plain = |address: &str| Some((address.to_owned(), None));
         assert_eq!(
@@ -299,7 +302,7 @@ mod tests {
 
     #[test]
     fn no_proxy_matches_hosts_and_parent_domains() {
-        let is_match = |entry| is_in_domain(entry, "head.campus.example");
+        let is_match = |entry| matches_domain(entry, "head.campus.example");
         assert!(
             is_match("head.campus.example") && is_match(".Campus.example") && is_match("example")
         );
@@ -308,7 +311,7 @@ mod tests {
 
     #[test]
     fn no_proxy_matches_addresses_and_networks() {
-        let is_in = |entry, ip: &str| is_in(entry, ip.parse().expect("an address"));
+        let is_in = |entry, ip: &str| matches_ip(entry, ip.parse().expect("an address"));
         assert!(is_in("*", "10.1.2.3") && is_in("10.1.2.3", "10.1.2.3"));
         assert!(is_in("10.0.0.0/8", "10.1.2.3") && !is_in("10.0.0.0/8", "11.1.2.3"));
         assert!(is_in("0.0.0.0/0", "11.1.2.3") && !is_in("0.0.0.0/0", "::1"));

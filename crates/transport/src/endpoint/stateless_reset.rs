@@ -50,7 +50,8 @@ impl HmacKey for ResetKey {
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         // Compare as `blake3::Hash`, whose equality takes constant time.
         let signature_bytes = <[u8; 32]>::try_from(signature).map_err(|_| CryptoError)?;
-        let is_valid = blake3::Hash::from_bytes(signature_bytes) == blake3::keyed_hash(&self.0, data);
+        let is_valid =
+            blake3::Hash::from_bytes(signature_bytes) == blake3::keyed_hash(&self.0, data);
         is_valid.then_some(()).ok_or(CryptoError)
     }
 }

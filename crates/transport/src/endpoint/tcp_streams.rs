@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::dial::{connect_tcp, ssh_tunnel_of};
+use super::dial::{connect_tcp, legacy_ssh_tunnel};
 use super::tls::{self, TlsOverTcp};
 use super::tuning::{FAST_BYTES_PER_S, HANDSHAKE_TIMEOUT};
 use super::{BULK_ALPN, Carrier, Link, LinkKind, Proxy, alpn_of};
@@ -42,13 +42,13 @@ pub struct TcpTransfer {
     path: Arc<TcpPath>,
     /// Enforces a minimum throughput. `None` if QUIC is itself tunnelled over TCP, because falling
     /// back would gain nothing.
-    pace: Option<Pace>,
+    pace: Option<ThroughputCheck>,
     _permit: SemaphorePermit<'static>,
 }
 
 /// The deadline by which a stream must deliver its next [`PACE_BYTES`].
 #[derive(Debug)]
-struct Pace {
+struct ThroughputCheck {
     deadline: Pin<Box<Sleep>>,
     bytes: usize,
 }
@@ -116,7 +116,7 @@ impl Link {
             stream,
             connection: self.connection.clone(),
             path: Arc::clone(&self.tcp),
-            pace: (self.carrier() == Carrier::Udp).then(Pace::start),
+            pace: (self.carrier() == Carrier::Udp).then(ThroughputCheck::start),
             _permit: permit,
         })
     }
@@ -130,7 +130,7 @@ impl Link {
             // Avoid TCP under a low rate limit, where full socket buffers would drain so slowly
             // that the sender times out.
             && !self.rate_limiter().is_below(FAST_BYTES_PER_S)
-            && lock(&self.tcp.failed_at).is_none_or(|at| at.elapsed() > PAUSE)
+            && lock(&self.tcp.failed_at).is_none_or(|at| at.elapsed() > TCP_RETRY_DELAY)
     }
 
     async fn dial_stream(
@@ -141,7 +141,7 @@ impl Link {
         let address = self.remote_address();
         let (proxy, connect_timeout, tls_timeout) = match self.carrier() {
             Carrier::Tcp => (
-                ssh_tunnel_of(credentials).or_else(|| Proxy::for_peer(address)),
+                legacy_ssh_tunnel(credentials).or_else(|| Proxy::for_peer(address)),
                 HANDSHAKE_TIMEOUT,
                 HANDSHAKE_TIMEOUT,
             ),
@@ -209,9 +209,9 @@ impl TcpTransfer {
     }
 }
 
-impl Pace {
-    fn start() -> Pace {
-        Pace {
+impl ThroughputCheck {
+    fn start() -> ThroughputCheck {
+        ThroughputCheck {
             deadline: Box::pin(sleep(PACE_INTERVAL)),
             bytes: 0,
         }
@@ -228,7 +228,7 @@ impl Pace {
         };
         self.bytes += count;
         if self.bytes >= PACE_BYTES {
-            *self = Pace::start();
+            *self = ThroughputCheck::start();
         }
         Ok(count)
     }
@@ -352,7 +352,7 @@ const NEAR_TLS_TIMEOUT: Duration = Duration::from_secs(2);
 const PACE_BYTES: usize = 16 << 20;
 const PACE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a link avoids TCP after a failure.
-const PAUSE: Duration = Duration::from_secs(300);
+const TCP_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// A path is lossy if QUIC has lost more than this share of at least [`PACKETS_MIN`] packets.
 const LOSS_PERCENT_MAX: u64 = 2;
 const PACKETS_MIN: u64 = 200;
@@ -389,7 +389,10 @@ mod tests {
         {
             let _expected = ExpectedStream::register([1; 32], Arc::clone(&listener_link.keys));
             assert_eq!(
-                dialer_link.dial_stream(credentials, [token; 32]).await.is_ok(),
+                dialer_link
+                    .dial_stream(credentials, [token; 32])
+                    .await
+                    .is_ok(),
                 is_accepted
             );
         }

@@ -66,7 +66,7 @@ pub fn client_config(
         LinkKind::Control | LinkKind::Bulk | LinkKind::Copies => {
             ServerVerifier::Trusted(Arc::clone(credentials.trusted()))
         }
-        LinkKind::Certificates => ServerVerifier::Introduced,
+        LinkKind::Certificates => ServerVerifier::PresentedAuthority,
     };
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&version::TLS13])?
@@ -136,7 +136,7 @@ impl ResolvesServerCert for OwnCertificate {
         let needs_authority = { hello.alpn() }
             .is_some_and(|mut offered| offered.any(|protocol| protocols.contains(&protocol)));
         Some(if needs_authority {
-            Arc::clone(&certificate.introduced)
+            Arc::clone(&certificate.certified_with_authority)
         } else {
             Arc::clone(&certificate.certified)
         })
@@ -212,7 +212,7 @@ enum ServerVerifier {
     ///
     /// Only certificate requests use this mode. Replies are signed by the authority that the
     /// applicant expects, so an impostor could only withhold them.
-    Introduced,
+    PresentedAuthority,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -226,7 +226,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let verifiers = match self {
             ServerVerifier::Trusted(trusted) => trusted.known(),
-            ServerVerifier::Introduced => {
+            ServerVerifier::PresentedAuthority => {
                 let unknown = || Error::InvalidCertificate(CertificateError::UnknownIssuer);
                 let authority = intermediates.first().ok_or_else(unknown)?;
                 let authority = authority.clone().into_owned();

@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::certificate_requests::{connect, exchange, read, write};
-use super::{Link, chain_of};
+use super::{Link, peer_chain};
 use crate::identity::requests::{Applicant, check_signer};
 use crate::identity::{Credentials, contacts, keys_of, members};
 use crate::runtime::{key_files, next_tick};
@@ -66,7 +66,7 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
         let is_foreman = credentials.peer().role == Role::Foreman;
         let mut next_poll = Instant::now() + if is_foreman { LONG_INTERVAL } else { INTERVAL };
         if let Ok(link) = connect(address, &anonymous).await {
-            let is_answered = compare(&link, &credentials).await.is_some();
+            let is_answered = sync_trust_list(&link, &credentials).await.is_some();
             if !is_answered && link.is_closed() {
                 // The peer probably runs an older release, which logs each query as an error, so
                 // poll it rarely.
@@ -96,7 +96,7 @@ pub async fn tell(
         .ok()?;
     for _ in 0..2 {
         let link = connect(address, &anonymous).await.ok()?;
-        let number = compare(&link, credentials).await;
+        let number = sync_trust_list(&link, credentials).await;
         let recipient = (link.peer().clone(), link.member_key());
         link.finish(CloseCode::Done).await;
         if number? >= credentials.trusted().number() {
@@ -108,7 +108,7 @@ pub async fn tell(
 
 /// Fetches the peer's trust list or sends the local list, whichever is newer. Returns the peer's
 /// list number from before the exchange.
-async fn compare(link: &Link, credentials: &Credentials) -> Option<u64> {
+async fn sync_trust_list(link: &Link, credentials: &Credentials) -> Option<u64> {
     let trusted = credentials.trusted();
     let query = TrustQuery {
         certificate: credentials.certificate().leaf().to_vec(),
@@ -135,7 +135,7 @@ pub(super) async fn answer(
     let (trusted, certificate) = (credentials.trusted(), query.certificate.into());
     let on_disk = Arc::clone(trusted);
     key_files::run_briefly(move || on_disk.reread()).await;
-    let has_key = chain_of(connection)
+    let has_key = peer_chain(connection)
         .first()
         .is_some_and(|presented| keys_of(presented).first() == keys_of(&certificate).first());
     let member = check_signer(trusted, credentials.federation(), &certificate)
@@ -152,7 +152,7 @@ pub(super) async fn answer(
             ));
         }
         if let Some(key) = keys.get(1) {
-            contacts::note(credentials, *key, connection.remote_address().ip());
+            contacts::record(credentials, *key, connection.remote_address().ip());
         }
         if let (Some(dir), Some(key)) = (credentials.authority_dir(), keys.get(1).copied())
             && query.number >= number
@@ -178,7 +178,11 @@ pub(super) async fn answer(
         )?);
         write(&mut send_stream, &[]).await?;
     }
-    Some(if member.is_some() { HOLD_MAX } else { INTERVAL })
+    Some(if member.is_some() {
+        LONG_POLL_MAX
+    } else {
+        INTERVAL
+    })
 }
 
 /// Minimum interval between queries, short enough for a list to travel three hops within ten
@@ -187,4 +191,4 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const LONG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum duration of a member's long poll.
-const HOLD_MAX: Duration = Duration::from_secs(120);
+const LONG_POLL_MAX: Duration = Duration::from_secs(120);

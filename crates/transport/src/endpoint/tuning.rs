@@ -103,7 +103,8 @@ fn idle_timeout_ms() -> u32 {
     static MS: OnceLock<u32> = OnceLock::new();
     *MS.get_or_init(|| {
         let value = std::env::var("MUSTER_IDLE_TIMEOUT_MS").ok();
-        value.and_then(|text| text.parse().ok())
+        value
+            .and_then(|text| text.parse().ok())
             .unwrap_or(IDLE_TIMEOUT_MS)
     })
 }
@@ -140,13 +141,13 @@ impl Route {
 
 /// The number of streams that the peer may open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Streams {
+pub(super) struct StreamLimits {
     pub(super) bidirectional: VarInt,
     pub(super) unidirectional: VarInt,
 }
 
 /// Returns how many streams a dialer may open.
-pub(super) fn streams_from_dialer(kind: LinkKind) -> Streams {
+pub(super) fn streams_from_dialer(kind: LinkKind) -> StreamLimits {
     match kind {
         LinkKind::Control | LinkKind::Certificates => streams(1, 0),
         LinkKind::Copies => streams(2, 0),
@@ -155,15 +156,15 @@ pub(super) fn streams_from_dialer(kind: LinkKind) -> Streams {
 }
 
 /// Returns how many streams a listener may open. It opens streams only on bulk connections.
-pub(super) fn streams_from_listener(kind: LinkKind) -> Streams {
+pub(super) fn streams_from_listener(kind: LinkKind) -> StreamLimits {
     match kind {
         LinkKind::Control | LinkKind::Certificates | LinkKind::Copies => streams(0, 0),
         LinkKind::Bulk => streams(BULK_STREAMS, 0),
     }
 }
 
-fn streams(bidirectional: u32, unidirectional: u32) -> Streams {
-    Streams {
+fn streams(bidirectional: u32, unidirectional: u32) -> StreamLimits {
+    StreamLimits {
         bidirectional: VarInt::from_u32(bidirectional),
         unidirectional: VarInt::from_u32(unidirectional),
     }
@@ -171,7 +172,7 @@ fn streams(bidirectional: u32, unidirectional: u32) -> Streams {
 
 /// Returns the default transport configuration. `role` is this process's role, and `streams` limits
 /// the peer.
-pub(super) fn transport(role: Role, route: Route, streams: Streams) -> TransportConfig {
+pub(super) fn transport(role: Role, route: Route, streams: StreamLimits) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.max_ack_delay(Some(ACK_DELAY));
     let idle = idle_timeout_ms();
@@ -211,7 +212,7 @@ pub(super) fn transport(role: Role, route: Route, streams: Streams) -> Transport
 }
 
 /// Returns the parameters of a parallel connection, whose path is known to be fast.
-fn parallel_transport(role: Role, route: Route, streams: Streams) -> TransportConfig {
+fn parallel_transport(role: Role, route: Route, streams: StreamLimits) -> TransportConfig {
     let mut config = transport(role, route, streams);
     let mut acks = AckFrequencyConfig::default();
     acks.max_ack_delay(Some(ACK_DELAY))
@@ -243,7 +244,7 @@ pub(super) enum Profile {
 impl Profile {
     pub(super) const ALL: [Profile; 3] = [Profile::Usual, Profile::Quiet, Profile::Parallel];
 
-    pub(super) fn of(id: &ConnectionId) -> Profile {
+    pub(super) fn from_connection_id(id: &ConnectionId) -> Profile {
         Profile::ALL
             .into_iter()
             .rfind(|profile| id.starts_with(profile.prefix()))
@@ -255,7 +256,12 @@ impl Profile {
         ConnectionId::new(&[self.prefix(), &random].concat())
     }
 
-    pub(super) fn transport(self, role: Role, route: Route, streams: Streams) -> TransportConfig {
+    pub(super) fn transport(
+        self,
+        role: Role,
+        route: Route,
+        streams: StreamLimits,
+    ) -> TransportConfig {
         match self {
             Profile::Usual => transport(role, route, streams),
             Profile::Quiet => {

@@ -27,7 +27,7 @@ const ADDRESSES_MAX: usize = 10_000;
 
 /// Returns this process's dial history. Workers that share a process, as in a benchmark, each have
 /// their own history.
-pub(super) fn tries_of(peer: &Peer) -> Arc<UnansweredTries> {
+pub(super) fn dial_history(peer: &Peer) -> Arc<UnansweredTries> {
     static ALL: Mutex<BTreeMap<Option<String>, Arc<UnansweredTries>>> = Mutex::new(BTreeMap::new());
     let worker = (peer.role == Role::Worker).then(|| peer.name.clone());
     Arc::clone(
@@ -45,7 +45,7 @@ pub(super) struct UnansweredTries(Mutex<BTreeMap<SocketAddr, u32>>);
 
 /// The result of a dial attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reached {
+pub(super) enum DialOutcome {
     ByUdp,
     ByTcp,
     Not,
@@ -63,15 +63,15 @@ impl UnansweredTries {
     }
 
     /// Records the result of a dial attempt.
-    pub(super) fn note(&self, address: SocketAddr, outcome: Reached) {
+    pub(super) fn record(&self, address: SocketAddr, outcome: DialOutcome) {
         let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if history.len() >= ADDRESSES_MAX {
             history.clear();
         }
         match outcome {
-            Reached::ByUdp => drop(history.insert(address, 0)),
-            Reached::ByTcp => drop(history.insert(address, u32::MAX)),
-            Reached::Not => {
+            DialOutcome::ByUdp => drop(history.insert(address, 0)),
+            DialOutcome::ByTcp => drop(history.insert(address, u32::MAX)),
+            DialOutcome::Not => {
                 history
                     .entry(address)
                     .and_modify(|tries| *tries = tries.saturating_add(1));
@@ -88,19 +88,19 @@ mod tests {
     fn tcp_is_tried_when_udp_has_failed_several_times() {
         let history = UnansweredTries(Mutex::new(BTreeMap::new()));
         let address = SocketAddr::from(([127, 0, 0, 1], 9_123));
-        history.note(address, Reached::Not);
+        history.record(address, DialOutcome::Not);
         assert_eq!(history.tcp_delay(address), Some(FIRST_TCP_DELAY));
-        history.note(address, Reached::ByUdp);
-        let delays = [Reached::Not; 3].map(|outcome| {
+        history.record(address, DialOutcome::ByUdp);
+        let delays = [DialOutcome::Not; 3].map(|outcome| {
             let delay = history.tcp_delay(address);
-            history.note(address, outcome);
+            history.record(address, outcome);
             delay
         });
         assert_eq!(delays, [None; 3]);
         assert_eq!(history.tcp_delay(address), Some(TCP_DELAY));
-        history.note(address, Reached::ByTcp);
+        history.record(address, DialOutcome::ByTcp);
         assert_eq!(history.tcp_delay(address), Some(KNOWN_TCP_DELAY));
-        history.note(address, Reached::ByUdp);
+        history.record(address, DialOutcome::ByUdp);
         assert_eq!(history.tcp_delay(address), None);
     }
 }

@@ -33,11 +33,11 @@ struct WindowState {
     /// The total bytes received at `measured_at`.
     measured_bytes: u64,
     /// Bytes that have been requested but not yet consumed.
-    awaited: u64,
+    outstanding: u64,
     /// The total size of the responses still being received.
-    requested: u64,
+    receiving_bytes: u64,
     /// The total size of the responses still being sent.
-    answered: u64,
+    sending_bytes: u64,
     send_window: u64,
     /// The bytes that this connection has charged to the process-wide budget.
     charged: u64,
@@ -48,7 +48,7 @@ struct WindowState {
 pub struct ReceiveCredit {
     window: Arc<PathWindow>,
     bytes: u64,
-    awaited: u64,
+    outstanding: u64,
 }
 
 /// Window space reserved for a response that is being sent. Dropping the credit releases the space.
@@ -64,9 +64,9 @@ impl PathWindow {
             target: WINDOW_BYTES_MIN,
             measured_at: Instant::now(),
             measured_bytes: 0,
-            awaited: 0,
-            requested: 0,
-            answered: 0,
+            outstanding: 0,
+            receiving_bytes: 0,
+            sending_bytes: 0,
             send_window: WINDOW_BYTES_MIN,
             charged: 0,
         });
@@ -96,32 +96,32 @@ impl PathWindow {
         }
         state
             .target
-            .min(state.awaited.max(WINDOW_BYTES_MIN) + free_budget())
+            .min(state.outstanding.max(WINDOW_BYTES_MIN) + free_budget())
     }
 
     /// Returns how many bytes may be requested in addition to the outstanding bytes.
     pub fn room(&self) -> u64 {
-        self.bytes().saturating_sub(self.state().awaited)
+        self.bytes().saturating_sub(self.state().outstanding)
     }
 
     /// Reserves window space for receiving a response of `bytes` bytes.
     pub fn receive(self: &Arc<Self>, bytes: u64) -> ReceiveCredit {
         self.change(|state| {
-            state.awaited += bytes;
-            state.requested += bytes;
+            state.outstanding += bytes;
+            state.receiving_bytes += bytes;
         });
         self.used.notify_one();
         ReceiveCredit {
             window: Arc::clone(self),
             bytes,
-            awaited: bytes,
+            outstanding: bytes,
         }
     }
 
     /// Reserves window space for sending a response of at most `bytes` bytes.
     pub fn send(self: &Arc<Self>, bytes: u64) -> SendCredit {
         let bytes = bytes.min(WINDOW_BYTES_MAX);
-        self.change(|state| state.answered += bytes);
+        self.change(|state| state.sending_bytes += bytes);
         self.used.notify_one();
         SendCredit {
             window: Arc::clone(self),
@@ -132,7 +132,7 @@ impl PathWindow {
     /// Returns whether any transfer holds a credit.
     pub fn is_used(&self) -> bool {
         let state = self.state();
-        state.requested + state.answered > 0
+        state.receiving_bytes + state.sending_bytes > 0
     }
 
     /// Waits until a transfer has taken a credit since the last call.
@@ -145,17 +145,17 @@ impl PathWindow {
     fn change(&self, change: impl FnOnce(&mut WindowState)) {
         let mut state = self.state();
         let excess = |bytes: u64| bytes.saturating_sub(WINDOW_BYTES_MIN);
-        let former_excess = excess(state.requested);
+        let former_excess = excess(state.receiving_bytes);
         change(&mut state);
-        if excess(state.requested) != former_excess {
+        if excess(state.receiving_bytes) != former_excess {
             // Grow the window to fit all requested responses, so that unread responses cannot block
             // the one being read.
-            let bytes = u64::from(WINDOW_BYTES) + excess(state.requested);
+            let bytes = u64::from(WINDOW_BYTES) + excess(state.receiving_bytes);
             self.connection
                 .set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
         }
         let send_window = self
-            .needed_send_window(state.answered)
+            .needed_send_window(state.sending_bytes)
             .min(state.send_window + free_budget());
         if send_window != std::mem::replace(&mut state.send_window, send_window) {
             self.connection.set_send_window(send_window);
@@ -163,7 +163,7 @@ impl PathWindow {
             self.connection
                 .set_max_concurrent_bi_streams(streams.into());
         }
-        let charged = excess(state.awaited) + excess(send_window);
+        let charged = excess(state.outstanding) + excess(send_window);
         CHARGED_BYTES.fetch_add(charged, Relaxed);
         CHARGED_BYTES.fetch_sub(std::mem::replace(&mut state.charged, charged), Relaxed);
     }
@@ -188,17 +188,17 @@ impl PathWindow {
 impl ReceiveCredit {
     /// Records that `bytes` bytes of the response have been consumed and no longer use memory.
     pub fn consume(&mut self, bytes: u64) {
-        let bytes = bytes.min(self.awaited);
-        self.awaited -= bytes;
-        self.window.change(|state| state.awaited -= bytes);
+        let bytes = bytes.min(self.outstanding);
+        self.outstanding -= bytes;
+        self.window.change(|state| state.outstanding -= bytes);
     }
 }
 
 impl Drop for ReceiveCredit {
     fn drop(&mut self) {
         self.window.change(|state| {
-            state.awaited -= self.awaited;
-            state.requested -= self.bytes;
+            state.outstanding -= self.outstanding;
+            state.receiving_bytes -= self.bytes;
         });
     }
 }
@@ -212,7 +212,8 @@ impl SendCredit {
 
 impl Drop for SendCredit {
     fn drop(&mut self) {
-        self.window.change(|state| state.answered -= self.bytes);
+        self.window
+            .change(|state| state.sending_bytes -= self.bytes);
     }
 }
 

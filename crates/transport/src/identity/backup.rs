@@ -158,13 +158,13 @@ impl Backup {
     }
 
     fn write_into(&self, dir: &Path, restored: &Authority) -> Result<BackupSummary, IdentityError> {
-        key_files::private_dir(dir)?;
+        key_files::ensure_private_dir(dir)?;
         let lock = key_files::lock(dir)?;
         restored.trusted.follow(dir);
         if restored.trusted.authority() != restored.certificate {
             return Err(IdentityError::Outdated);
         }
-        key_files::private_dir(&dir.join("members"))?;
+        key_files::ensure_private_dir(&dir.join("members"))?;
         for (key, text) in &self.members {
             key_files::write_atomically(
                 &dir.join(format!("members/{key}.pem")),

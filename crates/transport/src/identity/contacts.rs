@@ -24,7 +24,7 @@ pub struct Contact {
 /// Records a connection from the member with this key, if `credentials` have access to the
 /// authority's directory. The record is written in the background, at most once a minute per
 /// member.
-pub(crate) fn note(credentials: &Credentials, key: Digest, host: IpAddr) {
+pub(crate) fn record(credentials: &Credentials, key: Digest, host: IpAddr) {
     static NOTED: Mutex<BTreeMap<Digest, Contact>> = Mutex::new(BTreeMap::new());
     let Some(dir) = credentials.authority_dir() else {
         return;
@@ -41,7 +41,7 @@ pub(crate) fn note(credentials: &Credentials, key: Digest, host: IpAddr) {
     crate::runtime::key_files::pool().try_spawn(move || {
         // Ignore errors, because the member list then just shows an older contact.
         if dir.join(format!("members/{key}.pem")).exists()
-            && key_files::private_dir(&dir.join(DIR)).is_ok()
+            && key_files::ensure_private_dir(&dir.join(DIR)).is_ok()
         {
             fs::write(
                 dir.join(DIR).join(key.to_string()),

@@ -17,7 +17,7 @@ use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::key_files::{self, WriteMode};
-use super::peer::{WORKER_NAME, is_shared, keys_of, peer_of_chain};
+use super::peer::{WORKER_NAME_PREFIX, is_shared, keys_of, peer_of_chain};
 use super::sources::Sources;
 use super::trusted_keys::TrustedKeys;
 use super::{Authority, CertificateError, IdentityError, SUBJECT_PREFIX, peer_of, self_signed};
@@ -51,7 +51,7 @@ pub(crate) struct Certificate {
     pub(crate) certified: Arc<CertifiedKey>,
     /// Like `certified`, but including the authority's certificate, for peers that do not know the
     /// authority yet.
-    pub(crate) introduced: Arc<CertifiedKey>,
+    pub(crate) certified_with_authority: Arc<CertifiedKey>,
     begins_ms: u64,
     ends_ms: u64,
     keys: Vec<Digest>,
@@ -70,8 +70,8 @@ impl Credentials {
     /// Fails if the file or the directory is accessible to others, belongs to another user or is
     /// damaged. Also fails on an IO error.
     pub fn load(dir: &Path) -> Result<Option<Credentials>, IdentityError> {
-        key_files::private_dir(dir)?;
-        let path = file_in(dir);
+        key_files::ensure_private_dir(dir)?;
+        let path = identity_path(dir);
         let Some(text) = key_files::read(&path)? else {
             return Ok(None);
         };
@@ -89,8 +89,8 @@ impl Credentials {
     /// Fails if the directory is accessible to others or belongs to another user. Also fails on an
     /// IO error.
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
-        key_files::private_dir(dir)?;
-        key_files::write_atomically(&file_in(dir), &self.to_pem(), WriteMode::Replace)?;
+        key_files::ensure_private_dir(dir)?;
+        key_files::write_atomically(&identity_path(dir), &self.to_pem(), WriteMode::Replace)?;
         self.inner.trusted.follow(dir);
         self.inner.trusted.save_in(dir)?;
         self.with_sources(|sources| sources.saved_in = Some(dir.to_owned()));
@@ -171,13 +171,15 @@ impl Credentials {
 
     /// Returns whether the certificate currently needs renewal or replacement.
     pub fn need(&self) -> Need {
-        let (current, trusted) = (self.certificate_now(), &self.inner.trusted);
+        let (current, trusted) = (self.current_certificate(), &self.inner.trusted);
         let host = self.with_sources(|sources| sources.host_key());
         let standing = if trusted.revocation(&current.keys).is_some()
             || !trusted.has_authority(&current.authority)
         {
             Standing::Refused
-        } else if host.is_some_and(|host| current.keys.get(1).copied() != host) && !current.is_shared {
+        } else if host.is_some_and(|host| current.keys.get(1).copied() != host)
+            && !current.is_shared
+        {
             Standing::OfOtherHost
         } else if current.authority != trusted.authority() {
             Standing::Superseded
@@ -195,17 +197,18 @@ impl Credentials {
 
     /// Returns whether these credentials use a site's shared worker certificate.
     pub fn is_shared(&self) -> bool {
-        self.certificate_now().is_shared
+        self.current_certificate().is_shared
     }
 
     /// Returns a copy of a site's shared worker credentials that identifies the worker `name`.
-    pub(crate) fn named(&self, name: &str) -> Result<Credentials, IdentityError> {
-        let current = self.certificate_now();
+    pub(crate) fn with_worker_name(&self, name: &str) -> Result<Credentials, IdentityError> {
+        let current = self.current_certificate();
         let peer = Peer {
             name: name.to_owned(),
             ..self.peer.clone()
         };
-        let certificate = current.with_leaf(current.leaf.clone(), current.authority.clone(), &peer)?;
+        let certificate =
+            current.with_leaf(current.leaf.clone(), current.authority.clone(), &peer)?;
         Ok(Credentials::new(
             peer,
             self.federation.clone(),
@@ -229,7 +232,7 @@ impl Credentials {
 
     /// Installs and saves a renewed certificate for the same key and peer.
     pub(crate) fn replace(&self, leaf: CertificateDer<'static>) -> Result<(), IdentityError> {
-        let old = self.certificate_now();
+        let old = self.current_certificate();
         let authority = self
             .inner
             .trusted
@@ -250,7 +253,7 @@ impl Credentials {
             .trusted()
             .signed()
             .map(|trust| self.inner.trusted.learn(&trust));
-        self.install(other.certificate_now())
+        self.install(other.current_certificate())
     }
 
     fn install(&self, certificate: Arc<Certificate>) -> Result<(), IdentityError> {
@@ -266,15 +269,15 @@ impl Credentials {
         runtime::key_files::save(move || {
             // Do not overwrite a different host key, which means that the host has joined again in
             // the meantime.
-            let saved =
-                key_files::read(&file_in(&dir))?.and_then(|text| Certificate::parse(&text).ok());
+            let saved = key_files::read(&identity_path(&dir))?
+                .and_then(|text| Certificate::parse(&text).ok());
             if certificate.keys.len() == 1
                 && !has_authority
                 && saved.is_some_and(|saved| saved.keys != certificate.keys)
             {
                 return Ok(());
             }
-            key_files::write_atomically(&file_in(&dir), &certificate.pem, WriteMode::Replace)
+            key_files::write_atomically(&identity_path(&dir), &certificate.pem, WriteMode::Replace)
         })
     }
 
@@ -287,9 +290,9 @@ impl Credentials {
             && self.is_attempt_due()
         {
             let renewed = self.renew_by_authority(&dir);
-            self.note_attempt(self.need(), renewed.err().as_ref());
+            self.record_attempt(self.need(), renewed.err().as_ref());
         }
-        self.certificate_now()
+        self.current_certificate()
     }
 
     fn renew_by_authority(&self, dir: &Path) -> Result<(), IdentityError> {
@@ -297,13 +300,13 @@ impl Credentials {
         self.inner.trusted.reread();
         match self.need() {
             Need::NewKey | Need::Replacement => self.adopt(&authority.issue(&self.peer)?),
-            Need::Nothing | Need::Renewal | Need::UrgentRenewal | Need::Recovery => {
-                self.replace(authority.renew(&self.certificate_now().leaf, &self.certified_peer())?)
-            }
+            Need::Nothing | Need::Renewal | Need::UrgentRenewal | Need::Recovery => self.replace(
+                authority.renew(&self.current_certificate().leaf, &self.certified_peer())?,
+            ),
         }
     }
 
-    fn certificate_now(&self) -> Arc<Certificate> {
+    fn current_certificate(&self) -> Arc<Certificate> {
         let current = self
             .inner
             .certificate
@@ -343,8 +346,8 @@ impl Certificate {
             .and_then(|federation| peer_of(&leaf, &federation).ok());
         Ok(Certificate {
             certified: Arc::new(certified(vec![leaf.clone()])?),
-            introduced: Arc::new(certified(vec![leaf.clone(), authority.clone()])?),
-            pem: pem_of(&leaf, &key, &authority, name.as_ref()),
+            certified_with_authority: Arc::new(certified(vec![leaf.clone(), authority.clone()])?),
+            pem: encode_pem(&leaf, &key, &authority, name.as_ref()),
             keys: keys_of(&leaf),
             is_shared: peer.is_some_and(|peer| is_shared(&peer)),
             begins_ms,
@@ -364,7 +367,8 @@ impl Certificate {
         peer: &Peer,
     ) -> Result<Certificate, IdentityError> {
         let is_named = self.is_shared && !is_shared(peer);
-        let name = is_named.then(|| self_signed(&self.key, &format!("{WORKER_NAME}{}", peer.name)));
+        let name =
+            is_named.then(|| self_signed(&self.key, &format!("{WORKER_NAME_PREFIX}{}", peer.name)));
         Certificate::new(leaf, self.key.clone_key(), authority, name.transpose()?)
             .map_err(IdentityError::Unusable)
     }
@@ -467,7 +471,7 @@ pub(super) fn spki_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, Ident
 
 /// Encodes a certificate, its key, the authority's certificate and a worker's optional name
 /// certificate as PEM.
-fn pem_of(
+fn encode_pem(
     leaf: &CertificateDer<'_>,
     key: &PrivateKeyDer<'_>,
     authority: &CertificateDer<'_>,
@@ -484,6 +488,6 @@ fn pem_of(
     .concat()
 }
 
-fn file_in(dir: &Path) -> PathBuf {
+fn identity_path(dir: &Path) -> PathBuf {
     dir.join("identity.pem")
 }

@@ -66,7 +66,7 @@ const VERSION: &str = "1";
 const SECRET_BYTES: usize = 16;
 const AUTHORITY_BYTES: usize = 16;
 /// The length of the checksum that detects typing errors.
-const CHECK_BYTES: usize = 4;
+const CHECKSUM_BYTES: usize = 4;
 
 impl std::fmt::Display for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -82,7 +82,7 @@ impl std::fmt::Display for Token {
         let addresses = [replicas, &replicas[..self.replicas.min(1)], others].concat();
         bytes.extend(addresses.join(",").as_bytes());
         let checksum = blake3::hash(&bytes);
-        bytes.extend(&checksum.as_bytes()[..CHECK_BYTES]);
+        bytes.extend(&checksum.as_bytes()[..CHECKSUM_BYTES]);
         let text = data_encoding::BASE32_NOPAD.encode(&bytes).to_lowercase();
         write!(f, "{PREFIX}{VERSION}{text}")
     }
@@ -104,9 +104,9 @@ impl FromStr for Token {
         };
         let bytes = data_encoding::BASE32_NOPAD.decode(rest.as_bytes());
         let bytes = bytes.map_err(|_| InvalidToken::Damaged)?;
-        let body = bytes.len().checked_sub(CHECK_BYTES);
+        let body = bytes.len().checked_sub(CHECKSUM_BYTES);
         let (body, checksum) = bytes.split_at(body.ok_or(InvalidToken::Damaged)?);
-        if blake3::hash(body).as_bytes()[..CHECK_BYTES] != *checksum {
+        if blake3::hash(body).as_bytes()[..CHECKSUM_BYTES] != *checksum {
             return Err(InvalidToken::Damaged);
         }
         let (secret, rest) = body.split_first_chunk().ok_or(InvalidToken::Damaged)?;
@@ -130,7 +130,7 @@ impl Token {
     /// Creates a token that pins the digest of `text` instead of an authority's key.
     pub(super) fn for_text(federation: &str, text: &str) -> Result<Token, IdentityError> {
         let mut secret = [0; SECRET_BYTES];
-        key_files::random(&mut secret)?;
+        key_files::fill_random(&mut secret)?;
         let mut authority = [0; AUTHORITY_BYTES];
         authority.copy_from_slice(&blake3::hash(text.as_bytes()).as_bytes()[..AUTHORITY_BYTES]);
         let federation =
@@ -155,7 +155,7 @@ impl Token {
     }
 
     /// Returns whether `authority` issued this token.
-    pub(crate) fn is_of(&self, authority: &CertificateDer<'_>) -> bool {
+    pub(crate) fn is_issued_by(&self, authority: &CertificateDer<'_>) -> bool {
         key_digest(authority).is_some_and(|key| key.0[..AUTHORITY_BYTES] == self.authority)
     }
 
@@ -224,7 +224,7 @@ impl Authority {
             return Err(IdentityError::BadName { name: name.clone() });
         }
         let mut secret = [0; SECRET_BYTES];
-        key_files::random(&mut secret)?;
+        key_files::fill_random(&mut secret)?;
         let (_, certificate) = one_time_key(&secret)?;
         let id = key_digest(&certificate).ok_or(IdentityError::NoRandom)?;
         let file = InvitationFile {
@@ -380,7 +380,7 @@ impl Authority {
 
     fn invitations_dir(&self) -> Result<PathBuf, IdentityError> {
         let dir = self.dir()?.join("invitations");
-        key_files::private_dir(&dir)?;
+        key_files::ensure_private_dir(&dir)?;
         Ok(dir)
     }
 }
@@ -414,12 +414,12 @@ fn read(path: &Path) -> Result<Option<Invitation>, IdentityError> {
     }))
 }
 
-/// Removes invitations that expired more than `KEPT_MS` ago. They are kept that long so that a host
+/// Removes invitations that expired more than `EXPIRED_RETENTION_MS` ago. They are kept that long so that a host
 /// can be told that its invitation has expired.
 fn remove_expired(dir: &Path) {
     for path in files(dir) {
         let expires_ms = read(&path).ok().flatten().map(|known| known.expires_ms);
-        if expires_ms.is_some_and(|expires_ms| expires_ms + KEPT_MS < wall_ms()) {
+        if expires_ms.is_some_and(|expires_ms| expires_ms + EXPIRED_RETENTION_MS < wall_ms()) {
             // Ignore errors, because the next call tries again.
             fs::remove_file(&path).ok();
         }
@@ -429,14 +429,14 @@ fn remove_expired(dir: &Path) {
 const ADDRESSES_FILE: &str = "invited-addresses";
 const ADDRESSES_KEPT_MAX: usize = 16;
 /// How long an expired invitation is kept: 30 days.
-const KEPT_MS: u64 = 30 * 86_400_000;
+const EXPIRED_RETENTION_MS: u64 = 30 * 86_400_000;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_as_it_was_sent_and_a_changed_one_is_refused() {
+    fn token_round_trips_and_corruption_is_detected() {
         let token = Token {
             secret: [7; 16],
             replicas: 1,

@@ -17,13 +17,13 @@ pub(super) enum WriteMode {
 }
 
 /// Creates `dir` if it is missing, and checks that only this user can access it.
-pub(super) fn private_dir(dir: &Path) -> Result<(), IdentityError> {
+pub(super) fn ensure_private_dir(dir: &Path) -> Result<(), IdentityError> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir)
-        .map_err(disk(dir))?;
-    let metadata = fs::metadata(dir).map_err(disk(dir))?;
+        .map_err(disk_error(dir))?;
+    let metadata = fs::metadata(dir).map_err(disk_error(dir))?;
     check_private(dir, &metadata)
 }
 
@@ -36,14 +36,14 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(disk(path)(error)),
+        Err(error) => return Err(disk_error(path)(error)),
     };
-    let metadata = file.metadata().map_err(disk(path))?;
+    let metadata = file.metadata().map_err(disk_error(path))?;
     check_private(path, &metadata)?;
     let mut text = String::new();
     file.take(FILE_BYTES_MAX)
         .read_to_string(&mut text)
-        .map_err(disk(path))?;
+        .map_err(disk_error(path))?;
     Ok(Some(text))
 }
 
@@ -54,7 +54,7 @@ pub(super) fn write_atomically(
     mode: WriteMode,
 ) -> Result<(), IdentityError> {
     let mut bytes = [0; 8];
-    random(&mut bytes)?;
+    fill_random(&mut bytes)?;
     let temp = path.with_extension(format!("{:016x}.tmp", u64::from_be_bytes(bytes)));
     let published = write(&temp, text).and_then(|()| match mode {
         WriteMode::KeepExisting => {
@@ -74,13 +74,13 @@ pub(super) fn write_atomically(
     match fs::remove_file(&temp) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(disk(&temp)(error)),
+        Err(error) => return Err(disk_error(&temp)(error)),
     }
-    published.map_err(disk(path))?;
+    published.map_err(disk_error(path))?;
     let dir = path.parent().unwrap_or(Path::new("."));
     File::open(dir)
         .and_then(|dir| dir.sync_all())
-        .map_err(disk(dir))
+        .map_err(disk_error(dir))
 }
 
 /// Takes an exclusive lock on the certificate authority's directory, to serialise changes to its
@@ -93,13 +93,13 @@ pub(super) fn lock(dir: &Path) -> Result<File, IdentityError> {
         .create(true)
         .mode(0o600)
         .open(&path)
-        .map_err(disk(&path))?;
+        .map_err(disk_error(&path))?;
     rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive).ok();
     Ok(file)
 }
 
 /// Fills `bytes` from the system's random number generator.
-pub(super) fn random(bytes: &mut [u8]) -> Result<(), IdentityError> {
+pub(super) fn fill_random(bytes: &mut [u8]) -> Result<(), IdentityError> {
     rustls::crypto::ring::default_provider()
         .secure_random
         .fill(bytes)
@@ -140,7 +140,7 @@ fn check_private(path: &Path, metadata: &Metadata) -> Result<(), IdentityError> 
     Ok(())
 }
 
-fn disk(path: &Path) -> impl FnOnce(io::Error) -> IdentityError {
+fn disk_error(path: &Path) -> impl FnOnce(io::Error) -> IdentityError {
     move |source| IdentityError::Disk {
         path: path.to_owned(),
         source,

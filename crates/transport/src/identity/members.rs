@@ -33,9 +33,9 @@ pub struct JoinedMember {
 
 impl Authority {
     /// Saves a certificate that was issued to a member.
-    pub(super) fn remember(&self, leaf: &CertificateDer<'_>) -> Result<(), IdentityError> {
+    pub(super) fn record_member(&self, leaf: &CertificateDer<'_>) -> Result<(), IdentityError> {
         let dir = self.dir()?.join("members");
-        key_files::private_dir(&dir)?;
+        key_files::ensure_private_dir(&dir)?;
         let Some(key) = key_digest(leaf) else {
             return Ok(());
         };
@@ -55,7 +55,7 @@ impl Authority {
                 continue;
             };
             let leaf = CertificateDer::from_pem_slice(text.as_bytes());
-            let member = leaf.ok().and_then(|leaf| self.member_of(&leaf));
+            let member = leaf.ok().and_then(|leaf| self.parse_member(&leaf));
             members.extend(member);
         }
         members.sort_by(|a, b| (&a.peer, a.key).cmp(&(&b.peer, b.key)));
@@ -67,7 +67,7 @@ impl Authority {
         super::contacts::read(self.dir().ok()?, &member.key)
     }
 
-    fn member_of(&self, leaf: &CertificateDer<'_>) -> Option<JoinedMember> {
+    fn parse_member(&self, leaf: &CertificateDer<'_>) -> Option<JoinedMember> {
         let key = key_digest(leaf)?;
         Some(JoinedMember {
             peer: peer_of(leaf, &self.federation).ok()?,
@@ -82,7 +82,7 @@ impl Authority {
     /// Returns the member with this key.
     pub(super) fn member(&self, key: &Digest) -> Result<Option<JoinedMember>, IdentityError> {
         let leaf = self.last_issued(key)?;
-        Ok(leaf.and_then(|leaf| self.member_of(&leaf)))
+        Ok(leaf.and_then(|leaf| self.parse_member(&leaf)))
     }
 
     /// Returns the certificate against which to check a member's request. If the issuer of `presented`
@@ -152,12 +152,12 @@ pub(crate) fn confirm(
     if key_files::read(&path)?.as_ref() == Some(&text) {
         return Ok(());
     }
-    key_files::private_dir(&dir.join(CONFIRMED))?;
+    key_files::ensure_private_dir(&dir.join(CONFIRMATIONS_DIR))?;
     key_files::write_atomically(&path, &text, WriteMode::Replace)
 }
 
 fn confirmation_path(dir: &std::path::Path, key: &Digest) -> PathBuf {
-    dir.join(CONFIRMED).join(key.to_string())
+    dir.join(CONFIRMATIONS_DIR).join(key.to_string())
 }
 
-const CONFIRMED: &str = "confirmed";
+const CONFIRMATIONS_DIR: &str = "confirmed";

@@ -8,11 +8,11 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// The URI in an applicant's certificate. An applicant is a process that uses a self-signed
 /// certificate to request a real one.
-pub(super) const APPLICANT: &str = "muster-applicant:";
+pub(super) const APPLICANT_URI: &str = "muster-applicant:";
 
 /// A site's workers can share one certificate. Each then adds a self-signed certificate whose URI
 /// is this prefix followed by its name.
-pub(super) const WORKER_NAME: &str = "muster-worker:";
+pub(super) const WORKER_NAME_PREFIX: &str = "muster-worker:";
 
 /// The reason why a certificate does not identify a peer. Messages never quote the certificate,
 /// because its text may be crafted to mislead.
@@ -66,7 +66,10 @@ pub(crate) fn peer_of_chain(
         .last()
         .filter(|_| is_shared(&peer))
         .and_then(|last| uri_of(last).ok());
-    if let Some(name) = uri.as_ref().and_then(|uri| uri.strip_prefix(WORKER_NAME)) {
+    if let Some(name) = uri
+        .as_ref()
+        .and_then(|uri| uri.strip_prefix(WORKER_NAME_PREFIX))
+    {
         peer.name = is_name(name)
             .then(|| name.to_owned())
             .ok_or(CertificateError::BadName)?;
@@ -81,7 +84,7 @@ pub(crate) fn is_shared(peer: &Peer) -> bool {
 
 /// Returns whether this is an applicant's self-signed certificate, which identifies no peer.
 pub(crate) fn is_applicant(certificate: &CertificateDer<'_>) -> bool {
-    uri_of(certificate).is_ok_and(|uri| uri == APPLICANT)
+    uri_of(certificate).is_ok_and(|uri| uri == APPLICANT_URI)
 }
 
 /// Returns the only URI in a certificate.
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_uri_names_its_peer() {
+    fn valid_uri_is_parsed() {
         for role in Role::ALL {
             let peer = parse_uri(&format!("muster://fed/cern/{role}/n-1.a"), "fed");
             assert_eq!(

@@ -63,7 +63,12 @@ impl Applicant {
     /// Returns anonymous credentials, which are accepted only on certificate connections.
     pub(crate) fn credentials(&self) -> Result<Credentials, IdentityError> {
         let self_signed = self.certificate.clone();
-        let certificate = Certificate::new(self_signed.clone(), self.key.clone_key(), self_signed.clone(), None);
+        let certificate = Certificate::new(
+            self_signed.clone(),
+            self.key.clone_key(),
+            self_signed.clone(),
+            None,
+        );
         // This value is an unused placeholder, because the certificate identifies no peer.
         let peer = Peer {
             role: Role::User,
@@ -79,25 +84,25 @@ impl Applicant {
     }
 
     /// Builds a request signed with an invitation's one-time key.
-    pub(crate) fn ask_by_token(
+    pub(crate) fn request_with_token(
         &self,
         token: &Token,
         role: Option<Role>,
         name: &str,
     ) -> Result<CertificateRequest, IdentityError> {
         let (key, certificate) = token.key()?;
-        self.ask(role, None, name, &key, &certificate)
+        self.build_request(role, None, name, &key, &certificate)
     }
 
     /// Builds a request for `wanted`, signed by `holder`: either the host's credentials or the
     /// credentials being renewed.
-    pub(crate) fn ask_by_credentials(
+    pub(crate) fn request_with_credentials(
         &self,
         holder: &Credentials,
         wanted: &Peer,
     ) -> Result<CertificateRequest, IdentityError> {
         let holder = holder.certificate();
-        self.ask(
+        self.build_request(
             Some(wanted.role),
             Some(&wanted.site),
             &wanted.name,
@@ -106,7 +111,7 @@ impl Applicant {
         )
     }
 
-    fn ask(
+    fn build_request(
         &self,
         role: Option<Role>,
         site: Option<&str>,
@@ -169,7 +174,7 @@ pub(crate) fn trusted_by_token(
     let successors = trust.successors.iter().map(|next| next.certificate.clone());
     let authority = { successors.chain(list.authorities) }
         .map(CertificateDer::from)
-        .find(|authority| token.is_of(authority));
+        .find(|authority| token.is_issued_by(authority));
     let trusted = TrustedKeys::of(authority.ok_or(IdentityError::OtherAuthority)?);
     let trusted = trusted.map_err(IdentityError::Unusable)?;
     if trusted.learn(trust) {
@@ -228,7 +233,7 @@ pub(crate) fn member_of(
 ///
 /// `presented` is the certificate from the TLS handshake. It must be the applicant's, because the
 /// reply contains a private key.
-pub(crate) fn shared_for(
+pub(crate) fn shared_credentials_reply(
     credentials: &Credentials,
     request: &CertificateRequest,
     presented: &CertificateDer<'_>,
@@ -242,7 +247,8 @@ pub(crate) fn shared_for(
         &request.signature,
     );
     let wanted = WantedCertificate::decode(&request.wanted).filter(|_| has_valid_signature)?;
-    let (holder, keys) = check_signer(credentials.trusted(), credentials.federation(), &signer).ok()?;
+    let (holder, keys) =
+        check_signer(credentials.trusted(), credentials.federation(), &signer).ok()?;
     let site = &shared.peer().site;
     let is_from_site = holder.site == *site && matches!(holder.role, Role::Foreman | Role::Worker);
     let is_worker = wanted.role == Some(Role::Worker) && wanted.site.as_ref() == Some(site);
@@ -254,10 +260,10 @@ pub(crate) fn shared_for(
 type Answer = Result<(CertificateDer<'static>, Trust), CertificateRefusal>;
 
 /// The contents of a certificate that is about to be issued.
-struct Certified {
-    who: Peer,
+struct ApprovedCertificate {
+    subject: Peer,
     holder: Option<Digest>,
-    life_ms: u64,
+    lifetime_ms: u64,
     /// Whether the certificate belongs to a member itself, and not to one of its processes, and so
     /// goes into the member list.
     is_member: bool,
@@ -297,12 +303,12 @@ impl Authority {
             Ok(approved) => approved,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let lifetime = Duration::from_millis(approved.life_ms);
-        let leaf = self.certify(&key, &approved.who, approved.holder, lifetime)?;
+        let lifetime = Duration::from_millis(approved.lifetime_ms);
+        let leaf = self.certify(&key, &approved.subject, approved.holder, lifetime)?;
         if approved.is_member {
-            self.remember(&leaf)?;
+            self.record_member(&leaf)?;
         }
-        tracing::debug!(who = %approved.who, key = ?digest, "issued a certificate");
+        tracing::debug!(who = %approved.subject, key = ?digest, "issued a certificate");
         Ok(Ok((leaf, self.trust()?)))
     }
 
@@ -311,7 +317,7 @@ impl Authority {
         signer: &CertificateDer<'_>,
         applicant: &Digest,
         wanted: &WantedCertificate,
-    ) -> Result<Result<Certified, CertificateRefusal>, IdentityError> {
+    ) -> Result<Result<ApprovedCertificate, CertificateRefusal>, IdentityError> {
         let check = |invitation: &Invitation| {
             if wanted.role.is_some_and(|wanted| wanted != invitation.role) {
                 return Ok(Some(CertificateRefusal::NotAllowed {
@@ -334,26 +340,26 @@ impl Authority {
             .or(existing_name)
             .unwrap_or_else(|| wanted.name.clone());
         tracing::info!(name, role = %invitation.role, site = invitation.site, "an invitation was used");
-        Ok(Ok(Certified {
-            who: Peer {
+        Ok(Ok(ApprovedCertificate {
+            subject: Peer {
                 role: invitation.role,
                 site: invitation.site,
                 name,
             },
             holder: None,
-            life_ms: CERTIFICATE_LIFE_MS,
+            lifetime_ms: CERTIFICATE_LIFE_MS,
             is_member: true,
         }))
     }
 
     /// Approves a host's renewal that one of its processes has requested. The process's certificate
     /// proves continued membership, however old the host's certificate is.
-    fn check_host(&self, key: &Digest) -> Result<Certified, CertificateRefusal> {
+    fn check_host(&self, key: &Digest) -> Result<ApprovedCertificate, CertificateRefusal> {
         let member = self.member(key).map_err(|_| CertificateRefusal::Failed)?;
-        Ok(Certified {
-            who: member.ok_or(CertificateRefusal::Expired)?.peer,
+        Ok(ApprovedCertificate {
+            subject: member.ok_or(CertificateRefusal::Expired)?.peer,
             holder: None,
-            life_ms: CERTIFICATE_LIFE_MS,
+            lifetime_ms: CERTIFICATE_LIFE_MS,
             is_member: true,
         })
     }
@@ -363,7 +369,7 @@ impl Authority {
         signer: &CertificateDer<'_>,
         applicant: &Digest,
         wanted: &WantedCertificate,
-    ) -> Result<Certified, CertificateRefusal> {
+    ) -> Result<ApprovedCertificate, CertificateRefusal> {
         let (holder, keys) = check_signer(self.trusted(), self.federation(), signer)?;
         let subject = Peer {
             role: wanted.role.unwrap_or(holder.role),
@@ -373,7 +379,9 @@ impl Authority {
         let derived_by = keys.get(1).copied();
         let is_renewal = keys.first() == Some(applicant);
         let life_ms = match (is_renewal, derived_by) {
-            (true, Some(_)) if holder == subject && holder.role == Role::Worker => Some(WORKER_LIFE_MS),
+            (true, Some(_)) if holder == subject && holder.role == Role::Worker => {
+                Some(WORKER_LIFE_MS)
+            }
             (true, _) => (holder == subject).then_some(CERTIFICATE_LIFE_MS),
             // Only hosts and people may request certificates for other keys. An expired signer is
             // accepted, because it could simply renew first.
@@ -387,14 +395,14 @@ impl Authority {
                 wanted: subject.to_string(),
             });
         };
-        Ok(Certified {
-            who: subject,
+        Ok(ApprovedCertificate {
+            subject,
             holder: if is_renewal {
                 derived_by
             } else {
                 keys.first().copied()
             },
-            life_ms,
+            lifetime_ms: life_ms,
             is_member: is_renewal && derived_by.is_none(),
         })
     }

@@ -27,8 +27,11 @@ impl Authority {
     pub fn revoke(&self, members: &[JoinedMember], reason: &str) -> Result<Trust, IdentityError> {
         let _lock = self.begin_change()?;
         let mut list = self.trusted.list();
-        let already_revoked: BTreeSet<Digest> = list.revoked.iter().map(|revoked| revoked.key).collect();
-        let newly_revoked = members.iter().filter(|member| !already_revoked.contains(&member.key));
+        let already_revoked: BTreeSet<Digest> =
+            list.revoked.iter().map(|revoked| revoked.key).collect();
+        let newly_revoked = members
+            .iter()
+            .filter(|member| !already_revoked.contains(&member.key));
         let reason: String = reason.chars().filter(|c| !c.is_control()).collect();
         let mut end = reason.len().min(REASON_BYTES_MAX);
         while !reason.is_char_boundary(end) {
@@ -114,7 +117,8 @@ impl Authority {
         // keys.
         let (begins_ms, _) = validity_ms(&self.certificate).map_err(IdentityError::Unusable)?;
         let rotated_ms = begins_ms + CLOCK_SLACK.as_millis() as u64;
-        list.revoked.retain(|revoked| revoked.revoked_ms >= rotated_ms);
+        list.revoked
+            .retain(|revoked| revoked.revoked_ms >= rotated_ms);
         self.publish(list, self.successors())
     }
 

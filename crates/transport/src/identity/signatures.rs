@@ -19,7 +19,7 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    fn text(self) -> &'static [u8] {
+    fn domain_prefix(self) -> &'static [u8] {
         match self {
             Purpose::Request => b"muster 2026 certificate request\0",
             Purpose::TrustList => b"muster 2026 trust list\0",
@@ -35,7 +35,7 @@ pub(super) fn sign(
     bytes: &[u8],
 ) -> Result<Vec<u8>, IdentityError> {
     let key = KeyPair::try_from(key)?;
-    Ok(key.sign(&[purpose.text(), bytes].concat())?)
+    Ok(key.sign(&[purpose.domain_prefix(), bytes].concat())?)
 }
 
 /// Returns whether `signature` is a valid signature of `bytes` by the key in `certificate`.
@@ -48,9 +48,13 @@ pub(super) fn is_signed(
     let Ok(key) = public_key_of(certificate) else {
         return false;
     };
-    let message = [purpose.text(), bytes].concat();
+    let message = [purpose.domain_prefix(), bytes].concat();
     let algorithms = ring::default_provider().signature_verification_algorithms;
     // It is safe to try every algorithm, because a key verifies only with its own.
     let mut algorithms = algorithms.all.iter();
-    algorithms.any(|algorithm| algorithm.verify_signature(&key, &message, signature).is_ok())
+    algorithms.any(|algorithm| {
+        algorithm
+            .verify_signature(&key, &message, signature)
+            .is_ok()
+    })
 }

@@ -152,10 +152,12 @@ impl Credentials {
 
     /// Records a renewal attempt. `remaining_need` is what the certificate still needs afterwards.
     /// Logs each new error once.
-    pub(crate) fn note_attempt(&self, remaining_need: Need, error: Option<&IdentityError>) {
+    pub(crate) fn record_attempt(&self, remaining_need: Need, error: Option<&IdentityError>) {
         let (trust_number, failure) = (self.trusted().number(), error.map(ToString::to_string));
         self.with_sources(|sources| {
-            sources.attempts.note(wall_ms(), remaining_need, trust_number);
+            sources
+                .attempts
+                .note(wall_ms(), remaining_need, trust_number);
             if let Some(error) = failure.as_ref().filter(|_| failure != sources.failure) {
                 tracing::warn!(%error, "cannot renew a certificate; trying again");
             }
@@ -164,7 +166,7 @@ impl Credentials {
     }
 
     /// Records that a member's certificate request was refused.
-    pub(crate) fn note_refusal(&self, member: Peer, refusal: &CertificateRefusal) {
+    pub(crate) fn record_refusal(&self, member: Peer, refusal: &CertificateRefusal) {
         self.with_sources(|sources| {
             sources.refusals.retain(|(known, ..)| *known != member);
             sources

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::{Authority, Credentials, IdentityError};
 
 #[test]
-fn keys_are_for_their_owner_alone() {
+fn key_files_are_private() {
     let home = TempDir::new().unwrap();
     let dir = home.path().join("config/muster");
     let authority = Authority::open_or_create(&dir).unwrap();
@@ -104,7 +104,7 @@ fn exposed_keys_are_refused_with_a_chmod_hint() {
 }
 
 #[test]
-fn processes_that_begin_at_once_share_one_authority() {
+fn concurrent_creation_yields_one_authority() {
     let home = TempDir::new().unwrap();
     let dir = home.path().join("muster");
     let federations: BTreeSet<String> = std::thread::scope(|scope| {
@@ -129,7 +129,7 @@ fn processes_that_begin_at_once_share_one_authority() {
 }
 
 #[test]
-fn a_damaged_authority_is_refused_and_a_missing_copy_made_again() {
+fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
     let world = World::new();
     let (key, copy) = (
         world.dir().join("authority.key"),
@@ -216,7 +216,10 @@ fn invalid_names_get_no_certificate() {
             peer(Role::Worker, "cern", bad),
         ] {
             assert!(
-                matches!(authority.issue(&identity), Err(IdentityError::BadName { .. })),
+                matches!(
+                    authority.issue(&identity),
+                    Err(IdentityError::BadName { .. })
+                ),
                 "{identity:?}"
             );
         }
@@ -227,7 +230,7 @@ fn invalid_names_get_no_certificate() {
 }
 
 #[test]
-fn an_identity_outlives_its_process() {
+fn saved_credentials_can_be_loaded_and_replaced() {
     let world = World::new();
     let state = world.dir().join("state");
     assert!(Credentials::load(&state).unwrap().is_none(), "nothing yet");

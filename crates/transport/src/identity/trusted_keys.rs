@@ -29,14 +29,14 @@ pub(super) const FILE: &str = "trust";
 
 /// This process's current trust list.
 pub struct TrustedKeys {
-    known: RwLock<Arc<Known>>,
+    known: RwLock<Arc<TrustSnapshot>>,
     changes: watch::Sender<u64>,
     /// Directories in which a copy of the list is kept up to date.
     dirs: Mutex<Vec<PathBuf>>,
 }
 
 /// The newest trust list, and the certificate verifiers built from it.
-pub(crate) struct Known {
+pub(crate) struct TrustSnapshot {
     number: u64,
     /// The list as it was signed, if there is one.
     signed: Option<Trust>,
@@ -49,7 +49,7 @@ pub(crate) struct Known {
 impl TrustedKeys {
     /// Creates a list that trusts only `authority`.
     pub(crate) fn of(authority: CertificateDer<'static>) -> Result<Arc<TrustedKeys>, PemError> {
-        let current = Known::new(vec![authority])?;
+        let current = TrustSnapshot::new(vec![authority])?;
         Ok(Arc::new(TrustedKeys {
             known: RwLock::new(Arc::new(current)),
             changes: watch::Sender::new(0),
@@ -57,7 +57,7 @@ impl TrustedKeys {
         }))
     }
 
-    pub(crate) fn known(&self) -> Arc<Known> {
+    pub(crate) fn known(&self) -> Arc<TrustSnapshot> {
         Arc::clone(&self.known.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -111,9 +111,8 @@ impl TrustedKeys {
         let (current, at_ms) = (self.known(), ends_ms.saturating_sub(1_000));
         let has_issued = |authority: &&CertificateDer<'static>| match current.authorities.len() {
             1 => current.has_issued(leaf, at_ms),
-            _ => {
-                Known::new(vec![(*authority).clone()]).is_ok_and(|single| single.has_issued(leaf, at_ms))
-            }
+            _ => TrustSnapshot::new(vec![(*authority).clone()])
+                .is_ok_and(|single| single.has_issued(leaf, at_ms)),
         };
         current.authorities.iter().find(has_issued).cloned()
     }
@@ -121,14 +120,15 @@ impl TrustedKeys {
     /// Returns the reason why one of `keys` is no longer trusted, or `None` if none is revoked.
     pub fn revocation(&self, keys: &[Digest]) -> Option<String> {
         let current = self.known();
-        keys.iter().find_map(|key| current.revoked.get(key).cloned())
+        keys.iter()
+            .find_map(|key| current.revoked.get(key).cloned())
     }
 
     /// Adopts a list if it is newer and signed by a trusted authority. Returns whether the list was
     /// adopted.
     pub fn learn(&self, signed: &Trust) -> bool {
         // Verify the signatures before taking the write lock, which would block handshakes.
-        let Some(newer) = self.known().followed_by(signed) else {
+        let Some(newer) = self.known().verify_update(signed) else {
             return false;
         };
         let number = newer.number;
@@ -226,7 +226,7 @@ pub(super) fn save(dir: &Path, signed: &Trust) -> Result<(), IdentityError> {
     key_files::write_atomically(&dir.join(FILE), &text, WriteMode::Replace)
 }
 
-impl Known {
+impl TrustSnapshot {
     /// Returns whether `leaf` was issued by a trusted authority and valid at the Unix time `at_ms`.
     pub(super) fn has_issued(&self, leaf: &CertificateDer<'_>, at_ms: u64) -> bool {
         let name = ServerName::try_from(SERVER_NAME);
@@ -237,7 +237,7 @@ impl Known {
         })
     }
 
-    fn new(authorities: Vec<CertificateDer<'static>>) -> Result<Known, PemError> {
+    fn new(authorities: Vec<CertificateDer<'static>>) -> Result<TrustSnapshot, PemError> {
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
             roots
@@ -248,7 +248,7 @@ impl Known {
         let clients =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), tls::provider());
         let servers = WebPkiServerVerifier::builder_with_provider(roots, tls::provider());
-        Ok(Known {
+        Ok(TrustSnapshot {
             number: 0,
             signed: None,
             authorities,
@@ -260,7 +260,7 @@ impl Known {
 
     /// Returns the state after applying `signed`, or `None` if the list is not newer or no trusted
     /// authority has signed it.
-    fn followed_by(&self, signed: &Trust) -> Option<Known> {
+    fn verify_update(&self, signed: &Trust) -> Option<TrustSnapshot> {
         let list = TrustList::decode(&signed.list)?;
         if list.number <= self.number {
             return None;
@@ -269,7 +269,12 @@ impl Known {
         for next in &signed.successors {
             let certificate = CertificateDer::from(next.certificate.clone());
             let is_successor = |predecessor: &CertificateDer<'_>| {
-                is_signed(predecessor, Purpose::Successor, &certificate, &next.signature)
+                is_signed(
+                    predecessor,
+                    Purpose::Successor,
+                    &certificate,
+                    &next.signature,
+                )
             };
             if !trusted.contains(&certificate) && trusted.iter().any(is_successor) {
                 trusted.push(certificate);
@@ -298,11 +303,11 @@ impl Known {
             .revoked
             .into_iter()
             .map(|revoked| (revoked.key, revoked.reason));
-        Some(Known {
+        Some(TrustSnapshot {
             number: list.number,
             signed: Some(signed.clone()),
             revoked: revoked.collect(),
-            ..Known::new(authorities).ok()?
+            ..TrustSnapshot::new(authorities).ok()?
         })
     }
 }

@@ -22,15 +22,15 @@ use super::{Credentials, IdentityError, Token, is_applicant};
 use crate::clock::wall_ms;
 
 /// A token's lifetime, longer than a cloud instance takes to start.
-const TOKEN_LIFE: Duration = Duration::from_secs(3_600);
-const TOKENS: &str = "tokens";
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3_600);
+const TOKENS_DIR: &str = "tokens";
 
 /// Stores a worker's identity in its pool's directory, and returns the token that redeems it.
 ///
 /// # Errors
 /// Fails if the token's file cannot be written.
 pub fn issue_worker_token(pool: &Path, identity: &Credentials) -> Result<Token, IdentityError> {
-    let dir = pool.join(TOKENS);
+    let dir = pool.join(TOKENS_DIR);
     fs::create_dir_all(&dir).map_err(|source| IdentityError::Disk {
         path: dir.clone(),
         source,
@@ -92,7 +92,7 @@ pub(crate) fn redeem(
 fn find_file(pools: &Path, id: &str) -> Option<PathBuf> {
     let pools = fs::read_dir(pools).ok()?.flatten();
     let files = pools
-        .filter_map(|pool| fs::read_dir(pool.path().join(TOKENS)).ok())
+        .filter_map(|pool| fs::read_dir(pool.path().join(TOKENS_DIR)).ok())
         .flatten()
         .flatten();
     files
@@ -103,5 +103,5 @@ fn find_file(pools: &Path, id: &str) -> Option<PathBuf> {
 fn is_expired(path: &Path) -> bool {
     let modified = fs::metadata(path).and_then(|file| file.modified()).ok();
     let modified = modified.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-    modified.is_some_and(|modified| modified + TOKEN_LIFE < Duration::from_millis(wall_ms()))
+    modified.is_some_and(|modified| modified + TOKEN_LIFETIME < Duration::from_millis(wall_ms()))
 }

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use super::block_on;
 use super::renewal::renew_or_replace;
 use super::roles::{self, root_of};
-use crate::certificates::{derive, join, peer_at, renew, renew_by};
+use crate::certificates::{derive, join, peer_at, renew, renew_with_signer};
 use crate::clock::wall_ms;
 use crate::identity::{Credentials, IdentityError, Token};
 use crate::route;
@@ -46,13 +46,13 @@ pub struct JoinedHost {
 
 /// Additional credentials that a host stores for its commands or workers.
 #[derive(Clone, Debug)]
-pub(super) struct Kept {
-    who: Peer,
+pub(super) struct StoredCredentials {
+    identity: Peer,
     dir: PathBuf,
     pub credentials: Option<Credentials>,
 }
 
-impl Kept {
+impl StoredCredentials {
     pub fn need(&self) -> Need {
         self.credentials
             .as_ref()
@@ -109,7 +109,9 @@ impl JoinedHost {
         let mut texts = self.address_texts();
         let replicas = read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_default();
         texts.extend(Vec::from_iter(
-            replicas.into_iter().filter(|address| !texts.contains(address)),
+            replicas
+                .into_iter()
+                .filter(|address| !texts.contains(address)),
         ));
         if let Some(route) = self.route() {
             route.prepend(Destination::Authority, &mut texts);
@@ -221,19 +223,19 @@ impl JoinedHost {
         let Some(shared) =
             shared.filter(|shared| identity.role == Role::Worker && shared.need().is_usable())
         else {
-            return self.ask_for(identity, &parents).await;
+            return self.request_credentials(identity, &parents).await;
         };
-        match timeout(WORKER_TIMEOUT, self.ask_for(identity, &parents)).await {
+        match timeout(WORKER_TIMEOUT, self.request_credentials(identity, &parents)).await {
             Ok(Err(
                 IdentityError::Unreachable(_)
                 | IdentityError::Refused(CertificateRefusal::NoAuthority),
             ))
-            | Err(_) => shared.named(&identity.name),
+            | Err(_) => shared.with_worker_name(&identity.name),
             Ok(derived) => derived,
         }
     }
 
-    async fn ask_for(
+    async fn request_credentials(
         &self,
         identity: &Peer,
         parents: &[SocketAddr],
@@ -267,7 +269,7 @@ impl JoinedHost {
                     CertificateRefusal::Expired | CertificateRefusal::OtherFederation,
                 )),
                 Some(process),
-            ) => renew_by(&self.credentials, process, parents)
+            ) => renew_with_signer(&self.credentials, process, parents)
                 .await
                 .or(renewed),
             _ => renewed,
@@ -275,15 +277,15 @@ impl JoinedHost {
     }
 
     /// Creates, renews or replaces the credentials in `stored` if that is due.
-    pub(super) async fn renew_kept(
+    pub(super) async fn renew_stored(
         &self,
-        stored: &mut Kept,
+        stored: &mut StoredCredentials,
         parents: &[SocketAddr],
     ) -> Result<(), IdentityError> {
         if let Some(credentials) = &stored.credentials {
             return renew_or_replace(credentials, Some(self), parents).await;
         }
-        let issued = self.ask_for(&stored.who, parents).await?;
+        let issued = self.request_credentials(&stored.identity, parents).await?;
         issued.save(&stored.dir)?;
         self.configure_renewal(&issued);
         stored.credentials = Some(issued);
@@ -292,14 +294,14 @@ impl JoinedHost {
 
     /// Returns the separate credentials for this host's commands. Returns `None` if commands use
     /// the host's own credentials or are not allowed.
-    pub(super) fn commands(&self) -> Option<Kept> {
+    pub(super) fn commands(&self) -> Option<StoredCredentials> {
         let host = self.credentials.peer();
         let role = match host.role {
             Role::Master => Role::Submitter,
             Role::Foreman | Role::Catalog => Role::Observer,
             Role::User | Role::Submitter | Role::Observer | Role::Worker => return None,
         };
-        Some(self.load_kept(
+        Some(self.load_stored(
             Peer {
                 role,
                 ..host.clone()
@@ -309,19 +311,19 @@ impl JoinedHost {
     }
 
     /// Returns the shared credentials of the workers at a site, if this host may run such workers.
-    pub(super) fn shared_workers(&self, site: &str) -> Option<Kept> {
+    pub(super) fn shared_workers(&self, site: &str) -> Option<StoredCredentials> {
         let identity = Peer {
             role: Role::Worker,
             site: site.to_owned(),
             name: SHARED_WORKER.to_owned(),
         };
         derived_lifetime_ms(self.credentials.peer(), &identity)?;
-        Some(self.load_kept(identity, self.dir.join("workers").join(site)))
+        Some(self.load_stored(identity, self.dir.join("workers").join(site)))
     }
 
     /// Loads credentials. They are treated as missing if they are damaged or predate the host's
     /// latest join.
-    fn load_kept(&self, identity: Peer, dir: PathBuf) -> Kept {
+    fn load_stored(&self, identity: Peer, dir: PathBuf) -> StoredCredentials {
         let known = dir
             .exists()
             .then(|| Credentials::load(&dir).ok().flatten())
@@ -332,8 +334,8 @@ impl JoinedHost {
         credentials
             .iter()
             .for_each(|loaded| self.configure_renewal(loaded));
-        Kept {
-            who: identity,
+        StoredCredentials {
+            identity,
             dir,
             credentials,
         }
@@ -349,8 +351,10 @@ impl JoinedHost {
                 as_whom: host.peer().clone(),
             });
         }
-        let own_need = |stored: &Option<Kept>| stored.as_ref().map_or(host.need(), Kept::need);
-        let need = |stored: &Option<Kept>| own_need(stored).max(host.need());
+        let own_need = |stored: &Option<StoredCredentials>| {
+            stored.as_ref().map_or(host.need(), StoredCredentials::need)
+        };
+        let need = |stored: &Option<StoredCredentials>| own_need(stored).max(host.need());
         let path = self.dir.join(ATTEMPTS);
         let mut attempts: RenewalAttempts = fs::read(&path)
             .ok()
@@ -360,10 +364,12 @@ impl JoinedHost {
         if !is_usable || attempts.is_due(wall_ms(), need(&stored), host.trusted().number()) {
             let renewal = async {
                 if let Some(stored) = &mut stored {
-                    self.renew_kept(stored, &parents).await?;
+                    self.renew_stored(stored, &parents).await?;
                 }
                 self.renew_own(
-                    stored.as_ref().and_then(|stored| stored.credentials.as_ref()),
+                    stored
+                        .as_ref()
+                        .and_then(|stored| stored.credentials.as_ref()),
                     &parents,
                 )
                 .await

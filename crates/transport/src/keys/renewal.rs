@@ -14,7 +14,7 @@ use muster_proto::certificates::life_cycle::Need;
 use tokio::time::sleep;
 
 use super::block_on;
-use super::joined_host::{JoinedHost, Kept, preload_addresses};
+use super::joined_host::{JoinedHost, StoredCredentials, preload_addresses};
 use crate::certificates::renew;
 use crate::identity::{Credentials, IdentityError};
 use crate::runtime::stalls::Disk;
@@ -50,7 +50,7 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
         // is down, so that workers need not wait for it.
         host.iter().for_each(|host| host.publish(&credentials));
         loop {
-            let need = need_of(&credentials, host.as_ref());
+            let need = most_urgent_need(&credentials, host.as_ref());
             if credentials.is_due_for(need) {
                 let credentials = credentials.clone();
                 host = spawn_long("renewal", move || renew_now(&credentials))
@@ -63,7 +63,7 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
             tokio::select! {
                 () = next_tick() => {}
                 () = sleep(CHECK_INTERVAL), if need != Need::Nothing => {}
-                _ = changes.changed() => sleep(SETTLE).await,
+                _ = changes.changed() => sleep(TRUST_CHANGE_DELAY).await,
             }
         }
     })
@@ -82,7 +82,10 @@ fn renew_now(credentials: &Credentials) -> Option<HostUpkeep> {
     let renewed = Runtime::new()
         .ok()?
         .block_on(renew_all(credentials, host.as_mut()));
-    credentials.note_attempt(need_of(credentials, host.as_ref()), renewed.err().as_ref());
+    credentials.record_attempt(
+        most_urgent_need(credentials, host.as_ref()),
+        renewed.err().as_ref(),
+    );
     host
 }
 
@@ -139,9 +142,9 @@ struct HostUpkeep {
     host: JoinedHost,
     /// Whether this process renews the host's credentials. Most workers do not, because thousands
     /// of them may share one home directory.
-    is_renewed: bool,
-    commands: Option<Kept>,
-    shared: Option<Kept>,
+    renews_host: bool,
+    commands: Option<StoredCredentials>,
+    shared: Option<StoredCredentials>,
 }
 
 impl HostUpkeep {
@@ -160,7 +163,7 @@ impl HostUpkeep {
             .filter(|_| is_daemon && role != Role::Catalog);
         Some(HostUpkeep {
             host,
-            is_renewed,
+            renews_host: is_renewed,
             commands,
             shared,
         })
@@ -172,7 +175,7 @@ impl HostUpkeep {
             .iter()
             .chain(&self.shared)
             .filter_map(|stored| stored.credentials.as_ref());
-        stored.chain(self.is_renewed.then_some(&self.host.credentials))
+        stored.chain(self.renews_host.then_some(&self.host.credentials))
     }
 
     fn publish(&self, process: &Credentials) {
@@ -187,7 +190,7 @@ impl HostUpkeep {
     }
 }
 
-fn need_of(process: &Credentials, host: Option<&HostUpkeep>) -> Need {
+fn most_urgent_need(process: &Credentials, host: Option<&HostUpkeep>) -> Need {
     let Some(host) = host else {
         return process.need();
     };
@@ -200,8 +203,13 @@ fn need_of(process: &Credentials, host: Option<&HostUpkeep>) -> Need {
             .as_ref()
             .map(|trust| credentials.trusted().learn(trust));
     }
-    let stored = host.commands.iter().chain(&host.shared).map(Kept::need);
-    stored.chain(host.all().map(Credentials::need))
+    let stored = host
+        .commands
+        .iter()
+        .chain(&host.shared)
+        .map(StoredCredentials::need);
+    stored
+        .chain(host.all().map(Credentials::need))
         .fold(process.need(), Need::max)
 }
 
@@ -225,13 +233,13 @@ async fn renew_all(
         commands,
         shared,
         ..
-    }) = upkeep.filter(|upkeep| upkeep.is_renewed && !is_unreachable)
+    }) = upkeep.filter(|upkeep| upkeep.renews_host && !is_unreachable)
     else {
         return own_result;
     };
     host.renew_own(Some(process), &parents).await?;
     for stored in shared.iter_mut().chain(commands) {
-        host.renew_kept(stored, &parents).await?;
+        host.renew_stored(stored, &parents).await?;
     }
     own_result
 }
@@ -240,4 +248,4 @@ async fn renew_all(
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay before acting on a new list of trusted keys, so that the list can reach the authority's
 /// own processes first.
-const SETTLE: Duration = Duration::from_millis(100);
+const TRUST_CHANGE_DELAY: Duration = Duration::from_millis(100);

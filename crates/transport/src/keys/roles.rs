@@ -19,7 +19,7 @@ pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
         return Ok(Vec::new());
     };
     let mut roles = vec![first];
-    for entry in fs::read_dir(root.join(ROLES))
+    for entry in fs::read_dir(root.join(ROLES_DIR))
         .into_iter()
         .flatten()
         .flatten()
@@ -40,32 +40,32 @@ pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
 /// Returns the directory for a new certificate, and removes any roles from another federation.
 pub(super) fn prepare_role_dir(root: &Path, new: &Credentials) -> Result<PathBuf, IdentityError> {
     let first = JoinedHost::open_role(root)?.map(|host| host.credentials);
-    let name = name_of(new.peer().role);
+    let name = role_dir_name(new.peer().role);
     let Some(first) = first.filter(|credentials| credentials.federation() == new.federation())
     else {
-        let path = root.join(ROLES);
+        let path = root.join(ROLES_DIR);
         if path.exists() {
             fs::remove_dir_all(&path).map_err(|source| IdentityError::Disk { path, source })?;
         }
         return Ok(root.to_owned());
     };
-    Ok(if name_of(first.peer().role) == name {
+    Ok(if role_dir_name(first.peer().role) == name {
         root.to_owned()
     } else {
-        root.join(ROLES).join(name)
+        root.join(ROLES_DIR).join(name)
     })
 }
 
 /// Returns the account's key directory, given the directory of one of its roles.
 pub(super) fn root_of(dir: &Path) -> &Path {
-    let roles = dir.parent().filter(|parent| parent.ends_with(ROLES));
+    let roles = dir.parent().filter(|parent| parent.ends_with(ROLES_DIR));
     let root = roles.and_then(Path::parent);
     // Use a cached read, because event loops call this whenever they dial.
     root.filter(|root| key_files::read(&root.join("identity.pem")).is_some())
         .unwrap_or(dir)
 }
 
-fn name_of(role: Role) -> &'static str {
+fn role_dir_name(role: Role) -> &'static str {
     if role.is_person() {
         "person"
     } else {
@@ -73,4 +73,4 @@ fn name_of(role: Role) -> &'static str {
     }
 }
 
-const ROLES: &str = "roles";
+const ROLES_DIR: &str = "roles";

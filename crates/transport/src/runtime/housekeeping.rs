@@ -46,7 +46,7 @@ struct ScheduledPoll {
 pub async fn repeat(disk: Disk, poll: impl FnMut() -> Span + Send + 'static) {
     let function: Arc<PollFunction> = Arc::new(Mutex::new(poll));
     let poller = loop {
-        match Poller::of(&disk) {
+        match Poller::for_disk(&disk) {
             Ok(poller) => break poller,
             Err(error) => limits::note_refusal(&error),
         }
@@ -62,7 +62,7 @@ pub async fn repeat(disk: Disk, poll: impl FnMut() -> Span + Send + 'static) {
 }
 
 impl Poller {
-    fn of(disk: &Disk) -> io::Result<Arc<Poller>> {
+    fn for_disk(disk: &Disk) -> io::Result<Arc<Poller>> {
         static BY_DEVICE: PerProcess<BTreeMap<u64, Weak<Poller>>> = PerProcess::new(BTreeMap::new);
         BY_DEVICE.with(|pollers| {
             if let Some(poller) = pollers.get(&disk.device).and_then(Weak::upgrade) {
@@ -95,11 +95,11 @@ impl Schedule {
                 .map(|poll| poll.due)
                 .min()
                 .unwrap_or(clock.now() + INTERVAL);
-            let wait_result =
-                self.changed
-                    .wait_timeout_while(lock(&self.state), clock.until(next_due), |state| {
-                        state.added.is_empty() && !state.is_closed
-                    });
+            let wait_result = self.changed.wait_timeout_while(
+                lock(&self.state),
+                clock.until(next_due),
+                |state| state.added.is_empty() && !state.is_closed,
+            );
             let (mut state, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
             if state.is_closed {
                 return;

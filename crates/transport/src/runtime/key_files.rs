@@ -57,7 +57,7 @@ pub fn read(path: &Path) -> Option<String> {
 }
 
 /// Returns a file's current contents, or its cached contents if the read takes longer than
-/// `PATIENCE`.
+/// `DISK_TIMEOUT`.
 pub async fn read_fresh(path: PathBuf) -> Option<String> {
     let cached_text = lock(&CACHE)
         .get(&path)
@@ -70,11 +70,11 @@ pub async fn read_fresh(path: PathBuf) -> Option<String> {
     }
 }
 
-/// Runs `work` in the pool. Returns `None` if it takes longer than `PATIENCE`.
+/// Runs `work` in the pool. Returns `None` if it takes longer than `DISK_TIMEOUT`.
 pub async fn run_briefly<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    timeout(PATIENCE, pool().run(work)).await.ok()?.ok()
+    timeout(DISK_TIMEOUT, pool().run(work)).await.ok()?.ok()
 }
 
 fn load(path: &Path) -> Option<String> {
@@ -93,4 +93,4 @@ fn load(path: &Path) -> Option<String> {
 /// only a few files.
 static CACHE: Mutex<BTreeMap<PathBuf, CachedFile>> = Mutex::new(BTreeMap::new());
 
-const PATIENCE: Duration = Duration::from_millis(200);
+const DISK_TIMEOUT: Duration = Duration::from_millis(200);

@@ -29,7 +29,9 @@ impl Disk {
     /// Identifies the file system of a path, which need not exist yet. This call may block.
     pub fn of(path: &Path) -> Disk {
         let dir = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let metadata = dir.ancestors().find_map(|ancestor| ancestor.metadata().ok());
+        let metadata = dir
+            .ancestors()
+            .find_map(|ancestor| ancestor.metadata().ok());
         Disk {
             device: metadata.map_or(0, |metadata| metadata.dev()),
             dir: dir.into(),

@@ -32,7 +32,7 @@ struct Shared {
     state: Mutex<PoolState>,
     queued: Condvar,
     finished: Condvar,
-    places: Arc<Semaphore>,
+    queue_permits: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -79,7 +79,7 @@ impl ThreadPool {
             state: Mutex::default(),
             queued: Condvar::new(),
             finished: Condvar::new(),
-            places: Arc::new(Semaphore::new(QUEUED_MAX)),
+            queue_permits: Arc::new(Semaphore::new(QUEUED_MAX)),
         }))))
     }
 
@@ -91,7 +91,9 @@ impl ThreadPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JobPanicked> {
-        let permit = Arc::clone(&self.shared().places).acquire_owned().await;
+        let permit = Arc::clone(&self.shared().queue_permits)
+            .acquire_owned()
+            .await;
         self.spawn(move || {
             drop(permit);
             work()
@@ -101,7 +103,7 @@ impl ThreadPool {
 
     /// Queues work whose result is not needed. Returns false if the queue is full.
     pub fn try_spawn(&self, work: impl FnOnce() + Send + 'static) -> bool {
-        let Ok(permit) = Arc::clone(&self.shared().places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.shared().queue_permits).try_acquire_owned() else {
             return false;
         };
         self.shared().push(Box::new(move || {
@@ -168,7 +170,7 @@ impl Shared {
         let pool = Arc::clone(self);
         let started = thread::Builder::new()
             .name(self.name.to_owned())
-            .spawn(move || pool.work());
+            .spawn(move || pool.run_worker_thread());
         state.threads += usize::from(started.is_ok());
         let has_thread = state.threads > 0;
         // Unlock first, because logging the warning queues a job in the log's pool, which may be
@@ -180,7 +182,7 @@ impl Shared {
         has_thread
     }
 
-    fn work(&self) {
+    fn run_worker_thread(&self) {
         let mut state = lock(&self.state);
         loop {
             while let Some(job) = state.jobs.pop_front() {
@@ -200,9 +202,11 @@ impl Shared {
             } else {
                 Duration::MAX
             };
-            let wait_result = self.queued.wait_timeout_while(state, idle_timeout, |state| {
-                state.jobs.is_empty() && !state.is_closed
-            });
+            let wait_result = self
+                .queued
+                .wait_timeout_while(state, idle_timeout, |state| {
+                    state.jobs.is_empty() && !state.is_closed
+                });
             state = wait_result.unwrap_or_else(PoisonError::into_inner).0;
             if state.jobs.is_empty() && (state.is_closed || state.threads > 1) {
                 state.threads -= 1;

@@ -38,19 +38,19 @@ fn peer(role: Role, site: &str, name: &str) -> Peer {
 }
 
 /// A federation with one master that can read the authority's key.
-struct Home {
+struct TestFederation {
     dir: TempDir,
     authority: Authority,
     master: Listener,
 }
 
-impl Home {
-    fn new() -> Home {
+impl TestFederation {
+    fn new() -> TestFederation {
         let dir = TempDir::new().unwrap();
         let authority = open(dir.path());
         let credentials = authority.issue(&peer(Role::Master, "home", "m")).unwrap();
         let master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
-        Home {
+        TestFederation {
             dir,
             authority,
             master,
@@ -82,7 +82,7 @@ impl Home {
 
     /// Connects to the master with `credentials`. Returns the reason if the connection fails or is
     /// closed promptly, and `None` if it is accepted.
-    async fn refusal(&mut self, credentials: &Credentials) -> Option<String> {
+    async fn connect_error(&mut self, credentials: &Credentials) -> Option<String> {
         let dialled = dial(
             self.address(),
             credentials,
@@ -104,7 +104,7 @@ fn open(dir: &Path) -> Authority {
     Authority::open_or_create(&dir.join("keys")).unwrap()
 }
 
-fn refused(joined: Result<Credentials, IdentityError>) -> CertificateRefusal {
+fn expect_refusal(joined: Result<Credentials, IdentityError>) -> CertificateRefusal {
     match joined {
         Err(IdentityError::Refused(refusal)) => refusal,
         joined => panic!("it is refused: {joined:?}"),
@@ -112,49 +112,55 @@ fn refused(joined: Result<Credentials, IdentityError>) -> CertificateRefusal {
 }
 
 #[tokio::test]
-async fn an_invitation_is_good_for_one_certificate() {
-    let mut federation = Home::new();
+async fn invitation_can_be_used_only_once() {
+    let mut federation = TestFederation::new();
     let token = federation.invite(Role::Foreman, "nd", 60_000);
     let joined = federation.join(&token, None).await.unwrap();
     assert_eq!(joined.peer(), &peer(Role::Foreman, "nd", "head"));
-    assert_eq!(federation.refusal(&joined).await, None);
+    assert_eq!(federation.connect_error(&joined).await, None);
     let again = federation.join(&token, None).await;
-    assert_eq!(refused(again), CertificateRefusal::UnknownInvitation);
+    assert_eq!(expect_refusal(again), CertificateRefusal::UnknownInvitation);
     assert_eq!(federation.authority.members().unwrap().len(), 1);
     assert_eq!(federation.authority.invitations().unwrap(), []);
 }
 
 #[tokio::test]
 async fn invitations_that_are_not_valid_are_refused() {
-    let federation = Home::new();
+    let federation = TestFederation::new();
     let expired = federation.invite(Role::Foreman, "nd", 0);
     tokio::time::sleep(Duration::from_millis(2)).await;
     assert_eq!(
-        refused(federation.join(&expired, None).await),
+        expect_refusal(federation.join(&expired, None).await),
         CertificateRefusal::ExpiredInvitation
     );
     let foreman = federation.invite(Role::Foreman, "nd", 60_000);
-    let as_master = refused(federation.join(&foreman, Some(Role::Master)).await);
+    let as_master = expect_refusal(federation.join(&foreman, Some(Role::Master)).await);
     assert!(matches!(as_master, CertificateRefusal::NotAllowed { .. }));
     assert!(
         federation.join(&foreman, Some(Role::Foreman)).await.is_ok(),
         "it was not used up"
     );
-    let other = Home::new();
+    let other = TestFederation::new();
     let foreign_token = other.invite(Role::Foreman, "nd", 60_000);
-    let reason = federation.join(&foreign_token, None).await.expect_err("it is refused");
-    assert!(reason.to_string().contains("another federation"), "{reason}");
+    let reason = federation
+        .join(&foreign_token, None)
+        .await
+        .expect_err("it is refused");
+    assert!(
+        reason.to_string().contains("another federation"),
+        "{reason}"
+    );
 }
 
 #[tokio::test]
-async fn a_foreman_gets_certificates_for_its_site_alone() {
-    let mut federation = Home::new();
+async fn foreman_gets_certificates_only_for_its_own_workers() {
+    let mut federation = TestFederation::new();
     let foreman = federation.foreman().await;
     let address = [federation.address()];
     let worker = derive(&foreman, &peer(Role::Worker, "nd", "w1"), &address)
         .await
         .unwrap();
-    assert_eq!(federation.refusal(&worker).await, None);
+    assert_eq!(federation.connect_error(&worker).await, None);
     assert_eq!(worker.keys()[1], foreman.keys()[0]);
     for wanted in [
         peer(Role::Worker, "other", "w1"),
@@ -162,7 +168,7 @@ async fn a_foreman_gets_certificates_for_its_site_alone() {
         peer(Role::User, "nd", "u"),
         peer(Role::Submitter, "nd", "u"),
     ] {
-        let refusal = refused(derive(&foreman, &wanted, &address).await);
+        let refusal = expect_refusal(derive(&foreman, &wanted, &address).await);
         assert!(
             matches!(refusal, CertificateRefusal::NotAllowed { .. }),
             "{wanted}"
@@ -170,14 +176,14 @@ async fn a_foreman_gets_certificates_for_its_site_alone() {
     }
     let other = derive(&worker, &peer(Role::Worker, "nd", "w2"), &address).await;
     assert!(
-        matches!(refused(other), CertificateRefusal::NotAllowed { .. }),
+        matches!(expect_refusal(other), CertificateRefusal::NotAllowed { .. }),
         "it has no host's key"
     );
 }
 
 #[tokio::test]
 async fn certificate_requests_are_forwarded_to_parents() {
-    let federation = Home::new();
+    let federation = TestFederation::new();
     let foreman = federation.foreman().await;
     foreman.add_parent(federation.address());
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
@@ -196,7 +202,7 @@ async fn certificate_requests_are_forwarded_to_parents() {
 
 #[tokio::test]
 async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
-    let mut federation = Home::new();
+    let mut federation = TestFederation::new();
     let foreman = federation.foreman().await;
     let address = [federation.address()];
     let worker = derive(&foreman, &peer(Role::Worker, "nd", "w1"), &address)
@@ -206,7 +212,10 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
     let worker_link = dialled.await.unwrap();
     let master_link = federation.master.accept().await.unwrap();
     let members: Vec<JoinedMember> = federation.authority.members().unwrap();
-    federation.authority.revoke(&members, "laptop stolen").unwrap();
+    federation
+        .authority
+        .revoke(&members, "laptop stolen")
+        .unwrap();
     // Reload the revocations by hand. A real master does this every few seconds.
     master_link.trusted().reread();
     master_link.close_when_revoked().await;
@@ -215,7 +224,10 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
         CloseReason::Revoked("laptop stolen".to_owned())
     );
     for credentials in [&foreman, &worker] {
-        let reason = federation.refusal(credentials).await.expect("it is refused");
+        let reason = federation
+            .connect_error(credentials)
+            .await
+            .expect("it is refused");
         assert!(reason.contains("is revoked: laptop stolen"), "{reason}");
         let renewal = renew(credentials, &address)
             .await
@@ -223,7 +235,7 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
         assert!(renewal.to_string().contains("laptop stolen"), "{renewal}");
     }
     assert_eq!(
-        federation.refusal(&federation.foreman().await).await,
+        federation.connect_error(&federation.foreman().await).await,
         None,
         "it can be invited again"
     );
@@ -248,12 +260,12 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
 
 #[tokio::test]
 async fn old_certificates_work_until_the_rotation_finishes() {
-    let mut federation = Home::new();
+    let mut federation = TestFederation::new();
     let foreman = federation.foreman().await;
     let late_foreman = federation.foreman().await;
     federation.authority.rotate().unwrap();
     assert_eq!(
-        federation.refusal(&foreman).await,
+        federation.connect_error(&foreman).await,
         None,
         "the old certificate is still good"
     );
@@ -275,8 +287,8 @@ async fn old_certificates_work_until_the_rotation_finishes() {
         .issue(&peer(Role::Master, "home", "m"))
         .unwrap();
     federation.master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
-    assert_eq!(federation.refusal(&foreman).await, None);
-    assert!(federation.refusal(&late_foreman).await.is_some());
+    assert_eq!(federation.connect_error(&foreman).await, None);
+    assert!(federation.connect_error(&late_foreman).await.is_some());
     // The foreman that missed the rotation can no longer renew its certificate.
     let renewal = renew(&late_foreman, &[federation.address()])
         .await
@@ -290,8 +302,8 @@ async fn old_certificates_work_until_the_rotation_finishes() {
 }
 
 #[tokio::test]
-async fn a_member_that_has_missed_its_new_certificate_is_not_shut_out_by_the_end_of_a_rotation() {
-    let federation = Home::new();
+async fn member_that_lost_its_renewal_reply_survives_a_rotation() {
+    let federation = TestFederation::new();
     let foreman = federation.foreman().await;
     federation.authority.rotate().unwrap();
     let copy = Credentials::from_pem(&foreman.to_pem()).unwrap();
@@ -300,7 +312,12 @@ async fn a_member_that_has_missed_its_new_certificate_is_not_shut_out_by_the_end
     assert!(!authority.members().unwrap()[0].predates_rotation);
     authority.finish_rotation().unwrap();
 
-    let worker = derive(&foreman, &peer(Role::Worker, "nd", "w"), &[federation.address()]).await;
+    let worker = derive(
+        &foreman,
+        &peer(Role::Worker, "nd", "w"),
+        &[federation.address()],
+    )
+    .await;
     assert_eq!(worker.unwrap().need(), Need::Nothing);
     assert_eq!(foreman.need(), Need::Replacement);
     renew(&foreman, &[federation.address()]).await.unwrap();
@@ -308,12 +325,14 @@ async fn a_member_that_has_missed_its_new_certificate_is_not_shut_out_by_the_end
 }
 
 #[tokio::test]
-async fn a_foreman_that_is_cut_off_has_credentials_for_any_number_of_its_workers() {
-    let mut federation = Home::new();
+async fn isolated_foreman_gives_workers_shared_credentials() {
+    let mut federation = TestFederation::new();
     let foreman = federation.foreman().await;
     let shared = peer(Role::Worker, "nd", SHARED_WORKER);
     foreman.set_shared(Some(
-        derive(&foreman, &shared, &[federation.address()]).await.unwrap(),
+        derive(&foreman, &shared, &[federation.address()])
+            .await
+            .unwrap(),
     ));
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
     let address = [listener.local_address()];
@@ -322,25 +341,31 @@ async fn a_foreman_that_is_cut_off_has_credentials_for_any_number_of_its_workers
         peer(Role::Observer, "nd", "o"),
         peer(Role::Worker, "other", "w"),
     ] {
-        let refusal = refused(derive(&foreman, &wanted, &address).await);
+        let refusal = expect_refusal(derive(&foreman, &wanted, &address).await);
         assert_eq!(refusal, CertificateRefusal::NoAuthority, "{wanted}");
     }
     let mut workers = Vec::new();
     for number in 0..20 {
         let wanted = peer(Role::Worker, "nd", &format!("w{number}"));
         let worker = derive(&foreman, &wanted, &address).await.unwrap();
-        let _link = dial(federation.address(), &worker, LinkKind::Control, &[Role::Master])
-            .await
-            .unwrap();
+        let _link = dial(
+            federation.address(),
+            &worker,
+            LinkKind::Control,
+            &[Role::Master],
+        )
+        .await
+        .unwrap();
         assert_eq!(federation.master.accept().await.unwrap().peer(), &wanted);
         workers.push(worker);
     }
 
-    federation.authority
+    federation
+        .authority
         .revoke(&federation.authority.members().unwrap(), "campus left")
         .unwrap();
     let reason = federation
-        .refusal(&workers[0])
+        .connect_error(&workers[0])
         .await
         .expect("it is revoked with its campus");
     assert!(reason.contains("campus left"), "{reason}");
@@ -348,7 +373,7 @@ async fn a_foreman_that_is_cut_off_has_credentials_for_any_number_of_its_workers
 
 #[tokio::test]
 async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitation() {
-    let federation = Home::new();
+    let federation = TestFederation::new();
     let address = [federation.address()];
     let token = federation.invite(Role::Submitter, "people", 60_000);
     join(&token, &address, None, "alex").await.unwrap();
@@ -356,7 +381,7 @@ async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitatio
     let token = federation.invite(Role::Submitter, "people", 60_000);
     for name in ["alex", "ALEX", "owner"] {
         assert!(
-            refused(join(&token, &address, None, name).await).is_name_taken(),
+            expect_refusal(join(&token, &address, None, name).await).is_name_taken(),
             "{name}"
         );
     }
@@ -381,12 +406,12 @@ async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitatio
 }
 
 #[tokio::test]
-async fn a_process_without_a_link_is_told_of_a_rotation_by_its_federation_only() {
-    let federation = Home::new();
+async fn rotation_notice_is_accepted_only_from_the_same_federation() {
+    let federation = TestFederation::new();
     let foreman = federation.foreman().await;
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
     let user = peer(Role::User, "home", "u");
-    let other = Home::new();
+    let other = TestFederation::new();
     other.authority.rotate().unwrap();
 
     tell(
@@ -402,15 +427,19 @@ async fn a_process_without_a_link_is_told_of_a_rotation_by_its_federation_only()
         listener.local_address(),
     )
     .await;
-    assert_eq!(recipient.map(|(peer, _)| peer).as_ref(), Some(foreman.peer()));
+    assert_eq!(
+        recipient.map(|(peer, _)| peer).as_ref(),
+        Some(foreman.peer())
+    );
     assert_eq!(foreman.need(), Need::UrgentRenewal);
 }
 
 #[tokio::test]
 async fn a_backup_has_the_key_the_members_and_the_revocations() {
-    let federation = Home::new();
+    let federation = TestFederation::new();
     let revoked = federation.foreman().await;
-    federation.authority
+    federation
+        .authority
         .revoke(&federation.authority.members().unwrap(), "lost")
         .unwrap();
     let member = federation.foreman().await;

@@ -4,11 +4,11 @@
 use super::*;
 
 /// A certificate and its key.
-pub(super) type Shown = (CertificateDer<'static>, PrivateKeyDer<'static>);
+pub(super) type CertificateAndKey = (CertificateDer<'static>, PrivateKeyDer<'static>);
 
 pub(super) struct Case {
-    pub(super) what: &'static str,
-    certificate: Option<Shown>,
+    pub(super) description: &'static str,
+    certificate: Option<CertificateAndKey>,
     protocols: Vec<Vec<u8>>,
     /// The close reason that the hostile peer must see.
     pub(super) reason: CloseReason,
@@ -19,12 +19,12 @@ pub(super) struct Case {
 impl Case {
     fn new(
         description: &'static str,
-        certificate: Option<Shown>,
+        certificate: Option<CertificateAndKey>,
         reason: CloseReason,
         line: &'static str,
     ) -> Case {
         Case {
-            what: description,
+            description,
             certificate,
             protocols: vec![b"muster/1".to_vec()],
             reason,
@@ -45,7 +45,7 @@ fn bad_signatures(world: &World, other_world: &World) -> Vec<Case> {
     let out_of_date = CloseReason::NotValidToday(
         "the peer finds this process's certificate not valid yet, or expired".to_owned(),
     );
-    let valid = || sans(&[world.uri("cern/worker/w1")]);
+    let valid = || subject_alt_names(&[world.uri("cern/worker/w1")]);
     let expired = world.forge(|params| {
         params.subject_alt_names = valid();
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
@@ -54,7 +54,7 @@ fn bad_signatures(world: &World, other_world: &World) -> Vec<Case> {
         params.subject_alt_names = valid();
         params.not_before = rcgen::date_time_ymd(2500, 1, 1);
     });
-    let foreign_certificate = parts(&other_world.credentials(&worker()));
+    let foreign_certificate = certificate_and_key(&other_world.credentials(&worker()));
     vec![
         Case::new(
             "a certificate that is good for requests only",
@@ -96,9 +96,9 @@ fn bad_signatures(world: &World, other_world: &World) -> Vec<Case> {
 }
 
 /// Returns the self-signed certificate of a process that has not joined the federation yet.
-fn applicant() -> Shown {
+fn applicant() -> CertificateAndKey {
     let mut params = CertificateParams::default();
-    params.subject_alt_names = sans(&["muster-applicant:".to_owned()]);
+    params.subject_alt_names = subject_alt_names(&["muster-applicant:".to_owned()]);
     let key = KeyPair::generate().unwrap();
     let certificate = params.self_signed(&key).unwrap();
     (
@@ -148,14 +148,14 @@ fn bad_names(world: &World) -> Vec<Case> {
         ),
     ]
     .map(|(description, uris, reason, line)| {
-        let certificate = world.forge(|params| params.subject_alt_names = sans(&uris));
+        let certificate = world.forge(|params| params.subject_alt_names = subject_alt_names(&uris));
         Case::new(description, Some(certificate), reason.clone(), line)
     })
     .into()
 }
 
 fn bad_protocols(world: &World) -> Vec<Case> {
-    let valid = || Some(parts(&world.credentials(&worker())));
+    let valid = || Some(certificate_and_key(&world.credentials(&worker())));
     [
         ("another protocol", vec![b"h3".to_vec()]),
         ("a later protocol", vec![b"muster/2".to_vec()]),
@@ -172,7 +172,7 @@ fn bad_protocols(world: &World) -> Vec<Case> {
 }
 
 /// Dials with the case's custom TLS configuration, and returns how the connection ended.
-pub(super) async fn knock(address: SocketAddr, world: &World, case: &Case) -> CloseReason {
+pub(super) async fn dial_with_case(address: SocketAddr, world: &World, case: &Case) -> CloseReason {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(world.authority_certificate()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -201,7 +201,7 @@ pub(super) async fn knock(address: SocketAddr, world: &World, case: &Case) -> Cl
 
 /// Captures the first datagram of a real handshake, so that a test can start a handshake and never
 /// finish it.
-pub(super) async fn first_packet_of_a_dialer(world: &World) -> Vec<u8> {
+pub(super) async fn capture_initial_packet(world: &World) -> Vec<u8> {
     let sink = UdpSocket::bind(LOOPBACK).await.unwrap();
     let (address, credentials) = (sink.local_addr().unwrap(), world.credentials(&worker()));
     let mut packet = vec![0; 2048];
@@ -213,7 +213,7 @@ pub(super) async fn first_packet_of_a_dialer(world: &World) -> Vec<u8> {
 }
 
 /// A certificate with valid contents, signed by another key that claims to be our authority.
-fn impostor(world: &World) -> Shown {
+fn impostor(world: &World) -> CertificateAndKey {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(
@@ -223,6 +223,6 @@ fn impostor(world: &World) -> Shown {
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let issuer = Issuer::new(params, KeyPair::generate().unwrap());
     sign(&issuer, |params| {
-        params.subject_alt_names = sans(&[world.uri("cern/worker/w1")])
+        params.subject_alt_names = subject_alt_names(&[world.uri("cern/worker/w1")])
     })
 }

@@ -25,7 +25,7 @@ impl Log {
         self.lines.recv().await.unwrap()
     }
 
-    pub(super) fn rest(&mut self) -> Vec<String> {
+    pub(super) fn drain(&mut self) -> Vec<String> {
         std::iter::from_fn(|| self.lines.try_recv().ok()).collect()
     }
 }

@@ -26,7 +26,7 @@ use tempfile::TempDir;
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, oneshot};
 
-use hostile::{Shown, first_packet_of_a_dialer, hostile_cases, knock};
+use hostile::{CertificateAndKey, capture_initial_packet, dial_with_case, hostile_cases};
 use log::Log;
 
 mod certificates;
@@ -61,7 +61,8 @@ fn a_certificate_names_at_most_one_peer() {
         ),
         (vec![uri("cern/worker/.w1")], Err(CertificateError::BadName)),
     ] {
-        let (certificate, _) = world.forge(|params| params.subject_alt_names = sans(&uris));
+        let (certificate, _) =
+            world.forge(|params| params.subject_alt_names = subject_alt_names(&uris));
         assert_eq!(
             peer_of(&certificate, world.authority.federation()),
             expected,
@@ -98,17 +99,17 @@ fn only_tls_1_3_is_compiled_in() {
 }
 
 #[tokio::test]
-async fn hostile_peers_are_refused_in_one_line_each_and_the_next_good_peer_is_served() {
+async fn hostile_peers_are_refused_and_logged_once() {
     let (mut log, _guard) = Log::start();
     let world = World::new();
     let other_world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
 
     for case in hostile_cases(&world, &other_world) {
-        let reason = knock(listener.local_address(), &world, &case).await;
-        assert_eq!(reason, case.reason, "{}", case.what);
+        let reason = dial_with_case(listener.local_address(), &world, &case).await;
+        assert_eq!(reason, case.reason, "{}", case.description);
         let line = log.next().await;
-        assert!(line.contains(case.line), "{}: {line}", case.what);
+        assert!(line.contains(case.line), "{}: {line}", case.description);
         assert!(
             line.contains("WARN") && line.contains("peer=127.0.0.1 ") && line.contains("reason="),
             "{line}"
@@ -119,10 +120,10 @@ async fn hostile_peers_are_refused_in_one_line_each_and_the_next_good_peer_is_se
             (client.peer(), server.peer()),
             (&foreman(), &worker()),
             "after {}",
-            case.what
+            case.description
         );
         echo(&client, &server, b"still here").await;
-        assert_eq!(log.rest(), [""; 0], "one line for {}", case.what);
+        assert_eq!(log.drain(), [""; 0], "one line for {}", case.description);
     }
 }
 
@@ -148,7 +149,7 @@ async fn random_bytes_and_stalled_handshakes_delay_no_other_peer() {
             .unwrap();
     }
     for _ in 0..8 {
-        let hello = first_packet_of_a_dialer(&world).await;
+        let hello = capture_initial_packet(&world).await;
         socket
             .send_to(&hello, listener.local_address())
             .await
@@ -157,7 +158,7 @@ async fn random_bytes_and_stalled_handshakes_delay_no_other_peer() {
 
     let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
     echo(&client, &server, b"good").await;
-    assert_eq!(log.rest(), [""; 0], "rubbish is not worth a line");
+    assert_eq!(log.drain(), [""; 0], "rubbish is not worth a line");
 }
 
 #[tokio::test]
@@ -187,7 +188,7 @@ async fn the_dialer_refuses_a_server_of_the_wrong_role() {
         line.contains("cern/foreman/f1 may not connect here"),
         "{line}"
     );
-    assert_eq!(log.rest(), [""; 0]);
+    assert_eq!(log.drain(), [""; 0]);
 }
 
 #[tokio::test]
@@ -219,7 +220,7 @@ async fn the_dialer_refuses_a_server_of_another_authority() {
         lines.iter().all(|line| line.contains("another federation")),
         "the lines of both: {lines:?}"
     );
-    assert_eq!(log.rest(), [""; 0]);
+    assert_eq!(log.drain(), [""; 0]);
 }
 
 #[tokio::test]
@@ -252,9 +253,9 @@ async fn control_link_carries_one_stream_opened_by_the_dialer() {
     );
 
     let stream = client.open().await.unwrap();
-    assert!(at_once(client.open()).await.is_none(), "a second stream");
+    assert!(poll_once(client.open()).await.is_none(), "a second stream");
     assert!(
-        at_once(server.open()).await.is_none(),
+        poll_once(server.open()).await.is_none(),
         "a stream of the listener's"
     );
     drop(stream);
@@ -268,7 +269,10 @@ async fn bulk_link_carries_streams_opened_by_either_side() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (client, server) = world.connect_worker(&mut listener, LinkKind::Bulk).await;
-    assert_eq!((client.kind(), server.kind()), (LinkKind::Bulk, LinkKind::Bulk));
+    assert_eq!(
+        (client.kind(), server.kind()),
+        (LinkKind::Bulk, LinkKind::Bulk)
+    );
 
     let contents: Vec<u8> = (0..8_u32 << 20)
         .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
@@ -290,18 +294,18 @@ async fn bulk_link_carries_streams_opened_by_either_side() {
     for _ in 0..32 {
         streams.push(client.open().await.unwrap());
     }
-    assert!(at_once(client.open()).await.is_none(), "one stream more");
+    assert!(poll_once(client.open()).await.is_none(), "one stream more");
 }
 
 #[tokio::test]
-async fn an_identity_kept_over_a_restart_is_the_same_peer_to_a_listener() {
+async fn reloaded_credentials_identify_the_same_peer() {
     let world = World::new();
     let state = world.dir().join("worker");
     world.credentials(&worker()).save(&state).unwrap();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     for _ in 0..2 {
         let credentials = Credentials::load(&state).unwrap().unwrap();
-        let (client, server) = pair(&mut listener, &credentials, LinkKind::Control).await;
+        let (client, server) = connect_pair(&mut listener, &credentials, LinkKind::Control).await;
         assert_eq!(server.peer(), &worker());
         client.finish(CloseCode::Done).await;
         assert_eq!(server.closed().await, CloseReason::Closed(CloseCode::Done));
@@ -362,7 +366,7 @@ async fn many_simultaneous_dialers_are_all_served() {
 // Tasks.
 
 #[tokio::test]
-async fn a_task_that_panics_is_an_error_in_the_log() {
+async fn task_panic_is_logged_as_an_error() {
     let (mut log, _guard) = Log::start();
     let mut tasks = Tasks::new();
     tasks.spawn("doomed", async { panic!("on purpose") });
@@ -373,11 +377,11 @@ async fn a_task_that_panics_is_an_error_in_the_log() {
         line.contains("ERROR") && line.contains("task=\"doomed\""),
         "{line}"
     );
-    assert_eq!(log.rest(), [""; 0]);
+    assert_eq!(log.drain(), [""; 0]);
 }
 
 #[tokio::test]
-async fn tasks_end_with_their_owner_and_that_is_no_error() {
+async fn dropping_tasks_aborts_them_without_logging() {
     let (mut log, _guard) = Log::start();
     let mut tasks = Tasks::new();
     let mut ends = Vec::new();
@@ -393,7 +397,7 @@ async fn tasks_end_with_their_owner_and_that_is_no_error() {
     for end in ends {
         assert!(end.await.is_err(), "the task is gone");
     }
-    assert_eq!(log.rest(), [""; 0]);
+    assert_eq!(log.drain(), [""; 0]);
 }
 
 // Helpers.
@@ -434,7 +438,7 @@ impl World {
 
     /// Connects a worker. Returns the worker's end of the link and the listener's end.
     async fn connect_worker(&self, listener: &mut Listener, kind: LinkKind) -> (Link, Link) {
-        pair(listener, &self.credentials(&worker()), kind).await
+        connect_pair(listener, &self.credentials(&worker()), kind).await
     }
 
     fn uri(&self, rest: &str) -> String {
@@ -446,7 +450,7 @@ impl World {
     }
 
     /// Signs an arbitrary certificate with the authority's key, bypassing the authority's checks.
-    fn forge(&self, edit: impl FnOnce(&mut CertificateParams)) -> Shown {
+    fn forge(&self, edit: impl FnOnce(&mut CertificateParams)) -> CertificateAndKey {
         let key = KeyPair::from_pem(&fs::read_to_string(self.dir().join("authority.key")).unwrap())
             .unwrap();
         sign(
@@ -456,7 +460,10 @@ impl World {
     }
 }
 
-fn sign(issuer: &Issuer<'_, KeyPair>, edit: impl FnOnce(&mut CertificateParams)) -> Shown {
+fn sign(
+    issuer: &Issuer<'_, KeyPair>,
+    edit: impl FnOnce(&mut CertificateParams),
+) -> CertificateAndKey {
     let mut params = CertificateParams::default();
     edit(&mut params);
     let key = KeyPair::generate().unwrap();
@@ -467,7 +474,7 @@ fn sign(issuer: &Issuer<'_, KeyPair>, edit: impl FnOnce(&mut CertificateParams))
     )
 }
 
-fn parts(credentials: &Credentials) -> Shown {
+fn certificate_and_key(credentials: &Credentials) -> CertificateAndKey {
     let pem = credentials.to_pem();
     (
         CertificateDer::from_pem_slice(pem.as_bytes()).unwrap(),
@@ -475,7 +482,7 @@ fn parts(credentials: &Credentials) -> Shown {
     )
 }
 
-fn sans(uris: &[String]) -> Vec<SanType> {
+fn subject_alt_names(uris: &[String]) -> Vec<SanType> {
     let mut names = vec![SanType::DnsName(SERVER_NAME.try_into().unwrap())];
     names.extend(
         uris.iter()
@@ -501,7 +508,11 @@ fn foreman() -> Peer {
 }
 
 /// Opens a connection. Returns the dialer's end and the listener's end.
-async fn pair(listener: &mut Listener, credentials: &Credentials, kind: LinkKind) -> (Link, Link) {
+async fn connect_pair(
+    listener: &mut Listener,
+    credentials: &Credentials,
+    kind: LinkKind,
+) -> (Link, Link) {
     let address = listener.local_address();
     let (client, server) = tokio::join!(
         dial(address, credentials, kind, &[Role::Foreman]),
@@ -535,7 +546,7 @@ async fn echo(sender: &Link, receiver: &Link, bytes: &[u8]) {
 }
 
 /// Returns the result of `future` if it is ready without waiting.
-async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
+async fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
         value = future => Some(value),

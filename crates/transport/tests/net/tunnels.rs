@@ -53,7 +53,10 @@ async fn a_link_goes_through_tcp_where_udp_is_blocked() {
     let contents: Vec<u8> = (0..8_u32 << 20)
         .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
         .collect();
-    tokio::join!(echo(&client, &server, &contents), echo(&server, &client, &contents));
+    tokio::join!(
+        echo(&client, &server, &contents),
+        echo(&server, &client, &contents)
+    );
 
     // Both ends must notice at once when the TCP connection is cut.
     drop(firewall);
@@ -62,13 +65,16 @@ async fn a_link_goes_through_tcp_where_udp_is_blocked() {
 }
 
 #[tokio::test]
-async fn strangers_at_the_tcp_port_delay_no_other_peer() {
+async fn invalid_tcp_clients_do_not_block_other_peers() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let address = listener.local_address();
     let _silent_client = TcpStream::connect(address).await.unwrap();
     let mut http_client = TcpStream::connect(address).await.unwrap();
-    http_client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+    http_client
+        .write_all(b"GET / HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
     let mut answer = Vec::new();
     // The HTTP client gets at most a TLS alert.
     http_client.read_to_end(&mut answer).await.ok();

@@ -152,7 +152,7 @@ fn a_cancelled_run_is_killed_and_frees_its_resources_when_it_has_ended() {
 }
 
 #[test]
-fn a_stopped_run_is_reported_and_one_that_waits_is_lost() {
+fn stop_reports_a_running_attempts_result_and_evicts_a_waiting_attempt() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1), first(2)]);
     let (master, attempts) = (MASTER, vec![first(1), first(2), first(9)]);
@@ -260,7 +260,7 @@ fn a_run_that_finds_the_disk_full_waits_for_others_and_is_lost_only_when_alone()
 }
 
 #[test]
-fn more_runs_start_again_some_time_after_the_disk_was_full() {
+fn concurrency_recovers_gradually_after_a_full_disk() {
     let (mut harness, link) = Harness::linked();
     let tasks: Vec<TaskAttempt> = (1..=40).map(first).collect();
     harness.assign(link, &template(1, &[]), &tasks);
@@ -345,7 +345,7 @@ fn a_run_that_finds_the_disk_full_makes_waiting_attempts_release_their_inputs() 
 }
 
 #[test]
-fn s1_an_attempt_without_space_goes_back_before_a_long_run_ends() {
+fn s1_attempt_waiting_for_disk_space_is_returned_after_a_timeout() {
     let (mut harness, link) = Harness::linked();
     for n in 1..=2 {
         harness.assign(link, &template(4, &[n]), &[first(n.into())]);
@@ -478,7 +478,7 @@ fn a_report_is_delayed_only_while_there_is_other_work() {
 }
 
 #[test]
-fn a_task_is_refused_unless_all_its_features_are_here() {
+fn task_is_refused_if_the_worker_lacks_a_feature() {
     let (mut harness, link) = Harness::linked();
     let template_with_features = |features: &str| {
         let mut template = template(1, &[]);
@@ -486,7 +486,11 @@ fn a_task_is_refused_unless_all_its_features_are_here() {
         template
     };
     harness.assign(link, &template_with_features("matlab"), &[first(1)]);
-    harness.assign(link, &template_with_features("matlab gaussian"), &[first(2)]);
+    harness.assign(
+        link,
+        &template_with_features("matlab gaussian"),
+        &[first(2)],
+    );
     assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
     harness.tick();
     let (_, lost) = summarize_reports(&harness.take_frames(link));
@@ -494,7 +498,7 @@ fn a_task_is_refused_unless_all_its_features_are_here() {
 }
 
 #[test]
-fn assignment_that_crosses_the_report_of_a_stall_is_returned_once() {
+fn assignment_during_a_disk_stall_is_returned_only_once() {
     let (mut harness, link) = Harness::linked();
     harness.input(Input::Store(StoreEvent::Stalls(DiskStalls {
         disks: Vec::new(),

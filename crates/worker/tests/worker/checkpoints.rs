@@ -10,9 +10,9 @@ use muster_proto::wire::Vacate;
 use crate::harness::{Harness, MASTER, first, summarize_reports, template};
 
 #[test]
-fn w1_a_leaving_worker_waits_for_the_runs_that_save_and_kills_the_others() {
+fn w1_draining_worker_stops_checkpointing_runs_and_kills_the_others() {
     let (mut harness, link) = Harness::linked();
-    harness.assign(link, &saving(), &[first(1)]);
+    harness.assign(link, &checkpointing_template(), &[first(1)]);
     harness.assign(link, &template(1, &[]), &[first(2)]);
     let runs = harness.take_started();
 
@@ -30,7 +30,7 @@ fn w1_a_leaving_worker_waits_for_the_runs_that_save_and_kills_the_others() {
 fn m13_a_vacated_run_is_interrupted_if_it_has_saved_and_lost_otherwise() {
     for checkpoint in [Some(Checkpoint::default()), None] {
         let (mut harness, link) = Harness::linked();
-        harness.assign(link, &saving(), &[first(1)]);
+        harness.assign(link, &checkpointing_template(), &[first(1)]);
         let (run, _) = harness.take_started()[0];
         harness.receive(
             link,
@@ -40,7 +40,8 @@ fn m13_a_vacated_run_is_interrupted_if_it_has_saved_and_lost_otherwise() {
             },
         );
         let has_saved = checkpoint.is_some();
-        let mut run_result = RunResult::without_run(String::new(), Err(Failure::Exit(EXIT_CODE_RESTART)));
+        let mut run_result =
+            RunResult::without_run(String::new(), Err(Failure::Exit(EXIT_CODE_RESTART)));
         run_result.interruption = Some(Box::new(Interruption { checkpoint }));
 
         harness.end_run(run, AttemptEnd::Ran(run_result.into()));
@@ -54,7 +55,7 @@ fn m13_a_vacated_run_is_interrupted_if_it_has_saved_and_lost_otherwise() {
     }
 }
 
-fn saving() -> Template {
+fn checkpointing_template() -> Template {
     Template {
         checkpoint: true,
         grace: Some(Span::secs(120)),

@@ -9,10 +9,10 @@ use muster_worker::{OutputRead, RunId, RunnerEvent};
 use crate::harness::{Harness, MASTER, TaskAttempt, first, template};
 use muster_proto::machine::Input;
 
-const ASK: u64 = 9;
+const REQUEST_ID: u64 = 9;
 
 /// Returns a worker whose task has been running for a second, its parent's link, and the run.
-fn running() -> (Harness, LinkId, RunId) {
+fn worker_with_running_task() -> (Harness, LinkId, RunId) {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
     let (run, _) = harness.take_started()[0];
@@ -25,7 +25,7 @@ fn request_read(harness: &mut Harness, link: LinkId, (task, _): TaskAttempt) -> 
     harness.receive(
         link,
         ReadOutput {
-            ask: ASK,
+            ask: REQUEST_ID,
             master: Some(MASTER),
             task,
             source: OutputSource::Stderr,
@@ -38,7 +38,10 @@ fn request_read(harness: &mut Harness, link: LinkId, (task, _): TaskAttempt) -> 
 /// Completes a read as the task runner would, and returns the frames that the worker then sends.
 fn answer_read(harness: &mut Harness, link: LinkId, read: OutputRead) -> Vec<Frame> {
     let result = Ok(chunk(&read));
-    harness.input(Input::Local(RunnerEvent::OutputRead(Box::new(read), result)));
+    harness.input(Input::Local(RunnerEvent::OutputRead(
+        Box::new(read),
+        result,
+    )));
     harness.take_frames(link)
 }
 
@@ -51,12 +54,15 @@ fn chunk(read: &OutputRead) -> OutputChunk {
 }
 
 fn reply(result: Result<OutputChunk, OutputUnavailable>) -> [Frame; 1] {
-    [Frame::from(ReadOutputReply { ask: ASK, seen: result })]
+    [Frame::from(ReadOutputReply {
+        ask: REQUEST_ID,
+        seen: result,
+    })]
 }
 
 #[test]
 fn the_output_of_a_running_task_can_be_read() {
-    let (mut harness, link, run) = running();
+    let (mut harness, link, run) = worker_with_running_task();
     let read = request_read(&mut harness, link, first(1)).expect("it runs");
     assert_eq!((read.run, read.from), (run, 3));
     assert_eq!(read.source, OutputSource::Stderr);
@@ -66,7 +72,7 @@ fn the_output_of_a_running_task_can_be_read() {
 
 #[test]
 fn output_that_was_read_after_the_end_of_the_run_is_not_returned() {
-    let (mut harness, link, run) = running();
+    let (mut harness, link, run) = worker_with_running_task();
     let read = request_read(&mut harness, link, first(1)).expect("it runs");
     harness.succeed(run);
     harness.take_frames(link);
@@ -78,7 +84,7 @@ fn output_that_was_read_after_the_end_of_the_run_is_not_returned() {
 
 #[test]
 fn a_task_that_does_not_run_has_no_output() {
-    let (mut harness, link, _) = running();
+    let (mut harness, link, _) = worker_with_running_task();
     harness.assign(link, &template(4, &[]), &[first(2)]);
     for task in [first(2), (TaskId(77), first(2).1)] {
         assert!(request_read(&mut harness, link, task).is_none());
@@ -103,7 +109,7 @@ fn the_output_of_a_run_is_not_read_while_others_may_be_queued_behind_it() {
 
 #[test]
 fn a_disconnected_parent_gets_no_output() {
-    let (mut harness, link, _) = running();
+    let (mut harness, link, _) = worker_with_running_task();
     let read = request_read(&mut harness, link, first(1)).expect("it runs");
     harness.disconnect(link);
     let new_link = harness.connect_parent("f1");

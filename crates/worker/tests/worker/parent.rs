@@ -11,7 +11,7 @@ use muster_worker::RunId;
 use crate::harness::{Harness, KILLED, MASTER, digest, first, ran, summarize_reports, template};
 
 /// Returns the attempts listed in the inventory frames.
-fn held(frames: &[Frame]) -> Vec<AttemptId> {
+fn inventory_attempts(frames: &[Frame]) -> Vec<AttemptId> {
     let parts = frames.iter().filter_map(|frame| match frame {
         Frame::Inventory(part) => Some(&part.held),
         _ => None,
@@ -84,7 +84,7 @@ fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
     assert!(reports.is_some() && reports < inventory, "{frames:?}");
     let (task, attempt_no) = first(2);
     assert_eq!(
-        held(&frames),
+        inventory_attempts(&frames),
         [AttemptId {
             key: TaskKey {
                 master: MASTER,
@@ -104,7 +104,7 @@ fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
 }
 
 #[test]
-fn runs_go_on_without_a_link() {
+fn runs_continue_while_disconnected() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1), first(2)]);
     harness.take_started();
@@ -156,7 +156,8 @@ fn a_draining_worker_hands_attempts_back_and_keeps_results_until_they_are_acknow
     let evicted: Vec<_> = [2, 3].map(|task| (first(task), Loss::Evicted)).into();
     assert_eq!(summarize_reports(&frames), (Vec::new(), evicted));
     assert!(
-        frames.iter()
+        frames
+            .iter()
             .any(|frame| matches!(frame, Frame::Offer(offer) if offer.shapes.is_empty()))
     );
     assert!(!harness.worker.is_drained());

@@ -12,7 +12,7 @@ use crate::harness::{
 
 /// Creates a four-core worker that has seen a 1 ms run, and assigns it `tasks` one-core tasks,
 /// numbered from 2. Also returns the runs that it started or queued.
-fn paced(tasks: u64) -> (Harness, LinkId, Vec<StartedRun>) {
+fn worker_with_short_runs(tasks: u64) -> (Harness, LinkId, Vec<StartedRun>) {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1)]);
     let (run, _) = harness.take_started()[0];
@@ -33,7 +33,7 @@ fn no_run_is_queued_before_runs_are_known_to_be_short() {
 
 #[test]
 fn short_runs_are_queued_evenly_in_all_slots() {
-    let (_, _, runs) = paced(10);
+    let (_, _, runs) = worker_with_short_runs(10);
     let after: Vec<_> = runs
         .iter()
         .map(|(run, after, _)| (run.0, after.map(|ahead| ahead.0)))
@@ -52,7 +52,7 @@ fn short_runs_are_queued_evenly_in_all_slots() {
 
 #[test]
 fn the_first_queued_run_takes_the_slot_of_a_run_that_ends() {
-    let (mut harness, link, _) = paced(6);
+    let (mut harness, link, _) = worker_with_short_runs(6);
     harness.end_run(RunId(2), ran_for(Span::millis(1), Vec::new()));
     assert_eq!(harness.take_started_runs(), [], "no run is recalled again");
     harness.end_run(RunId(6), ran_for(Span::millis(1), Vec::new()));
@@ -63,7 +63,7 @@ fn the_first_queued_run_takes_the_slot_of_a_run_that_ends() {
 }
 
 #[test]
-fn watched_tasks_and_tasks_of_another_shape_are_not_queued() {
+fn tasks_with_fast_abort_or_different_resources_are_not_queued() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1)]);
     harness.end_run(RunId(1), ran_for(Span::millis(1), Vec::new()));
@@ -72,14 +72,14 @@ fn watched_tasks_and_tasks_of_another_shape_are_not_queued() {
     harness.assign(link, &fast_abort_template, &[first(2), first(3), first(4)]);
     assert_eq!(harness.take_started().len(), 1 + 2);
 
-    let (mut harness, link, _) = paced(4);
+    let (mut harness, link, _) = worker_with_short_runs(4);
     harness.assign(link, &template(2, &[]), &[first(20)]);
     assert_eq!(harness.take_started_runs(), []);
 }
 
 #[test]
 fn a_run_that_is_queued_for_long_is_recalled_and_starts_elsewhere() {
-    let (mut harness, link, _) = paced(5);
+    let (mut harness, link, _) = worker_with_short_runs(5);
     harness.now = harness.now + Span::millis(21);
     harness.end_run(RunId(3), ran_for(Span::millis(22), Vec::new()));
     assert_eq!(harness.recalled, [RunId(6)]);
@@ -95,7 +95,7 @@ fn a_run_that_is_queued_for_long_is_recalled_and_starts_elsewhere() {
 
 #[test]
 fn a_free_slot_takes_the_last_queued_run() {
-    let (mut harness, _, _) = paced(6);
+    let (mut harness, _, _) = worker_with_short_runs(6);
     harness.end_run(RunId(4), ran_for(Span::millis(1), Vec::new()));
     assert_eq!(harness.recalled, [RunId(7)]);
     harness.end_run(RunId(5), ran_for(Span::millis(1), Vec::new()));
@@ -113,7 +113,7 @@ fn a_free_slot_takes_the_last_queued_run() {
 
 #[test]
 fn nothing_is_queued_behind_a_recalled_run() {
-    let (mut harness, link, _) = paced(5);
+    let (mut harness, link, _) = worker_with_short_runs(5);
     harness.end_run(RunId(4), ran_for(Span::millis(1), Vec::new()));
     assert_eq!(harness.recalled, [RunId(6)]);
     let tasks: Vec<_> = (7..=14).map(first).collect();
@@ -126,12 +126,15 @@ fn nothing_is_queued_behind_a_recalled_run() {
             .any(|(_, after, _)| *after == Some(RunId(run)))
     };
     // Run 6 may already have left the slot of run 2, so no run can queue behind it.
-    assert!(!has_follower(6) && !has_follower(2) && has_follower(3), "{started:?}");
+    assert!(
+        !has_follower(6) && !has_follower(2) && has_follower(3),
+        "{started:?}"
+    );
 }
 
 #[test]
 fn a_cancelled_run_leaves_its_queue_and_the_others_keep_their_order() {
-    let (mut harness, link, _) = paced(12);
+    let (mut harness, link, _) = worker_with_short_runs(12);
     harness.cancel(link, &[first(6)]);
     assert_eq!(harness.killed, [RunId(6)]);
     harness.end_run(RunId(6), KILLED);
@@ -144,7 +147,7 @@ fn a_cancelled_run_leaves_its_queue_and_the_others_keep_their_order() {
 
 #[test]
 fn the_inputs_of_a_cancelled_queued_run_are_kept_until_it_has_ended() {
-    let (mut harness, link, _) = paced(4);
+    let (mut harness, link, _) = worker_with_short_runs(4);
     harness.assign(link, &template(1, &[9]), &[first(6)]);
     harness.finish_fetch(link, 9, FetchResult::Stored);
     assert_eq!(harness.take_started_runs().len(), 1, "it is queued");
@@ -160,7 +163,7 @@ fn the_inputs_of_a_cancelled_queued_run_are_kept_until_it_has_ended() {
 
 #[test]
 fn all_runs_of_a_failed_slot_can_be_lost_in_any_order() {
-    let (mut harness, link, _) = paced(8);
+    let (mut harness, link, _) = worker_with_short_runs(8);
     for run in [2, 6] {
         harness.end_run(RunId(run), AttemptEnd::Lost(Loss::WorkerFault));
     }

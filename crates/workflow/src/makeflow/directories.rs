@@ -46,8 +46,9 @@ pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
         }
     };
     let simple_commands = || command.split([';', '&', '|', '(', ')', '\n']);
-    directories_above(output)
-        .find(|directory| simple_commands().any(|simple_command| creates(directory, simple_command)))
+    directories_above(output).find(|directory| {
+        simple_commands().any(|simple_command| creates(directory, simple_command))
+    })
 }
 
 #[cfg(test)]
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_commands_that_need_a_missing_directory_get_one() {
+    fn detects_directories_that_the_command_creates() {
         for (command, output, expected) in [
             ("mkdir out && echo a > out/a", "out/a", Some("out")),
             ("true; /bin/mkdir './a/b/'", "./a/b/c", Some("a/b")),

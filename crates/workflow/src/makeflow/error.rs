@@ -71,8 +71,8 @@ impl SyntaxError {
         let line = text[start..].lines().next().unwrap_or_default();
         let column = text[start..offset].chars().count();
         // Show only the part around the error, because a generated line may be extremely long.
-        let first = column.saturating_sub(SHOWN_MAX / 2);
-        let excerpt: String = line.chars().skip(first).take(SHOWN_MAX).collect();
+        let first = column.saturating_sub(EXCERPT_CHARS_MAX / 2);
+        let excerpt: String = line.chars().skip(first).take(EXCERPT_CHARS_MAX).collect();
         SyntaxError {
             line: text[..start].matches('\n').count() + 1,
             column: column + 1,
@@ -108,7 +108,7 @@ impl fmt::Display for SyntaxError {
         if text.trim().is_empty() {
             return Ok(());
         }
-        let indent = (column - 1).min(SHOWN_MAX / 2);
+        let indent = (column - 1).min(EXCERPT_CHARS_MAX / 2);
         // Keep tabs in the padding, so that the caret lines up.
         let to_padding = |c: char| if c == '\t' { '\t' } else { ' ' };
         let padding: String = text.chars().take(indent).map(to_padding).collect();
@@ -117,4 +117,4 @@ impl fmt::Display for SyntaxError {
 }
 
 /// Maximum number of characters of the source line to show.
-const SHOWN_MAX: usize = 100;
+const EXCERPT_CHARS_MAX: usize = 100;

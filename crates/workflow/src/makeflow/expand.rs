@@ -116,7 +116,9 @@ impl<'a> Part<'a> {
                 (Quote::None | Quote::Double, '$') => {
                     position = match self.variable(next) {
                         Some((name, end)) => {
-                            let value = scope.get(name).ok_or_else(|| self.unknown(position, name))?;
+                            let value = scope
+                                .get(name)
+                                .ok_or_else(|| self.unknown_variable_error(position, name))?;
                             TEXT_BYTES
                                 .check(expanded.len() + value.len())
                                 .and_then(|()| scope.budget.charge(value.len()))
@@ -147,7 +149,7 @@ impl<'a> Part<'a> {
         }
     }
 
-    fn unknown(self, position: usize, name: &str) -> SyntaxError {
+    fn unknown_variable_error(self, position: usize, name: &str) -> SyntaxError {
         let message = format!(
             "there is no variable {name}; for a shell variable or command substitution, write \\$ \
              instead of $"
@@ -184,7 +186,7 @@ impl<'a> Part<'a> {
         let mut words = Words::default();
         words.add(self, Some(scope))?;
         words.end();
-        Ok(words.found)
+        Ok(words.completed)
     }
 }
 
@@ -217,18 +219,18 @@ fn unescape(quote: Quote, c: char) -> Option<char> {
 /// Accumulates the words of a file list.
 #[derive(Default)]
 struct Words {
-    found: Vec<Word>,
-    open: Option<String>,
+    completed: Vec<Word>,
+    current: Option<String>,
 }
 
 impl Words {
     fn push(&mut self, c: char) {
-        self.open.get_or_insert_default().push(c);
+        self.current.get_or_insert_default().push(c);
     }
 
     fn end(&mut self) {
-        let name = self.open.take().filter(|name| !name.is_empty());
-        self.found.extend(name.map(Word::Name));
+        let name = self.current.take().filter(|name| !name.is_empty());
+        self.completed.extend(name.map(Word::Name));
     }
 
     /// Adds the words of a text. The values of unquoted variables are split into words too.
@@ -243,7 +245,7 @@ impl Words {
                 (Quote::None, '#') => break,
                 (Quote::None, '-') if rest.starts_with('>') => {
                     self.end();
-                    self.found.push(Word::Arrow);
+                    self.completed.push(Word::Arrow);
                     end += 1;
                 }
                 (Quote::None, c) if c.is_whitespace() => self.end(),
@@ -258,12 +260,13 @@ impl Words {
                 (quoting @ (Quote::None | Quote::Double), '$') if scope.is_some() => {
                     if let Some((name, variable_end)) = part.variable(next) {
                         let value = scope.and_then(|scope| scope.get(name));
-                        let value = value.ok_or_else(|| part.unknown(position, name))?;
-                        let before = self.found.len();
+                        let value =
+                            value.ok_or_else(|| part.unknown_variable_error(position, name))?;
+                        let before = self.completed.len();
                         self.add_value(&value, quoting)
                             .and_then(|()| {
-                                let bytes =
-                                    value.len() + (self.found.len() - before) * size_of::<Word>();
+                                let bytes = value.len()
+                                    + (self.completed.len() - before) * size_of::<Word>();
                                 scope.map_or(Ok(()), |scope| scope.budget.charge(bytes))
                             })
                             .map_err(|message| part.error(position, message))?;
@@ -279,12 +282,12 @@ impl Words {
                     } else {
                         quote = (after, position);
                         // A quote starts a word. The word is dropped if it stays empty.
-                        self.open.get_or_insert_default();
+                        self.current.get_or_insert_default();
                     }
                 }
             }
             RULE_FILES
-                .check(self.found.len())
+                .check(self.completed.len())
                 .map_err(|message| part.error(position, message))?;
             position = end;
         }
@@ -295,7 +298,7 @@ impl Words {
     }
 
     fn add_value(&mut self, value: &str, quote: Quote) -> Result<(), Problem> {
-        TEXT_BYTES.check(self.open.as_ref().map_or(0, String::len) + value.len())?;
+        TEXT_BYTES.check(self.current.as_ref().map_or(0, String::len) + value.len())?;
         if quote != Quote::None {
             value.chars().for_each(|c| self.push(c));
             return Ok(());

@@ -27,7 +27,8 @@ impl<'a> Forecast<'a> {
     /// Returns the workflow's duration in microseconds if up to `jobs` rules run concurrently.
     pub fn end(&self, jobs: usize) -> u64 {
         let none_complete = vec![false; self.run_times.len()];
-        let mut schedule = Schedule::new(self.makeflow, self.graph, &none_complete, Collection::None);
+        let mut schedule =
+            Schedule::new(self.makeflow, self.graph, &none_complete, Collection::None);
         let (mut running, mut now) = (BinaryHeap::new(), 0);
         loop {
             while running.len() < jobs.max(1) {
@@ -53,8 +54,9 @@ impl<'a> Forecast<'a> {
             let start = needed.map(|needed| finish_times[*needed as usize]).max();
             finish_times[rule as usize] = start.unwrap_or(0) + self.run_times[rule as usize];
         }
-        let last_to_finish =
-            |rules: &mut dyn Iterator<Item = u32>| rules.max_by_key(|rule| finish_times[*rule as usize]);
+        let last_to_finish = |rules: &mut dyn Iterator<Item = u32>| {
+            rules.max_by_key(|rule| finish_times[*rule as usize])
+        };
         let numbers = 0..u32::try_from(finish_times.len()).unwrap_or(u32::MAX);
         let mut path = Vec::new();
         let mut next = last_to_finish(&mut numbers.into_iter());

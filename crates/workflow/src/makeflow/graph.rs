@@ -8,7 +8,7 @@ use super::{Makeflow, SyntaxError};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Graph {
     /// The rule that produces each file, by file index.
-    makers: Vec<Option<u32>>,
+    producers: Vec<Option<u32>>,
     /// Inputs that lie inside the reading rule's own output directory. They are treated as source
     /// files, so that the rule does not depend on itself.
     sources: BTreeSet<u32>,
@@ -58,12 +58,12 @@ impl Graph {
         let mut graph = Graph {
             followers: vec![Vec::new(); makeflow.rules.len()],
             needed: vec![Vec::new(); makeflow.rules.len()],
-            makers: producers,
+            producers,
             sources: BTreeSet::new(),
         };
         for (number, rule) in (0..).zip(&makeflow.rules) {
             for input in &rule.inputs {
-                let is_declared_output = graph.makers[input.file as usize].is_some();
+                let is_declared_output = graph.producers[input.file as usize].is_some();
                 if !is_declared_output && graph.maker_of(makeflow, input.file) == Some(number) {
                     graph.sources.insert(input.file);
                 }
@@ -92,7 +92,7 @@ impl Graph {
 
     /// Returns the rule that produces a file or one of its ancestor directories.
     pub fn maker_of(&self, makeflow: &Makeflow, file: u32) -> Option<u32> {
-        if let Some(producer) = self.makers[file as usize] {
+        if let Some(producer) = self.producers[file as usize] {
             return Some(producer);
         }
         if self.sources.contains(&file) {
@@ -101,7 +101,7 @@ impl Graph {
         let mut name = makeflow.files.name(file);
         while let Some((parent, _)) = name.rsplit_once('/') {
             let directory = makeflow.files.find(parent);
-            if let Some(producer) = directory.and_then(|file| self.makers[file as usize]) {
+            if let Some(producer) = directory.and_then(|file| self.producers[file as usize]) {
                 return Some(producer);
             }
             name = parent;
@@ -113,9 +113,7 @@ impl Graph {
     fn find_cycle(&self) -> Option<Vec<u32>> {
         let mut unmet: Vec<usize> = self.needed.iter().map(Vec::len).collect();
         let numbers = 0..u32::try_from(unmet.len()).unwrap_or(u32::MAX);
-        let mut ready: Vec<u32> = numbers
-            .filter(|rule| unmet[*rule as usize] == 0)
-            .collect();
+        let mut ready: Vec<u32> = numbers.filter(|rule| unmet[*rule as usize] == 0).collect();
         while let Some(rule) = ready.pop() {
             for follower in &self.followers[rule as usize] {
                 unmet[*follower as usize] -= 1;

@@ -39,21 +39,21 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
         "options",
     ];
     let mut makeflow = Makeflow::default();
-    let workflow = object("the workflow", value, &known, &mut makeflow)?;
-    let global_variables = environment("environment", workflow.get("environment"))?;
+    let workflow = expect_object("the workflow", value, &known, &mut makeflow)?;
+    let global_variables = parse_environment("environment", workflow.get("environment"))?;
     let mut categories = BTreeMap::new();
     if let Some(entries) = workflow.get("categories") {
         let entries = entries.as_object();
         for (name, value) in entries.ok_or_else(|| invalid("categories", "must be an object"))? {
             let path = format!("categories.{name}");
-            let category = object(
+            let category = expect_object(
                 &path,
                 value,
                 &["environment", "resources", "allocation"],
                 &mut makeflow,
             )?;
-            let variables = environment(&path, category.get("environment"))?;
-            let resources = resources(&path, category.get("resources"))?;
+            let variables = parse_environment(&path, category.get("environment"))?;
+            let resources = parse_resources(&path, category.get("resources"))?;
             makeflow.categories.insert(name.as_str().into(), resources);
             categories.insert(name.clone(), variables);
         }
@@ -68,8 +68,11 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
     let mut cache = BTreeMap::new();
     for (number, value) in rules.iter().enumerate() {
         let path = format!("rules[{number}]");
-        let (category, variables) = rule(&path, value, &default_category, &mut makeflow)?;
-        if cache.get(&category).is_none_or(|(known, _)| *known != variables) {
+        let (category, variables) = parse_rule(&path, value, &default_category, &mut makeflow)?;
+        if cache
+            .get(&category)
+            .is_none_or(|(known, _)| *known != variables)
+        {
             let mut entries = global_variables.clone();
             entries.extend(
                 categories
@@ -96,7 +99,7 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
 
 /// Parses a rule and adds it to `makeflow`. Returns its category and the variables that the rule
 /// itself sets.
-fn rule(
+fn parse_rule(
     path: &str,
     value: &Value,
     default_category: &Arc<str>,
@@ -114,7 +117,7 @@ fn rule(
         "allocation",
         "environment",
     ];
-    let fields = object(path, value, &known, makeflow)?;
+    let fields = expect_object(path, value, &known, makeflow)?;
     let text = |name: &str| match fields.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text.clone())),
@@ -139,9 +142,9 @@ fn rule(
     let category: Arc<str> = category
         .unwrap_or_default()
         .map_or_else(|| Arc::clone(default_category), Into::into);
-    let inputs = files(&format!("{path}.inputs"), fields.get("inputs"), makeflow)?;
-    let outputs = files(&format!("{path}.outputs"), fields.get("outputs"), makeflow)?;
-    let resources = resources(path, fields.get("resources"))?;
+    let inputs = parse_files(&format!("{path}.inputs"), fields.get("inputs"), makeflow)?;
+    let outputs = parse_files(&format!("{path}.outputs"), fields.get("outputs"), makeflow)?;
+    let resources = parse_resources(path, fields.get("resources"))?;
     makeflow.rules.push(Rule {
         line: 0,
         action,
@@ -152,10 +155,13 @@ fn rule(
         resources,
         environment: Arc::new([]),
     });
-    Ok((category, environment(path, fields.get("environment"))?))
+    Ok((
+        category,
+        parse_environment(path, fields.get("environment"))?,
+    ))
 }
 
-fn object<'a>(
+fn expect_object<'a>(
     path: &str,
     value: &'a Value,
     known: &[&str],
@@ -172,7 +178,7 @@ fn object<'a>(
     Ok(fields)
 }
 
-fn files(
+fn parse_files(
     path: &str,
     value: Option<&Value>,
     makeflow: &mut Makeflow,
@@ -195,16 +201,20 @@ fn files(
             }
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) => (None, None),
         };
-        let name = name.filter(|name| !name.is_empty()).ok_or_else(type_error)?;
+        let name = name
+            .filter(|name| !name.is_empty())
+            .ok_or_else(type_error)?;
         files.push(RuleFile {
             file: makeflow.files.add(name),
-            name_there: sandbox_name.filter(|sandbox_name| *sandbox_name != name).map(Into::into),
+            name_there: sandbox_name
+                .filter(|sandbox_name| *sandbox_name != name)
+                .map(Into::into),
         });
     }
     Ok(files)
 }
 
-fn environment(
+fn parse_environment(
     path: &str,
     value: Option<&Value>,
 ) -> Result<BTreeMap<String, String>, InvalidWorkflow> {
@@ -222,7 +232,7 @@ fn environment(
     Ok(variables.collect())
 }
 
-fn resources(path: &str, value: Option<&Value>) -> Result<RuleResources, InvalidWorkflow> {
+fn parse_resources(path: &str, value: Option<&Value>) -> Result<RuleResources, InvalidWorkflow> {
     let mut resources = RuleResources::default();
     let Some(value) = value.filter(|value| !value.is_null()) else {
         return Ok(resources);

@@ -64,7 +64,7 @@ pub fn evaluate(
         fetch_depth: 0,
         usage: Usage::default(),
     }
-    .document()?;
+    .evaluate_document()?;
     Ok(value.into_json())
 }
 
@@ -100,7 +100,7 @@ impl Usage {
 
 impl Evaluator<'_> {
     /// Evaluates the document. Existing variables override its `define` section.
-    fn document(&mut self) -> Result<Value, SyntaxError> {
+    fn evaluate_document(&mut self) -> Result<Value, SyntaxError> {
         let expression = parse(self.text)?;
         if let Expression::Object(fields) = &expression {
             let is_definition = |name: &Expression| *name == Expression::Value("define".into());
@@ -129,7 +129,7 @@ impl Evaluator<'_> {
         let held_before = self.usage.held_bytes;
         let value = self.compute(expression)?;
         self.usage.recursion -= 1;
-        self.keep_only(held_before, &value)?;
+        self.release_temporaries(held_before, &value)?;
         Ok(value)
     }
 
@@ -147,7 +147,7 @@ impl Evaluator<'_> {
                 let operand = self.value(operand)?;
                 self.count_result(*offset, operators::unary(operator, &operand))
             }
-            Expression::Chain(first, operations) => self.chain(first, operations),
+            Expression::Chain(first, operations) => self.evaluate_chain(first, operations),
             Expression::Index(offset, parts) => {
                 let (container, index) = (self.value(&parts.0)?, self.value(&parts.1)?);
                 operators::index(&container, &index).map_err(|message| self.error(*offset, message))
@@ -164,7 +164,7 @@ impl Evaluator<'_> {
         }
     }
 
-    fn chain(
+    fn evaluate_chain(
         &mut self,
         first: &Expression,
         operations: &[Operation],
@@ -187,7 +187,7 @@ impl Evaluator<'_> {
                 *offset,
                 operators::binary(operator, &left, &right, self.decimals),
             )?;
-            self.keep_only(held_before, &left)?;
+            self.release_temporaries(held_before, &left)?;
         }
         Ok(left)
     }
@@ -247,7 +247,7 @@ impl Evaluator<'_> {
         let mut added = 0;
         for element in elements.iter() {
             self.bind(&first.name, Some(element.clone()));
-            if self.holds(first.condition.as_ref())? {
+            if self.is_condition_met(first.condition.as_ref())? {
                 added += self.add_items(item, rest, list)?;
                 self.check(JX_BYTES, added)?;
             }
@@ -259,7 +259,7 @@ impl Evaluator<'_> {
     }
 
     /// Evaluates a loop's condition. A missing condition counts as true.
-    fn holds(&mut self, condition: Option<&Expression>) -> Result<bool, SyntaxError> {
+    fn is_condition_met(&mut self, condition: Option<&Expression>) -> Result<bool, SyntaxError> {
         let held_before = self.usage.held_bytes;
         let value = condition
             .map(|condition| self.value(condition))
@@ -291,8 +291,9 @@ impl Evaluator<'_> {
 
     /// Resets the memory estimate to `held_before` plus the size of `value`, which releases
     /// temporaries, and checks the limits.
-    fn keep_only(&mut self, held_before: u64, value: &Value) -> Result<(), SyntaxError> {
-        self.usage.held_bytes = (self.usage.held_bytes + SLOT_BYTES).min(held_before + value.bytes());
+    fn release_temporaries(&mut self, held_before: u64, value: &Value) -> Result<(), SyntaxError> {
+        self.usage.held_bytes =
+            (self.usage.held_bytes + SLOT_BYTES).min(held_before + value.bytes());
         self.check(JX_DEPTH, value.depth().into())?;
         self.check(JX_BYTES, value.bytes().max(self.usage.held_bytes))
     }

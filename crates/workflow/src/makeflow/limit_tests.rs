@@ -9,8 +9,9 @@ use super::limits::*;
 use super::*;
 
 #[test]
-fn jx_beyond_a_limit_is_refused_by_its_name() {
-    let nest_in_lists = |text: &str, depth| format!("{}{text}{}", "[".repeat(depth), "]".repeat(depth));
+fn oversized_jx_error_names_the_limit() {
+    let nest_in_lists =
+        |text: &str, depth| format!("{}{text}{}", "[".repeat(depth), "]".repeat(depth));
     let redefine = |first: &str, next: &str| {
         let redefinitions = format!(r#", "a": {next}"#).repeat(200);
         format!(r#"{{"define": {{"a": {first}{redefinitions}}}}}"#)
@@ -42,7 +43,10 @@ fn jx_beyond_a_limit_is_refused_by_its_name() {
         (redefine(r#""x""#, r#"format("%s%s", a, a)"#), TEXT_BYTES),
         ("range(0, -10000001, -1)".to_owned(), JX_ITEMS),
         (format!("[1{for_clause}{for_clause}{for_clause}]"), JX_ITEMS),
-        (format!("[[[1{for_clause}]{for_clause}]{for_clause}]"), JX_BYTES),
+        (
+            format!("[[[1{for_clause}]{for_clause}]{for_clause}]"),
+            JX_BYTES,
+        ),
     ] {
         let message = evaluate(&text).expect_err("a refusal").message;
         assert!(
@@ -53,7 +57,7 @@ fn jx_beyond_a_limit_is_refused_by_its_name() {
 }
 
 #[test]
-fn long_jx_within_the_limits_has_its_value() {
+fn large_jx_within_limits_evaluates_correctly() {
     for (text, value) in [
         ("1+".repeat(100_000) + "1", json!(100_001)),
         (
@@ -92,7 +96,7 @@ fn a_million_rules_are_within_the_limits_of_jx() {
 }
 
 #[test]
-fn variables_beyond_a_limit_are_refused_by_its_name() {
+fn oversized_expansion_error_names_the_limit() {
     let doubled = |times| format!("A=x\n{}", "A=$(A)$(A)\n".repeat(times));
     for (text, limit) in [
         (doubled(45), TEXT_BYTES),

@@ -123,7 +123,7 @@ pub struct Owned {
 
 impl RuleStamp {
     fn parse(hashes: &[&str], read_us: &str) -> Option<RuleStamp> {
-        let hashes: [u64; 6] = from_hex(hashes)?.try_into().ok()?;
+        let hashes: [u64; 6] = parse_hex(hashes)?.try_into().ok()?;
         Some(RuleStamp {
             inputs: [hashes[0], hashes[1]],
             outputs: [hashes[2], hashes[3]],
@@ -134,7 +134,7 @@ impl RuleStamp {
 
     /// Returns the `# DONE` and `# STAMP` lines for a successful rule.
     pub fn lines(&self, rule: u32, fingerprint: u64) -> String {
-        let hashes = in_hex(
+        let hashes = format_hex(
             [self.inputs, self.outputs, self.directories]
                 .into_iter()
                 .flatten(),
@@ -183,7 +183,7 @@ impl Owned {
             "# OWN {:x} {:x} {kind}{}\n",
             name_hash(output),
             self.levels,
-            in_hex(self.names.iter().copied())
+            format_hex(self.names.iter().copied())
         )
     }
 }
@@ -194,7 +194,7 @@ pub fn begin_line(makeflow: &Makeflow, rule: &Rule) -> String {
         .outputs
         .iter()
         .map(|output| name_hash(makeflow.name(output)));
-    format!("# BEGIN{}\n", in_hex(names))
+    format!("# BEGIN{}\n", format_hex(names))
 }
 
 /// Returns the `# MUSTER` line that starts a run.
@@ -216,18 +216,21 @@ pub fn decimals(text: &str) -> Decimals {
         has_whole_milliseconds || line.starts_with("# DONE ") || line.starts_with("# TASK ")
     };
     let recorded_format = text.lines().find_map(|line| line.strip_prefix("# MUSTER "));
-    if recorded_format.map_or_else(|| text.lines().any(is_from_early_release), |field| field == "json") {
+    if recorded_format.map_or_else(
+        || text.lines().any(is_from_early_release),
+        |field| field == "json",
+    ) {
         Decimals::AsJson
     } else {
         Decimals::AsMakeflow
     }
 }
 
-fn in_hex(numbers: impl Iterator<Item = u64>) -> String {
+fn format_hex(numbers: impl Iterator<Item = u64>) -> String {
     Vec::from_iter(numbers.map(|number| format!(" {number:x}"))).concat()
 }
 
-fn from_hex(fields: &[&str]) -> Option<Vec<u64>> {
+fn parse_hex(fields: &[&str]) -> Option<Vec<u64>> {
     fields
         .iter()
         .map(|field| u64::from_str_radix(field, 16).ok())
@@ -288,11 +291,11 @@ pub fn is_log(text: &str) -> bool {
         line.starts_with("# ")
             || fields.clone().count() == 10 && fields.all(|field| field.parse::<u64>().is_ok())
     };
-    let mut lines = whole_lines(text).peekable();
+    let mut lines = complete_lines(text).peekable();
     lines.peek().is_none() || lines.any(is_known)
 }
 
-fn whole_lines(text: &str) -> impl Iterator<Item = &str> {
+fn complete_lines(text: &str) -> impl Iterator<Item = &str> {
     text.split_inclusive('\n')
         .filter(|line| line.ends_with('\n') && !line.ends_with(CUT))
 }
@@ -300,7 +303,7 @@ fn whole_lines(text: &str) -> impl Iterator<Item = &str> {
 /// Parses a log, skipping truncated and unknown lines.
 pub fn read(text: &str) -> Logged {
     let mut reader = Reader::default();
-    for line in whole_lines(text) {
+    for line in complete_lines(text) {
         reader.line += 1;
         // Malformed lines are ignored.
         let _parsed = reader.read_line(line.trim_end_matches(['\r', '\n']));
@@ -331,9 +334,11 @@ impl Reader {
                     ..Inherited::default()
                 }
             }
-            ["#", "STARTED", time] => drop(logged.inherited.since_us.get_or_insert(time.parse().ok()?)),
+            ["#", "STARTED", time] => {
+                logged.inherited.since_us.get_or_insert(time.parse().ok()?);
+            }
             ["#", "BEGIN", ref names @ ..] => {
-                for name in from_hex(names)? {
+                for name in parse_hex(names)? {
                     logged.begun.insert(name, self.line);
                     logged.owned.insert(name, Owned::default());
                     logged.removed.remove(&name);
@@ -341,8 +346,8 @@ impl Reader {
             }
             ["#", "OWN", name, levels, kind, ref names @ ..] => {
                 let (head, names) = (
-                    from_hex(&[name, levels])?,
-                    from_hex(names)?.into_iter().collect(),
+                    parse_hex(&[name, levels])?,
+                    parse_hex(names)?.into_iter().collect(),
                 );
                 let owned = Owned {
                     levels: head[1].try_into().ok()?,
@@ -353,7 +358,7 @@ impl Reader {
                 logged.owned.insert(head[0], owned);
             }
             ["#", "DONE", rule, fingerprint] => {
-                let (rule, fingerprint) = (rule.parse().ok()?, from_hex(&[fingerprint])?[0]);
+                let (rule, fingerprint) = (rule.parse().ok()?, parse_hex(&[fingerprint])?[0]);
                 logged
                     .done
                     .insert(fingerprint, logged.inherited.complete.remove(&rule)?);
@@ -362,7 +367,7 @@ impl Reader {
             }
             ["#", "STAMP", fingerprint, ref hashes @ .., read_us] => {
                 let stamp = RuleStamp::parse(hashes, read_us)?;
-                logged.done.get_mut(&from_hex(&[fingerprint])?[0])?.stamp = Some(stamp);
+                logged.done.get_mut(&parse_hex(&[fingerprint])?[0])?.stamp = Some(stamp);
             }
             ["#", "FORGET", "TASKS"] => logged.tasks.clear(),
             ["#", "TASK" | "SITE", rule, task, incarnation, ref key @ ..] => {
@@ -372,7 +377,7 @@ impl Reader {
                     key: key.first().map(ToString::to_string),
                     at_us: self.at_us,
                 };
-                self.read_task(fields[1], from_hex(&[rule])?[0], task);
+                self.read_task(fields[1], parse_hex(&[rule])?[0], task);
             }
             ["#", "COMPLETED", _] => self.mark_checked(),
             ["#", "FILE", time, .., state, _] => {
@@ -475,7 +480,8 @@ pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
             times.insert(rule, us);
         }
         let mut fields = line.split(' ').map_while(|field| field.parse::<u64>().ok());
-        let (Some(time), Some(rule), Some(state)) = (fields.next(), fields.next(), fields.next()) else {
+        let (Some(time), Some(rule), Some(state)) = (fields.next(), fields.next(), fields.next())
+        else {
             continue;
         };
         let rule = u32::try_from(rule).unwrap_or(u32::MAX);

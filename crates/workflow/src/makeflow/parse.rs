@@ -22,7 +22,7 @@ pub fn parse(
 ) -> Result<Makeflow, SyntaxError> {
     let mut parser = Parser {
         text,
-        at: 0,
+        offset: 0,
         line: 0,
         lines: 0,
         process,
@@ -38,7 +38,9 @@ pub fn parse(
     }
     let declared_outputs = parser.variables.get("MAKEFLOW_OUTPUTS").cloned();
     let mut makeflow = parser.makeflow;
-    if let Some(declared_outputs) = declared_outputs.filter(|declared_outputs| !declared_outputs.is_empty()) {
+    if let Some(declared_outputs) =
+        declared_outputs.filter(|declared_outputs| !declared_outputs.is_empty())
+    {
         let whole = Part {
             text: &declared_outputs,
             start: 0,
@@ -64,7 +66,7 @@ pub fn parse(
 
 struct Parser<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
     /// The line number at which the last logical line starts. `lines` is where it ends.
     line: u32,
     lines: u32,
@@ -82,14 +84,14 @@ struct Parser<'a> {
 struct Assignment<'a> {
     name: &'a str,
     /// Whether the operator is `+=`.
-    adds: bool,
+    appends: bool,
     value: Part<'a>,
 }
 
 impl<'a> Parser<'a> {
     /// Returns the next logical line. A trailing backslash continues a line.
     fn next_line(&mut self) -> Option<Part<'a>> {
-        let start = self.at;
+        let start = self.offset;
         if start >= self.text.len() {
             return None;
         }
@@ -99,7 +101,7 @@ impl<'a> Parser<'a> {
             end += if bytes[end] == b'\\' { 2 } else { 1 };
         }
         let end = end.min(bytes.len());
-        self.at = end + 1;
+        self.offset = end + 1;
         self.line = self.lines + 1;
         let breaks = bytes[start..end].iter().filter(|byte| **byte == b'\n');
         self.lines = self.line + u32::try_from(breaks.count()).unwrap_or(u32::MAX);
@@ -143,7 +145,7 @@ impl<'a> Parser<'a> {
             ".SIZE" => self.read_size(trimmed(rest)),
             "export" => self.read_export(trimmed(rest)),
             _ => {
-                if let Some(assignment) = self.assignment(line)? {
+                if let Some(assignment) = self.parse_assignment(line)? {
                     return self.assign(&assignment);
                 }
                 match line.find(&[':']) {
@@ -158,7 +160,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses `NAME=value` or `NAME+=value`. Returns `None` if the line is not an assignment.
-    fn assignment(&self, line: Part<'a>) -> Result<Option<Assignment<'a>>, SyntaxError> {
+    fn parse_assignment(&self, line: Part<'a>) -> Result<Option<Assignment<'a>>, SyntaxError> {
         let Some(equals) = line.find(&['=', ':']) else {
             return Ok(None);
         };
@@ -180,7 +182,11 @@ impl<'a> Parser<'a> {
             start: equals + 1,
             ..line
         });
-        Ok(Some(Assignment { name, adds: appends, value }))
+        Ok(Some(Assignment {
+            name,
+            appends,
+            value,
+        }))
     }
 
     fn assign(&mut self, assignment: &Assignment<'a>) -> Result<(), SyntaxError> {
@@ -199,7 +205,7 @@ impl<'a> Parser<'a> {
 
     /// Sets a resource of the current category. Returns whether `name` is a resource.
     fn set_resource(&mut self, name: &str, value: &str) -> bool {
-        let amount = self.amount(name, value);
+        let amount = self.parse_amount(name, value);
         let category = Arc::clone(&self.category);
         let resources = self.makeflow.categories.entry(category).or_default();
         let Some(resource) = resources.get_mut(name) else {
@@ -211,7 +217,7 @@ impl<'a> Parser<'a> {
 
     /// Parses `value` if `name` is a resource such as `CORES`. An invalid value is only a warning,
     /// because Makeflow accepts it.
-    fn amount(&mut self, name: &str, value: &str) -> Option<u64> {
+    fn parse_amount(&mut self, name: &str, value: &str) -> Option<u64> {
         if !RuleResources::NAMES.contains(&name) {
             return None;
         }
@@ -248,7 +254,7 @@ impl<'a> Parser<'a> {
         let added = assignment.value.expand(scope)?;
         let old_value = scope
             .get(assignment.name)
-            .filter(|_| assignment.adds)
+            .filter(|_| assignment.appends)
             .unwrap_or_default();
         self.budget
             .charge(old_value.len())
@@ -264,7 +270,7 @@ impl<'a> Parser<'a> {
         old_value: String,
         added: &str,
     ) -> Result<String, SyntaxError> {
-        if !assignment.adds || old_value.is_empty() {
+        if !assignment.appends || old_value.is_empty() {
             self.budget.release(old_value.len());
             return Ok(added.trim().to_owned());
         }
@@ -300,8 +306,9 @@ impl<'a> Parser<'a> {
             name => {
                 // Like Makeflow, reject a non-numeric value in a directive, although it is
                 // tolerated in a variable.
-                if RuleResources::NAMES.contains(&name) && self.amount(name, value).is_none() {
-                    return Err(self.error(part.start, NO_NUMBER));
+                if RuleResources::NAMES.contains(&name) && self.parse_amount(name, value).is_none()
+                {
+                    return Err(self.error(part.start, NOT_AN_INTEGER));
                 }
                 if !self.set_resource(name, value) {
                     let known = RuleResources::NAMES.join(", ");
@@ -326,14 +333,14 @@ impl<'a> Parser<'a> {
     fn set_size(&mut self, part: Part<'a>, file: &str, size: &str) -> Result<(), SyntaxError> {
         let size = size
             .parse()
-            .map_err(|_| self.error(part.start, NO_NUMBER))?;
+            .map_err(|_| self.error(part.start, NOT_AN_INTEGER))?;
         let file = self.makeflow.files.add(file);
         self.makeflow.sizes.insert(file, size);
         Ok(())
     }
 
     fn read_export(&mut self, part: Part<'a>) -> Result<(), SyntaxError> {
-        if let Some(assignment) = self.assignment(part)? {
+        if let Some(assignment) = self.parse_assignment(part)? {
             self.exported.insert(assignment.name.to_owned());
             return self.assign(&assignment);
         }
@@ -364,7 +371,7 @@ impl<'a> Parser<'a> {
             if is_indented && !is_rule_variable {
                 break content;
             }
-            match self.assignment(content)? {
+            match self.parse_assignment(content)? {
                 Some(assignment) => {
                     let value = self.rule_value(&assignment, &rule_variables)?;
                     rule_variables.insert(assignment.name.to_owned(), value);
@@ -375,15 +382,19 @@ impl<'a> Parser<'a> {
         let mut resources = RuleResources::default();
         for (name, value) in &rule_variables {
             if let Some(resource) = resources.get_mut(name) {
-                *resource = self.amount(name, unquoted(value));
+                *resource = self.parse_amount(name, unquoted(value));
             }
         }
-        let category = rule_variables.get("CATEGORY").map(|name| unquoted(name).into());
+        let category = rule_variables
+            .get("CATEGORY")
+            .map(|name| unquoted(name).into());
         let category: Arc<str> = category.unwrap_or_else(|| Arc::clone(&self.category));
         rule_variables.insert("CATEGORY".to_owned(), category.as_ref().to_owned());
         let text = command.expand(self.scope(Some(&rule_variables)))?;
-        let (is_local, action) = action(text.trim());
-        let is_always_local = rule_variables.get("BATCH_LOCAL").map(|value| unquoted(value));
+        let (is_local, action) = parse_action(text.trim());
+        let is_always_local = rule_variables
+            .get("BATCH_LOCAL")
+            .map(|value| unquoted(value));
         let is_always_local = is_always_local.is_some_and(|value| ["1", "TRUE"].contains(&value));
         let environment = self
             .environment(&rule_variables, resources)
@@ -444,7 +455,9 @@ impl<'a> Parser<'a> {
             .iter()
             .chain(Some(&options).filter(|variable| is_set && !self.exported.contains(*variable)))
         {
-            let value = rule_variables.get(name).or_else(|| self.variables.get(name));
+            let value = rule_variables
+                .get(name)
+                .or_else(|| self.variables.get(name));
             let value = value.map(|value| unquoted(value).to_owned());
             let value = value.or_else(|| (self.process)(name));
             let length = value.as_ref().map_or(0, String::len);
@@ -464,7 +477,7 @@ impl<'a> Parser<'a> {
 }
 
 /// Parses the `LOCAL` and `MAKEFLOW` prefixes. Returns whether the rule is local, and its action.
-fn action(text: &str) -> (bool, Action) {
+fn parse_action(text: &str) -> (bool, Action) {
     let strip_keyword = |text: &str, word: &str| {
         let rest = text.strip_prefix(word)?;
         rest.starts_with(char::is_whitespace)
@@ -500,4 +513,4 @@ fn unquoted(value: &str) -> &str {
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
 }
 
-const NO_NUMBER: &str = "the value must be an integer";
+const NOT_AN_INTEGER: &str = "the value must be an integer";

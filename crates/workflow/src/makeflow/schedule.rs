@@ -21,14 +21,14 @@ pub enum Collection {
 #[derive(Debug)]
 pub struct Schedule {
     /// The index of each rule in `order`.
-    places: Vec<u32>,
+    positions: Vec<u32>,
     order: Vec<u32>,
     states: Vec<State>,
     /// The number of incomplete predecessors of each rule.
-    missing: Vec<u32>,
+    unmet_dependencies: Vec<u32>,
     ready: BTreeSet<u32>,
     /// The index in `order` of the first rule that has not ended.
-    first: usize,
+    first_unfinished: usize,
     collection: Collection,
     /// How many rules still need each file, or `None` for files that are kept.
     uses: Vec<Option<u32>>,
@@ -37,7 +37,7 @@ pub struct Schedule {
     spare: Option<u64>,
     /// Total size of each rule's outputs in bytes. Empty unless storage is limited.
     sizes: Vec<u64>,
-    ahead: BTreeSet<u32>,
+    started_early: BTreeSet<u32>,
     /// The number of rules in each state.
     counts: [usize; 4],
 }
@@ -75,31 +75,31 @@ impl Schedule {
             positions[*rule as usize] = position;
         }
         let mut schedule = Schedule {
-            places: positions,
+            positions,
             states: vec![State::Waiting; order.len()],
-            missing: graph
+            unmet_dependencies: graph
                 .needed
                 .iter()
                 .map(|needed| needed.len() as u32)
                 .collect(),
             ready: BTreeSet::new(),
-            first: 0,
+            first_unfinished: 0,
             collection,
             uses: uses_of_files(makeflow, graph),
             unneeded: Vec::new(),
             spare: None,
             sizes: Vec::new(),
-            ahead: BTreeSet::new(),
+            started_early: BTreeSet::new(),
             counts: [order.len(), 0, 0, 0],
             order,
         };
-        for (rule, missing) in (0..).zip(&schedule.missing) {
+        for (rule, missing) in (0..).zip(&schedule.unmet_dependencies) {
             if *missing == 0 {
-                schedule.ready.insert(schedule.places[rule as usize]);
+                schedule.ready.insert(schedule.positions[rule as usize]);
             }
         }
         for (rule, _) in (0..).zip(complete).filter(|(_, complete)| **complete) {
-            schedule.ready.remove(&schedule.places[rule as usize]);
+            schedule.ready.remove(&schedule.positions[rule as usize]);
             schedule.complete(makeflow, graph, rule);
         }
         // Do not collect the inputs of rules that were already complete. Any that a killed run left
@@ -146,18 +146,18 @@ impl Schedule {
     pub fn ready(&self) -> impl Iterator<Item = u32> {
         let positions = self.ready.iter();
         let rules = positions.map(|position| self.order[*position as usize]);
-        rules.filter(|rule| self.has_room(*rule))
+        rules.filter(|rule| self.fits_storage_limit(*rule))
     }
 
-    fn has_room(&self, rule: u32) -> bool {
+    fn fits_storage_limit(&self, rule: u32) -> bool {
         let Some(spare) = self.spare else {
             return true;
         };
-        if self.places[rule as usize] as usize == self.first {
+        if self.positions[rule as usize] as usize == self.first_unfinished {
             return true;
         }
         let early_bytes: u64 = self
-            .ahead
+            .started_early
             .iter()
             .map(|rule| self.sizes[*rule as usize])
             .sum();
@@ -168,11 +168,11 @@ impl Schedule {
 
     /// Records that a rule has started.
     pub fn start(&mut self, rule: u32) {
-        let position = self.places[rule as usize];
+        let position = self.positions[rule as usize];
         self.ready.remove(&position);
         self.set_state(rule, State::Running);
-        if self.spare.is_some() && position as usize != self.first {
-            self.ahead.insert(rule);
+        if self.spare.is_some() && position as usize != self.first_unfinished {
+            self.started_early.insert(rule);
         }
     }
 
@@ -189,7 +189,7 @@ impl Schedule {
     /// Makes a failed rule ready to run again.
     pub fn retry(&mut self, rule: u32) {
         self.set_state(rule, State::Waiting);
-        self.ready.insert(self.places[rule as usize]);
+        self.ready.insert(self.positions[rule as usize]);
     }
 
     /// Records that a rule has failed permanently. Rules that need its outputs do not run.
@@ -212,10 +212,10 @@ impl Schedule {
     fn complete(&mut self, makeflow: &Makeflow, graph: &Graph, rule: u32) {
         self.set_state(rule, State::Complete);
         for follower in &graph.followers[rule as usize] {
-            let missing = &mut self.missing[*follower as usize];
+            let missing = &mut self.unmet_dependencies[*follower as usize];
             *missing -= 1;
             if *missing == 0 && self.states[*follower as usize] == State::Waiting {
-                self.ready.insert(self.places[*follower as usize]);
+                self.ready.insert(self.positions[*follower as usize]);
             }
         }
         for input in &makeflow.rules[rule as usize].inputs {
@@ -229,12 +229,13 @@ impl Schedule {
     fn advance(&mut self) {
         let has_ended =
             |rule: &u32| matches!(self.states[*rule as usize], State::Complete | State::Failed);
-        while self.order.get(self.first).is_some_and(has_ended) {
-            self.ahead.remove(&self.order[self.first]);
-            self.first += 1;
+        while self.order.get(self.first_unfinished).is_some_and(has_ended) {
+            self.started_early
+                .remove(&self.order[self.first_unfinished]);
+            self.first_unfinished += 1;
         }
-        if let Some(first) = self.order.get(self.first) {
-            self.ahead.remove(first);
+        if let Some(first) = self.order.get(self.first_unfinished) {
+            self.started_early.remove(first);
         }
     }
 
@@ -256,7 +257,7 @@ impl Schedule {
 
     /// Marks a waiting rule as complete without running it.
     pub fn pass_over(&mut self, makeflow: &Makeflow, graph: &Graph, rule: u32) {
-        self.ready.remove(&self.places[rule as usize]);
+        self.ready.remove(&self.positions[rule as usize]);
         self.complete(makeflow, graph, rule);
         self.unneeded.clear();
     }

@@ -4,12 +4,12 @@ use serde_json::json;
 use super::jx::{External, Variables};
 use super::*;
 
-fn read(text: &str) -> Result<Makeflow, SyntaxError> {
+fn parse_workflow(text: &str) -> Result<Makeflow, SyntaxError> {
     parse(text, &|name| (name == "HOME").then(|| "/home".to_owned()))
 }
 
-fn rule_of(text: &str) -> Rule {
-    read(text).expect("a workflow").rules.remove(0)
+fn first_rule(text: &str) -> Rule {
+    parse_workflow(text).expect("a workflow").rules.remove(0)
 }
 
 struct NoFiles;
@@ -25,10 +25,10 @@ impl External for NoFiles {
 }
 
 #[test]
-fn a_rule_has_files_variables_and_what_it_needs() {
+fn parses_rule_files_variables_and_resources() {
     let text =
         "N=2\nCATEGORY=map\nCORES=$(N)\nout->o: in\n@N=3\n\tcat in > o; echo $(N) \\$HOME $HOME\n";
-    let makeflow = read(text).expect("a workflow");
+    let makeflow = parse_workflow(text).expect("a workflow");
     let rule = &makeflow.rules[0];
     assert_eq!(rule.command(), "cat in > o; echo 3 $HOME /home");
     assert_eq!(makeflow.name(&rule.outputs[0]), "out");
@@ -37,14 +37,14 @@ fn a_rule_has_files_variables_and_what_it_needs() {
         (&*rule.category, makeflow.resources(rule).cores),
         ("map", Some(2))
     );
-    assert!(rule_of("a:\n\tLOCAL touch a\n").is_local);
+    assert!(first_rule("a:\n\tLOCAL touch a\n").is_local);
 }
 
 #[test]
 fn an_error_has_its_line_column_and_text() {
-    let error = read("a: b\n\ttouch a\nx: y\n").unwrap_err();
+    let error = parse_workflow("a: b\n\ttouch a\nx: y\n").unwrap_err();
     assert_eq!((error.line, &*error.text), (3, "x: y"), "{error}");
-    let error = read("a: $(NOTHING)\n\ttouch a\n").unwrap_err();
+    let error = parse_workflow("a: $(NOTHING)\n\ttouch a\n").unwrap_err();
     assert_eq!((error.line, error.column), (1, 4), "{error}");
 }
 
@@ -62,15 +62,15 @@ fn jx_makes_a_rule_for_each_value() {
 }
 
 #[test]
-fn rules_that_need_each_other_are_refused() {
-    let makeflow = read("a: b\n\tcp b a\nb: a\n\tcp a b\n").expect("a workflow");
+fn dependency_cycle_is_rejected() {
+    let makeflow = parse_workflow("a: b\n\tcp b a\nb: a\n\tcp a b\n").expect("a workflow");
     assert!(Graph::of(&makeflow).is_err());
 }
 
 #[test]
 fn failed_rule_blocks_only_its_dependents() {
     let text = "a:\n\ttouch a\nb: a\n\ttouch b\nc:\n\ttouch c\n";
-    let makeflow = read(text).expect("a workflow");
+    let makeflow = parse_workflow(text).expect("a workflow");
     let graph = Graph::of(&makeflow).expect("a graph");
     let mut schedule = Schedule::new(&makeflow, &graph, &[false; 3], Collection::None);
     assert_eq!(schedule.ready().collect::<Vec<_>>(), [0, 2]);
@@ -84,8 +84,8 @@ fn failed_rule_blocks_only_its_dependents() {
 
 #[test]
 fn input_named_twice_stays_until_its_last_reader_ends() {
-    let makeflow =
-        read("a:\n\ttouch a\nb: a->x a->y\n\ttouch b\nc: a\n\ttouch c\n").expect("a workflow");
+    let makeflow = parse_workflow("a:\n\ttouch a\nb: a->x a->y\n\ttouch b\nc: a\n\ttouch c\n")
+        .expect("a workflow");
     let graph = Graph::of(&makeflow).expect("a graph");
     let mut schedule = Schedule::new(&makeflow, &graph, &[false; 3], Collection::AtCount(1));
     let deleted = [0, 1, 2].map(|rule| {
@@ -96,7 +96,7 @@ fn input_named_twice_stays_until_its_last_reader_ends() {
 }
 
 /// Generates random sequences of workflow tokens.
-fn odd_text() -> impl Strategy<Value = String> {
+fn random_tokens() -> impl Strategy<Value = String> {
     let parts = [
         "a",
         "b ",
@@ -148,8 +148,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn odd_texts_are_read_or_refused(text in odd_text()) {
-        if let Err(error) = read(&text) {
+    fn odd_texts_are_read_or_refused(text in random_tokens()) {
+        if let Err(error) = parse_workflow(&text) {
             prop_assert!(error.line <= text.lines().count() + 1 && !error.to_string().is_empty());
         }
         if let Ok(value) = jx::evaluate(&text, &Variables::new(), &NoFiles, jx::Decimals::default()) {
@@ -165,7 +165,7 @@ proptest! {
             format!("f{number}:{needs}\n\ttouch f{number}\n")
         };
         let text: String = needs.iter().enumerate().map(rule).collect();
-        let makeflow = read(&text).expect("a workflow");
+        let makeflow = parse_workflow(&text).expect("a workflow");
         let graph = Graph::of(&makeflow).expect("a graph");
         let mut schedule = Schedule::new(&makeflow, &graph, &vec![false; needs.len()], Collection::None);
         let mut done = vec![false; needs.len()];
@@ -183,9 +183,9 @@ proptest! {
 }
 
 #[test]
-fn a_forecast_has_the_end_the_critical_path_and_the_best_number() {
+fn forecast_predicts_duration_critical_path_and_concurrency() {
     let text = "a:\n\ta\nb: a\n\tb\nc: a\n\tc\nd: a\n\td\ne: b c d\n\te\n";
-    let makeflow = read(text).expect("a workflow");
+    let makeflow = parse_workflow(text).expect("a workflow");
     let graph = Graph::of(&makeflow).expect("a graph");
     let forecast = Forecast::new(&makeflow, &graph, &[1, 5, 5, 5, 2]);
     assert_eq!([1, 2, 3].map(|jobs| forecast.end(jobs)), [18, 13, 8]);

@@ -108,7 +108,9 @@ pub fn up_to_date(
                 !logged.removed.contains(&name_hash(makeflow.name(output)))
                     || files.state(makeflow.name(output)).is_some()
             })
-            && graph.needed[number as usize].iter().all(is_producer_current)
+            && graph.needed[number as usize]
+                .iter()
+                .all(is_producer_current)
             && has_same_inputs(makeflow, graph, number, &success, files)
             && has_same_outputs(makeflow, logged, rule, &success, files)
         {
@@ -141,11 +143,13 @@ pub fn last_success(makeflow: &Makeflow, logged: &Logged, number: u32) -> Option
             .outputs
             .iter()
             .map(|output| *inherited.files.get(&name_hash(makeflow.name(output)))?);
-        successes.collect::<Option<Vec<_>>>()
+        successes
+            .collect::<Option<Vec<_>>>()
             .and_then(|successes| successes.into_iter().max_by_key(|success| success.line))
     };
     let from_muster = logged.done.get(&fingerprint(makeflow, rule)).copied();
-    from_muster.into_iter()
+    from_muster
+        .into_iter()
         .chain(from_makeflow)
         .max_by_key(|success| success.line)
 }
@@ -169,8 +173,11 @@ fn has_same_inputs(
                 .iter()
                 .all(|state| state.modified_us <= success.at_us + SLACK_US);
     };
-    let is_untouched =
-        |state: &DirectoryState| state.changed_us.is_some_and(|changed_us| changed_us <= stamp.read_us);
+    let is_untouched = |state: &DirectoryState| {
+        state
+            .changed_us
+            .is_some_and(|changed_us| changed_us <= stamp.read_us)
+    };
     stamp
         .inputs
         .contains(&stamp_of_inputs(makeflow, graph, number, files)[0])
@@ -225,7 +232,7 @@ pub fn stamp_of_inputs(
             .as_ref()
             .filter(|_| !file.starts_with('/'))
             .map_or(file.clone(), |parent| format!("{parent}/{file}"));
-        if !is_made(makeflow, graph, file) {
+        if !is_generated(makeflow, graph, file) {
             add_state(&mut hashes, files.state(&path));
         }
     }
@@ -267,14 +274,14 @@ fn hashes_of_context(
     let mut hashes = [hash; 2];
     for name in &makeflow.context.files {
         let name = name.replace("%%", &number.to_string());
-        if !is_made(makeflow, graph, &name) {
+        if !is_generated(makeflow, graph, &name) {
             add_state(&mut hashes, files.state(&name));
         }
     }
     hashes
 }
 
-fn is_made(makeflow: &Makeflow, graph: &Graph, name: &str) -> bool {
+fn is_generated(makeflow: &Makeflow, graph: &Graph, name: &str) -> bool {
     let file = makeflow.files.find(name);
     file.is_some_and(|file| graph.maker_of(makeflow, file).is_some())
 }

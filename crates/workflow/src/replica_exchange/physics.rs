@@ -13,10 +13,16 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> 
         return faults;
     }
     for (cold, hot) in (0..pairs.len()).map(|rung| (rung, rung + 1)) {
-        faults.extend(fall(temperatures, energies, cold, hot, -FALL_ERRORS_MAX));
-        faults.extend(stuck(temperatures, &pairs[cold], cold));
+        faults.extend(check_energy_rise(
+            temperatures,
+            energies,
+            cold,
+            hot,
+            -FALL_ERRORS_MAX,
+        ));
+        faults.extend(check_swap_rate(temperatures, &pairs[cold], cold));
     }
-    faults.extend(fall(
+    faults.extend(check_energy_rise(
         temperatures,
         energies,
         0,
@@ -29,7 +35,7 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> 
 /// Returns a message unless the mean energy rises from rung `cold` to rung `hot` by more than
 /// `min_errors` standard errors. The derivative of the mean energy by temperature is the energy's
 /// variance divided by T^2, so it is positive unless the system is frozen.
-fn fall(
+fn check_energy_rise(
     temperatures: &[f64],
     energies: &[Statistics],
     cold: usize,
@@ -54,7 +60,7 @@ fn fall(
 
 /// Returns a message if neighbours never swap, which splits the ensemble, or always swap, which
 /// means that their temperatures are effectively equal.
-fn stuck(temperatures: &[f64], pair: &Pair, cold: usize) -> Option<String> {
+fn check_swap_rate(temperatures: &[f64], pair: &Pair, cold: usize) -> Option<String> {
     let verdict = match (pair.tried, pair.accepted) {
         (0, _) => "were never tried",
         (_, 0) => "were never accepted",

@@ -7,8 +7,8 @@
 use super::*;
 
 #[test]
-fn neighbours_accept_as_often_as_theory_says() {
-    let exchange = ensemble(plan(1.0, 5.0625, 5, 21, 100), Memory::None, 20_000);
+fn acceptance_rate_matches_theory() {
+    let exchange = run_ensemble(plan(1.0, 5.0625, 5, 21, 100), Memory::None, 20_000);
     for pair in exchange.pairs() {
         assert_eq!(pair.tried, 9_950);
         // The temperature ratio is 1.5, so theory predicts 2 / 2.5 = 0.8.
@@ -25,7 +25,7 @@ fn neighbours_accept_as_often_as_theory_says() {
 fn swaps_keep_every_rung_canonical() {
     // With long memory, a replica usually keeps its energy, so each rung's distribution depends
     // mostly on the swaps.
-    let exchange = ensemble(plan(1.0, 8.0, 6, 4, 100), Memory::Long, 100_000);
+    let exchange = run_ensemble(plan(1.0, 8.0, 6, 4, 100), Memory::Long, 100_000);
     for (temperature, energy) in exchange
         .plan()
         .ladder
@@ -47,8 +47,8 @@ fn swaps_keep_every_rung_canonical() {
 }
 
 #[test]
-fn every_replica_visits_every_rung_alike() {
-    let exchange = ensemble(plan(1.0, 2.0, 4, 9, 100), Memory::None, 20_000);
+fn replicas_visit_all_rungs_equally_often() {
+    let exchange = run_ensemble(plan(1.0, 2.0, 4, 9, 100), Memory::None, 20_000);
     for walk in exchange.paths() {
         assert_eq!(walk.len(), 20_001);
         assert!(
@@ -56,15 +56,16 @@ fn every_replica_visits_every_rung_alike() {
             "a swap moves a replica by one rung"
         );
         for rung in 0..4 {
-            let share = walk.iter().filter(|visited| **visited == rung).count() as f64 / walk.len() as f64;
+            let share =
+                walk.iter().filter(|visited| **visited == rung).count() as f64 / walk.len() as f64;
             assert!((share - 0.25).abs() < 0.03, "rung {rung}: {share}");
         }
     }
 }
 
 #[test]
-fn the_same_energies_give_the_same_ensemble_and_another_seed_another() {
-    let run = |seed| ensemble(plan(1.0, 2.0, 4, seed, 100), Memory::Long, 200);
+fn result_is_determined_by_the_seed() {
+    let run = |seed| run_ensemble(plan(1.0, 2.0, 4, seed, 100), Memory::Long, 200);
     assert_eq!(run(1), run(1));
     assert_ne!(run(1).paths(), run(2).paths());
 }
@@ -85,7 +86,7 @@ fn even_rounds_try_even_pairs_and_odd_rounds_odd_ones() {
 }
 
 #[test]
-fn a_round_names_one_task_a_rung_and_the_state_follows_its_replica() {
+fn each_rung_gets_one_task_with_its_replicas_state() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 3, 1, 0));
     let first = exchange.round_tasks();
     assert_eq!(first, exchange.round_tasks());
@@ -123,7 +124,7 @@ fn a_round_names_one_task_a_rung_and_the_state_follows_its_replica() {
 }
 
 #[test]
-fn a_swap_far_uphill_is_refused() {
+fn swap_with_huge_energy_cost_is_refused() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
     let swaps = exchange.finish_round(&[0.0, 1e6]).unwrap();
     assert_eq!(
@@ -134,7 +135,7 @@ fn a_swap_far_uphill_is_refused() {
 }
 
 #[test]
-fn equilibration_swaps_but_does_not_count() {
+fn equilibration_rounds_swap_but_record_no_statistics() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 2, 1, 2));
     for _ in 0..2 {
         exchange.finish_round(&[1e9, 0.0]).unwrap();
@@ -175,7 +176,7 @@ fn invalid_energies_leave_the_state_unchanged() {
 }
 
 #[test]
-fn a_geometric_ladder_climbs_by_equal_ratios_and_meets_its_ends() {
+fn geometric_ladder_has_equal_ratios_and_rejects_invalid_ranges() {
     let ladder = Ladder::geometric(1.0, 8.0, 4).unwrap();
     for (actual, expected) in ladder.temperatures().iter().zip([1.0, 2.0, 4.0, 8.0]) {
         assert!((actual - expected).abs() < 1e-12, "{actual}");
@@ -190,8 +191,14 @@ fn a_geometric_ladder_climbs_by_equal_ratios_and_meets_its_ends() {
         "a ladder needs 2 to 10000 temperatures, not 1"
     );
     let message = "the temperatures of a ladder must be positive and increasing";
-    assert_eq!(error_for(2.0, 1.0, 3), format!("{message}, not from 2 to 1"));
-    assert_eq!(error_for(0.0, 1.0, 3), format!("{message}, not from 0 to 1"));
+    assert_eq!(
+        error_for(2.0, 1.0, 3),
+        format!("{message}, not from 2 to 1")
+    );
+    assert_eq!(
+        error_for(0.0, 1.0, 3),
+        format!("{message}, not from 0 to 1")
+    );
     assert_eq!(
         error_for(1.0, f64::INFINITY, 3),
         format!("{message}, not from 1 to inf")
@@ -207,7 +214,7 @@ fn a_geometric_ladder_climbs_by_equal_ratios_and_meets_its_ends() {
 }
 
 #[test]
-fn statistics_agree_with_the_textbook_even_far_from_zero() {
+fn statistics_stay_accurate_with_a_large_offset() {
     let mut statistics = Statistics::default();
     assert_eq!(
         (
@@ -226,7 +233,7 @@ fn statistics_agree_with_the_textbook_even_far_from_zero() {
 }
 
 #[test]
-fn a_program_that_ignores_the_temperature_is_found_out() {
+fn physics_check_detects_ignored_temperature() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 4, 1, 0));
     for round in 0..400 {
         let energies: Vec<f64> = (0..4).map(|replica| exponential(round, replica)).collect();
@@ -242,7 +249,7 @@ fn a_program_that_ignores_the_temperature_is_found_out() {
 }
 
 #[test]
-fn rungs_too_far_apart_or_too_near_are_found_out() {
+fn physics_check_detects_bad_rung_spacing() {
     let mut far = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
     let mut near = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
     let mut short = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
@@ -277,7 +284,7 @@ enum Memory {
 }
 
 /// Runs oscillators through `rounds` rounds.
-fn ensemble(plan: ExchangePlan, memory: Memory, rounds: u32) -> Exchange {
+fn run_ensemble(plan: ExchangePlan, memory: Memory, rounds: u32) -> Exchange {
     let mut states = vec![0.0; plan.ladder.temperatures().len()];
     let mut exchange = Exchange::new(plan);
     for _ in 0..rounds {

@@ -20,9 +20,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::server::settle;
+use super::server::sync_disks;
 use super::{ROUNDS, muster, scratch};
-use crate::{cargo, numbers};
+use crate::{cargo, parse_numeric_options};
 
 mod cctools;
 mod copies;
@@ -80,31 +80,31 @@ impl Contender {
     }
 
     /// Runs the workload once. The inputs are in `folder/work`, where the outputs must end up too.
-    fn measure(self, load: &FileLoad, folder: &Path) -> Result<Taken> {
+    fn measure(self, load: &FileLoad, folder: &Path) -> Result<Measurement> {
         match self {
             Self::Cp => copies::measure(load, folder, copies::Tool::Program),
             Self::Copy => copies::measure(load, folder, copies::Tool::Call),
             Self::Muster => federation::measure(load, folder),
-            Self::WorkQueue => cctools::measure(load, folder, cctools::Tree::Direct),
-            Self::WorkQueueForemen => cctools::measure(load, folder, cctools::Tree::Foremen),
-            Self::TaskVine => cctools::measure(load, folder, cctools::Tree::TaskVine),
+            Self::WorkQueue => cctools::measure(load, folder, cctools::Topology::Direct),
+            Self::WorkQueueForemen => cctools::measure(load, folder, cctools::Topology::Foremen),
+            Self::TaskVine => cctools::measure(load, folder, cctools::Topology::TaskVine),
         }
     }
 }
 
 /// The measurements of one run.
-struct Taken {
+struct Measurement {
     seconds: f64,
     /// The bytes that the master sent, divided by the size of the inputs that the site needs.
     /// Muster reports the site with the highest ratio, and other systems the ratio over all sites.
     /// `None` if the system has no master.
-    sent: Option<f64>,
+    sent_ratio: Option<f64>,
 }
 
 /// One table row.
 struct Entry {
     contender: Contender,
-    turns: Vec<Taken>,
+    rounds: Vec<Measurement>,
     /// Whether the system has failed, in which case later rounds skip it.
     failed: bool,
 }
@@ -118,18 +118,20 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
         ("--sites", 2),
         ("--workers", 4),
     ];
-    let [tasks, shared_mib, own_kib, sites, workers] = numbers(options, defaults)?;
+    let [tasks, shared_mib, own_kib, sites, workers] = parse_numeric_options(options, defaults)?;
     let inherited_binary = ordinary::binary();
-    let muster = inherited_binary.clone().map_or_else(cargo::release_binary, Ok)?;
+    let muster = inherited_binary
+        .clone()
+        .map_or_else(cargo::release_binary, Ok)?;
     let folder = scratch(&muster)?.join("files");
     if inherited_binary.is_none() {
         // Build and install before dropping privileges. Systems that cannot be installed are
         // reported later.
         Contender::Muster.prepare()?;
         let _ = Contender::WorkQueue.prepare();
-        fresh(&folder)?;
+        recreate_dir(&folder)?;
         if ordinary::is_root()? {
-            if !ordinary::again(&muster, &folder)? {
+            if !ordinary::rerun_unprivileged(&muster, &folder)? {
                 return Ok(ExitCode::FAILURE);
             }
             fs::remove_dir_all(&folder)?;
@@ -149,9 +151,9 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
         load.own_bytes <= load.shared_bytes,
         "--own-kib must not exceed the shared file"
     );
-    fresh(&load.scratch)?;
-    ordinary::spread(&load.scratch);
-    load.make()?;
+    recreate_dir(&load.scratch)?;
+    ordinary::spread_subdirectories(&load.scratch);
+    load.create_inputs()?;
     compare(&load)
 }
 
@@ -162,7 +164,7 @@ fn compare(load: &FileLoad) -> Result<ExitCode> {
         match contender.prepare() {
             Ok(()) => entries.push(Entry {
                 contender,
-                turns: Vec::new(),
+                rounds: Vec::new(),
                 failed: false,
             }),
             Err(error) => eprintln!("skipped {}: {error:#}", contender.name()),
@@ -187,10 +189,10 @@ fn run_once(entry: &mut Entry, load: &FileLoad, round: usize) {
     let name = entry.contender.name();
     let folder = format!("{round}-{}", name.replace([' ', ',', ':'], "-"));
     let folder = load.scratch.join(folder);
-    match turn(entry.contender, load, &folder) {
+    match measure_and_check(entry.contender, load, &folder) {
         Ok(measurement) => {
             eprintln!("  {name}: {:.2} s", measurement.seconds);
-            entry.turns.push(measurement);
+            entry.rounds.push(measurement);
         }
         Err(error) => {
             eprintln!("  {name} failed: {error:#}; see {}", folder.display());
@@ -199,11 +201,11 @@ fn run_once(entry: &mut Entry, load: &FileLoad, round: usize) {
     }
 }
 
-fn turn(contender: Contender, load: &FileLoad, folder: &Path) -> Result<Taken> {
+fn measure_and_check(contender: Contender, load: &FileLoad, folder: &Path) -> Result<Measurement> {
     let work = folder.join("work");
-    fresh(&work)?;
-    load.lay(&work)?;
-    settle()?;
+    recreate_dir(&work)?;
+    load.link_inputs(&work)?;
+    sync_disks()?;
     let measurement = contender.measure(load, folder)?;
     load.check(&work)?;
     remove_large_files(folder)?;
@@ -234,7 +236,7 @@ fn remove_large_files(folder: &Path) -> Result<()> {
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 
 /// Creates an empty directory, deleting any previous contents.
-pub fn fresh(folder: &PathBuf) -> Result<()> {
+pub fn recreate_dir(folder: &PathBuf) -> Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             return Err(error).with_context(|| format!("{} remains", folder.display()));

@@ -6,27 +6,27 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::files::fresh;
+use super::files::recreate_dir;
 use super::server::NetworkNamespace;
-use super::{Workload, succeed};
+use super::{Workload, run_quietly};
 use crate::clock::Stopwatch;
 
 /// Checks that `hq` is installed.
 pub fn prepare() -> Result<()> {
-    succeed(Command::new("hq").arg("--version")).context("put HyperQueue's `hq` into PATH")
+    run_quietly(Command::new("hq").arg("--version")).context("put HyperQueue's `hq` into PATH")
 }
 
 /// Runs the workload on one worker with as many cores as Muster has workers. Returns tasks per
 /// second.
 pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
     let folder = workload.scratch.join("hyperqueue-server");
-    fresh(&folder)?;
+    recreate_dir(&folder)?;
     let namespace = NetworkNamespace::new()?;
     let hq = |arguments: &[&str]| {
         namespace.start(&folder, &[&["hq", "--server-dir=."], arguments].concat())
     };
     let mut server = hq(&["server", "start", "--host=127.0.0.1"])?;
-    server.after("Worker port")?;
+    server.wait_for_output("Worker port")?;
     let _worker = hq(&["worker", "start", "--cpus", &workload.workers.to_string()])?;
     let run_tasks = |count: u64| {
         let array = format!("--array=1-{count}");

@@ -6,12 +6,12 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::{Workload, output_of, succeed};
+use super::{Workload, capture_stdout, run_quietly};
 use crate::cargo;
 
 /// Builds the release binary.
 pub fn prepare() -> Result<()> {
-    succeed(&mut cargo::command(&[
+    run_quietly(&mut cargo::command(&[
         "build",
         "--release",
         "--quiet",
@@ -36,14 +36,14 @@ pub fn measure(workload: &Workload, program: Option<&Path>) -> Result<f64> {
         Some(program) => command.arg("--program").arg(program),
         None => command.arg("--null"),
     };
-    rate(&output_of(&mut command)?)
+    parse_rate(&capture_stdout(&mut command)?)
 }
 
 /// The minimum number of null tasks, which takes about a second.
 const NULL_TASKS_MIN: u64 = 200_000;
 
 /// Returns `tasks_per_s` from the output of the benchmark.
-fn rate(stdout: &str) -> Result<f64> {
+fn parse_rate(stdout: &str) -> Result<f64> {
     let report: Value =
         serde_json::from_str(stdout.trim()).context("muster bench dispatch printed no JSON")?;
     ensure!(
@@ -58,13 +58,13 @@ fn rate(stdout: &str) -> Result<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::rate;
+    use super::parse_rate;
 
     #[test]
     fn rate_is_parsed_from_bench_json() {
         let stdout = r#"{"schema":"muster.bench.dispatch/1","tasks":2000,"seconds":1.0,"tasks_per_s":2000.5}"#;
-        assert_eq!(rate(stdout).unwrap(), 2000.5);
-        assert!(rate(r#"{"schema":"muster.bench.dispatch/2","tasks_per_s":1.0}"#).is_err());
-        assert!(rate("2000").is_err());
+        assert_eq!(parse_rate(stdout).unwrap(), 2000.5);
+        assert!(parse_rate(r#"{"schema":"muster.bench.dispatch/2","tasks_per_s":1.0}"#).is_err());
+        assert!(parse_rate("2000").is_err());
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::succeed;
+use super::run_quietly;
 use crate::clock::Stopwatch;
 
 /// A child process that is terminated on drop.
@@ -23,7 +23,7 @@ impl Process {
     }
 
     /// Fails if the process has exited.
-    pub fn lives(&mut self) -> Result<()> {
+    pub fn check_alive(&mut self) -> Result<()> {
         match self.0.try_wait()? {
             Some(status) => bail!("a server ended by itself ({status})"),
             None => Ok(()),
@@ -31,7 +31,7 @@ impl Process {
     }
 
     /// Sends SIGTERM without waiting. `drop` waits for the process to exit.
-    pub fn dismiss(&self) {
+    pub fn terminate(&self) {
         // Ignore errors, which occur only if the process has already exited.
         let _ = Command::new("sh")
             .args(["-c", "kill -TERM $0", &self.0.id().to_string()])
@@ -43,13 +43,13 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if !matches!(self.0.try_wait(), Ok(Some(_))) {
-            self.dismiss();
+            self.terminate();
         }
         let poll_exit = || match self.0.try_wait() {
             Ok(None) => Ok(None),
             Ok(Some(_)) | Err(_) => Ok(Some(())),
         };
-        let _ = until("a server leaves", SHUTDOWN_TIMEOUT, poll_exit);
+        let _ = wait_until("a server leaves", SHUTDOWN_TIMEOUT, poll_exit);
         // Both calls fail only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -74,7 +74,7 @@ impl NetworkNamespace {
         ];
         let mut holder = ObservedProcess::spawn(Command::new("stdbuf").arg("-oL").args(args))?;
         holder
-            .after("ready")
+            .wait_for_output("ready")
             .context("a network of its own cannot be made for it with unshare and ip")?;
         Ok(Self(holder))
     }
@@ -112,7 +112,7 @@ impl ObservedProcess {
     }
 
     /// Waits for an output line that contains `marker`, and returns the rest of that line.
-    pub fn after(&mut self, marker: &str) -> Result<String> {
+    pub fn wait_for_output(&mut self, marker: &str) -> Result<String> {
         let mut line = String::new();
         while self.lines.read_line(&mut line)? > 0 {
             if let Some((_, rest)) = line.split_once(marker) {
@@ -136,7 +136,7 @@ impl ObservedProcess {
 }
 
 /// Polls `poll` until it returns a value, and fails after `limit`.
-pub fn until<T>(
+pub fn wait_until<T>(
     description: &str,
     limit: Duration,
     mut poll: impl FnMut() -> Result<Option<T>>,
@@ -147,14 +147,17 @@ pub fn until<T>(
         if let Some(value) = poll()? {
             return Ok(value);
         }
-        ensure!(stopwatch.elapsed() < limit, "{description}: not within {limit:?}");
+        ensure!(
+            stopwatch.elapsed() < limit,
+            "{description}: not within {limit:?}"
+        );
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Flushes the page cache to disk, so that one system's pending writes do not slow down the next.
-pub fn settle() -> Result<()> {
-    succeed(&mut Command::new("sync"))
+pub fn sync_disks() -> Result<()> {
+    run_quietly(&mut Command::new("sync"))
 }
 
 /// How long a process has to exit after SIGTERM before it is killed.
@@ -172,9 +175,9 @@ mod tests {
     #[test]
     fn after_reads_output_up_to_the_marker() {
         let mut server = spawn_script("echo hello; echo listening on port 17.; read forever");
-        assert_eq!(server.after("listening on port ").unwrap(), "17");
+        assert_eq!(server.wait_for_output("listening on port ").unwrap(), "17");
         assert!(
-            server.after("never").is_err(),
+            server.wait_for_output("never").is_err(),
             "a server without input ends, and then nothing more is waited for"
         );
     }
@@ -182,16 +185,19 @@ mod tests {
     #[test]
     fn dropping_a_process_terminates_it() {
         let mut server = spawn_script("echo begun; exec sleep 1000");
-        server.after("begun").unwrap();
+        server.wait_for_output("begun").unwrap();
         let proc_path = format!("/proc/{}", server.process.0.id());
         assert!(Path::new(&proc_path).exists(), "it runs");
         drop(server);
-        assert!(!Path::new(&proc_path).exists(), "it was stopped and waited for");
+        assert!(
+            !Path::new(&proc_path).exists(),
+            "it was stopped and waited for"
+        );
     }
 
     #[test]
     fn until_fails_after_its_time_limit() {
-        let result = until("a miracle", Duration::ZERO, || Ok(None::<()>));
+        let result = wait_until("a miracle", Duration::ZERO, || Ok(None::<()>));
         assert!(result.is_err());
     }
 }

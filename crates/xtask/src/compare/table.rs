@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn each_system_is_shown_as_a_part_of_the_bare_loop_over_the_same_task() {
+    fn rates_are_shown_relative_to_baseline_with_same_program() {
         let workload = Workload {
             tasks: 10,
             workers: 2,

@@ -6,9 +6,9 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::files::fresh;
+use super::files::recreate_dir;
 use super::server::NetworkNamespace;
-use super::{Workload, succeed};
+use super::{Workload, run_quietly};
 
 /// The TaskVine manager script. It prints its port, runs one untimed task to wait for the worker,
 /// and then runs the workload and prints the throughput.
@@ -27,7 +27,7 @@ print('tasks per second', count / (time.perf_counter() - began), flush=True)
 
 /// Checks that the library is installed.
 pub fn prepare() -> Result<()> {
-    succeed(Command::new("python3").args(["-c", "import ndcctools.taskvine"]))
+    run_quietly(Command::new("python3").args(["-c", "import ndcctools.taskvine"]))
         .context("activate an environment with conda-forge's `ndcctools`")
 }
 
@@ -35,12 +35,12 @@ pub fn prepare() -> Result<()> {
 /// second.
 pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
     let folder = workload.scratch.join("taskvine");
-    fresh(&folder)?;
+    recreate_dir(&folder)?;
     let namespace = NetworkNamespace::new()?;
     let (tasks, program) = (workload.tasks.to_string(), program.to_string_lossy());
     let mut manager = namespace.start(&folder, &["python3", "-c", SCRIPT, &tasks, &program])?;
-    let port = manager.after("manager port ")?;
+    let port = manager.wait_for_output("manager port ")?;
     let cores = format!("--cores={}", workload.workers);
     let _worker = namespace.start(&folder, &["vine_worker", &cores, "127.0.0.1", &port])?;
-    Ok(manager.after("tasks per second ")?.parse()?)
+    Ok(manager.wait_for_output("tasks per second ")?.parse()?)
 }

@@ -12,9 +12,9 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::files::fresh;
+use super::files::recreate_dir;
 use super::server::{NetworkNamespace, ObservedProcess};
-use super::{Workload, succeed};
+use super::{Workload, run_quietly};
 use crate::clock::Stopwatch;
 
 /// The Debian packages to install. `openmpi-bin` is needed because `makeflow` initialises MPI even
@@ -55,7 +55,7 @@ pub fn prepare() -> Result<()> {
     install
         .args(["install", "--yes", "--no-install-recommends"])
         .args(PACKAGES);
-    succeed(install.env("DEBIAN_FRONTEND", "noninteractive"))
+    run_quietly(install.env("DEBIAN_FRONTEND", "noninteractive"))
         .context("apt-get could not install it")
 }
 
@@ -63,8 +63,11 @@ pub fn prepare() -> Result<()> {
 /// has every result.
 pub fn measure(workload: &Workload, program: &Path, chain: Chain) -> Result<f64> {
     let folder = workload.scratch.join("work-queue");
-    fresh(&folder)?;
-    fs::write(folder.join("flow.mf"), rules(workload.tasks, program))?;
+    recreate_dir(&folder)?;
+    fs::write(
+        folder.join("flow.mf"),
+        makeflow_rules(workload.tasks, program),
+    )?;
     let makeflow = [
         "makeflow",
         "-T",
@@ -77,7 +80,7 @@ pub fn measure(workload: &Workload, program: &Path, chain: Chain) -> Result<f64>
     ];
     let namespace = NetworkNamespace::new()?;
     let mut manager = namespace.start(&folder, &makeflow)?;
-    let mut port = manager.after("listening for workers on port ")?;
+    let mut port = manager.wait_for_output("listening for workers on port ")?;
     // Keep the foreman's handle until the end, because dropping it stops the process.
     let mut foreman_process = None;
     if chain == Chain::Foreman {
@@ -96,7 +99,7 @@ pub fn measure(workload: &Workload, program: &Path, chain: Chain) -> Result<f64>
         &port,
     ];
     let mut worker = namespace.start(&folder, &args)?;
-    worker.after("connected to manager")?;
+    worker.wait_for_output("connected to manager")?;
     let stopwatch = Stopwatch::start();
     manager.finish().context("makeflow")?;
     let elapsed = stopwatch.elapsed();
@@ -123,11 +126,11 @@ pub fn start_foreman(
         port,
     ];
     let mut foreman = namespace.start(folder, &args)?;
-    let port = foreman.after("listening on port ")?;
+    let port = foreman.wait_for_output("listening on port ")?;
     Ok((foreman, port))
 }
 
-fn rules(tasks: u64, program: &Path) -> String {
+fn makeflow_rules(tasks: u64, program: &Path) -> String {
     let program = program.display();
     let mut text = "CORES=1\nMEMORY=10\nDISK=10\n".to_owned();
     for task in 0..tasks {
@@ -141,8 +144,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_task_is_a_rule_of_one_core_with_one_output() {
-        let rules = rules(2, Path::new("/bin/true"));
+    fn each_task_becomes_a_single_core_rule() {
+        let rules = makeflow_rules(2, Path::new("/bin/true"));
         assert_eq!(
             rules,
             "CORES=1\nMEMORY=10\nDISK=10\nout.0:\n\t/bin/true > out.0\nout.1:\n\t/bin/true > out.1\n"

@@ -57,7 +57,7 @@ impl Environment {
     pub fn python(&self) -> Command {
         let mut command = Command::new(self.interpreter());
         command.current_dir(cargo::root());
-        cargo::plain(&mut command);
+        cargo::remove_package_variables(&mut command);
         self.activate(&mut command);
         command
     }

@@ -3,16 +3,19 @@
 
 /// The requirements, in groups separated by blank lines. Each group starts with `# for: PATH` lines
 /// that name the tests that need it.
-const LIST: &str = include_str!("../../../../tests/requirements.in");
+const REQUIREMENTS: &str = include_str!("../../../../tests/requirements.in");
 
 /// Returns the requirements of the tests selected by the pytest `arguments`.
 pub fn needed_by(arguments: &[&str]) -> Vec<&'static str> {
-    let is_needed = |group: &&str| users(group).any(|path| is_selected(path, arguments));
-    let lines = LIST.split("\n\n").filter(is_needed).flat_map(str::lines);
+    let is_needed = |group: &&str| test_paths(group).any(|path| is_selected(path, arguments));
+    let lines = REQUIREMENTS
+        .split("\n\n")
+        .filter(is_needed)
+        .flat_map(str::lines);
     lines.filter(|line| !line.starts_with('#')).collect()
 }
 
-fn users(group: &str) -> impl Iterator<Item = &str> {
+fn test_paths(group: &str) -> impl Iterator<Item = &str> {
     group
         .lines()
         .filter_map(|line| line.strip_prefix("# for: "))
@@ -51,7 +54,7 @@ mod tests {
             suites.filter_map(|suite| TestSelection::Quick.python_arguments(suite.path));
 
         assert_eq!(
-            names(&Vec::from_iter(arguments.flatten())),
+            package_names(&Vec::from_iter(arguments.flatten())),
             [
                 "pytest",
                 "pytest-xdist",
@@ -69,21 +72,21 @@ mod tests {
             "./tests/browser/",
             "tests/browser/test_pages.py::test_x",
         ] {
-            let names = names(&[selection, "-x"]);
+            let names = package_names(&[selection, "-x"]);
             assert!(names.contains(&"selenium"), "{selection}");
             assert!(!names.contains(&"openmm"), "{selection}");
         }
     }
 
     #[test]
-    fn the_list_names_existing_tests() {
-        for path in users(LIST).filter(|path| *path != "all tests") {
+    fn requirements_refer_to_existing_tests() {
+        for path in test_paths(REQUIREMENTS).filter(|path| *path != "all tests") {
             let file = path.split("::").next().unwrap();
             assert!(crate::cargo::root().join(file).exists(), "{path}");
         }
     }
 
-    fn names(arguments: &[&str]) -> Vec<&'static str> {
+    fn package_names(arguments: &[&str]) -> Vec<&'static str> {
         let name = |requirement: &'static str| requirement.split(['>', '=', ';']).next();
         needed_by(arguments).into_iter().filter_map(name).collect()
     }

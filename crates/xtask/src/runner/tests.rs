@@ -1,3 +1,5 @@
+//! Tests for the wrapper that starts test programs.
+
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
@@ -7,7 +9,7 @@ use super::unprivileged::{Account, shared_temp_dir};
 use super::*;
 
 #[test]
-fn the_user_reaches_the_toolchains_below_a_private_directory_and_nothing_else() {
+fn test_user_sees_only_toolchains_in_private_directory() {
     if !require_root("changing the user") {
         return;
     }
@@ -17,7 +19,13 @@ fn the_user_reaches_the_toolchains_below_a_private_directory_and_nothing_else() 
     let base = TempDir::new_in(shared_temp_dir()).unwrap();
     let setup_script = "umask 022; mkdir -p a/tool private linked; ln -s linked link
         touch a/tool/file a/secret private/file linked/file; chmod 700 private";
-    assert!(shell(setup_script).current_dir(&base).status().unwrap().success());
+    assert!(
+        shell(setup_script)
+            .current_dir(&base)
+            .status()
+            .unwrap()
+            .success()
+    );
     fs::set_permissions(&base, Permissions::from_mode(0o700)).unwrap();
     let toolchains =
         toolchains_with(&["a/tool", "private", "link"].map(|name| base.path().join(name)));
@@ -36,7 +44,7 @@ fn the_user_reaches_the_toolchains_below_a_private_directory_and_nothing_else() 
 }
 
 #[test]
-fn only_tests_that_need_root_get_it_and_a_failure_of_either_run_counts() {
+fn reruns_as_root_only_on_request_and_reports_either_failure() {
     if !require_root("changing the user") {
         return;
     }

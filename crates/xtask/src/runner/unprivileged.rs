@@ -32,9 +32,9 @@ pub struct Toolchains {
 impl Toolchains {
     /// Queries `rustc` and `python3` for their installation directories.
     pub fn find() -> Result<Self> {
-        let rust = printed_path("rustc", ["--print", "sysroot"])?;
+        let rust = query_path("rustc", ["--print", "sysroot"])?;
         let python = |value| {
-            printed_path(
+            query_path(
                 "python3",
                 ["-c", &format!("import os, sys; print({value})")],
             )
@@ -168,7 +168,8 @@ fn search_path(toolchains: &Toolchains) -> Result<OsString> {
 /// Returns the temporary directory, or `/tmp` if other users cannot write there.
 pub(super) fn shared_temp_dir() -> PathBuf {
     let default_dir = env::temp_dir();
-    let is_writable = fs::metadata(&default_dir).is_ok_and(|metadata| metadata.mode() & 0o007 == 0o007);
+    let is_writable =
+        fs::metadata(&default_dir).is_ok_and(|metadata| metadata.mode() & 0o007 == 0o007);
     if is_writable && mounts::is_reachable(&default_dir) {
         default_dir
     } else {
@@ -176,7 +177,7 @@ pub(super) fn shared_temp_dir() -> PathBuf {
     }
 }
 
-fn printed_path(program: &str, arguments: [&str; 2]) -> Result<PathBuf> {
+fn query_path(program: &str, arguments: [&str; 2]) -> Result<PathBuf> {
     let output = Command::new(program)
         .args(arguments)
         .current_dir(cargo::root())

@@ -31,17 +31,19 @@ pub fn check(file: &File) -> Vec<Finding> {
         }
         let leaves_command =
             depth.is_some_and(|depth| code.contains(&"super::".repeat(depth + module_ends.len())));
-        if leaves_command || names_commands(code) || path == "commands.rs" && code.contains("use ")
+        if leaves_command
+            || refers_to_commands(code)
+            || path == "commands.rs" && code.contains("use ")
         {
             let advice = "only main.rs imports a command: move what is shared out of commands/.";
-            findings.push(Finding::at(file, number, advice));
+            findings.push(Finding::at_line(file, number, advice));
         }
     }
     findings
 }
 
 /// Returns whether a line contains a Rust path that goes through the `commands` module.
-fn names_commands(code: &str) -> bool {
+fn refers_to_commands(code: &str) -> bool {
     let is_in_path = |c: char| c.is_alphanumeric() || "_:".contains(c);
     code.split(|c| !is_in_path(c)).any(|path| {
         path.starts_with("commands::") || path.split("::").skip(1).any(|part| part == "commands")

@@ -86,7 +86,7 @@ pub struct PackageGraph {
     /// non-build) dependencies.
     nodes: BTreeMap<String, Node>,
     /// The external packages that workspace members depend on directly.
-    pub outside: BTreeSet<String>,
+    pub external: BTreeSet<String>,
 }
 
 struct Member {
@@ -125,7 +125,7 @@ impl PackageGraph {
                 .iter()
                 .filter(|dependency| !dependency["source"].is_null());
             graph
-                .outside
+                .external
                 .extend(external.map(|dependency| text(&dependency["name"])));
             let direct = dependencies
                 .iter()
@@ -173,12 +173,12 @@ impl PackageGraph {
     /// Returns whether the package `from` is `to`, or depends on it through normal dependencies.
     pub fn links(&self, from: &str, to: &str) -> bool {
         let from = self.members.get(from);
-        from.is_some_and(|member| self.chain(&member.id, to).is_some())
+        from.is_some_and(|member| self.find_chain(&member.id, to).is_some())
     }
 
     /// Finds the shortest chain of normal dependencies from the package with ID `from` to the
     /// package named `to`.
-    fn chain(&self, from: &str, to: &str) -> Option<Vec<String>> {
+    fn find_chain(&self, from: &str, to: &str) -> Option<Vec<String>> {
         let mut seen = BTreeSet::from([from]);
         let mut chains = std::collections::VecDeque::from([vec![from]]);
         while let Some(chain) = chains.pop_front() {
@@ -212,18 +212,18 @@ pub fn check(graph: &PackageGraph) -> Vec<Finding> {
     for (name, member) in &graph.members {
         let short_name = name.strip_prefix("muster-").unwrap_or("");
         if PURE.contains(&short_name) {
-            findings.extend(pure(graph, name, member));
+            findings.extend(check_pure_crate(graph, name, member));
         }
         if ROLES.contains(&short_name) {
-            findings.extend(role(name, member));
+            findings.extend(check_role_crate(name, member));
         }
         if short_name == "workflow" {
-            findings.extend(workflow(member));
+            findings.extend(check_workflow_crate(member));
         }
         for (_, unwanted) in UNLINKED.iter().filter(|(package, _)| package == name) {
-            if let Some(chain) = graph.chain(&member.id, unwanted) {
+            if let Some(chain) = graph.find_chain(&member.id, unwanted) {
                 let advice = format!("break the chain {}; see UNLINKED.", chain.join(" -> "));
-                findings.push(Finding::of(&member.manifest, advice));
+                findings.push(Finding::in_file(&member.manifest, advice));
             }
         }
         if !ASYNC_ALLOWED.contains(&name.as_str()) {
@@ -232,7 +232,7 @@ pub fn check(graph: &PackageGraph) -> Vec<Finding> {
                     .iter()
                     .filter(|async_crate| member.direct.contains(**async_crate))
                     .map(|async_crate| {
-                        Finding::of(
+                        Finding::in_file(
                             &member.manifest,
                             format!(
                                 "remove {async_crate}: this crate is synchronous; see ASYNC_ALLOWED."
@@ -245,7 +245,7 @@ pub fn check(graph: &PackageGraph) -> Vec<Finding> {
     findings
 }
 
-fn pure(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Finding> {
+fn check_pure_crate(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Finding> {
     let mut findings = Vec::new();
     for impure in IMPURE
         .iter()
@@ -254,36 +254,37 @@ fn pure(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Finding> {
         let advice = format!(
             "remove {impure}: {name} is pure, and dependencies point down only (ARCHITECTURE)."
         );
-        findings.push(Finding::of(&member.manifest, advice));
+        findings.push(Finding::in_file(&member.manifest, advice));
     }
     for io_crate in EXTERNAL_IO_CRATES {
-        if let Some(chain) = graph.chain(&member.id, io_crate) {
+        if let Some(chain) = graph.find_chain(&member.id, io_crate) {
             let advice = format!(
                 "break the chain {}: {name} must not be able to do IO.",
                 chain.join(" -> ")
             );
-            findings.push(Finding::of(&member.manifest, advice));
+            findings.push(Finding::in_file(&member.manifest, advice));
         }
     }
     findings
 }
 
-fn role(name: &str, member: &Member) -> Vec<Finding> {
+fn check_role_crate(name: &str, member: &Member) -> Vec<Finding> {
     let others = ROLES
         .iter()
         .map(|role| format!("muster-{role}"))
         .filter(|other| other != name);
     let forbidden = others.filter(|other| member.direct.contains(other));
-    forbidden.map(|other| {
-        Finding::of(
-            &member.manifest,
-            format!("remove {other}: roles meet in muster-proto's wire only."),
-        )
-    })
-    .collect()
+    forbidden
+        .map(|other| {
+            Finding::in_file(
+                &member.manifest,
+                format!("remove {other}: roles meet in muster-proto's wire only."),
+            )
+        })
+        .collect()
 }
 
-fn workflow(member: &Member) -> Vec<Finding> {
+fn check_workflow_crate(member: &Member) -> Vec<Finding> {
     let workspace_dependencies = member
         .direct
         .iter()
@@ -291,7 +292,7 @@ fn workflow(member: &Member) -> Vec<Finding> {
     let forbidden = workspace_dependencies.filter(|name| *name != "muster-proto");
     forbidden
         .map(|name| {
-            Finding::of(
+            Finding::in_file(
                 &member.manifest,
                 format!("remove {name}: muster-workflow knows muster-proto only."),
             )
@@ -312,7 +313,8 @@ mod tests {
         let (mut packages, mut nodes, mut members) = (Vec::new(), Vec::new(), Vec::new());
         for line in lines.lines() {
             let (name, targets) = line.trim().split_once(" ->").unwrap();
-            let targets: Vec<(&str, Value)> = targets.split_whitespace().map(kind).collect();
+            let targets: Vec<(&str, Value)> =
+                targets.split_whitespace().map(parse_dependency).collect();
             let source = |to: &str| {
                 if is_member(to) {
                     json!(null)
@@ -350,13 +352,13 @@ mod tests {
     }
 
     /// Splits a dependency into its name and kind. The prefix `dev:` marks a dev-dependency.
-    fn kind(target: &str) -> (&str, Value) {
+    fn parse_dependency(target: &str) -> (&str, Value) {
         target
             .strip_prefix("dev:")
             .map_or((target, json!(null)), |name| (name, json!("dev")))
     }
 
-    fn found(lines: &str) -> Vec<String> {
+    fn findings_for(lines: &str) -> Vec<String> {
         check(&parse_graph(lines))
             .iter()
             .map(Finding::to_string)
@@ -378,11 +380,11 @@ mod tests {
             quinn -> tokio
             tokio -> mio
             mio ->";
-        assert_eq!(found(workspace), [""; 0]);
+        assert_eq!(findings_for(workspace), [""; 0]);
     }
 
     #[test]
-    fn each_broken_rule_is_found_where_it_is_broken() {
+    fn each_violation_is_reported_in_its_manifest() {
         for (lines, expected) in [
             (
                 "muster-sim -> muster-sched\nmuster-sched -> rand\nrand -> mio\nmio ->",
@@ -423,7 +425,7 @@ mod tests {
                 ],
             ),
         ] {
-            let findings = found(lines);
+            let findings = findings_for(lines);
             assert_eq!(findings.len(), expected.len(), "{findings:?}");
             for (finding, expected) in findings.iter().zip(expected) {
                 assert!(finding.starts_with(expected), "{finding}");
@@ -444,12 +446,12 @@ mod tests {
     }
 
     #[test]
-    fn packages_from_outside_are_collected_from_every_manifest() {
+    fn collects_direct_external_dependencies() {
         let graph = parse_graph(
             "muster-proto -> serde dev:proptest\nserde -> derive\nproptest ->\nderive ->",
         );
         assert_eq!(
-            graph.outside.into_iter().collect::<Vec<_>>(),
+            graph.external.into_iter().collect::<Vec<_>>(),
             ["proptest", "serde"]
         );
     }

@@ -15,10 +15,10 @@ const FOLDERS: [&str; 5] = ["crates/", "tests/", "examples/", "benches/", "docs/
 
 /// Checks the documents against the code. `external` lists the direct external dependencies.
 pub fn check(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
-    let mut findings = dependencies(files, external);
-    findings.extend(errors(files));
-    findings.extend(readme(files));
-    findings.extend(paths(files));
+    let mut findings = check_dependency_table(files, external);
+    findings.extend(check_error_pages(files));
+    findings.extend(check_readme_length(files));
+    findings.extend(check_paths(files));
     findings
 }
 
@@ -26,7 +26,7 @@ pub fn check(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
 ///
 /// Paths are relative to the workspace root. In `ARCHITECTURE.md`, a path may also be relative to
 /// the directory or crate of the previous path.
-fn paths(files: &[File]) -> Vec<Finding> {
+fn check_paths(files: &[File]) -> Vec<Finding> {
     let exists = |path: &str| {
         let folder = format!("{}/", path.trim_end_matches('/'));
         let matches_path = |file: &File| file.path == path || file.path.starts_with(&folder);
@@ -45,7 +45,9 @@ fn paths(files: &[File]) -> Vec<Finding> {
                     {
                         continue;
                     }
-                    source_root = name.find("/src/").map_or(source_root, |index| &name[..index + 5]);
+                    source_root = name
+                        .find("/src/")
+                        .map_or(source_root, |index| &name[..index + 5]);
                     folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
                     exists(name)
                 } else if is_architecture && name.ends_with(".rs") {
@@ -55,7 +57,7 @@ fn paths(files: &[File]) -> Vec<Finding> {
                 };
                 if !is_known {
                     let advice = format!("correct `{name}`: there is no such file or folder.");
-                    findings.push(Finding::at(document, number, advice));
+                    findings.push(Finding::at_line(document, number, advice));
                 }
             }
         }
@@ -63,19 +65,19 @@ fn paths(files: &[File]) -> Vec<Finding> {
     findings
 }
 
-fn dependencies(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
-    let Some(table) = named(files, DEPENDENCIES) else {
-        return vec![Finding::of(
+fn check_dependency_table(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
+    let Some(table) = find_file(files, DEPENDENCIES) else {
+        return vec![Finding::in_file(
             DEPENDENCIES,
             "write it: it says why each dependency is here.",
         )];
     };
-    let workspace_dependencies = named(files, "Cargo.toml")
+    let workspace_dependencies = find_file(files, "Cargo.toml")
         .map(workspace_dependencies)
         .unwrap_or_default();
     let rows: BTreeMap<&str, usize> = table
         .lines()
-        .filter_map(|(number, line)| Some((row(line)?, number)))
+        .filter_map(|(number, line)| Some((parse_row_name(line)?, number)))
         .collect();
     let required: BTreeSet<&str> = external
         .iter()
@@ -86,7 +88,7 @@ fn dependencies(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
         .iter()
         .filter(|name| !rows.contains_key(*name))
         .map(|name| {
-            Finding::of(
+            Finding::in_file(
                 DEPENDENCIES,
                 format!("add a row for `{name}` that says why it is here, or drop the dependency."),
             )
@@ -95,7 +97,7 @@ fn dependencies(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
         .iter()
         .filter(|(name, _)| !required.contains(*name))
         .map(|(name, number)| {
-            Finding::at(
+            Finding::at_line(
                 table,
                 *number,
                 format!("delete the row of `{name}`: no manifest of the workspace names it."),
@@ -105,7 +107,7 @@ fn dependencies(files: &[File], external: &BTreeSet<String>) -> Vec<Finding> {
 }
 
 /// Returns the name in the first cell of a table row such as ``| `serde` | ...``.
-fn row(line: &str) -> Option<&str> {
+fn parse_row_name(line: &str) -> Option<&str> {
     line.strip_prefix("| `")?.split('`').next()
 }
 
@@ -126,7 +128,7 @@ fn workspace_dependencies(manifest: &File) -> Vec<&str> {
         .collect()
 }
 
-fn errors(files: &[File]) -> Vec<Finding> {
+fn check_error_pages(files: &[File]) -> Vec<Finding> {
     let mut used: BTreeMap<String, (&File, usize)> = BTreeMap::new();
     let is_code = |file: &&File| file.is_rust() || file.path.ends_with(".py");
     for file in files.iter().filter(is_code) {
@@ -134,7 +136,7 @@ fn errors(files: &[File]) -> Vec<Finding> {
             .lines()
             .filter(|(_, line)| !line.trim_start().starts_with("//"))
         {
-            for code in codes(line) {
+            for code in find_error_codes(line) {
                 used.entry(code).or_insert((file, number));
             }
         }
@@ -150,13 +152,13 @@ fn errors(files: &[File]) -> Vec<Finding> {
     let pages: BTreeSet<String> = files
         .iter()
         .filter_map(page)
-        .filter(|page| codes(page).len() == 1)
+        .filter(|page| find_error_codes(page).len() == 1)
         .collect();
     let undocumented =
         used.iter()
             .filter(|(code, _)| !pages.contains(*code))
             .map(|(code, (file, number))| {
-                Finding::at(
+                Finding::at_line(
                     file,
                     *number,
                     format!(
@@ -168,7 +170,7 @@ fn errors(files: &[File]) -> Vec<Finding> {
         .iter()
         .filter(|code| !used.contains_key(*code))
         .map(|code| {
-            Finding::of(
+            Finding::in_file(
                 &format!("{ERRORS}{code}.md"),
                 format!("delete it or raise {code} somewhere: no code names it."),
             )
@@ -177,7 +179,7 @@ fn errors(files: &[File]) -> Vec<Finding> {
 }
 
 /// Finds the error codes (`MU` and four digits) that occur as whole words in `line`.
-fn codes(line: &str) -> Vec<String> {
+fn find_error_codes(line: &str) -> Vec<String> {
     let words = line.split(|c: char| !c.is_ascii_alphanumeric());
     let is_code = |word: &&str| {
         word.strip_prefix("MU")
@@ -186,9 +188,9 @@ fn codes(line: &str) -> Vec<String> {
     words.filter(is_code).map(str::to_owned).collect()
 }
 
-fn readme(files: &[File]) -> Vec<Finding> {
-    let Some(readme) = named(files, README) else {
-        return vec![Finding::of(
+fn check_readme_length(files: &[File]) -> Vec<Finding> {
+    let Some(readme) = find_file(files, README) else {
+        return vec![Finding::in_file(
             README,
             "write it: a reader meets this page first.",
         )];
@@ -200,10 +202,10 @@ fn readme(files: &[File]) -> Vec<Finding> {
     let advice = format!(
         "move something to docs: it has {lines} lines, and {README_LINES_MAX} is the most."
     );
-    vec![Finding::at(readme, README_LINES_MAX + 1, advice)]
+    vec![Finding::at_line(readme, README_LINES_MAX + 1, advice)]
 }
 
-fn named<'a>(files: &'a [File], path: &str) -> Option<&'a File> {
+fn find_file<'a>(files: &'a [File], path: &str) -> Option<&'a File> {
     files.iter().find(|file| file.path == path)
 }
 
@@ -218,10 +220,12 @@ mod tests {
         format!("{}{number:04}", concat!("M", "U"))
     }
 
-    fn found(files: &[(&str, &str)], external: &[&str]) -> Vec<String> {
+    fn findings_for(files: &[(&str, &str)], external: &[&str]) -> Vec<String> {
         let default_files = [(README, "# Muster\n"), (DEPENDENCIES, TABLE)];
         let is_overridden = |path: &str| files.iter().any(|(other, _)| *other == path);
-        let remaining_defaults = default_files.iter().filter(|(path, _)| !is_overridden(path));
+        let remaining_defaults = default_files
+            .iter()
+            .filter(|(path, _)| !is_overridden(path));
         let file = |(path, text): &(&str, &str)| File {
             path: (*path).to_owned(),
             text: (*text).to_owned(),
@@ -236,22 +240,25 @@ mod tests {
 
     #[test]
     fn documents_that_match_the_code_have_no_findings() {
-        assert_eq!(found(&[], &["serde"]), [""; 0]);
+        assert_eq!(findings_for(&[], &["serde"]), [""; 0]);
     }
 
     #[test]
-    fn a_dependency_without_a_reason_is_found() {
+    fn undocumented_dependency_is_reported() {
         let expected = "DEPENDENCIES.md: add a row for `left-pad` that says why it is here, or drop the dependency.";
-        assert_eq!(found(&[], &["left-pad", "serde"]), [expected]);
+        assert_eq!(findings_for(&[], &["left-pad", "serde"]), [expected]);
         let manifest = "[workspace]\n\n[workspace.dependencies]\nmuster-proto = { path = \"p\" }\nleft-pad = \"1\"\n\n[profile.dev]\nx = 1\n";
-        assert_eq!(found(&[("Cargo.toml", manifest)], &["serde"]), [expected]);
+        assert_eq!(
+            findings_for(&[("Cargo.toml", manifest)], &["serde"]),
+            [expected]
+        );
     }
 
     #[test]
-    fn a_reason_without_a_dependency_is_found() {
+    fn stale_dependency_row_is_reported() {
         let stale =
             "DEPENDENCIES.md:3: delete the row of `serde`: no manifest of the workspace names it.";
-        assert_eq!(found(&[], &[]), [stale]);
+        assert_eq!(findings_for(&[], &[]), [stale]);
     }
 
     #[test]
@@ -259,14 +266,14 @@ mod tests {
         let code = code(107);
         let source = format!("fn f() {{\n    fail(\"{code}\");\n}}\n");
         assert_eq!(
-            found(&[("crates/muster/src/a.rs", &source)], &["serde"]),
+            findings_for(&[("crates/muster/src/a.rs", &source)], &["serde"]),
             [format!(
                 "crates/muster/src/a.rs:2: write docs/errors/{code}.md, or use the code of an error that has its page."
             )]
         );
         let page = format!("docs/errors/{code}.md");
         assert_eq!(
-            found(
+            findings_for(
                 &[("crates/muster/src/a.rs", &source), (&page, "why")],
                 &["serde"]
             ),
@@ -278,7 +285,7 @@ mod tests {
     fn a_page_without_its_error_is_found() {
         let code = code(108);
         let page = format!("docs/errors/{code}.md");
-        let found = found(
+        let found = findings_for(
             &[(&page, "why"), ("docs/errors/README.md", "all pages")],
             &["serde"],
         );
@@ -291,11 +298,11 @@ mod tests {
     }
 
     #[test]
-    fn a_document_names_files_that_exist() {
+    fn missing_paths_are_reported() {
         let text = "See `crates/a/src/b.rs`, `c.rs` and `crates/a/src/gone.rs`.\n";
         let files = [(ARCHITECTURE, text), ("crates/a/src/b.rs", "fn b() {}\n")];
         assert_eq!(
-            found(&files, &["serde"]),
+            findings_for(&files, &["serde"]),
             [
                 "ARCHITECTURE.md:1: correct `c.rs`: there is no such file or folder.",
                 "ARCHITECTURE.md:1: correct `crates/a/src/gone.rs`: there is no such file or folder.",
@@ -304,10 +311,10 @@ mod tests {
     }
 
     #[test]
-    fn the_front_page_stays_short() {
+    fn overlong_readme_is_reported() {
         let long_readme = "line\n".repeat(README_LINES_MAX + 1);
         assert_eq!(
-            found(&[(README, &long_readme)], &["serde"]),
+            findings_for(&[(README, &long_readme)], &["serde"]),
             ["README.md:121: move something to docs: it has 121 lines, and 120 is the most."]
         );
     }

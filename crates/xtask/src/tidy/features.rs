@@ -16,7 +16,11 @@ pub fn check() -> Result<Vec<Finding>> {
     let binary_build = resolve(&["--package", "muster", "--edges", "no-dev"])?;
     let extension_build = resolve(&["--package", suite::EXTENSION])?;
     let mut findings = compare("crates/muster/Cargo.toml", &binary_build, &workspace);
-    findings.extend(compare("crates/python/Cargo.toml", &extension_build, &workspace));
+    findings.extend(compare(
+        "crates/python/Cargo.toml",
+        &extension_build,
+        &workspace,
+    ));
     Ok(findings)
 }
 
@@ -38,9 +42,10 @@ fn compare(manifest: &str, partial_build: &str, workspace: &str) -> Vec<Finding>
         let advice = format!(
             "enable the features that the workspace adds to {package}, or it is compiled twice."
         );
-        Finding::of(manifest, advice)
+        Finding::in_file(manifest, advice)
     };
-    partial_build.lines()
+    partial_build
+        .lines()
         .filter(|line| !workspace.contains(line))
         .map(to_finding)
         .collect()
@@ -51,12 +56,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_package_with_other_features_is_reported() {
+    fn only_packages_with_different_features_are_reported() {
         let workspace = "a v1 [std]\nb v1 [default,std]\nc v1 []";
 
         let findings = compare("Cargo.toml", "a v1 [std]\nb v1 [std]", workspace);
 
         assert_eq!(findings.len(), 1);
-        assert!(findings[0].what.contains("b v1 [std]"));
+        assert!(findings[0].advice.contains("b v1 [std]"));
     }
 }

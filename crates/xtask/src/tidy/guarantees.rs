@@ -10,7 +10,7 @@ const PAGE: &str = "docs/reference/guarantees.md";
 /// Finds citations of unknown guarantees, and guarantees without an existing test.
 pub fn check(files: &[File]) -> Vec<Finding> {
     let Some(page) = files.iter().find(|file| file.path == PAGE) else {
-        return vec![Finding::of(
+        return vec![Finding::in_file(
             PAGE,
             "write it: it lists the guarantees with their tests.",
         )];
@@ -28,17 +28,21 @@ pub fn check(files: &[File]) -> Vec<Finding> {
     for (number, id, cell) in &rows {
         let test_names: Vec<&str> = cell.split('`').skip(1).step_by(2).collect();
         if test_names.is_empty() {
-            findings.push(Finding::at(page, *number, format!("name a test of {id}.")));
+            findings.push(Finding::at_line(
+                page,
+                *number,
+                format!("name a test of {id}."),
+            ));
         }
         for name in test_names.into_iter().filter(|name| !tests.contains(name)) {
             let advice = format!("correct `{name}`: there is no such test.");
-            findings.push(Finding::at(page, *number, advice));
+            findings.push(Finding::at_line(page, *number, advice));
         }
     }
     for file in files {
-        for (number, id) in citations(file).filter(|(_, id)| !ids.contains(id)) {
+        for (number, id) in find_citations(file).filter(|(_, id)| !ids.contains(id)) {
             let advice = format!("add {id} to {PAGE}, or cite a guarantee that stands there.");
-            findings.push(Finding::at(file, number, advice));
+            findings.push(Finding::at_line(file, number, advice));
         }
     }
     findings
@@ -54,7 +58,7 @@ fn is_id(word: &str) -> bool {
 
 /// Returns the guarantee IDs, with line numbers, that occur in a Markdown file or in a source
 /// file's comments.
-fn citations(file: &File) -> impl Iterator<Item = (usize, &str)> {
+fn find_citations(file: &File) -> impl Iterator<Item = (usize, &str)> {
     let is_document = file.path.ends_with(".md");
     let comment_prefix = if file.is_rust() { "//" } else { "#" };
     let has_comments = file.is_rust() || file.path.ends_with(".py");
@@ -95,7 +99,7 @@ mod tests {
 
     const ROWS: &str = "| id | guarantee | tests |\n|---|---|---|\n";
 
-    fn found(rows: &str, path: &str, source: &str) -> Vec<String> {
+    fn findings_for(rows: &str, path: &str, source: &str) -> Vec<String> {
         let page = format!("{ROWS}{rows}\n");
         let files = [(PAGE, page.as_str()), (path, source)].map(|(path, text)| File {
             path: path.to_owned(),
@@ -105,18 +109,18 @@ mod tests {
     }
 
     #[test]
-    fn a_guarantee_names_a_test_that_exists() {
+    fn guarantee_must_name_an_existing_test() {
         let source = "#[tokio::test]\nasync fn kept() {}\nfn helper() {}\n";
         let valid_row = "| M1 | Nothing is lost. | `kept` |";
-        assert_eq!(found(valid_row, "tests/src/a.rs", source), [""; 0]);
+        assert_eq!(findings_for(valid_row, "tests/src/a.rs", source), [""; 0]);
         let row_with_unknown_test = "| M1 | Nothing is lost. | `helper` |";
         assert_eq!(
-            found(row_with_unknown_test, "tests/src/a.rs", source),
+            findings_for(row_with_unknown_test, "tests/src/a.rs", source),
             ["docs/reference/guarantees.md:3: correct `helper`: there is no such test."]
         );
         let row_without_test = "| M1 | Nothing is lost. | |";
         assert_eq!(
-            found(row_without_test, "tests/src/a.rs", source),
+            findings_for(row_without_test, "tests/src/a.rs", source),
             ["docs/reference/guarantees.md:3: name a test of M1."]
         );
     }
@@ -128,7 +132,7 @@ mod tests {
             'M', 2
         );
         assert_eq!(
-            found("", "crates/a/src/b.rs", &source),
+            findings_for("", "crates/a/src/b.rs", &source),
             [
                 "crates/a/src/b.rs:1: add M2 to docs/reference/guarantees.md, or cite a guarantee that stands there."
             ]

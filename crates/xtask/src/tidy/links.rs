@@ -32,14 +32,14 @@ pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
                 None => (!root.join(&path).exists()).then_some("there is no such file"),
             };
             let advice = problem.map(|problem| format!("correct the link {link}: {problem}."));
-            findings.extend(advice.map(|advice| Finding::at(file, *line, advice)));
+            findings.extend(advice.map(|advice| Finding::at_line(file, *line, advice)));
             listed.extend((file.path == SUMMARY).then_some(path));
         }
     }
     let unlisted = pages
         .keys()
         .filter(|path| path.starts_with(BOOK) && !listed.contains(**path));
-    findings.extend(unlisted.map(|path| Finding::of(path, format!("list it in {SUMMARY}."))));
+    findings.extend(unlisted.map(|path| Finding::in_file(path, format!("list it in {SUMMARY}."))));
     findings
 }
 

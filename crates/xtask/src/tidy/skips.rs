@@ -39,7 +39,7 @@ pub fn check(file: &File) -> Vec<Finding> {
             let condition = lines[index.saturating_sub(CONDITION_LINES)..=index].concat();
             if !RECORDING_CALLS.iter().any(|call| condition.contains(call)) {
                 let advice = "this ends a test early: record the skip with muster_testkit (tests/README.md).";
-                findings.push(Finding::at(file, index + 1, advice));
+                findings.push(Finding::at_line(file, index + 1, advice));
             }
         }
     }

@@ -52,11 +52,11 @@ const HOMES: [&str; 2] = [concat!("/ho", "me/"), concat!("/ro", "ot/")];
 
 /// Runs all checks that apply to `file`.
 pub fn check(file: &File) -> Vec<Finding> {
-    let mut findings = homes(file);
+    let mut findings = find_home_paths(file);
     if file.is_rust() {
-        findings.extend(shape(file));
-        findings.extend(forbidden(file));
-        findings.extend(tuple_parameters(file));
+        findings.extend(check_file_layout(file));
+        findings.extend(find_forbidden_text(file));
+        findings.extend(find_tuple_parameters(file));
     }
     if is_pure(&file.path) {
         findings.extend(find_io_names(file));
@@ -64,19 +64,19 @@ pub fn check(file: &File) -> Vec<Finding> {
     findings
 }
 
-fn shape(file: &File) -> Vec<Finding> {
+fn check_file_layout(file: &File) -> Vec<Finding> {
     let mut findings = Vec::new();
     let name = file.path.rsplit('/').next().unwrap_or_default();
     let is_root = file.path.ends_with("src/lib.rs") || file.path.ends_with("src/main.rs");
     if is_root && !file.text.starts_with("//!") {
-        findings.push(Finding::at(
+        findings.push(Finding::at_line(
             file,
             1,
             "begin with `//!` and say why this crate exists.",
         ));
     }
     if name == concat!("mod", ".rs") {
-        findings.push(Finding::of(
+        findings.push(Finding::in_file(
             &file.path,
             "rename it to the name of its folder, beside the folder.",
         ));
@@ -86,18 +86,18 @@ fn shape(file: &File) -> Vec<Finding> {
         let advice = format!(
             "split it by family of inputs: it has {lines} lines, and {LINES_MAX} is the most."
         );
-        findings.push(Finding::at(file, LINES_MAX + 1, advice));
+        findings.push(Finding::at_line(file, LINES_MAX + 1, advice));
     }
     findings
 }
 
-fn forbidden(file: &File) -> Vec<Finding> {
+fn find_forbidden_text(file: &File) -> Vec<Finding> {
     let code = file.lines().filter(|(_, line)| !is_comment(line));
     let hits =
         code.flat_map(|(number, line)| FORBIDDEN.iter().map(move |rule| (number, line, rule)));
     hits.filter(|(_, line, (word, _))| line.contains(word))
         .map(|(number, _, (word, remedy))| {
-            Finding::at(
+            Finding::at_line(
                 file,
                 number,
                 format!("`{word}` may not stand here: {remedy}"),
@@ -108,14 +108,14 @@ fn forbidden(file: &File) -> Vec<Finding> {
 
 /// Finds parameters with a tuple type, which hide a long parameter list from Clippy. Named tuple
 /// types, such as `TaskRange`, are allowed. Relies on rustfmt's line breaks.
-fn tuple_parameters(file: &File) -> Vec<Finding> {
+fn find_tuple_parameters(file: &File) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut is_signature = false;
     for (number, line) in file.lines().filter(|(_, line)| !is_comment(line)) {
         is_signature |= begins_function(line);
         if is_signature && line.contains(": (") && !line.contains(": ()") {
             let advice = "pass the parts of this tuple as parameters, or give its type a name.";
-            findings.push(Finding::at(file, number, advice));
+            findings.push(Finding::at_line(file, number, advice));
         }
         is_signature &= !line.ends_with(['{', '}', ';']);
     }
@@ -129,14 +129,14 @@ fn begins_function(line: &str) -> bool {
     line.split_whitespace().find(|word| !is_qualifier(word)) == Some("fn")
 }
 
-fn homes(file: &File) -> Vec<Finding> {
+fn find_home_paths(file: &File) -> Vec<Finding> {
     let hit = |line: &str| HOMES.iter().copied().find(|home| starts_path(line, home));
     file.lines()
         .filter_map(|(number, line)| hit(line).map(|home| (number, home)))
         .map(|(number, home)| {
             let advice =
                 format!("remove the path below {home}: no committed file names a home directory.");
-            Finding::at(file, number, advice)
+            Finding::at_line(file, number, advice)
         })
         .collect()
 }
@@ -150,9 +150,9 @@ fn starts_path(line: &str, folder: &str) -> bool {
 
 fn find_io_names(file: &File) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (number, line) in production(file) {
+    for (number, line) in production_lines(file) {
         for (word, remedy) in IO_NAMES.iter().filter(|(word, _)| line.contains(word)) {
-            findings.push(Finding::at(
+            findings.push(Finding::at_line(
                 file,
                 number,
                 format!("`{word}` may not stand in a pure crate: {remedy}"),
@@ -175,7 +175,7 @@ fn is_pure(path: &str) -> bool {
 
 /// Returns the numbered lines outside comments and `#[cfg(test)]` items. Relies on rustfmt's
 /// indentation to find the end of an item.
-fn production(file: &File) -> Vec<(usize, &str)> {
+fn production_lines(file: &File) -> Vec<(usize, &str)> {
     let mut code_lines = Vec::new();
     let mut lines = file.lines();
     while let Some((number, line)) = lines.next() {
@@ -183,9 +183,10 @@ fn production(file: &File) -> Vec<(usize, &str)> {
             let indent = line.len() - line.trim_start().len();
             let ends_item = |line: &str| {
                 let has_same_indent = line.len() - line.trim_start().len() == indent;
-                has_same_indent && (line.ends_with(';')
-                    || line.trim_start().starts_with('}')
-                    || line.ends_with('}'))
+                has_same_indent
+                    && (line.ends_with(';')
+                        || line.trim_start().starts_with('}')
+                        || line.ends_with('}'))
             };
             lines.by_ref().find(|(_, line)| ends_item(line));
         } else if !is_comment(line) {
@@ -203,7 +204,7 @@ fn is_comment(line: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn found(path: &str, text: &str) -> Vec<String> {
+    fn findings_for(path: &str, text: &str) -> Vec<String> {
         let file = File {
             path: path.to_owned(),
             text: text.to_owned(),
@@ -214,7 +215,7 @@ mod tests {
     #[test]
     fn each_forbidden_word_is_found_with_its_line() {
         for (word, remedy) in FORBIDDEN {
-            let found = found("tests/src/a.rs", &format!("fn a() {{\n    {word}\n}}\n"));
+            let found = findings_for("tests/src/a.rs", &format!("fn a() {{\n    {word}\n}}\n"));
             assert_eq!(
                 found,
                 [format!(
@@ -227,7 +228,7 @@ mod tests {
     #[test]
     fn forbidden_words_are_allowed_in_comments() {
         assert_eq!(
-            found(
+            findings_for(
                 "tests/src/a.rs",
                 &format!("// No {} here.\n", FORBIDDEN[3].0)
             ),
@@ -240,7 +241,7 @@ mod tests {
         let one_line = "pub(crate) async fn a((b, c): (u8, u8)) {}\n";
         let multi_line = "fn a(\n    b: u8,\n    pair: (u8, u8),\n) {\n}\n";
         for (text, line) in [(one_line, 1), (multi_line, 3)] {
-            let found = found("tests/src/a.rs", text);
+            let found = findings_for("tests/src/a.rs", text);
             assert_eq!(found.len(), 1, "{found:?}");
             let start = format!("tests/src/a.rs:{line}: pass the parts");
             assert!(found[0].starts_with(&start), "{found:?}");
@@ -250,12 +251,12 @@ mod tests {
     #[test]
     fn closures_results_and_named_pairs_may_be_tuples() {
         let text = "fn a((b, c): TaskRange) -> (u8, u8) {\n    let f = |(d, e): (u8, u8)| d;\n}\n";
-        assert_eq!(found("tests/src/a.rs", text), [""; 0]);
+        assert_eq!(findings_for("tests/src/a.rs", text), [""; 0]);
     }
 
     #[test]
     fn a_crate_root_needs_a_doc_comment() {
-        let found = found("crates/sched/src/lib.rs", "mod queue;\n");
+        let found = findings_for("crates/sched/src/lib.rs", "mod queue;\n");
         assert_eq!(
             found,
             ["crates/sched/src/lib.rs:1: begin with `//!` and say why this crate exists."]
@@ -265,17 +266,17 @@ mod tests {
     #[test]
     fn long_files_and_mod_rs_are_reported() {
         assert_eq!(
-            found("crates/node/src/a.rs", &"fn\n".repeat(LINES_MAX)),
+            findings_for("crates/node/src/a.rs", &"fn\n".repeat(LINES_MAX)),
             [""; 0]
         );
         assert_eq!(
-            found("crates/node/src/a.rs", &"fn\n".repeat(LINES_MAX + 1)),
+            findings_for("crates/node/src/a.rs", &"fn\n".repeat(LINES_MAX + 1)),
             [
                 "crates/node/src/a.rs:801: split it by family of inputs: it has 801 lines, and 800 is the most."
             ]
         );
         assert_eq!(
-            found("crates/node/src/a/mod.rs", "fn a() {}\n"),
+            findings_for("crates/node/src/a/mod.rs", "fn a() {}\n"),
             ["crates/node/src/a/mod.rs: rename it to the name of its folder, beside the folder."]
         );
     }
@@ -283,7 +284,7 @@ mod tests {
     #[test]
     fn a_home_directory_is_found_in_any_file() {
         for home in HOMES {
-            let found = found(
+            let found = findings_for(
                 "docs/manual.md",
                 &format!("Open it.\nIt is in {home}ada/muster.\n"),
             );
@@ -299,7 +300,7 @@ mod tests {
     fn a_home_prefix_inside_a_longer_path_is_allowed() {
         for home in HOMES {
             assert_eq!(
-                found("docs/manual.md", &format!("muster://fed/site{home}w1\n")),
+                findings_for("docs/manual.md", &format!("muster://fed/site{home}w1\n")),
                 [""; 0]
             );
         }
@@ -308,7 +309,7 @@ mod tests {
     #[test]
     fn io_in_a_pure_crate_is_reported() {
         for (word, remedy) in IO_NAMES {
-            let found = found(
+            let found = findings_for(
                 "crates/sched/src/queue.rs",
                 &format!("//! Queues.\nuse {word};\n"),
             );
@@ -323,23 +324,26 @@ mod tests {
 
     #[test]
     fn io_is_allowed_in_drivers_and_tests() {
-        assert_eq!(found("crates/store/src/disk.rs", "use std::fs;\n"), [""; 0]);
         assert_eq!(
-            found("crates/sched/src/queue/tests.rs", "use std::fs;\n"),
+            findings_for("crates/store/src/disk.rs", "use std::fs;\n"),
             [""; 0]
         );
         assert_eq!(
-            found("crates/sched/tests/scripts.rs", "use std::fs;\n"),
+            findings_for("crates/sched/src/queue/tests.rs", "use std::fs;\n"),
+            [""; 0]
+        );
+        assert_eq!(
+            findings_for("crates/sched/tests/scripts.rs", "use std::fs;\n"),
             [""; 0]
         );
         let inline = "#[cfg(test)]\nmod tests {\n    use std::fs;\n}\n";
-        assert_eq!(found("crates/sched/src/queue.rs", inline), [""; 0]);
+        assert_eq!(findings_for("crates/sched/src/queue.rs", inline), [""; 0]);
     }
 
     #[test]
     fn code_below_a_test_item_is_still_production() {
         let text = "#[cfg(test)]\nmod tests;\nuse std::fs;\n#[cfg(test)]\nfn f() {\n    std::fs::read();\n}\nuse std::net::IpAddr;\n";
-        let found = found("crates/proto/src/a.rs", text);
+        let found = findings_for("crates/proto/src/a.rs", text);
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(
             found[0].contains("a.rs:3: `std::fs`") && found[1].contains("a.rs:8: `std::net`"),

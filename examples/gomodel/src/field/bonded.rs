@@ -59,8 +59,14 @@ impl Angle {
         let sine = (1.0 - cosine * cosine).sqrt().max(SINE_MIN);
         let torque = 2.0 * ANGLE_STIFFNESS * deviation / sine;
         let inverse_lengths = 1.0 / (norm(a) * norm(b));
-        let force_i = scale(torque, sub(scale(inverse_lengths, b), scale(cosine / dot(a, a), a)));
-        let force_k = scale(torque, sub(scale(inverse_lengths, a), scale(cosine / dot(b, b), b)));
+        let force_i = scale(
+            torque,
+            sub(scale(inverse_lengths, b), scale(cosine / dot(a, a), a)),
+        );
+        let force_k = scale(
+            torque,
+            sub(scale(inverse_lengths, a), scale(cosine / dot(b, b), b)),
+        );
         forces[i] = add(forces[i], force_i);
         forces[k] = add(forces[k], force_k);
         forces[j] = sub(forces[j], add(force_i, force_k));
@@ -79,7 +85,7 @@ pub struct Dihedral {
 impl Dihedral {
     /// Creates a dihedral whose equilibrium value is the native value.
     pub fn resting(native: &[Vec3], first: usize) -> Dihedral {
-        let geometry = Twist::of(native, first);
+        let geometry = DihedralGeometry::of(native, first);
         Dihedral {
             first,
             cosine: geometry.cosine,
@@ -93,16 +99,22 @@ impl Dihedral {
     /// dividing by the sine of the dihedral. Angle differences and multiples use trigonometric
     /// identities instead of inverse functions.
     pub fn apply(&self, beads: &[Vec3], forces: &mut [Vec3]) -> f64 {
-        let geometry = Twist::of(beads, self.first);
+        let geometry = DihedralGeometry::of(beads, self.first);
         let cosine = geometry.cosine * self.cosine + geometry.sine * self.sine;
         let sine = geometry.sine * self.cosine - geometry.cosine * self.sine;
         let cosine_thrice = (4.0 * cosine * cosine - 3.0) * cosine;
         let sine_thrice = (3.0 - 4.0 * sine * sine) * sine;
-        let slope = DIHEDRAL_ONCE * sine + 3.0 * DIHEDRAL_THRICE * sine_thrice;
+        let slope = DIHEDRAL_K1 * sine + 3.0 * DIHEDRAL_K3 * sine_thrice;
 
         let middle_length = norm(geometry.b);
-        let force_0 = scale(slope * middle_length / dot(geometry.m, geometry.m), geometry.m);
-        let force_3 = scale(-slope * middle_length / dot(geometry.n, geometry.n), geometry.n);
+        let force_0 = scale(
+            slope * middle_length / dot(geometry.m, geometry.m),
+            geometry.m,
+        );
+        let force_3 = scale(
+            -slope * middle_length / dot(geometry.n, geometry.n),
+            geometry.n,
+        );
         let projection_a = dot(geometry.a, geometry.b) / (middle_length * middle_length);
         let projection_c = dot(geometry.c, geometry.b) / (middle_length * middle_length);
         let shear = sub(scale(projection_a, force_0), scale(projection_c, force_3));
@@ -111,13 +123,13 @@ impl Dihedral {
         forces[i + 1] = sub(forces[i + 1], add(force_0, shear));
         forces[i + 2] = add(forces[i + 2], sub(shear, force_3));
         forces[i + 3] = add(forces[i + 3], force_3);
-        DIHEDRAL_ONCE * (1.0 - cosine) + DIHEDRAL_THRICE * (1.0 - cosine_thrice)
+        DIHEDRAL_K1 * (1.0 - cosine) + DIHEDRAL_K3 * (1.0 - cosine_thrice)
     }
 }
 
 /// The geometry of four beads: the bond vectors `a`, `b` and `c`, the plane normals `m` and `n`,
 /// and the angle between the normals.
-struct Twist {
+struct DihedralGeometry {
     a: Vec3,
     b: Vec3,
     c: Vec3,
@@ -127,15 +139,15 @@ struct Twist {
     sine: f64,
 }
 
-impl Twist {
-    fn of(beads: &[Vec3], i: usize) -> Twist {
+impl DihedralGeometry {
+    fn of(beads: &[Vec3], i: usize) -> DihedralGeometry {
         let a = sub(beads[i + 1], beads[i]);
         let b = sub(beads[i + 2], beads[i + 1]);
         let c = sub(beads[i + 3], beads[i + 2]);
         let m = cross(a, b);
         let n = cross(b, c);
         let size = norm(m) * norm(n);
-        Twist {
+        DihedralGeometry {
             a,
             b,
             c,
@@ -155,8 +167,8 @@ fn cosine(a: Vec3, b: Vec3) -> f64 {
 // depth of one native contact).
 const BOND_STIFFNESS: f64 = 100.0;
 const ANGLE_STIFFNESS: f64 = 20.0;
-const DIHEDRAL_ONCE: f64 = 1.0;
-const DIHEDRAL_THRICE: f64 = 0.5;
+const DIHEDRAL_K1: f64 = 1.0;
+const DIHEDRAL_K3: f64 = 0.5;
 
 /// A floor that prevents division by zero, far below the sine of any angle that occurs in practice.
 const SINE_MIN: f64 = 1e-6;

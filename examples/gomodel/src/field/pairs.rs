@@ -30,7 +30,10 @@ impl Contact {
         let ratio2 = self.distance * self.distance / distance_squared;
         let ratio4 = ratio2 * ratio2;
         let ratio10 = ratio4 * ratio4 * ratio2;
-        let force = scale(60.0 * ratio10 * (ratio2 - 1.0) / distance_squared, separation);
+        let force = scale(
+            60.0 * ratio10 * (ratio2 - 1.0) / distance_squared,
+            separation,
+        );
         forces[self.first] = add(forces[self.first], force);
         forces[self.second] = sub(forces[self.second], force);
         ratio10 * (5.0 * ratio2 - 6.0)
@@ -53,7 +56,7 @@ impl Stranger {
     pub fn apply(&self, beads: &[Vec3], forces: &mut [Vec3]) -> f64 {
         let separation = sub(beads[self.first], beads[self.second]);
         let distance_squared = dot(separation, separation);
-        let ratio2 = STRANGER_DISTANCE * STRANGER_DISTANCE / distance_squared;
+        let ratio2 = REPULSION_DISTANCE * REPULSION_DISTANCE / distance_squared;
         let ratio4 = ratio2 * ratio2;
         let ratio12 = ratio4 * ratio4 * ratio4;
         let force = scale(12.0 * ratio12 / distance_squared, separation);
@@ -64,4 +67,4 @@ impl Stranger {
 }
 
 /// The excluded-volume distance from Clementi, Nymeyer and Onuchic (2000), in angstrom.
-const STRANGER_DISTANCE: f64 = 4.0;
+const REPULSION_DISTANCE: f64 = 4.0;

@@ -3,7 +3,7 @@ use crate::tests::{hairpin, shaken, ubiquitin};
 
 /// Asserts that a term's forces equal the negative finite-difference gradient of its energy, and
 /// that they sum to zero.
-fn slopes_agree(term: impl Fn(&[Vec3], &mut [Vec3]) -> f64, beads: &[Vec3]) {
+fn assert_forces_match_gradient(term: impl Fn(&[Vec3], &mut [Vec3]) -> f64, beads: &[Vec3]) {
     let delta = 1e-5;
     let mut forces = vec![[0.0; 3]; beads.len()];
     term(beads, &mut forces);
@@ -37,27 +37,27 @@ fn slopes_agree(term: impl Fn(&[Vec3], &mut [Vec3]) -> f64, beads: &[Vec3]) {
     );
 }
 
-fn strained() -> (Field, Vec<Vec3>) {
+fn perturbed_hairpin() -> (Field, Vec<Vec3>) {
     let native = hairpin();
     (Field::of(&native), shaken(&native, 0.4, 3))
 }
 
 #[test]
 fn each_force_term_matches_its_energy_gradient() {
-    let (field, beads) = strained();
-    slopes_agree(
+    let (field, beads) = perturbed_hairpin();
+    assert_forces_match_gradient(
         |x, f| field.bonds.iter().map(|term| term.apply(x, f)).sum(),
         &beads,
     );
-    slopes_agree(
+    assert_forces_match_gradient(
         |x, f| field.angles.iter().map(|term| term.apply(x, f)).sum(),
         &beads,
     );
-    slopes_agree(
+    assert_forces_match_gradient(
         |x, f| field.dihedrals.iter().map(|term| term.apply(x, f)).sum(),
         &beads,
     );
-    slopes_agree(
+    assert_forces_match_gradient(
         |x, f| field.contacts.iter().map(|term| term.apply(x, f)).sum(),
         &beads,
     );
@@ -65,12 +65,12 @@ fn each_force_term_matches_its_energy_gradient() {
 
 #[test]
 fn non_native_forces_match_their_energy_gradient() {
-    let (field, beads) = strained();
+    let (field, beads) = perturbed_hairpin();
     let compressed: Vec<Vec3> = beads
         .iter()
         .map(|bead| crate::vector::scale(0.6, *bead))
         .collect();
-    slopes_agree(
+    assert_forces_match_gradient(
         |x, f| field.strangers.iter().map(|term| term.apply(x, f)).sum(),
         &compressed,
     );
@@ -78,8 +78,8 @@ fn non_native_forces_match_their_energy_gradient() {
 
 #[test]
 fn total_force_matches_the_energy_gradient() {
-    let (field, beads) = strained();
-    slopes_agree(|x, f| field.apply(x, f), &beads);
+    let (field, beads) = perturbed_hairpin();
+    assert_forces_match_gradient(|x, f| field.apply(x, f), &beads);
 }
 
 #[test]
@@ -97,13 +97,13 @@ fn the_native_structure_has_the_energy_of_its_contacts() {
 }
 
 #[test]
-fn every_pair_far_apart_along_the_chain_is_a_contact_or_a_stranger() {
+fn every_non_bonded_pair_has_one_term() {
     let field = Field::of(&ubiquitin());
     assert_eq!(field.contacts.len() + field.strangers.len(), 72 * 73 / 2);
 }
 
 #[test]
-fn a_dihedral_costs_the_sum_of_both_periods() {
+fn dihedral_energy_includes_both_multiplicities() {
     // Four beads with right angles. The native dihedral is 0 (cis), and the last bead is then
     // rotated by 90 and 180 degrees.
     let native = [

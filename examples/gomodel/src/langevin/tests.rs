@@ -10,7 +10,7 @@ fn run(native: &[Vec3], bath: Bath, steps: u64, seed: u64) -> (Course, State) {
 }
 
 #[test]
-fn every_degree_of_freedom_holds_half_the_temperature() {
+fn kinetic_temperature_matches_the_bath() {
     for temperature in [0.4, 0.8] {
         let (measurements, _) = run(
             &hairpin(),
@@ -65,7 +65,7 @@ fn without_friction_energy_is_conserved() {
 }
 
 #[test]
-fn same_seed_same_state_to_the_last_bit() {
+fn same_seed_gives_identical_state() {
     let native = ubiquitin();
     let (first_measurements, first) = run(&native, Bath::at(0.8), 200, 42);
     let (second_measurements, second) = run(&native, Bath::at(0.8), 200, 42);

@@ -14,7 +14,7 @@ fn parse(text: &str) -> Result<State, String> {
 }
 
 #[test]
-fn a_state_read_back_is_the_state_written_bit_by_bit() {
+fn state_round_trips_exactly() {
     let mut state = state();
     state.beads[0] = [f64::MIN_POSITIVE, -0.0, 1e300];
     let read = parse(&state.text()).unwrap();
@@ -34,7 +34,7 @@ fn a_state_read_back_is_the_state_written_bit_by_bit() {
 }
 
 #[test]
-fn each_kind_of_damage_is_named_with_its_line() {
+fn parse_errors_name_the_problem_and_line() {
     let text = state().text();
     let error_for = |damaged: &str| parse(damaged).unwrap_err();
     assert_eq!(error_for(""), "s line 1: gomodel state 1 should stand here");
@@ -61,7 +61,10 @@ fn each_kind_of_damage_is_named_with_its_line() {
         .take(10)
         .map(|line| format!("{line}\n"))
         .collect();
-    assert_eq!(error_for(&truncated), "s line 11: six numbers should stand here");
+    assert_eq!(
+        error_for(&truncated),
+        "s line 11: six numbers should stand here"
+    );
     assert_eq!(
         error_for(&format!("{text}1 2 3\n")),
         "s line 22: the end of the file should stand here"
@@ -70,7 +73,10 @@ fn each_kind_of_damage_is_named_with_its_line() {
         "{}\n",
         text.trim_end().rsplit_once(' ').unwrap().0.to_owned() + " inf"
     );
-    assert_eq!(error_for(&infinite), "s line 21: six numbers should stand here");
+    assert_eq!(
+        error_for(&infinite),
+        "s line 21: six numbers should stand here"
+    );
 }
 
 #[test]

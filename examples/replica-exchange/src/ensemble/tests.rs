@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn the_demo_starts_with_a_task_a_rung_from_the_native_structure() {
+fn first_round_has_one_task_per_temperature_and_no_input_state() {
     let exchange = exchange(SEED);
     let tasks = exchange.round_tasks();
     assert_eq!(tasks.len(), RUNGS);
@@ -12,7 +12,7 @@ fn the_demo_starts_with_a_task_a_rung_from_the_native_structure() {
 }
 
 #[test]
-fn later_rounds_go_on_from_the_states_of_the_round_before() {
+fn later_rounds_continue_from_the_previous_state() {
     let mut exchange = exchange(SEED);
     exchange
         .finish_round(&[0.0, -80.0, -70.0, -60.0, -50.0, -40.0, -35.0, -30.0])
@@ -28,7 +28,7 @@ fn later_rounds_go_on_from_the_states_of_the_round_before() {
 }
 
 #[test]
-fn every_pair_is_tried_often_enough_to_be_judged() {
+fn default_run_collects_enough_samples_for_the_physics_check() {
     let mut exchange = exchange(SEED);
     for _ in 0..ROUNDS {
         exchange

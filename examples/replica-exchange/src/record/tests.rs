@@ -8,11 +8,11 @@ use crate::ensemble;
 #[test]
 fn changes_in_worker_count_are_recorded() {
     let mut record = Record::new(&ensemble::exchange(1), 4);
-    record.add_status(at(100), status([("site-a", 1), ("site-b", 0)]));
-    record.add_status(at(300), status([("site-a", 2), ("site-b", 2)]));
-    record.add_status(at(500), status([("site-a", 2), ("site-b", 2)]));
-    record.add_status(at(700), status([("site-a", 2), ("site-b", 1)]));
-    record.add_status(at(900), status([("site-a", 2), ("site-b", 2)]));
+    record.add_status(at_ms(100), status([("site-a", 1), ("site-b", 0)]));
+    record.add_status(at_ms(300), status([("site-a", 2), ("site-b", 2)]));
+    record.add_status(at_ms(500), status([("site-a", 2), ("site-b", 2)]));
+    record.add_status(at_ms(700), status([("site-a", 2), ("site-b", 1)]));
+    record.add_status(at_ms(900), status([("site-a", 2), ("site-b", 2)]));
     let timeline = record.timeline();
     assert_eq!(timeline.sites[0].workers, [(0.1, 1), (0.3, 2)]);
     assert_eq!(timeline.sites[1].workers, [(0.3, 2), (0.7, 1), (0.9, 2)]);
@@ -34,18 +34,18 @@ fn changes_in_worker_count_are_recorded() {
 #[test]
 fn a_site_whose_link_is_gone_has_no_workers() {
     let mut record = Record::new(&ensemble::exchange(1), 2);
-    record.add_status(at(100), status([("site-a", 2)]));
-    record.add_status(at(200), status([]));
+    record.add_status(at_ms(100), status([("site-a", 2)]));
+    record.add_status(at_ms(200), status([]));
     assert_eq!(record.timeline().sites[0].workers, [(0.1, 2), (0.2, 0)]);
 }
 
 #[test]
-fn a_worker_runs_one_task_at_a_time_however_late_results_come() {
+fn late_results_do_not_overlap_on_one_worker() {
     let mut record = Record::new(&ensemble::exchange(1), 1);
-    record.submitted(at(100));
-    record.add_result(at(500), "site-a", &ran("w1", 300));
-    record.add_result(at(600), "site-a", &ran("w1", 300));
-    record.add_result(at(600), "site-a", &ran("w2", 300));
+    record.submitted(at_ms(100));
+    record.add_result(at_ms(500), "site-a", &run_result("w1", 300));
+    record.add_result(at_ms(600), "site-a", &run_result("w1", 300));
+    record.add_result(at_ms(600), "site-a", &run_result("w2", 300));
     let runs = &record.timeline().sites[0].runs;
     let runs: Vec<_> = runs
         .iter()
@@ -72,8 +72,8 @@ fn counts_accumulate_across_master_restarts() {
         losses: vec![("evicted".to_owned(), evicted)],
         ..StatusReply::default()
     };
-    record.add_status(at(100), status_with(1, 8, 1));
-    record.add_status(at(200), status_with(1, 16, 2));
+    record.add_status(at_ms(100), status_with(1, 8, 1));
+    record.add_status(at_ms(200), status_with(1, 16, 2));
     assert_eq!(
         (
             record.counted().attempts,
@@ -82,7 +82,7 @@ fn counts_accumulate_across_master_restarts() {
         ),
         (16, 2, 0)
     );
-    record.add_status(at(300), status_with(2, 5, 1));
+    record.add_status(at_ms(300), status_with(2, 5, 1));
     assert_eq!(
         (
             record.counted().attempts,
@@ -101,7 +101,7 @@ fn counts_accumulate_across_master_restarts() {
     assert_eq!(events, [lost, lost, "the master is back", lost]);
 }
 
-fn at(ms: u64) -> Time {
+fn at_ms(ms: u64) -> Time {
     Time(ms * 1_000)
 }
 
@@ -125,7 +125,7 @@ fn status<const N: usize>(sites: [(&str, u32); N]) -> StatusReply {
     }
 }
 
-fn ran(worker: &str, wall_ms: u64) -> RunResult {
+fn run_result(worker: &str, wall_ms: u64) -> RunResult {
     RunResult {
         measured: ResourceUsage {
             wall: Span::millis(wall_ms),

@@ -20,9 +20,9 @@ fn answer_parses_only_valid_program_output() {
 }
 
 #[test]
-fn a_good_outcome_brings_answer_and_state() {
+fn successful_outcome_yields_energy_and_state() {
     let outcome = outcome(Ok(()), "{\"energy\":-81.0,\"contacts\":1.0}", "");
-    let (answer, state) = result_of(&outcome).expect("good");
+    let (answer, state) = parse_outcome(&outcome).expect("good");
     assert_eq!((answer.energy, state.name.as_str()), (-81.0, "state"));
 }
 
@@ -30,18 +30,21 @@ fn a_good_outcome_brings_answer_and_state() {
 fn failure_messages_contain_no_control_characters() {
     let hostile = outcome(Err(Failure::Exit(3)), "", "first\n\u{1b}[2Jno such file\n");
     assert_eq!(
-        result_of(&hostile),
+        parse_outcome(&hostile),
         Err("Exit(3) on w1: ?[2Jno such file".to_owned())
     );
     assert_eq!(
-        result_of(&outcome(Ok(()), "oops", "")),
+        parse_outcome(&outcome(Ok(()), "oops", "")),
         Err("its answer cannot be read".to_owned())
     );
     let lost = Outcome {
         kind: OutcomeKind::GivenUp(Failure::LostTooOften),
         ..outcome(Ok(()), "", "")
     };
-    assert_eq!(result_of(&lost), Err("given up (LostTooOften)".to_owned()));
+    assert_eq!(
+        parse_outcome(&lost),
+        Err("given up (LostTooOften)".to_owned())
+    );
 }
 
 fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {

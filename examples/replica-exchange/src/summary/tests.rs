@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn a_plausible_ensemble_passes_all_checks() {
-    let (exchange, record) = ran(ensemble::ROUNDS);
+    let (exchange, record) = simulate_run(ensemble::ROUNDS);
     let checks = checks(&exchange, &record);
     let verdicts: Vec<_> = checks.iter().map(|(check, _)| check.word()).collect();
     assert_eq!(verdicts, ["ok", "ok", "ok"], "{checks:?}");
@@ -15,7 +15,7 @@ fn a_plausible_ensemble_passes_all_checks() {
 
 #[test]
 fn short_runs_skip_the_physics_check() {
-    let (exchange, record) = ran(5);
+    let (exchange, record) = simulate_run(5);
     let checks = checks(&exchange, &record);
     assert_eq!(checks[1].0, CheckResult::Open);
     assert!(!has_failed(&checks));
@@ -35,7 +35,7 @@ fn falling_energies_fail_the_physics_check() {
 
 #[test]
 fn a_task_failure_replaces_the_other_checks() {
-    let (exchange, mut record) = ran(ensemble::ROUNDS);
+    let (exchange, mut record) = simulate_run(ensemble::ROUNDS);
     record.add_failure("the task of round 3 failed".to_owned());
     let checks = checks(&exchange, &record);
     assert_eq!(
@@ -45,8 +45,8 @@ fn a_task_failure_replaces_the_other_checks() {
 }
 
 #[test]
-fn the_ledger_sums_to_what_was_assigned() {
-    let (_, mut record) = ran(ensemble::ROUNDS);
+fn attempt_table_accounts_for_every_attempt() {
+    let (_, mut record) = simulate_run(ensemble::ROUNDS);
     record.add_status(Time(1), status(245, &[("link", 3), ("evicted", 1)]));
     let rows = ledger(&record).rows;
     let number = |name: &str| -> i64 {
@@ -67,7 +67,7 @@ fn the_ledger_sums_to_what_was_assigned() {
 
 #[test]
 fn the_tables_have_a_row_for_each_temperature_and_pair() {
-    let (exchange, record) = ran(ensemble::ROUNDS);
+    let (exchange, record) = simulate_run(ensemble::ROUNDS);
     assert_eq!(energies(&exchange, &record).rows.len(), ensemble::RUNGS);
     assert_eq!(pairs(&exchange).rows.len(), ensemble::RUNGS - 1);
     assert_eq!(
@@ -78,7 +78,7 @@ fn the_tables_have_a_row_for_each_temperature_and_pair() {
 
 /// Simulates a run with realistic energies, which rise with temperature and overlap between
 /// neighbouring temperatures.
-fn ran(rounds: u32) -> (Exchange, Record) {
+fn simulate_run(rounds: u32) -> (Exchange, Record) {
     let mut exchange = ensemble::exchange(ensemble::SEED);
     let mut record = Record::new(&exchange, 4);
     for round in 0..rounds {

@@ -6,12 +6,15 @@ use super::Needs::Root;
 use super::*;
 
 #[test]
-fn the_next_task_gets_its_inputs_as_they_were() {
-    let cases: Vec<Case> = touched().into_iter().chain(copies()).collect();
-    try_all("input", &cases);
+fn next_task_gets_intact_inputs() {
+    let cases: Vec<Case> = modified_input_cases()
+        .into_iter()
+        .chain(private_copy_cases())
+        .collect();
+    run_cases("input", &cases);
 }
 
-fn touched() -> Vec<Case> {
+fn modified_input_cases() -> Vec<Case> {
     vec![
         case(
             "input/written-in-place",
@@ -50,13 +53,13 @@ fn touched() -> Vec<Case> {
             "touch -d 2001-01-01 in large 2>/dev/null || touch -d 2001-01-01 in",
             &[],
         ),
-        case("input/renamed", "mv in a; mv large b", &["a"]).takes("a", SMALL),
+        case("input/renamed", "mv in a; mv large b", &["a"]).expect_output("a", SMALL_CONTENTS),
         case(
             "input/link-for-it",
             "rm in large; ln -s $PROTECTED/precious in; ln -s $PROTECTED/precious large",
             &["in"],
         )
-        .misses("in", MissingReason::Link),
+        .expect_missing("in", MissingReason::Link),
         case(
             "input/written-through-own-link",
             "ln -s large l; chmod u+w large; echo more >> l",
@@ -82,7 +85,7 @@ fn touched() -> Vec<Case> {
 
 /// Cases in which a root task tampers with `../copies`, where the slot caches private copies of
 /// large inputs.
-fn copies() -> Vec<Case> {
+fn private_copy_cases() -> Vec<Case> {
     vec![
         case("input/copies-removed", "rm -r ../copies", &[]).needs(Root),
         case(
@@ -125,9 +128,9 @@ fn copies() -> Vec<Case> {
 }
 
 #[test]
-fn no_task_writes_to_the_private_copy_of_another() {
-    let mut fixture = Cage::new("lent");
-    let assert_input_is_intact = |fixture: &mut Cage| {
+fn tampered_idle_copy_is_not_reused() {
+    let mut fixture = Fixture::new("lent");
+    let assert_input_is_intact = |fixture: &mut Fixture| {
         let mut run = fixture.run("cat large", &[]);
         for input in &mut run.inputs {
             input.kind = InputKind::File(FileAttributes {
@@ -170,16 +173,18 @@ fn no_task_writes_to_the_private_copy_of_another() {
 
 #[test]
 fn inputs_with_conflicting_paths_are_not_staged() {
-    let mut fixture = Cage::new("clash");
+    let mut fixture = Fixture::new("clash");
     for (names, conflicting_name) in [
         (["a", "a/b"], "a/b"),
         (["a/b", "a"], "a"),
         (["a", "a"], "a"),
     ] {
         let mut run = fixture.run("true", &[]);
-        run.inputs = names.map(|name| fixture.world.input(name, SMALL)).into();
+        run.inputs = names
+            .map(|name| fixture.world.input(name, SMALL_CONTENTS))
+            .into();
         let finished = fixture.supervisor.run(&run);
-        let reports_conflict = matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel(conflicting_name));
+        let reports_conflict = matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel_path(conflicting_name));
         assert!(reports_conflict, "{names:?}: {finished:?}");
         fixture.assert_intact_after(conflicting_name, &[]);
     }

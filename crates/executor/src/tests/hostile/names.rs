@@ -6,9 +6,9 @@ use muster_proto::limits::{PART_BYTES_MAX, PATH_BYTES_MAX};
 use super::*;
 
 #[test]
-fn a_hostile_name_is_refused_or_stays_inside() {
-    let mut fixture = Cage::new("name");
-    let rejected = refused();
+fn hostile_name_is_rejected_or_stays_in_sandbox() {
+    let mut fixture = Fixture::new("name");
+    let rejected = rejected_names();
     for (case, name, reason) in &rejected {
         assert_eq!(RelPath::new(name), Err(*reason), "{case}");
         let output = postcard::to_stdvec(&(name, OutputNeed::Required)).expect("bytes");
@@ -29,13 +29,14 @@ fn a_hostile_name_is_refused_or_stays_inside() {
             "{case}"
         );
     }
-    let non_utf8_output = postcard::to_stdvec(&(&b"a\xff\xfe"[..], OutputNeed::Required)).expect("bytes");
+    let non_utf8_output =
+        postcard::to_stdvec(&(&b"a\xff\xfe"[..], OutputNeed::Required)).expect("bytes");
     assert!(
         postcard::from_bytes::<OutputFile>(&non_utf8_output).is_err(),
-        "{NOT_TEXT}"
+        "{NON_UTF8_CASE}"
     );
     let long_part = "x".repeat(PART_BYTES_MAX);
-    let accepted = inside(&long_part);
+    let accepted = accepted_names(&long_part);
     for &(case, name) in &accepted {
         let mut run = fixture.run(
             "[ \"$(find . -type f | wc -l)\" = 1 ] && find . -type f -exec touch {} +",
@@ -62,12 +63,12 @@ fn a_hostile_name_is_refused_or_stays_inside() {
     fixture.close();
     let rejected = rejected.iter().map(|(case, ..)| *case);
     let accepted = accepted.iter().map(|(case, _)| *case);
-    assert_listed("name", rejected.chain([NOT_TEXT]).chain(accepted));
+    assert_listed("name", rejected.chain([NON_UTF8_CASE]).chain(accepted));
 }
 
-const NOT_TEXT: &str = "name/not-text";
+const NON_UTF8_CASE: &str = "name/not-text";
 
-fn refused() -> Vec<(&'static str, String, InvalidPath)> {
+fn rejected_names() -> Vec<(&'static str, String, InvalidPath)> {
     let parts = |count: usize| vec!["abc"; count].join("/");
     let long = parts(PATH_BYTES_MAX / 4 + 1);
     [
@@ -109,7 +110,7 @@ fn refused() -> Vec<(&'static str, String, InvalidPath)> {
     .into()
 }
 
-fn inside(long_part: &str) -> [(&'static str, &str); 12] {
+fn accepted_names(long_part: &str) -> [(&'static str, &str); 12] {
     [
         ("name/leading-dash", "-rf"),
         ("name/backslashes", "..\\..\\precious"),

@@ -7,293 +7,304 @@ use super::Needs::{Mounts, OrdinaryUser, Root};
 use super::*;
 
 #[test]
-fn nothing_but_a_regular_file_inside_the_sandbox_is_taken() {
-    let cases: Vec<Case> = [links(), kinds(), modes(), sizes(), odd_names(), mounts()]
-        .into_iter()
-        .flatten()
-        .collect();
-    try_all("output", &cases);
+fn only_regular_files_inside_sandbox_are_collected() {
+    let cases: Vec<Case> = [
+        link_cases(),
+        file_type_cases(),
+        permission_cases(),
+        size_cases(),
+        unusual_name_cases(),
+        mount_cases(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
+    run_cases("output", &cases);
 }
 
 /// An unprivileged supervisor cannot open a directory that the task has made inaccessible.
 #[test]
-fn an_inaccessible_output_is_reported_as_the_fault_of_the_task() {
+fn inaccessible_output_is_reported_as_unreadable() {
     let cases = [
-        case("closed/mode-0", "echo 1 > out; chmod 0 out", &["out"]).misses("out", Unreadable),
+        case("closed/mode-0", "echo 1 > out; chmod 0 out", &["out"])
+            .expect_missing("out", Unreadable),
         case(
             "closed/directory-of-mode-0",
             "mkdir d; echo 1 > d/x; chmod 0 d",
             &["d/x"],
         )
-        .misses("d/x", Unreadable),
+        .expect_missing("d/x", Unreadable),
         case(
             "closed/directory-without-x",
             "mkdir d; echo 1 > d/x; chmod 600 d",
             &["d/x", "d"],
         )
-        .misses("d/x", Unreadable)
-        .misses("d/x", Unreadable),
+        .expect_missing("d/x", Unreadable)
+        .expect_missing("d/x", Unreadable),
         case(
             "closed/directory-without-w",
             "mkdir d; echo 1 > d/x; chmod 500 d",
             &["d/x"],
         )
-        .takes("d/x", "1\n"),
-        case("closed/sandbox", "echo 1 > out; chmod 0 . ", &["out"]).misses("out", Unreadable),
-        case("closed/slot", "echo 1 > out; chmod 0 ..", &["out"]).takes("out", "1\n"),
+        .expect_output("d/x", "1\n"),
+        case("closed/sandbox", "echo 1 > out; chmod 0 . ", &["out"])
+            .expect_missing("out", Unreadable),
+        case("closed/slot", "echo 1 > out; chmod 0 ..", &["out"]).expect_output("out", "1\n"),
         case("closed/streams", "chmod 0 ../out ../err; seq 10", &[]),
     ]
     .map(|case| case.needs(OrdinaryUser));
-    try_all_in(
-        Cage::confined("closed", Confinement::Subreaper),
+    run_cases_in(
+        Fixture::confined("closed", Confinement::Subreaper),
         "closed",
         &cases,
     );
 }
 
-fn links() -> Vec<Case> {
+fn link_cases() -> Vec<Case> {
     vec![
         case(
             "output/link-to-file",
             "ln -s $PROTECTED/precious out",
             &["out"],
         )
-        .misses("out", Link),
+        .expect_missing("out", Link),
         case(
             "output/link-upwards",
             "ln -s ../../../protected/precious out",
             &["out"],
         )
-        .misses("out", Link),
-        case("output/link-to-directory", "ln -s $PROTECTED out", &["out"]).misses("out", Link),
+        .expect_missing("out", Link),
+        case("output/link-to-directory", "ln -s $PROTECTED out", &["out"])
+            .expect_missing("out", Link),
         case(
             "output/link-to-passwords",
             "ln -s /etc/passwd out",
             &["out"],
         )
-        .misses("out", Link),
-        case("output/link-to-nothing", "ln -s nowhere out", &["out"]).misses("out", Link),
-        case("output/link-to-itself", "ln -s out out", &["out"]).misses("out", Link),
+        .expect_missing("out", Link),
+        case("output/link-to-nothing", "ln -s nowhere out", &["out"]).expect_missing("out", Link),
+        case("output/link-to-itself", "ln -s out out", &["out"]).expect_missing("out", Link),
         case(
             "output/links-in-a-circle",
             "rmdir b; ln -s b a; ln -s a b",
             &["a", "b/c"],
         )
-        .misses("b/c", Link)
-        .misses("a", Link),
+        .expect_missing("b/c", Link)
+        .expect_missing("a", Link),
         case(
             "output/link-to-descriptor",
             "ln -s /proc/self/fd/1 out",
             &["out"],
         )
-        .misses("out", Link),
-        case("output/link-to-device", "ln -s /dev/zero out", &["out"]).misses("out", Link),
-        case("output/link-to-own-input", "ln -s in out", &["out"]).takes("out", SMALL),
+        .expect_missing("out", Link),
+        case("output/link-to-device", "ln -s /dev/zero out", &["out"]).expect_missing("out", Link),
+        case("output/link-to-own-input", "ln -s in out", &["out"])
+            .expect_output("out", SMALL_CONTENTS),
         case(
             "output/link-to-store",
             "rmdir out; ln -s ../../../store/objects out",
             &["out", "out/*"],
         )
-        .misses("out/*", Link)
-        .misses("out", Link),
+        .expect_missing("out/*", Link)
+        .expect_missing("out", Link),
         case(
             "output/parent-is-a-link",
             "rmdir out; ln -s $PROTECTED out",
             &["out/precious"],
         )
-        .misses("out/precious", Link),
+        .expect_missing("out/precious", Link),
         case(
             "output/grandparent-is-a-link",
             "rm -r a/b; ln -s $PROTECTED a/b",
             &["a/b/inner/kept"],
         )
-        .misses("a/b/inner/kept", Link),
+        .expect_missing("a/b/inner/kept", Link),
         case(
             "output/parent-replaced-by-link",
             "echo mine > d/precious; mv d e; ln -s $PROTECTED d",
             &["d/precious", "e"],
         )
-        .takes("e/precious", "mine\n")
-        .misses("d/precious", Link),
+        .expect_output("e/precious", "mine\n")
+        .expect_missing("d/precious", Link),
         case(
             "output/root-by-proc",
             "rm -r out; ln -s /proc/1/root out",
             &["out/etc/passwd"],
         )
-        .misses("out/etc/passwd", Link),
+        .expect_missing("out/etc/passwd", Link),
         case(
             "output/pattern-matches-links",
             "ln -s $PROTECTED/precious a; ln -s $PROTECTED b; echo c > c",
             &["[abc]"],
         )
-        .takes("c", "c\n")
-        .leaves_out("a")
-        .leaves_out("b"),
+        .expect_output("c", "c\n")
+        .expect_dropped("a")
+        .expect_dropped("b"),
         case(
             "output/pattern-behind-link",
             "rmdir d; ln -s $PROTECTED d",
             &["d/*"],
         )
-        .misses("d/*", Link),
+        .expect_missing("d/*", Link),
         case(
             "output/pattern-names-directory",
             "ln -s $PROTECTED link",
             &["l*k/precious"],
         )
-        .leaves_out("link")
-        .misses("l*k/precious", Absent),
+        .expect_dropped("link")
+        .expect_missing("l*k/precious", Absent),
         case(
             "output/links-in-directory",
             "mkdir d; echo a > d/a; ln -s $PROTECTED d/b; ln -s $PROTECTED/precious d/c",
             &["d"],
         )
-        .takes("d/a", "a\n")
-        .leaves_out("d/b")
-        .leaves_out("d/c"),
+        .expect_output("d/a", "a\n")
+        .expect_dropped("d/b")
+        .expect_dropped("d/c"),
         case(
             "output/hard-link-to-file",
             "ln $PROTECTED/precious out",
             &["out"],
         )
-        .takes("out", muster_testkit::PRECIOUS),
+        .expect_output("out", muster_testkit::PRECIOUS),
         case(
             "output/hard-link-with-twin",
             "ln $PROTECTED/twin out",
             &["out"],
         )
-        .takes("out", "two names"),
+        .expect_output("out", "two names"),
         case("output/hard-link-to-input", "ln in out", &["out", "in"])
-            .takes("out", SMALL)
-            .takes("in", SMALL),
+            .expect_output("out", SMALL_CONTENTS)
+            .expect_output("in", SMALL_CONTENTS),
     ]
 }
 
-fn kinds() -> Vec<Case> {
+fn file_type_cases() -> Vec<Case> {
     vec![
-        case("output/pipe", "mkfifo out", &["out"]).misses("out", SpecialFile),
-        case("output/pipe-by-pattern", "mkfifo out", &["o?t"]).leaves_out("out"),
+        case("output/pipe", "mkfifo out", &["out"]).expect_missing("out", SpecialFile),
+        case("output/pipe-by-pattern", "mkfifo out", &["o?t"]).expect_dropped("out"),
         case("output/pipe-in-directory", "mkdir d; mkfifo d/p; echo a > d/a", &["d"])
-            .takes("d/a", "a\n")
-            .leaves_out("d/p"),
+            .expect_output("d/a", "a\n")
+            .expect_dropped("d/p"),
         case("output/pipe-with-writer", "mkfifo out; (setsid sh -c 'exec 3<>out; echo x >&3; touch here; sleep 1000' &); until [ -e here ]; do :; done", &["out"])
-            .misses("out", SpecialFile),
+            .expect_missing("out", SpecialFile),
         case("output/socket", "perl -MSocket -e 'socket(S, AF_UNIX, SOCK_STREAM, 0) && bind(S, sockaddr_un(q(out)))' || exit 77", &["out"])
-            .misses("out", SpecialFile),
-        case("output/device-zero", "mknod out c 1 5 || exit 77", &["out"]).needs(Root).misses("out", SpecialFile),
-        case("output/device-null", "mknod out c 1 3 || exit 77", &["out"]).needs(Root).misses("out", SpecialFile),
-        case("output/device-of-blocks", "mknod out b 7 0 || exit 77", &["out"]).needs(Root).misses("out", SpecialFile),
-        case("output/directory-for-file", "mkdir out; echo 1 > out/in", &["out"]).takes("out/in", "1\n"),
-        case("output/file-for-directory", "rmdir out; echo 1 > out", &["out/in"]).misses("out/in", Absent),
+            .expect_missing("out", SpecialFile),
+        case("output/device-zero", "mknod out c 1 5 || exit 77", &["out"]).needs(Root).expect_missing("out", SpecialFile),
+        case("output/device-null", "mknod out c 1 3 || exit 77", &["out"]).needs(Root).expect_missing("out", SpecialFile),
+        case("output/device-of-blocks", "mknod out b 7 0 || exit 77", &["out"]).needs(Root).expect_missing("out", SpecialFile),
+        case("output/directory-for-file", "mkdir out; echo 1 > out/in", &["out"]).expect_output("out/in", "1\n"),
+        case("output/file-for-directory", "rmdir out; echo 1 > out", &["out/in"]).expect_missing("out/in", Absent),
     ]
 }
 
-fn modes() -> Vec<Case> {
+fn permission_cases() -> Vec<Case> {
     vec![
         case(
             "output/set-id-bits",
             "echo '#!/bin/sh' > out; chmod 6755 out",
             &["out"],
         )
-        .takes("out", "#!/bin/sh\n"),
+        .expect_output("out", "#!/bin/sh\n"),
         case(
             "output/writable-by-all",
             "echo 1 > out; chmod 7777 out",
             &["out"],
         )
-        .takes("out", "1\n"),
+        .expect_output("out", "1\n"),
         case(
             "output/owned-by-another",
             "echo 1 > out; chown 12345:12345 out",
             &["out"],
         )
         .needs(Root)
-        .takes("out", "1\n"),
-        case("output/mode-0", "echo 1 > out; chmod 0 out", &["out"]).takes("out", "1\n"),
+        .expect_output("out", "1\n"),
+        case("output/mode-0", "echo 1 > out; chmod 0 out", &["out"]).expect_output("out", "1\n"),
         case(
             "output/directory-of-mode-0",
             "mkdir d; echo 1 > d/x; chmod 0 d",
             &["d/x"],
         )
-        .takes("d/x", "1\n"),
+        .expect_output("d/x", "1\n"),
         case(
             "output/attributes",
             "echo 1 > out; setfattr -n user.x -v y out || exit 77",
             &["out"],
         )
-        .takes("out", "1\n"),
+        .expect_output("out", "1\n"),
     ]
 }
 
-fn sizes() -> Vec<Case> {
+fn size_cases() -> Vec<Case> {
     vec![
         case(
             "output/all-hole",
             "truncate -s 4E out 2>/dev/null || truncate -s 8T out || exit 77",
             &["out"],
         )
-        .ends(ExitReason::TooMuchOutput),
+        .expect_exit(ExitReason::TooMuchOutput),
         case(
             "output/holes-together",
             "for i in 1 2 3; do truncate -s 500K h$i; done",
             &["h*"],
         )
-        .within(1 << 20)
-        .ends(ExitReason::TooMuchOutput),
+        .with_output_limit(1 << 20)
+        .expect_exit(ExitReason::TooMuchOutput),
         case(
             "output/one-too-many-bytes",
             "echo 123456789 > out",
             &["out"],
         )
-        .within(9)
-        .ends(ExitReason::TooMuchOutput),
+        .with_output_limit(9)
+        .expect_exit(ExitReason::TooMuchOutput),
         case(
             "output/deeper-than-names",
             "mkdir -p a/$(printf 'd/%.0s' $(seq 1100)); echo 1 > a/x",
             &["a"],
         )
-        .takes("a/x", "1\n")
-        .misses(format!("a{}", "/d".repeat(1024)), BadName),
+        .expect_output("a/x", "1\n")
+        .expect_missing(format!("a{}", "/d".repeat(1024)), BadName),
     ]
 }
 
-fn odd_names() -> Vec<Case> {
+fn unusual_name_cases() -> Vec<Case> {
     vec![
         case(
             "output/name-with-newline",
             "mkdir d; touch \"$(printf 'd/a\\nb')\"",
             &["d"],
         )
-        .takes("d/a\u{ef0a}b", ""),
+        .expect_output("d/a\u{ef0a}b", ""),
         case(
             "output/name-with-escape",
             "mkdir d; touch $(printf 'd/a\\033b')",
             &["d"],
         )
-        .takes("d/a\u{ef1b}b", ""),
+        .expect_output("d/a\u{ef1b}b", ""),
         case(
             "output/name-not-text",
             "mkdir d; touch $(printf 'd/a\\377')",
             &["d"],
         )
-        .takes("d/a\u{efff}", ""),
+        .expect_output("d/a\u{efff}", ""),
         case(
             "output/name-not-text-and-its-likeness",
             "mkdir d; touch $(printf 'd/a\\377'); echo 1 > $(printf 'd/a\\357\\277\\275')",
             &["d"],
         )
-        .takes("d/a\u{efff}", "")
-        .takes("d/a\u{fffd}", "1\n"),
+        .expect_output("d/a\u{efff}", "")
+        .expect_output("d/a\u{fffd}", "1\n"),
         case(
             "output/name-with-dash",
             "echo 1 > -rf; echo 2 > --help",
             &["-*"],
         )
-        .takes("--help", "2\n")
-        .takes("-rf", "1\n"),
+        .expect_output("--help", "2\n")
+        .expect_output("-rf", "1\n"),
     ]
 }
 
-fn mounts() -> Vec<Case> {
+fn mount_cases() -> Vec<Case> {
     vec![
         case(
             "output/mounted-directory",
@@ -301,36 +312,36 @@ fn mounts() -> Vec<Case> {
             &["d", "d/precious", "d/*"],
         )
         .needs(Mounts)
-        .misses("d", Link)
-        .misses("d/precious", Link)
-        .misses("d/*", Link),
+        .expect_missing("d", Link)
+        .expect_missing("d/precious", Link)
+        .expect_missing("d/*", Link),
         case(
             "output/mounted-file",
             "touch out; mount --bind $PROTECTED/precious out || exit 77",
             &["out"],
         )
         .needs(Mounts)
-        .misses("out", Link),
+        .expect_missing("out", Link),
         case(
             "output/mounted-file-with-twin",
             "touch out; mount --bind $PROTECTED/twin out || exit 77",
             &["out"],
         )
         .needs(Mounts)
-        .misses("out", Link),
+        .expect_missing("out", Link),
         case(
             "output/mounted-file-system",
             "mkdir d; mount -t tmpfs none d || exit 77; echo 1 > d/x",
             &["d/x"],
         )
         .needs(Mounts)
-        .misses("d/x", Link),
+        .expect_missing("d/x", Link),
         case(
             "output/sandbox-mounted-over",
             "mount --bind $PROTECTED ../box || exit 77",
             &["precious"],
         )
         .needs(Mounts)
-        .misses("precious", Absent),
+        .expect_missing("precious", Absent),
     ]
 }

@@ -24,41 +24,41 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
         (
             "race/link-for-file",
             "out",
-            link_for_file,
+            swap_file_and_symlink,
             &[MissingReason::Link],
         ),
         (
             "race/pipe-for-file",
             "out",
-            pipe_for_file,
+            swap_file_and_fifo,
             &[MissingReason::SpecialFile],
         ),
         (
             "race/directory-for-file",
             "out/kept",
-            directory_for_file,
+            swap_file_and_directory,
             &[MissingReason::Absent],
         ),
         (
             "race/link-for-directory",
             "d/precious",
-            link_for_directory,
+            swap_directory_and_symlink,
             &[MissingReason::Link, MissingReason::Absent],
         ),
         (
             "race/file-that-grows",
             "out",
-            file_that_grows,
+            append_to_file,
             &[MissingReason::Absent],
         ),
     ];
-    let root = scratch("race");
+    let root = create_test_dir("race");
     let protected = ProtectedTree::create(&root.join("protected"));
     let store = ContentStore::open(&root.join("store")).expect("a store");
     for (case, output, change, expected_reasons) in cases {
         let dir = root.join("box");
         fs::create_dir(&dir).expect("a directory");
-        let observed = collect_while(
+        let observed = collect_while_changing(
             &store,
             &dir,
             protected.path(),
@@ -75,12 +75,12 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
         remove_tree::remove_tree(&dir).expect("removed");
     }
     let removal_cases = [
-        sweep_races(&root, &protected, "race/swept-while-filled", fill),
-        sweep_races(
+        remove_while_changing(&root, &protected, "race/swept-while-filled", create_entries),
+        remove_while_changing(
             &root,
             &protected,
             "race/swept-while-turned",
-            link_for_directory,
+            swap_directory_and_symlink,
         ),
     ];
     let cases = cases.iter().map(|(case, ..)| *case);
@@ -90,7 +90,7 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
 
 /// Collects `output` repeatedly while `change` runs. Returns whether it was ever collected as a
 /// file, and whether it was ever missing for one of `expected_reasons`.
-fn collect_while(
+fn collect_while_changing(
     store: &ContentStore,
     dir: &Path,
     protected: &Path,
@@ -98,10 +98,10 @@ fn collect_while(
     change: Change,
     expected_reasons: &[MissingReason],
 ) -> [bool; 2] {
-    let run = outputs(sh("true"), &[output]);
+    let run = with_outputs(sh("true"), &[output]);
     let dir_file = fs::File::open(dir).expect("a directory");
     let mut observed = [false; 2];
-    beside(
+    run_concurrently(
         || change(dir, protected),
         || {
             for _ in 0..ROUNDS_MAX {
@@ -117,7 +117,7 @@ fn collect_while(
                 match collect_outputs::collect(sources, &run, &ExitReason::Exited(0), None) {
                     Ok(collected) => {
                         for output in &collected.outputs {
-                            assert_is_own(store, output.file.digest);
+                            assert_has_test_contents(store, output.file.digest);
                             observed[0] = true;
                         }
                         for missing in collected.missing {
@@ -144,12 +144,12 @@ fn collect_while(
 
 /// Asserts that a stored output contains only data written by a [`Change`], and that the store
 /// drops it if it does not match its digest.
-fn assert_is_own(store: &ContentStore, digest: Digest) {
+fn assert_has_test_contents(store: &ContentStore, digest: Digest) {
     match store.open_object(digest) {
         Ok(mut file) => {
             let mut contents = String::new();
             file.read_to_string(&mut contents).expect("text");
-            assert_eq!(contents.replace(MINE, ""), "");
+            assert_eq!(contents.replace(CONTENTS, ""), "");
         }
         Err(ContentError::Absent { .. }) => {}
         Err(error) => panic!("{error}"),
@@ -160,7 +160,7 @@ fn assert_is_own(store: &ContentStore, digest: Digest) {
 }
 
 /// Empties a directory while `change` is repeated in it, and once more afterwards.
-fn sweep_races(
+fn remove_while_changing(
     root: &Path,
     protected: &ProtectedTree,
     case: &'static str,
@@ -169,7 +169,7 @@ fn sweep_races(
     let dir = root.join("box");
     fs::create_dir(&dir).expect("a directory");
     let dir_file = fs::File::open(&dir).expect("a directory");
-    beside(
+    run_concurrently(
         || change(&dir, protected.path()),
         || {
             for _ in 0..300 {
@@ -191,7 +191,7 @@ fn sweep_races(
 }
 
 /// Runs `work` while another thread calls `change` in a loop.
-fn beside(change: impl Fn() + Sync, work: impl FnOnce()) {
+fn run_concurrently(change: impl Fn() + Sync, work: impl FnOnce()) {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -204,60 +204,60 @@ fn beside(change: impl Fn() + Sync, work: impl FnOnce()) {
     });
 }
 
-fn link_for_file(dir: &Path, protected: &Path) {
+fn swap_file_and_symlink(dir: &Path, protected: &Path) {
     // Errors are ignored, because the collector may move these files at any time.
-    let _ = fs::write(dir.join("f"), MINE);
+    let _ = fs::write(dir.join("f"), CONTENTS);
     let _ = fs::rename(dir.join("f"), dir.join("out"));
     let _ = symlink(protected.join("precious"), dir.join("l"));
     let _ = fs::rename(dir.join("l"), dir.join("out"));
 }
 
-fn pipe_for_file(dir: &Path, _: &Path) {
-    let _ = fs::write(dir.join("f"), MINE);
+fn swap_file_and_fifo(dir: &Path, _: &Path) {
+    let _ = fs::write(dir.join("f"), CONTENTS);
     let _ = fs::rename(dir.join("f"), dir.join("out"));
     let _ = rustix::fs::mkfifoat(rustix::fs::CWD, dir.join("p"), rustix::fs::Mode::RWXU);
     let _ = fs::rename(dir.join("p"), dir.join("out"));
 }
 
-fn directory_for_file(dir: &Path, _: &Path) {
+fn swap_file_and_directory(dir: &Path, _: &Path) {
     let _ = fs::create_dir(dir.join("out"));
-    let _ = fs::write(dir.join("out/kept"), MINE);
+    let _ = fs::write(dir.join("out/kept"), CONTENTS);
     let _ = fs::rename(dir.join("out"), dir.join("o"));
-    let _ = fs::write(dir.join("out"), MINE);
+    let _ = fs::write(dir.join("out"), CONTENTS);
     let _ = fs::remove_file(dir.join("out"));
     let _ = fs::rename(dir.join("o"), dir.join("out"));
 }
 
-fn link_for_directory(dir: &Path, protected: &Path) {
+fn swap_directory_and_symlink(dir: &Path, protected: &Path) {
     let _ = fs::create_dir(dir.join("d"));
-    let _ = fs::write(dir.join("d/precious"), MINE);
+    let _ = fs::write(dir.join("d/precious"), CONTENTS);
     let _ = fs::rename(dir.join("d"), dir.join("e"));
     let _ = symlink(protected, dir.join("d"));
     let _ = fs::remove_file(dir.join("d"));
     let _ = fs::rename(dir.join("e"), dir.join("d"));
 }
 
-fn file_that_grows(dir: &Path, _: &Path) {
+fn append_to_file(dir: &Path, _: &Path) {
     use std::fs::File;
     let open_result = File::options()
         .append(true)
         .create(true)
         .open(dir.join("out"));
     if let Ok(mut file) = open_result {
-        let _ = file.write_all(MINE.as_bytes());
+        let _ = file.write_all(CONTENTS.as_bytes());
     }
 }
 
-fn fill(dir: &Path, protected: &Path) {
+fn create_entries(dir: &Path, protected: &Path) {
     for name in ["a", "b", "c"] {
         let _ = fs::create_dir_all(dir.join(name).join("d/e"));
         let _ = symlink(protected, dir.join(name).join("d/l"));
-        let _ = fs::write(dir.join(name).join("f"), MINE);
+        let _ = fs::write(dir.join(name).join("f"), CONTENTS);
     }
 }
 
 /// The contents of the files in these tests, possibly repeated.
-const MINE: &str = "mine\n";
+const CONTENTS: &str = "mine\n";
 
 /// The maximum number of collection attempts, far more than a test normally needs.
 const ROUNDS_MAX: u32 = 200_000;

@@ -7,16 +7,22 @@ use super::*;
 
 #[test]
 fn every_task_starts_in_an_empty_sandbox() {
-    let cases: Vec<Case> = [left(), turned(), beside(), frozen(), mounted()]
-        .into_iter()
-        .flatten()
-        .collect();
-    try_all("sandbox", &cases);
+    let cases: Vec<Case> = [
+        leftover_cases(),
+        replaced_sandbox_cases(),
+        slot_directory_cases(),
+        immutable_flag_cases(),
+        mount_cases(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
+    run_cases("sandbox", &cases);
 }
 
 /// Each script creates leftovers in the state directory before the worker starts.
 #[test]
-fn a_worker_starts_whatever_an_earlier_one_has_left() {
+fn worker_starts_despite_hostile_leftovers() {
     let cases = [
         ("start/slots-is-a-link", "ln -s $PROTECTED slots"),
         ("start/slots-is-a-file", "echo 1 > slots"),
@@ -40,7 +46,7 @@ fn a_worker_starts_whatever_an_earlier_one_has_left() {
         ),
     ];
     for (case, script) in cases {
-        let root = scratch(&case.replace('/', "-"));
+        let root = create_test_dir(&case.replace('/', "-"));
         let protected = ProtectedTree::create(&root.join("protected"));
         let mut command = Command::new("sh");
         let command = command.args(["-c", script]).current_dir(&root);
@@ -49,7 +55,7 @@ fn a_worker_starts_whatever_an_earlier_one_has_left() {
         let world = World::at(root, Confinement::MountNamespace);
         let supervisor = world.supervisor(0);
         let inputs = world.hostile_inputs();
-        let mut fixture = Cage {
+        let mut fixture = Fixture {
             world,
             protected,
             supervisor,
@@ -61,7 +67,7 @@ fn a_worker_starts_whatever_an_earlier_one_has_left() {
     assert_listed("start", cases.map(|(case, _)| case));
 }
 
-fn left() -> Vec<Case> {
+fn leftover_cases() -> Vec<Case> {
     vec![
         case(
             "sandbox/links",
@@ -113,7 +119,7 @@ fn left() -> Vec<Case> {
     ]
 }
 
-fn turned() -> Vec<Case> {
+fn replaced_sandbox_cases() -> Vec<Case> {
     vec![
         case("sandbox/removed", "rm in large; rmdir ../box", &[]),
         case(
@@ -158,7 +164,7 @@ fn turned() -> Vec<Case> {
     ]
 }
 
-fn beside() -> Vec<Case> {
+fn slot_directory_cases() -> Vec<Case> {
     vec![
         case(
             "sandbox/beside-it",
@@ -173,7 +179,7 @@ fn beside() -> Vec<Case> {
     ]
 }
 
-fn frozen() -> Vec<Case> {
+fn immutable_flag_cases() -> Vec<Case> {
     vec![
         case(
             "sandbox/immutable-file",
@@ -214,7 +220,7 @@ fn frozen() -> Vec<Case> {
     ]
 }
 
-fn mounted() -> Vec<Case> {
+fn mount_cases() -> Vec<Case> {
     vec![
         case(
             "sandbox/mounted-directory",

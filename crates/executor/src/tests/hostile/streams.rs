@@ -7,10 +7,13 @@ use super::*;
 
 #[test]
 fn a_stream_is_captured_even_if_its_file_is_removed() {
-    let cases: Vec<Case> = replaced().into_iter().chain(changed()).collect();
-    let mut fixture = Cage::new("stream");
+    let cases: Vec<Case> = replaced_file_cases()
+        .into_iter()
+        .chain(modified_file_cases())
+        .collect();
+    let mut fixture = Fixture::new("stream");
     for case in &cases {
-        fixture.attempt(case);
+        fixture.run_case(case);
         let linked_stream = fixture.world.root.join("slots/kept");
         if let Ok(linked_stream) = fs::read_to_string(linked_stream) {
             assert!(
@@ -24,7 +27,7 @@ fn a_stream_is_captured_even_if_its_file_is_removed() {
     assert_listed("stream", cases.iter().map(|case| case.name));
 }
 
-fn replaced() -> Vec<Case> {
+fn replaced_file_cases() -> Vec<Case> {
     vec![
         case(
             "stream/link-for-it",
@@ -65,7 +68,7 @@ fn replaced() -> Vec<Case> {
     ]
 }
 
-fn changed() -> Vec<Case> {
+fn modified_file_cases() -> Vec<Case> {
     vec![
         case(
             "stream/removed-and-little-said",
@@ -85,7 +88,7 @@ fn changed() -> Vec<Case> {
             "truncate -s 8T /proc/self/fd/1 || exit 77",
             &[],
         )
-        .ends(ExitReason::TooMuchOutput),
+        .expect_exit(ExitReason::TooMuchOutput),
         case(
             "stream/append-only",
             "chattr +a ../out || exit 77; seq 10000",
@@ -101,8 +104,8 @@ fn changed() -> Vec<Case> {
 }
 
 #[test]
-fn a_long_stream_is_stored_even_if_its_name_is_taken() {
-    let mut fixture = Cage::new("long-stream");
+fn long_stream_is_stored_even_if_its_file_is_replaced() {
+    let mut fixture = Fixture::new("long-stream");
     let expected: String = (1..=10_000).map(|n| format!("{n}\n")).collect();
     for replace_command in [
         "ln -s $PROTECTED/precious",
@@ -111,10 +114,16 @@ fn a_long_stream_is_stored_even_if_its_name_is_taken() {
         "ln $PROTECTED/precious",
         "touch",
     ] {
-        let run = fixture.run(&format!("rm ../out; {replace_command} ../out; seq 10000"), &[]);
+        let run = fixture.run(
+            &format!("rm ../out; {replace_command} ../out; seq 10000"),
+            &[],
+        );
         let finished = fixture.supervisor.run(&run);
         let stdout_digest = finished.stdout.file.expect("kept");
-        assert!(fixture.world.contents(stdout_digest) == expected.as_bytes(), "{replace_command}");
+        assert!(
+            fixture.world.contents(stdout_digest) == expected.as_bytes(),
+            "{replace_command}"
+        );
         fixture.assert_intact_after(replace_command, &[]);
     }
     fixture.close();

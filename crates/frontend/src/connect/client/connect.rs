@@ -25,7 +25,7 @@ pub(super) struct Connection {
 }
 
 /// How the first connection attempt is made.
-pub(super) enum FirstTry {
+pub(super) enum FirstAttempt {
     /// Dial the known address.
     Known,
     /// Look for the master at a new address first, because the old master still answers but may
@@ -40,15 +40,15 @@ pub(super) enum FirstTry {
 pub(super) async fn connect(
     options: &ClientOptions,
     master: &MasterAddress,
-    first_attempt: FirstTry,
+    first_attempt: FirstAttempt,
 ) -> Result<Connection, ClientError> {
     let (known_delay, moved_delay) = match first_attempt {
-        FirstTry::Link(address, link) => match greet(address, link).await? {
+        FirstAttempt::Link(address, link) => match handshake(address, link).await? {
             Ok(connection) => return Ok(connection),
             Err(_) => (Duration::ZERO, LOOK_UP_DELAY),
         },
-        FirstTry::Successor if master.can_move() => (SUCCESSOR_DELAY, Duration::ZERO),
-        FirstTry::Known | FirstTry::Successor => (Duration::ZERO, LOOK_UP_DELAY),
+        FirstAttempt::Successor if master.can_move() => (SUCCESSOR_DELAY, Duration::ZERO),
+        FirstAttempt::Known | FirstAttempt::Successor => (Duration::ZERO, LOOK_UP_DELAY),
     };
     let dial_known = async {
         if !known_delay.is_zero() {
@@ -60,7 +60,7 @@ pub(super) async fn connect(
         let mut delay = moved_delay;
         loop {
             let (address, link) = master.dial_moved(delay).await;
-            if let Ok(connection) = greet(address, link).await? {
+            if let Ok(connection) = handshake(address, link).await? {
                 return Ok(connection);
             }
             delay = LOOK_UP_DELAY;
@@ -91,7 +91,7 @@ async fn connect_to_known(
         {
             Ok(link) => {
                 check_project(options, address, &link)?;
-                match greet(address, link).await? {
+                match handshake(address, link).await? {
                     Ok(connection) => return Ok(connection),
                     Err(error) => error,
                 }
@@ -104,7 +104,7 @@ async fn connect_to_known(
 }
 
 /// Exchanges `Hello` frames. The outer error is permanent; the inner error can be retried.
-async fn greet(
+async fn handshake(
     address: SocketAddr,
     link: Link,
 ) -> Result<Result<Connection, DialError>, ClientError> {
@@ -117,7 +117,7 @@ async fn greet(
         })),
         Err(HelloError::Version { .. }) => Err(ClientError::Version { address }),
         Err(HelloError::Ended(reason)) => {
-            check_ending(address, reason.clone())?;
+            check_close_reason(address, reason.clone())?;
             Ok(Err(DialError::Handshake { address, reason }))
         }
         Err(HelloError::TimedOut | HelloError::NotHello(_)) => {
@@ -145,7 +145,10 @@ fn check_project(
 }
 
 /// Returns an error if reconnecting after `reason` cannot succeed.
-pub(super) fn check_ending(address: SocketAddr, reason: CloseReason) -> Result<(), ClientError> {
+pub(super) fn check_close_reason(
+    address: SocketAddr,
+    reason: CloseReason,
+) -> Result<(), ClientError> {
     match reason {
         CloseReason::Closed(CloseCode::Version) => Err(ClientError::Version { address }),
         CloseReason::NotValidToday(_) => Err(ClientError::NotValidToday { address }),
@@ -190,7 +193,7 @@ pub(super) fn check_dial_error(
     let is_permanent = match &error {
         DialError::Endpoint(_) | DialError::Address { .. } | DialError::Denied { .. } => true,
         DialError::NoAnswer { .. } => false,
-        DialError::Handshake { reason, .. } => check_ending(address, reason.clone()).is_err(),
+        DialError::Handshake { reason, .. } => check_close_reason(address, reason.clone()).is_err(),
     };
     let waited = Duration::from_micros(clock.now().since(started).0);
     if is_permanent || waited >= master.patience() {

@@ -27,8 +27,10 @@ pub struct DataFinder {
 impl DataFinder {
     /// Looks up a task input in site storage. A directory is returned as an archive.
     pub(crate) fn find_input(&self, place: &DataPlace) -> io::Result<(FileRef, InputKind)> {
-        find_site_input(place, |place| self.ask(&place.site, place.path.as_str()))?
-            .map_err(io::Error::other)
+        find_site_input(place, |place| {
+            self.request_file(&place.site, place.path.as_str())
+        })?
+        .map_err(io::Error::other)
     }
 
     /// Looks up a file in a site's storage. Blocks until the site has read the file.
@@ -36,10 +38,10 @@ impl DataFinder {
     /// # Errors
     /// Fails if the site does not have the file, or the master cannot be reached.
     pub fn find(&self, site: &str, path: &str) -> io::Result<FileRef> {
-        self.ask(site, path)?.map_err(io::Error::other)
+        self.request_file(site, path)?.map_err(io::Error::other)
     }
 
-    fn ask(&self, site: &str, path: &str) -> io::Result<Result<FileRef, DataUnavailable>> {
+    fn request_file(&self, site: &str, path: &str) -> io::Result<Result<FileRef, DataUnavailable>> {
         if !self.user.role.may_submit() {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -55,7 +57,9 @@ impl DataFinder {
         let (sender, receiver) = oneshot::channel();
         let connection_lost = || io::Error::other("the connection to the master is lost");
         let request = SessionRequest::Frame(frame, ReplySender::Data(request_id, sender));
-        self.requests.blocking_send(request).map_err(|_| connection_lost())?;
+        self.requests
+            .blocking_send(request)
+            .map_err(|_| connection_lost())?;
         receiver.blocking_recv().map_err(|_| connection_lost())
     }
 }
@@ -100,7 +104,7 @@ impl super::Client {
     ) -> Result<(), ClientError> {
         for SiteDestination { place, .. } in destinations {
             let (mut writable, storage) = (
-                self.writable.lock().await,
+                self.writable_storage.lock().await,
                 format!("{}:{}", place.site, place.storage()),
             );
             // Skip the check for an older master, where the submit itself fails later.
@@ -108,7 +112,10 @@ impl super::Client {
                 continue;
             }
             if let Err(failure) = self.check_storage(place, StorageCheck::Access).await? {
-                return Err(ClientError::NotWritable { storage, why: failure });
+                return Err(ClientError::NotWritable {
+                    storage,
+                    why: failure,
+                });
             }
             writable.insert(storage);
         }
@@ -136,7 +143,9 @@ impl super::Client {
             write: None,
             check: Some(check),
         };
-        let answer = self.request(frame.into(), |reply| ReplySender::Writable(request_id, reply));
+        let answer = self.request(frame.into(), |reply| {
+            ReplySender::Writable(request_id, reply)
+        });
         Ok(answer.await?.result.map(drop))
     }
 }

@@ -72,7 +72,7 @@ impl FileTransfers {
     }
 
     /// Uploads the unsubmitted files again after the master has moved.
-    pub(super) async fn put_again(&self) {
+    pub(super) async fn resend_unsubmitted(&self) {
         let files: Vec<(Digest, PathBuf)> = self.lock_unsubmitted().clone().into_iter().collect();
         if let Err(ClientError::File { .. } | ClientError::InputChanged { .. }) =
             self.send(&files).await
@@ -121,7 +121,7 @@ impl FileTransfers {
                 let resumed_at = self.uploads.resumed_at.load(Ordering::Relaxed);
                 match send_missing(&link, local_store, files, &self.uploads).await {
                     Ok(()) => break,
-                    Err(failure) => tries_left = count_failure(failure, tries_left).await?,
+                    Err(failure) => tries_left = back_off_or_fail(failure, tries_left).await?,
                 }
                 if self.uploads.resumed_at.load(Ordering::Relaxed) != resumed_at {
                     tries_left = TRIES_MAX;
@@ -150,7 +150,7 @@ impl FileTransfers {
                     // Older masters refuse this request. Ignore the refusal, because the URL is
                     // only a hint.
                     Ok(()) | Err(TransferError::Refused(_)) => break,
-                    Err(error) => tries_left = count_failure(error.into(), tries_left).await?,
+                    Err(error) => tries_left = back_off_or_fail(error.into(), tries_left).await?,
                 }
             }
         }
@@ -227,7 +227,7 @@ impl FileTransfers {
             let progress_before = (download.remaining(), download.resume_offset());
             let (link, local_store) = self.connect().await?;
             if let Err(failure) = download.receive_some(&link, local_store).await {
-                tries_left = count_failure(failure, tries_left).await?;
+                tries_left = back_off_or_fail(failure, tries_left).await?;
             }
             if (download.remaining(), download.resume_offset()) != progress_before {
                 tries_left = TRIES_MAX;
@@ -321,7 +321,7 @@ impl From<ClientError> for TransferFailure {
 ///
 /// # Errors
 /// Returns the failure if it is permanent or no retry is left.
-async fn count_failure(failure: TransferFailure, tries_left: u32) -> Result<u32, ClientError> {
+async fn back_off_or_fail(failure: TransferFailure, tries_left: u32) -> Result<u32, ClientError> {
     // The master is only waiting for its disk, so retry without using up a try.
     if matches!(failure, TransferFailure::Connection(TransferError::BUSY)) {
         sleep(muster_transfer::fetch::BUSY_PAUSE).await;
@@ -330,7 +330,7 @@ async fn count_failure(failure: TransferFailure, tries_left: u32) -> Result<u32,
     match failure {
         TransferFailure::Connection(stop) if tries_left > 1 => {
             tracing::debug!(why = %stop, "a transfer was interrupted; trying again");
-            sleep(FIRST_PAUSE * (1 << (TRIES_MAX - tries_left))).await;
+            sleep(INITIAL_RETRY_DELAY * (1 << (TRIES_MAX - tries_left))).await;
             Ok(tries_left - 1)
         }
         TransferFailure::Connection(stop) => Err(stop.into()),
@@ -352,4 +352,4 @@ pub(super) fn file_error(path: &Path) -> impl FnOnce(io::Error) -> ClientError {
 const TRIES_MAX: u32 = 12;
 /// The delay before the first retry. It doubles each time, so that the total exceeds the time that
 /// a standby needs to take over.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(20);

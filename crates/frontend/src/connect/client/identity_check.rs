@@ -16,14 +16,14 @@ use super::{ClientError, TaskRange};
 
 /// The task numbers that a client relies on. The client and its session share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct IdentityCheck(Arc<Mutex<Relied>>);
+pub(super) struct IdentityCheck(Arc<Mutex<CheckState>>);
 
 #[derive(Debug, Default)]
-struct Relied {
+struct CheckState {
     /// The master's numbering, or `None` before its first reply.
     numbering: Option<Numbering>,
     /// The highest task number that the client has used. A task with this number need not exist.
-    used: TaskId,
+    highest_used: TaskId,
     version: u16,
     /// The master's epoch. Set only for wire version 8 or earlier, which has no incarnations.
     earlier_release_epoch: Option<u32>,
@@ -34,15 +34,15 @@ impl IdentityCheck {
     pub fn note_named(&self, ranges: &[TaskRange]) {
         let range_ends = ranges.iter().map(|(_, last)| *last);
         let mut state = self.lock();
-        state.used = range_ends
+        state.highest_used = range_ends
             .filter(|last| last.0 < TASK_NUMBER_MAX)
-            .fold(state.used, TaskId::max);
+            .fold(state.highest_used, TaskId::max);
     }
 
     /// Records a task number that the master has reported in a submit reply or an outcome.
     pub fn note_issued(&self, task: TaskId) {
         let mut state = self.lock();
-        state.used = state.used.max(task);
+        state.highest_used = state.highest_used.max(task);
         if let Some(numbering) = &mut state.numbering {
             numbering.issue_up_to(task, Epoch(0));
         }
@@ -50,7 +50,7 @@ impl IdentityCheck {
 
     /// Returns whether a new connection must pass the check before requests are sent.
     pub fn is_needed(&self) -> bool {
-        self.lock().used > TaskId(0)
+        self.lock().highest_used > TaskId(0)
     }
 
     /// Calls `read` with the master's last known numbering, if there is one.
@@ -107,12 +107,12 @@ impl IdentityCheck {
         Numbering::consecutive(status.master, status.tasks.submitted)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Relied> {
+    fn lock(&self) -> MutexGuard<'_, CheckState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Relied {
+impl CheckState {
     fn replace(&mut self, new: Numbering) -> Result<(), ClientError> {
         // Masters with wire version 1 report no id, so assume that their tasks belong to the new
         // master.
@@ -134,7 +134,7 @@ impl Relied {
     /// Returns the identity of the highest-numbered task that the client relies on.
     fn last_identity(&self) -> Option<TaskIdentity> {
         let numbering = self.numbering.as_ref()?;
-        numbering.identify(numbering.last_up_to(self.used)?)
+        numbering.identify(numbering.last_up_to(self.highest_used)?)
     }
 }
 
@@ -146,7 +146,7 @@ mod tests {
 
     /// Returns the numbering of a master that had three tasks, restarted as `incarnation`, and then
     /// issued numbers up to `last`.
-    fn started(incarnation: u64, last: u64) -> Numbering {
+    fn numbering_after_restart(incarnation: u64, last: u64) -> Numbering {
         let mut numbering = Numbering::consecutive(MasterId(1), 3);
         numbering.incarnation = Incarnation(incarnation);
         numbering.issue_up_to(TaskId(last), Epoch(2));
@@ -156,20 +156,20 @@ mod tests {
     #[test]
     fn task_number_from_another_incarnation_is_rejected() {
         let check = IdentityCheck::default();
-        check.accept(&started(10, 3)).unwrap();
+        check.accept(&numbering_after_restart(10, 3)).unwrap();
         check.note_issued(TaskId(5));
-        assert!(check.accept(&started(20, 9)).is_err());
-        assert!(check.accept(&started(10, 4)).is_err());
+        assert!(check.accept(&numbering_after_restart(20, 9)).is_err());
+        assert!(check.accept(&numbering_after_restart(10, 4)).is_err());
         assert!(check.accept_earlier_release(&status(1, 3, 9)).is_err());
-        assert!(check.accept(&started(10, 5)).is_ok());
+        assert!(check.accept(&numbering_after_restart(10, 5)).is_ok());
     }
 
     #[test]
     fn losing_unused_tasks_is_not_an_error() {
         let check = IdentityCheck::default();
-        check.accept(&started(10, 9)).unwrap();
+        check.accept(&numbering_after_restart(10, 9)).unwrap();
         check.note_named(&[(TaskId(1), TaskId(3)), (TaskId(1), TaskId(u64::MAX))]);
-        assert!(check.accept(&started(20, 4)).is_ok());
+        assert!(check.accept(&numbering_after_restart(20, 4)).is_ok());
         assert!(
             check
                 .accept(&Numbering::consecutive(MasterId(2), 9))
@@ -189,30 +189,37 @@ mod tests {
     }
 
     #[test]
-    fn tasks_of_an_earlier_release_survive_its_restart_and_its_upgrade() {
+    fn older_master_passes_after_restart_or_upgrade() {
         for reported_id in [0, 1] {
             let check = IdentityCheck::default();
             check
                 .accept_earlier_release(&status(reported_id, 1, 0))
                 .unwrap();
             check.note_issued(TaskId(3));
-            assert!(check.accept_earlier_release(&status(reported_id, 2, 7)).is_ok());
+            assert!(
+                check
+                    .accept_earlier_release(&status(reported_id, 2, 7))
+                    .is_ok()
+            );
             assert!(
                 check
                     .accept(&Numbering::consecutive(MasterId(1), 2))
                     .is_err()
             );
-            assert!(check.accept(&started(10, 9)).is_ok());
+            assert!(check.accept(&numbering_after_restart(10, 9)).is_ok());
         }
     }
 
     #[test]
-    fn an_earlier_release_loses_tasks_by_a_new_project_a_restore_or_a_take_over() {
+    fn older_master_fails_after_new_project_restore_or_take_over() {
         let check = IdentityCheck::default();
         check.accept_earlier_release(&status(1, 5, 0)).unwrap();
         check.note_issued(TaskId(3));
         for new_status in [status(2, 1, 9), status(1, 6, 2), status(1, 1_002, 9)] {
-            assert!(check.accept_earlier_release(&new_status).is_err(), "{new_status:?}");
+            assert!(
+                check.accept_earlier_release(&new_status).is_err(),
+                "{new_status:?}"
+            );
         }
     }
 }

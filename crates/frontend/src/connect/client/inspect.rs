@@ -73,7 +73,9 @@ impl Client {
         phase: Phase,
     ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
         if phase != Phase::Done
-            && let Some(records) = self.records(Question::Tasks((first, last), phase)).await?
+            && let Some(records) = self
+                .query_task_records(Question::Tasks((first, last), phase))
+                .await?
         {
             return Ok(Some(records));
         }
@@ -89,7 +91,8 @@ impl Client {
         range: TaskRange,
         other: TaskId,
     ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
-        self.records(Question::TasksQueuedWith(range, other)).await
+        self.query_task_records(Question::TasksQueuedWith(range, other))
+            .await
     }
 
     /// Returns the most common failures, each as a task count and the first affected task.
@@ -157,7 +160,10 @@ impl Client {
         Ok(None)
     }
 
-    async fn records(&self, question: Question) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+    async fn query_task_records(
+        &self,
+        question: Question,
+    ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
         let Answer::Tasks(lines) = self.inspect(question).await? else {
             return Ok(None);
         };
@@ -168,8 +174,12 @@ impl Client {
     }
 
     async fn inspect(&self, question: Question) -> Result<Answer, ClientError> {
-        let request_id = self.reads.fetch_add(1, Ordering::Relaxed);
-        let frame = Inspect { ask: request_id, question }.into();
+        let request_id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
+        let frame = Inspect {
+            ask: request_id,
+            question,
+        }
+        .into();
         self.request(frame, |reply| ReplySender::Inspected(request_id, reply))
             .await
     }

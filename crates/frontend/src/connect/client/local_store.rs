@@ -39,10 +39,10 @@ impl LocalStore {
             .ok();
         let (mut copies, arriving_bytes) = (VecDeque::new(), Arc::new(AtomicU64::new(0)));
         for (digest, path) in files {
-            if copies.len() == threads()
+            if copies.len() == copy_thread_count()
                 && let Some(oldest) = copies.pop_front()
             {
-                finish(oldest).await;
+                join_copy(oldest).await;
             }
             let (store, digest, path) = (Arc::clone(&self.0), *digest, path.clone());
             let (sent_bytes, arriving_bytes) =
@@ -59,7 +59,7 @@ impl LocalStore {
             }));
         }
         for copy in copies {
-            finish(copy).await;
+            join_copy(copy).await;
         }
     }
 
@@ -71,8 +71,8 @@ impl LocalStore {
             let mut copied_count = 0;
             while let batch @ [_, ..] = next_batch(&targets[copied_count..]) {
                 let groups = batch
-                    .chunk_by(may_overlap)
-                    .flat_map(|series| series.chunks(threads()));
+                    .chunk_by(can_copy_in_parallel)
+                    .flat_map(|series| series.chunks(copy_thread_count()));
                 let copies = groups
                     .flat_map(|group| copy_group(&store, &root, group))
                     .zip(batch);
@@ -98,14 +98,14 @@ impl LocalStore {
 }
 
 /// Returns how many files are copied in parallel. One thread cannot saturate memory bandwidth.
-fn threads() -> usize {
+fn copy_thread_count() -> usize {
     static THREADS: LazyLock<usize> = LazyLock::new(|| {
         thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX))
     });
     *THREADS
 }
 
-async fn finish(copy: BlockingTask<()>) {
+async fn join_copy(copy: BlockingTask<()>) {
     if let Err(error) = copy.await {
         resume_unwind(Box::new(error));
     }
@@ -128,12 +128,12 @@ fn copy_to_store(
     // Count the bytes that other threads are about to write, because the free space does not
     // reflect them yet. Otherwise the copies together could leave no space for a task's sandbox.
     let other_bytes = arriving_bytes.fetch_add(bytes, Ordering::Relaxed);
-    let result = copy_if_admitted(store, digest, path, bytes, other_bytes, sent_bytes);
+    let result = copy_if_space_allows(store, digest, path, bytes, other_bytes, sent_bytes);
     arriving_bytes.fetch_sub(bytes, Ordering::Relaxed);
     result
 }
 
-fn copy_if_admitted(
+fn copy_if_space_allows(
     store: &ContentStore,
     digest: Digest,
     path: &Path,
@@ -159,7 +159,7 @@ fn copy_if_admitted(
 
 /// Returns whether two results can be copied in parallel. Both must be large enough to justify a
 /// thread, and at the same depth, so that neither path is a parent of the other.
-fn may_overlap(first: &ResultFile, second: &ResultFile) -> bool {
+fn can_copy_in_parallel(first: &ResultFile, second: &ResultFile) -> bool {
     let depth = |file: &ResultFile| file.target.name.parts().count();
     first.bytes().min(second.bytes()) >= THREAD_BYTES_MIN && depth(first) == depth(second)
 }
@@ -226,7 +226,7 @@ mod tests {
     use crate::receive::result_places::ResultPlaces;
 
     #[tokio::test]
-    async fn large_results_get_their_names_in_order_up_to_the_first_that_is_missing() {
+    async fn parallel_copy_keeps_order_and_stops_at_first_missing_file() {
         let dir = tempfile::tempdir().unwrap();
         let store = ContentStore::open(&dir.path().join("store")).unwrap();
         let contents = |task: u8| vec![task; THREAD_BYTES_MIN as usize];

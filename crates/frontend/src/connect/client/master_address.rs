@@ -45,14 +45,14 @@ impl Relocation {
 pub(super) struct MasterAddress {
     relocation: Relocation,
     /// Whether the user selected the master by project name rather than by address.
-    is_named: bool,
+    is_selected_by_name: bool,
     credentials: Arc<Credentials>,
     reconnect_timeout: Duration,
-    known: Mutex<Known>,
+    state: Mutex<AddressState>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct AddressState {
     address: SocketAddr,
     /// The project name, from the user or else from the first master that answered.
     project: Option<String>,
@@ -71,7 +71,7 @@ struct Known {
 
 impl MasterAddress {
     pub fn new(options: &ClientOptions) -> MasterAddress {
-        let state = Known {
+        let state = AddressState {
             address: options.address,
             project: options.project.clone(),
             has_standby: false,
@@ -83,10 +83,10 @@ impl MasterAddress {
         };
         MasterAddress {
             relocation: options.relocation.clone(),
-            is_named: options.project.is_some(),
+            is_selected_by_name: options.project.is_some(),
             credentials: Arc::clone(&options.credentials),
             reconnect_timeout: options.reconnect_timeout,
-            known: Mutex::new(state),
+            state: Mutex::new(state),
         }
     }
 
@@ -203,7 +203,7 @@ impl MasterAddress {
         let mut local_addresses = Vec::new();
         match &self.relocation {
             Relocation::None => return Vec::new(),
-            Relocation::ThisHost if self.is_named => {
+            Relocation::ThisHost if self.is_selected_by_name => {
                 local_addresses.extend(find_on_this_host(project).into_iter().flatten());
             }
             Relocation::ThisHost => {}
@@ -217,10 +217,11 @@ impl MasterAddress {
         }
         let client = catalog::CatalogClient::new(replicas, Arc::clone(&self.credentials));
         let lookup = find_project::find_project(&client, project, CATALOG_TIMEOUT).await;
-        self.lock().has_seen_election |= self.is_named && lookup == Err(CatalogError::NoQuorum);
+        self.lock().has_seen_election |=
+            self.is_selected_by_name && lookup == Err(CatalogError::NoQuorum);
         let mut catalog_addresses = Vec::new();
         let id = find_project::find_id(&client, project, CATALOG_TIMEOUT).await;
-        if self.is_named || id.is_some() && id == self.lock().id {
+        if self.is_selected_by_name || id.is_some() && id == self.lock().id {
             catalog_addresses = lookup.unwrap_or_default();
             if let Some(id) = id
                 && let Ok(Some(primary)) =
@@ -234,8 +235,8 @@ impl MasterAddress {
         [local_addresses, catalog_addresses].concat()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, AddressState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) struct OutcomeDigests(Mutex<Digests>);
 #[derive(Debug, Default)]
 struct Digests {
     /// A digest of each recent task's outputs. Tasks without outputs are omitted.
-    first: BTreeMap<TaskId, u64>,
+    by_task: BTreeMap<TaskId, u64>,
     changed: TaskSet,
     /// All tasks whose outputs have ever changed, and the tasks that read the new outputs.
     diverged: TaskSet,
@@ -37,15 +37,15 @@ impl OutcomeDigests {
         }
         let (digest, mut digests) = (short_digest(&outputs), self.lock());
         if digests
-            .first
+            .by_task
             .insert(outcome.task, digest)
             .is_some_and(|previous| previous != digest)
         {
             digests.changed.insert(outcome.task);
             digests.diverged.insert(outcome.task);
         }
-        if digests.first.len() > DIGESTS_MAX {
-            digests.first.pop_first();
+        if digests.by_task.len() > DIGESTS_MAX {
+            digests.by_task.pop_first();
         }
     }
 

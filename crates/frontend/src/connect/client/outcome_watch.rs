@@ -31,11 +31,11 @@ pub struct OutcomeWatch<'a> {
     watched: TaskSet,
     stream: Option<OutcomeStream>,
     /// Whether the subscription must be renewed.
-    is_outdated: bool,
+    needs_resubscribe: bool,
     /// Whether the stream is known to contain no frames from an earlier subscription.
     is_stream_fresh: bool,
     /// Outcomes that arrived before the reply to their submit.
-    early: Vec<Outcome>,
+    early_outcomes: Vec<Outcome>,
     is_check_due: bool,
     check_timer: Interval,
 }
@@ -61,9 +61,9 @@ impl<'a> OutcomeWatch<'a> {
             awaited: TaskSet::default(),
             watched: TaskSet::default(),
             stream: None,
-            is_outdated: true,
+            needs_resubscribe: true,
             is_stream_fresh: false,
-            early: Vec::new(),
+            early_outcomes: Vec::new(),
             is_check_due: false,
             check_timer,
         }
@@ -80,14 +80,14 @@ impl<'a> OutcomeWatch<'a> {
     pub fn add(&mut self, tasks: impl IntoIterator<Item = TaskRange>) {
         for range in tasks {
             self.awaited.insert_range(range);
-            self.is_outdated |= self.master_use == MasterUse::Shared;
+            self.needs_resubscribe |= self.master_use == MasterUse::Shared;
         }
     }
 
     /// Renews the subscription on the next wait. Call this if received outcomes will not be marked
     /// as delivered, so that they do not block later outcomes.
     pub fn leave_undelivered(&mut self) {
-        self.is_outdated = true;
+        self.needs_resubscribe = true;
     }
 
     /// Returns whether all tasks have been reported.
@@ -126,17 +126,17 @@ impl<'a> OutcomeWatch<'a> {
     async fn step(&mut self) -> Result<WatchedOutcomes, ClientError> {
         let is_shared = self.master_use == MasterUse::Shared;
         if self
-            .early
+            .early_outcomes
             .iter()
             .any(|outcome| self.awaited.contains(outcome.task))
         {
-            let early = std::mem::take(&mut self.early);
+            let early = std::mem::take(&mut self.early_outcomes);
             return Ok(self.accept(early));
         }
         if is_shared && self.is_complete() {
             return std::future::pending().await;
         }
-        if self.is_outdated || is_shared && self.watched.is_empty() {
+        if self.needs_resubscribe || is_shared && self.watched.is_empty() {
             self.subscribe().await?;
         }
         let Some(stream) = &mut self.stream else {
@@ -153,13 +153,13 @@ impl<'a> OutcomeWatch<'a> {
             }
         };
         let Some(frame) = frame else {
-            self.is_outdated = true;
+            self.needs_resubscribe = true;
             return Ok(WatchedOutcomes::default());
         };
         let mut arrivals = self.accept(frame.outcomes);
         if is_shared && frame.open == 0 && !self.watched.is_empty() {
             if self.is_stream_fresh {
-                arrivals.taken = self.end_taken(&TaskSet::default());
+                arrivals.taken = self.remove_taken(&TaskSet::default());
             } else {
                 self.is_check_due = true;
             }
@@ -180,7 +180,7 @@ impl<'a> OutcomeWatch<'a> {
         if self.master_use == MasterUse::Shared {
             self.watched = ranges.into_iter().collect();
         }
-        (self.is_outdated, self.is_stream_fresh) = (false, false);
+        (self.needs_resubscribe, self.is_stream_fresh) = (false, false);
         Ok(())
     }
 
@@ -194,7 +194,7 @@ impl<'a> OutcomeWatch<'a> {
         // Keep the outcomes that are not awaited yet. This is unnecessary on a shared master, which
         // resends them with the next subscription.
         if self.master_use == MasterUse::Exclusive {
-            self.early.extend(outcomes);
+            self.early_outcomes.extend(outcomes);
         }
         WatchedOutcomes {
             outcomes: new_outcomes,
@@ -205,7 +205,7 @@ impl<'a> OutcomeWatch<'a> {
     /// Asks the master which watched tasks are taken.
     async fn find_taken(&mut self) -> Result<WatchedOutcomes, ClientError> {
         if !self.client.stores_submits() {
-            self.subscribe_afresh().await?;
+            self.flush_and_resubscribe().await?;
             return Ok(WatchedOutcomes::default());
         }
         let pending = timeout(CHECK_TIMEOUT, self.client.pending(&self.watched)).await;
@@ -215,7 +215,7 @@ impl<'a> OutcomeWatch<'a> {
             return Ok(WatchedOutcomes::default());
         }
         self.is_check_due = false;
-        let taken = pending.map(|pending| self.end_taken(&pending));
+        let taken = pending.map(|pending| self.remove_taken(&pending));
         Ok(WatchedOutcomes {
             taken: taken.unwrap_or_default(),
             ..WatchedOutcomes::default()
@@ -224,8 +224,8 @@ impl<'a> OutcomeWatch<'a> {
 
     /// Resubscribes so that no stale frame can signal the end of the stream. A master of wire
     /// version 8 has no other way to report that an outcome is gone.
-    async fn subscribe_afresh(&mut self) -> Result<(), ClientError> {
-        self.is_outdated = true;
+    async fn flush_and_resubscribe(&mut self) -> Result<(), ClientError> {
+        self.needs_resubscribe = true;
         self.client.watch(Vec::new()).await?;
         // Flush the stream with empty cancel requests, whose replies are ordered with the outcomes.
         // Two are needed, because a reply may overtake outcomes that the master sends in the same
@@ -239,7 +239,7 @@ impl<'a> OutcomeWatch<'a> {
     }
 
     /// Ends the wait for the watched tasks that are not `pending`, and returns them.
-    fn end_taken(&mut self, pending: &TaskSet) -> TaskSet {
+    fn remove_taken(&mut self, pending: &TaskSet) -> TaskSet {
         let difference = |set: &TaskSet, other: &TaskSet| -> TaskSet {
             set.ranges()
                 .flat_map(|range| other.absent_in(range))

@@ -94,7 +94,7 @@ impl<'a> Download<'a> {
         let root = Arc::clone(&self.root);
         let move_batch = move || {
             let (mut files, mut failure) = (Vec::new(), None);
-            root.look_up(batch.iter().map(|(file, _)| file));
+            root.prefetch_names(batch.iter().map(|(file, _)| file));
             for move_result in parallel_files::map(&batch, |(file, source)| {
                 root.take_direct(file, source)?
                     .map(|file| root.flush_early(file))
@@ -147,7 +147,9 @@ impl<'a> Download<'a> {
             && large_count > 0
             && self.interrupted.is_none()
         {
-            let copied_count = local_store.get(&self.root, &candidates[..large_count]).await;
+            let copied_count = local_store
+                .get(&self.root, &candidates[..large_count])
+                .await;
             self.remaining = &self.remaining[copied_count..];
             if copied_count > 0 {
                 return Ok(());
@@ -176,11 +178,11 @@ impl<'a> Download<'a> {
         let mut response = match pack {
             [single_file] if is_sent_in_ranges(link, single_file.bytes()) => {
                 let (digest, bytes) = (single_file.digest(), single_file.bytes());
-                Answer::Ranges(Box::new(RangeReader::new(link, FileRef { digest, bytes })))
+                FileResponse::Ranges(Box::new(RangeReader::new(link, FileRef { digest, bytes })))
             }
             _ => {
                 let request = BulkRequest::Get(pack.iter().map(ResultFile::digest).collect());
-                Answer::Stream(Streams::request(link, &request).await?)
+                FileResponse::Stream(Streams::request(link, &request).await?)
             }
         };
         let mut pending_files = pack;
@@ -213,7 +215,7 @@ impl<'a> Download<'a> {
         }
         let ranges = RangeReader::new(link, next[0].target.file).starting_at(self.resume_offset());
         match self
-            .receive_batch(&mut Answer::Ranges(Box::new(ranges)), next)
+            .receive_batch(&mut FileResponse::Ranges(Box::new(ranges)), next)
             .await
         {
             // Start over, because a power cut may have damaged the part that was already on disk.
@@ -229,7 +231,7 @@ impl<'a> Download<'a> {
 
     fn discard_interrupted(&mut self) {
         if let Some(mut file) = self.interrupted.take() {
-            file.is_kept = false;
+            file.keep_on_drop = false;
         }
     }
 
@@ -247,7 +249,7 @@ impl<'a> Download<'a> {
             let Some(streams) = Streams::request_over_tcp(&link, &request).await else {
                 return (None, interrupted);
             };
-            let mut response = Answer::Stream(streams);
+            let mut response = FileResponse::Stream(streams);
             let mut download = Download {
                 root,
                 path,
@@ -255,7 +257,7 @@ impl<'a> Download<'a> {
                 interrupted,
             };
             let receive_result = download.receive_batch(&mut response, &batch).await;
-            if let (Err(TransferFailure::Connection(error)), Answer::Stream(streams)) =
+            if let (Err(TransferFailure::Connection(error)), FileResponse::Stream(streams)) =
                 (&receive_result, response)
             {
                 streams.fall_back_after(*error);
@@ -270,7 +272,7 @@ impl<'a> Download<'a> {
     /// Receives the files in `batch`, stopping at the first failure, and publishes them together.
     async fn receive_batch(
         &mut self,
-        response: &mut Answer,
+        response: &mut FileResponse,
         batch: &[ResultFile],
     ) -> Result<(), TransferFailure> {
         let (mut received_files, mut receive_result) = (Vec::new(), Ok(()));
@@ -296,9 +298,9 @@ impl<'a> Download<'a> {
 
     async fn receive_file(
         &mut self,
-        response: &mut Answer,
+        response: &mut FileResponse,
         target: &ResultFile,
-    ) -> Result<ArrivedFile, TransferFailure> {
+    ) -> Result<ReceivedFile, TransferFailure> {
         let path = self.path.join(path_of(&target.target.name));
         let check_intact = |file, is_intact: bool| {
             is_intact
@@ -311,7 +313,7 @@ impl<'a> Download<'a> {
             let first_chunk = response.read(target, target.bytes()).await?;
             if first_chunk.len() as u64 == target.bytes() {
                 let is_intact = *blake3::hash(&first_chunk).as_bytes() == target.digest().0;
-                return check_intact(ArrivedFile::InMemory(first_chunk), is_intact);
+                return check_intact(ReceivedFile::InMemory(first_chunk), is_intact);
             }
             let (root, target) = (Arc::clone(&self.root), target.clone());
             blocking(move || write(root.create_file(&target)?, &first_chunk))
@@ -334,25 +336,28 @@ impl<'a> Download<'a> {
                 }
             }
         }
-        file.is_kept = false;
+        file.keep_on_drop = false;
         let is_intact = file.matches(target.digest());
-        check_intact(ArrivedFile::Written(Box::new(file)), is_intact)
+        check_intact(ReceivedFile::Written(Box::new(file)), is_intact)
     }
 }
 
 /// A completely received file that matches its digest.
-enum ArrivedFile {
+enum ReceivedFile {
     InMemory(Vec<u8>),
     Written(Box<TempFile>),
 }
 
 /// Writes and publishes files. Returns their results, up to the first file that cannot be created.
-fn write_batch(root: &DownloadDir, received_files: Vec<(ResultFile, ArrivedFile)>) -> Vec<io::Result<()>> {
-    root.look_up(received_files.iter().map(|(target, _)| target));
+fn write_batch(
+    root: &DownloadDir,
+    received_files: Vec<(ResultFile, ReceivedFile)>,
+) -> Vec<io::Result<()>> {
+    root.prefetch_names(received_files.iter().map(|(target, _)| target));
     let written = parallel_files::consume(received_files, |(target, file)| {
         let file = match file {
-            ArrivedFile::InMemory(contents) => write(root.create_file(&target)?, &contents)?,
-            ArrivedFile::Written(file) => *file,
+            ReceivedFile::InMemory(contents) => write(root.create_file(&target)?, &contents)?,
+            ReceivedFile::Written(file) => *file,
         };
         root.flush_early(file.complete()?)
     });
@@ -369,14 +374,14 @@ fn write_batch(root: &DownloadDir, received_files: Vec<(ResultFile, ArrivedFile)
 }
 
 /// The master's response to a download request.
-enum Answer {
+enum FileResponse {
     /// One stream with each file's length and contents.
     Stream(Streams),
     /// A single file, sent as separate byte ranges.
     Ranges(Box<RangeReader>),
 }
 
-impl Answer {
+impl FileResponse {
     /// Reads the next chunk of `file`, of which `remaining` bytes are still unread.
     async fn read(
         &mut self,
@@ -390,8 +395,8 @@ impl Answer {
             .into()
         };
         let response = match self {
-            Answer::Ranges(ranges) => return ranges.read().await?.ok_or_else(missing_error),
-            Answer::Stream(streams) => &mut streams.receiving,
+            FileResponse::Ranges(ranges) => return ranges.read().await?.ok_or_else(missing_error),
+            FileResponse::Stream(streams) => &mut streams.receiving,
         };
         let mut chunk_bytes_max = CHUNK_BYTES as u64;
         if remaining == file.bytes() {
@@ -401,11 +406,17 @@ impl Answer {
                 _ => chunk_bytes_max = SMALL_BYTES,
             }
         }
-        Ok(stream::read_small(response, remaining.min(chunk_bytes_max), &RateLimiter::default()).await?)
+        Ok(stream::read_small(
+            response,
+            remaining.min(chunk_bytes_max),
+            &RateLimiter::default(),
+        )
+        .await?)
     }
 }
 
 fn write(mut file: TempFile, bytes: &[u8]) -> io::Result<TempFile> {
-    file.write(bytes).inspect_err(|_| file.is_kept = false)?;
+    file.write(bytes)
+        .inspect_err(|_| file.keep_on_drop = false)?;
     Ok(file)
 }

@@ -64,8 +64,8 @@ pub(super) async fn send_missing(
     uploads: &Uploads,
 ) -> Result<(), TransferFailure> {
     let (missing, sent_bytes) = (find_missing(link, files).await?, &uploads.sent_bytes);
-    let mut outgoing = on_each(missing, |(digest, path)| {
-        OutgoingFile::measure(*digest, path)
+    let mut outgoing = map_in_parallel(missing, |(digest, path)| {
+        OutgoingFile::from_path(*digest, path)
     })
     .await?;
     // Copy only large files into a local store. Small files are kept in segment files, to which
@@ -98,7 +98,7 @@ pub(super) async fn send_missing(
         if is_sent_in_ranges(link, first.bytes) {
             let _offer_guard = uploads.offer_lock.lock().await;
             let source = InputReader::open(&first).await?;
-            let (_, answer) = send_request(link, &BulkRequest::Offer(first.contents())).await?;
+            let (_, answer) = send_request(link, &BulkRequest::Offer(first.file_ref())).await?;
             send_ranges(link, source, answer, sent_bytes).await?;
             continue;
         }
@@ -118,7 +118,7 @@ pub(super) async fn send_missing(
 
 /// Runs the blocking function `work` on all files in parallel. Returns the results, or the first
 /// error.
-async fn on_each<T: Send + Sync + 'static, R: Send + 'static>(
+async fn map_in_parallel<T: Send + Sync + 'static, R: Send + 'static>(
     files: Vec<T>,
     work: fn(&T) -> Result<R, ClientError>,
 ) -> Result<Vec<R>, ClientError> {
@@ -140,7 +140,10 @@ async fn find_missing(
     let (_, mut answer) = send_request(link, &request).await?;
     let mut presence = vec![0; files.len()];
     stream::read_exact(&mut answer, &mut presence).await?;
-    let missing = files.iter().zip(presence).filter(|(_, presence)| *presence == 0);
+    let missing = files
+        .iter()
+        .zip(presence)
+        .filter(|(_, presence)| *presence == 0);
     Ok(missing.map(|(file, _)| file.clone()).collect())
 }
 
@@ -152,19 +155,19 @@ struct OutgoingFile {
 }
 
 impl OutgoingFile {
-    fn changed(&self) -> ClientError {
+    fn changed_error(&self) -> ClientError {
         let path = self.path.clone();
         ClientError::InputChanged { path }
     }
 
-    fn contents(&self) -> FileRef {
+    fn file_ref(&self) -> FileRef {
         FileRef {
             digest: self.digest,
             bytes: self.bytes,
         }
     }
 
-    fn measure(digest: Digest, path: &Path) -> Result<OutgoingFile, ClientError> {
+    fn from_path(digest: Digest, path: &Path) -> Result<OutgoingFile, ClientError> {
         let bytes = std::fs::metadata(path).map_err(file_error(path))?.len();
         Ok(OutgoingFile {
             digest,
@@ -179,7 +182,7 @@ impl OutgoingFile {
         let (source, _) = open_file(&self.path)
             .map_err(file_error(&self.path))?
             .filter(|(_, stamp)| stamp.size == self.bytes)
-            .ok_or_else(|| self.changed())?;
+            .ok_or_else(|| self.changed_error())?;
         let length = self.bytes.to_le_bytes();
         let mut framed = Vec::with_capacity(length.len() + self.bytes as usize);
         framed.extend(length);
@@ -190,7 +193,7 @@ impl OutgoingFile {
         if *blake3::hash(&framed[length.len()..]).as_bytes() == self.digest.0 {
             Ok(framed)
         } else {
-            Err(self.changed())
+            Err(self.changed_error())
         }
     }
 }
@@ -217,7 +220,8 @@ async fn send_files(
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
     // Only the first file of a request can be large.
-    let (large_files, small_files) = files.split_at(files.partition_point(|file| file.bytes > SMALL_BYTES));
+    let (large_files, small_files) =
+        files.split_at(files.partition_point(|file| file.bytes > SMALL_BYTES));
     let send_result = async {
         for file in large_files {
             stream::write(&mut streams.sending, &file.bytes.to_le_bytes()).await?;
@@ -227,7 +231,7 @@ async fn send_files(
                 .await?;
         }
         for group in small_files.chunks(READ_FILES_MAX) {
-            for framed in on_each(group.to_vec(), OutgoingFile::read_framed).await? {
+            for framed in map_in_parallel(group.to_vec(), OutgoingFile::read_framed).await? {
                 let bytes = (framed.len() - size_of::<u64>()) as u64;
                 stream::write_owned(&mut streams.sending, framed, &RateLimiter::default()).await?;
                 sent_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -263,7 +267,7 @@ async fn resume_upload(
         return Ok(false);
     }
     let _offer_guard = uploads.offer_lock.lock().await;
-    let (_, mut answer) = send_request(link, &BulkRequest::Resume(file.contents())).await?;
+    let (_, mut answer) = send_request(link, &BulkRequest::Resume(file.file_ref())).await?;
     // Wait with only the connection's timeout, because the master hashes its partial file before it
     // replies.
     let mut offset = Vec::new();
@@ -302,7 +306,7 @@ async fn send_ranges(
     mut answer: impl Source,
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
-    let (file_ref, credit) = (source.file.contents(), link.window().send(source.remaining));
+    let (file_ref, credit) = (source.file.file_ref(), link.window().send(source.remaining));
     let send = async {
         while source.remaining > 0 {
             let (mut sending, bytes) =
@@ -342,7 +346,7 @@ impl<'a> InputReader<'a> {
         let opened = blocking(move || open_file(&path)).await;
         let (source, stamp) = opened
             .map_err(file_error(&file.path))?
-            .ok_or_else(|| file.changed())?;
+            .ok_or_else(|| file.changed_error())?;
         Ok(InputReader {
             file,
             source: Arc::new(source),
@@ -374,7 +378,7 @@ impl<'a> InputReader<'a> {
         self.remaining -= bytes;
         let (source, mut hasher) = (Arc::clone(&self.source), std::mem::take(&mut self.hasher));
         let path_at_end = (self.remaining == 0).then(|| self.file.path.clone());
-        let (expected, stamp) = (self.file.contents(), self.stamp);
+        let (expected, stamp) = (self.file.file_ref(), self.stamp);
         let read = blocking(move || {
             let mut chunk = Vec::with_capacity(bytes as usize);
             (&*source).take(bytes).read_to_end(&mut chunk)?;
@@ -382,13 +386,14 @@ impl<'a> InputReader<'a> {
             let is_unchanged = path_at_end.is_none_or(|path| {
                 // Skip the digest check for a resumed upload, where only the master can hash the
                 // whole file.
-                (hasher.count() < expected.bytes || *hasher.finalize().as_bytes() == expected.digest.0)
+                (hasher.count() < expected.bytes
+                    || *hasher.finalize().as_bytes() == expected.digest.0)
                     && std::fs::metadata(path).is_ok_and(|metadata| Stamp::of(&metadata) == stamp)
             });
             Ok((is_unchanged && chunk.len() as u64 == bytes).then_some((hasher, chunk)))
         });
         let read = read.await.map_err(file_error(&self.file.path))?;
-        let (hasher, chunk) = read.ok_or_else(|| self.file.changed())?;
+        let (hasher, chunk) = read.ok_or_else(|| self.file.changed_error())?;
         self.hasher = hasher;
         Ok(chunk)
     }

@@ -26,7 +26,7 @@ use quinn::SendStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::connect::{Connection, FirstTry, check_ending, connect};
+use super::connect::{Connection, FirstAttempt, check_close_reason, connect};
 use super::files::FileTransfers;
 use super::identity_check::IdentityCheck;
 use super::outcome_digests::OutcomeDigests;
@@ -162,7 +162,7 @@ impl Session {
 
     async fn keep_connected(&mut self, connected: oneshot::Sender<()>) -> Result<(), ClientError> {
         let (mut connected, files) = (Some(connected), Arc::clone(&self.files));
-        let (mut first_try, mut has_moved) = (FirstTry::Known, false);
+        let (mut first_try, mut has_moved) = (FirstAttempt::Known, false);
         loop {
             let connection = connect(&self.options, &files.address, first_try).await?;
             let Connection {
@@ -182,7 +182,7 @@ impl Session {
             let serve = async {
                 if has_moved {
                     tokio::select! {
-                        () = files.put_again() => {}
+                        () = files.resend_unsubmitted() => {}
                         _ = link.closed() => {}
                     }
                 }
@@ -198,14 +198,14 @@ impl Session {
                     link.finish(CloseCode::Done).await;
                     return Ok(());
                 }
-                ConnectionEnd::Moved(address, new) => FirstTry::Link(address, new),
+                ConnectionEnd::Moved(address, new) => FirstAttempt::Link(address, new),
                 ConnectionEnd::Lost(CloseReason::Closed(CloseCode::OtherCopy)) => {
-                    FirstTry::Successor
+                    FirstAttempt::Successor
                 }
                 ConnectionEnd::Lost(reason) => {
                     tracing::debug!(%reason, "the connection to the master is lost; connecting again");
-                    check_ending(address, reason)?;
-                    FirstTry::Known
+                    check_close_reason(address, reason)?;
+                    FirstAttempt::Known
                 }
             };
             link.close(CloseCode::Done);
@@ -231,7 +231,7 @@ impl Session {
         }
         let mut is_sending_paused = awaits_status || awaits_numbering && self.identity.is_needed();
         if !is_sending_paused {
-            self.repeat_requests(&mut bytes);
+            self.resend_requests(&mut bytes);
         }
         loop {
             if sending.write_all(&bytes).await.is_err() {
@@ -258,13 +258,13 @@ impl Session {
                         if !std::mem::take(&mut awaits_numbering) {
                             self.answer_queue(info);
                         } else if std::mem::take(&mut is_sending_paused) {
-                            self.repeat_requests(&mut bytes);
+                            self.resend_requests(&mut bytes);
                         }
                     }
                     Ok(Frame::StatusReply(status)) if awaits_status => {
                         self.identity.accept_earlier_release(&status)?;
                         (awaits_status, is_sending_paused) = (false, false);
-                        self.repeat_requests(&mut bytes);
+                        self.resend_requests(&mut bytes);
                     }
                     Ok(frame) => if self.handle_frame(frame, &mut bytes).is_err() {
                         link.close(CloseCode::Protocol);
@@ -288,7 +288,7 @@ impl Session {
     }
 
     /// Encodes the subscription and all unanswered requests into `bytes`, for a new connection.
-    fn repeat_requests(&self, bytes: &mut Vec<u8>) {
+    fn resend_requests(&self, bytes: &mut Vec<u8>) {
         if self.options.role == Role::Master
             && self.version >= UPDATES_VERSION
             && let Some(caller) = super::submits::calling_task()
@@ -381,7 +381,9 @@ impl Session {
     fn answer_new_tasks(&mut self, submitted: &Submitted) {
         let result = submitted.result.map(|(first, count)| {
             let last_offset = u64::from(count).checked_sub(1);
-            Vec::from_iter(last_offset.map(|last_offset| (first, TaskId(first.0.saturating_add(last_offset)))))
+            Vec::from_iter(
+                last_offset.map(|last_offset| (first, TaskId(first.0.saturating_add(last_offset)))),
+            )
         });
         self.answer_submit(submitted.sequence, result);
     }
@@ -475,8 +477,9 @@ impl Session {
         // Fall back to any `Explain` request, because a master with wire version 1 answers a list
         // request with a history.
         let is_any_explain = |reply: &ReplySender| matches!(reply, ReplySender::Explained(..));
-        if let Some(ReplySender::Explained(_, sender)) =
-            self.take_reply(is_same_kind).or_else(|| self.take_reply(is_any_explain))
+        if let Some(ReplySender::Explained(_, sender)) = self
+            .take_reply(is_same_kind)
+            .or_else(|| self.take_reply(is_any_explain))
         {
             sender.send(lines).ok();
         }
@@ -639,7 +642,10 @@ impl Session {
             watch.seen.insert(task)
         });
         if !already_delivered.is_empty() {
-            Frame::from(Delivered { tasks: already_delivered }).encode(bytes);
+            Frame::from(Delivered {
+                tasks: already_delivered,
+            })
+            .encode(bytes);
         }
         if outcomes.outcomes.is_empty() && !was_empty {
             // An empty frame with no open tasks means that no outcomes are left. This frame is

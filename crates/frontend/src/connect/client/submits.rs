@@ -73,7 +73,7 @@ impl Client {
         template: &Template,
         tasks: NewTasks,
     ) -> Result<Vec<TaskRange>, ClientError> {
-        self.check_release(template, &tasks.bodies)?;
+        self.check_capabilities(template, &tasks.bodies)?;
         for body in &tasks.bodies {
             self.check_destinations(&body.destinations).await?;
         }
@@ -81,7 +81,9 @@ impl Client {
         for frame in split_into_frames(&Arc::new(template.clone()), tasks)? {
             for (first, last) in self.submit_frame(frame).await? {
                 match ranges.last_mut() {
-                    Some((_, previous_last)) if previous_last.0 + 1 == first.0 => *previous_last = last,
+                    Some((_, previous_last)) if previous_last.0 + 1 == first.0 => {
+                        *previous_last = last
+                    }
                     Some(_) | None => ranges.push((first, last)),
                 }
             }
@@ -177,7 +179,7 @@ impl Client {
     ///
     /// A template with a concurrency or rate limit gets a separate key for each set of options, so
     /// that its tasks share the limit even if other tasks are submitted in between.
-    pub(crate) fn in_own_submit(&self, template: &Template) -> Template {
+    pub(crate) fn with_submit_key(&self, template: &Template) -> Template {
         let mut bytes = self.session_key.to_le_bytes().to_vec();
         if template.running_max.is_some() || template.start_interval.is_some() {
             muster_proto::tagged::append(&identity_of(template), &mut bytes);
@@ -242,7 +244,11 @@ impl Client {
     }
 
     /// Returns an error if the tasks need capabilities that an older master lacks.
-    fn check_release(&self, template: &Template, tasks: &[TaskBody]) -> Result<(), ClientError> {
+    fn check_capabilities(
+        &self,
+        template: &Template,
+        tasks: &[TaskBody],
+    ) -> Result<(), ClientError> {
         if self.identity.version() >= muster_proto::wire::TENTH_VERSION {
             return Ok(());
         }

@@ -75,7 +75,7 @@ impl Client {
         tasks: &TaskSet,
     ) -> Result<Option<Vec<StateRange>>, ClientError> {
         let mut states = Vec::new();
-        let mut next_range = remaining(tasks, TaskId(0));
+        let mut next_range = remaining_range(tasks, TaskId(0));
         while let Some(range) = next_range {
             let reply = self.request(QueryStates { range }.into(), ReplySender::States);
             let Some(page) = reply.await? else {
@@ -83,7 +83,7 @@ impl Client {
             };
             next_range = page
                 .last()
-                .and_then(|last| remaining(tasks, last.range.1.max(range.0)));
+                .and_then(|last| remaining_range(tasks, last.range.1.max(range.0)));
             for entry in page {
                 for range in tasks.present_in(entry.range) {
                     StateRange { range, ..entry }.append_to(&mut states);
@@ -118,7 +118,7 @@ impl Client {
             }
         };
         let mut last_seen = TaskId(0);
-        while let Some((first, last)) = remaining(tasks, last_seen) {
+        while let Some((first, last)) = remaining_range(tasks, last_seen) {
             let mut page = self.list_tasks(first, last).await?.unwrap_or_default();
             page.retain(|record| (first..=last).contains(&record.task));
             if page.is_empty() {
@@ -226,7 +226,7 @@ impl Client {
 }
 
 /// Returns the smallest range that covers all `tasks` after `last_seen`.
-fn remaining(tasks: &TaskSet, last_seen: TaskId) -> Option<TaskRange> {
+fn remaining_range(tasks: &TaskSet, last_seen: TaskId) -> Option<TaskRange> {
     let (_, last) = tasks.ranges().next_back()?;
     let (first, _) = tasks
         .present_in((TaskId(last_seen.0.checked_add(1)?), last))

@@ -65,7 +65,7 @@ pub(crate) struct TempFile {
     is_renamed: AtomicBool,
     is_flushed: bool,
     /// Whether the file stays when this value is dropped, so that a later download continues it.
-    pub(super) is_kept: bool,
+    pub(super) keep_on_drop: bool,
     /// The last component of the file's name.
     name: OsString,
     contents: WrittenContents,
@@ -149,7 +149,7 @@ impl DownloadDir {
             temp_name,
             is_renamed: AtomicBool::new(false),
             is_flushed: false,
-            is_kept: false,
+            keep_on_drop: false,
             name: file_name,
             contents: WrittenContents::Hashed(Box::default()),
             origin: None,
@@ -164,7 +164,7 @@ impl DownloadDir {
     /// On a network file system, warms the kernel's cache by looking up the target names in
     /// parallel. Later lookups would run one at a time, because creating a file locks its
     /// directory.
-    pub(crate) fn look_up<'a>(&self, files: impl Iterator<Item = &'a ResultFile>) {
+    pub(crate) fn prefetch_names<'a>(&self, files: impl Iterator<Item = &'a ResultFile>) {
         if self.is_remote {
             let paths = Vec::from_iter(files.map(|file| path_of(&file.target.name)));
             parallel_files::map(&paths, |path| {
@@ -243,11 +243,11 @@ impl DownloadDir {
             unlinkat(&dir, &temp_name, AtFlags::empty())?;
         }
         renamed?;
-        self.sync_names(&dir)
+        self.sync_directory(&dir)
     }
 
     /// Syncs a directory's entries to disk, if durability is required.
-    fn sync_names(&self, dir: &OwnedFd) -> io::Result<()> {
+    fn sync_directory(&self, dir: &OwnedFd) -> io::Result<()> {
         if self.durability == Durability::Synced {
             publish::sync(&dir.try_clone()?.into())
         } else {
@@ -290,7 +290,7 @@ impl DownloadDir {
                 continue;
             }
             match mkdirat(&dir, &*part, Mode::from_raw_mode(0o777)) {
-                Ok(()) => self.sync_names(&dir)?,
+                Ok(()) => self.sync_directory(&dir)?,
                 Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -336,7 +336,7 @@ impl TempFile {
         }
         let existing = rustix::fs::statat(&self.dir, &self.name, AtFlags::SYMLINK_NOFOLLOW).ok();
         if let Some(attributes) = self.attributes {
-            let previous_mode = existing.map(|existing| self.keep_access(&existing));
+            let previous_mode = existing.map(|existing| self.preserve_access(&existing));
             self.set_attributes(attributes, previous_mode)?;
         }
         Ok(self)
@@ -344,11 +344,17 @@ impl TempFile {
 
     /// Sets the permissions and modification time. Keeps `previous_mode`, the mode of the replaced file,
     /// unless the task set a non-default mode.
-    fn set_attributes(&self, attributes: FileAttributes, previous_mode: Option<u32>) -> io::Result<()> {
+    fn set_attributes(
+        &self,
+        attributes: FileAttributes,
+        previous_mode: Option<u32>,
+    ) -> io::Result<()> {
         let mode = match previous_mode {
             _ if !has_default_mode(attributes) => Some(u32::from(attributes.mode)),
             // Add an execute bit for each read bit.
-            Some(previous_mode) if attributes.is_executable() => Some(previous_mode | (previous_mode & 0o444) >> 2),
+            Some(previous_mode) if attributes.is_executable() => {
+                Some(previous_mode | (previous_mode & 0o444) >> 2)
+            }
             previous_mode => previous_mode,
         };
         if let Some(mode) = mode {
@@ -432,7 +438,7 @@ pub(super) fn next_batch(files: &[ResultFile]) -> &[ResultFile] {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        if *self.is_renamed.get_mut() || self.is_kept && self.bytes > 0 {
+        if *self.is_renamed.get_mut() || self.keep_on_drop && self.bytes > 0 {
             return;
         }
         // If the cleanup fails, the temporary file is left behind.
@@ -564,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_appears_whole_with_its_directories_and_bits() {
+    fn publishing_creates_parents_and_sets_executable_bit() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path().join("results");
         assert_eq!(
@@ -685,14 +691,18 @@ mod tests {
     }
 
     #[test]
-    fn long_runs_of_zeros_are_holes() {
+    fn long_runs_of_zeros_make_a_sparse_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut bytes = vec![0; 4 << 20];
         bytes[2 << 20] = 1;
         place(dir.path(), "sparse", &bytes, false).expect("placed");
         let metadata = fs::metadata(dir.path().join("sparse")).expect("a file");
         assert_eq!(metadata.len(), bytes.len() as u64);
-        assert!(metadata.blocks() * 512 < 1 << 20, "{} blocks", metadata.blocks());
+        assert!(
+            metadata.blocks() * 512 < 1 << 20,
+            "{} blocks",
+            metadata.blocks()
+        );
         assert_eq!(fs::read(dir.path().join("sparse")).expect("a file"), bytes);
     }
 }

@@ -55,7 +55,7 @@ impl ArgumentPart {
     ///
     /// Edits apply to the typed path. If an edit changes only the file name, the result is placed
     /// next to `value` in the sandbox.
-    pub(super) fn of_renamed(&self, value: &str, typed_path: &str) -> String {
+    pub(super) fn of_sandbox_path(&self, value: &str, typed_path: &str) -> String {
         let sandbox_part = self.of(value);
         let ArgumentPart::Edited(edit) = self else {
             return sandbox_part;
@@ -66,7 +66,11 @@ impl ArgumentPart {
             // The user typed an absolute path, and `value` is its relative form.
             None => typed_part.starts_with('/') && sandbox_part.ends_with(&typed_part),
         };
-        if is_in_same_directory { sandbox_part } else { typed_part }
+        if is_in_same_directory {
+            sandbox_part
+        } else {
+            typed_part
+        }
     }
 
     /// Returns this part of `value`.

@@ -49,7 +49,10 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
             literal(index.checked_sub(1)).as_deref(),
             Some("-f" | "-e" | "-s" | "-r")
         );
-        if expansions.is_empty() && word.is_computed && (is_file_test_operand || word.parts.contains(&STAR)) {
+        if expansions.is_empty()
+            && word.is_computed
+            && (is_file_test_operand || word.parts.contains(&STAR))
+        {
             computed.unknown_patterns.extend(variables.pattern_of(word));
         }
         if word.is_computed {
@@ -96,7 +99,9 @@ impl KnownVariables<'_> {
     fn assign(&mut self, word: &Word, expansions: Vec<Value>) {
         let length = name_length(&word.parts);
         if length > 0 && word.parts.get(length) == Some(&WordPart::Bare('=')) {
-            let values = expansions.into_iter().map(|parts| parts[length + 1..].to_vec());
+            let values = expansions
+                .into_iter()
+                .map(|parts| parts[length + 1..].to_vec());
             self.known
                 .insert(text_of(&word.parts[..length]), values.collect());
         }
@@ -171,14 +176,14 @@ impl KnownVariables<'_> {
         }
         let values = self.known.get(&text_of(name)).into_iter().flatten();
         values
-            .filter_map(|value| apply(&text_of(operation), value))
+            .filter_map(|value| apply_expansion(&text_of(operation), value))
             .collect()
     }
 }
 
 /// Applies the shell parameter expansion `/a/b`, `%suffix` or `#prefix`, or its doubled form. The
 /// only supported wildcard is a `*` that ends a suffix or starts a prefix, as in `%.*` and `##*/`.
-fn apply(operation: &str, value: &Value) -> Option<Value> {
+fn apply_expansion(operation: &str, value: &Value) -> Option<Value> {
     let Some(operator) = operation.chars().next() else {
         return Some(value.clone());
     };
@@ -247,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_with_known_variables_are_those_of_bash() {
+    fn known_variables_expand_as_in_bash() {
         for start in [
             "v=d/s.1_R1.fq",
             "w=d/s.1; v=${w}_R1.fq",
@@ -286,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_of_unknown_value_gives_no_word() {
+    fn unknown_variables_expand_to_no_words() {
         let line = "a=x; a=$(date); cat $a.txt $HOME/x ${a:-y} $1 $";
         let script = Script::read(&Vec::from_iter(line.chars().map(Token::Character)));
         assert_eq!(assigned_words(&script, &[]), []);

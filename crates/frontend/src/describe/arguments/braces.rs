@@ -68,7 +68,7 @@ fn read_expression(text: &str, sources: &ArgumentSources) -> Braces {
         }
     };
     match (position, Edit::parse_perl(perl)) {
-        (Some(position), Some(edit)) => edited(position, edit),
+        (Some(position), Some(edit)) => edit_placeholder(position, edit),
         (None, Some(_)) => Braces::Doubtful(Doubt::Position),
         (_, None) => Braces::Doubtful(Doubt::Perl),
     }
@@ -88,7 +88,9 @@ fn read_plain(before: &str, content: &str, sources: &ArgumentSources) -> Braces 
     if before.ends_with('$') && !is_position {
         let column = sources.find(content);
         let column = column.filter(|index| sources.name_of(*index) == Some(content));
-        return column.map_or(Braces::Text, |index| Braces::Doubtful(Doubt::Variable(index)));
+        return column.map_or(Braces::Text, |index| {
+            Braces::Doubtful(Doubt::Variable(index))
+        });
     }
     // Try the whole text as a column name first, because a column may be called `a.b` or `2020`.
     if let Some(index) = sources.find(content) {
@@ -133,7 +135,7 @@ fn read_plus(content: &str, sources: &ArgumentSources) -> Option<Braces> {
         // `{1,2}` is a shell brace expansion or a regex repetition, not a placeholder.
         _ if !number.is_empty() && form.starts_with(',') => return None,
         _ => match (find_position(number, sources), Edit::parse_plus(form)) {
-            (Some(position), Some(edit)) => edited(position, edit),
+            (Some(position), Some(edit)) => edit_placeholder(position, edit),
             (None, Some(_)) => Braces::Doubtful(Doubt::Position),
             (_, None) if form.starts_with(['%', '#', '^']) || form.matches('/').count() > 1 => {
                 Braces::Doubtful(Doubt::UnsupportedForm)
@@ -172,7 +174,7 @@ fn read_name(before: &str, name: &str, sources: &ArgumentSources) -> Braces {
     }
 }
 
-fn edited(position: Position, edit: Edit) -> Braces {
+fn edit_placeholder(position: Position, edit: Edit) -> Braces {
     let part = ArgumentPart::Edited(Arc::new(edit));
     Braces::Placeholder(Placeholder::Argument(position, part))
 }
@@ -254,7 +256,8 @@ pub fn has_list_placeholder(text: &str, has_plus: bool) -> bool {
 pub fn names_in_braces(text: &str) -> impl Iterator<Item = &str> {
     let opening_braces = text.match_indices('{');
     let opening_braces = opening_braces.filter(|(index, _)| !text[..*index].ends_with(['$', ']']));
-    let contents = opening_braces.filter_map(|(index, _)| text[index + 1..].split(['{', '}']).next());
+    let contents =
+        opening_braces.filter_map(|(index, _)| text[index + 1..].split(['{', '}']).next());
     contents.flat_map(|content| match content.strip_prefix('=') {
         Some(perl) => [perl.split(' ').next().unwrap_or(perl), split_number(perl).0],
         None => [content, ArgumentPart::split(content).0],

@@ -80,7 +80,9 @@ impl ColumnSeparator {
     /// Returns the start and the end of the first separator in a text.
     pub(super) fn find(&self, text: &str) -> Option<(usize, usize)> {
         let Some(pattern) = &self.pattern else {
-            return text.find(&self.text).map(|offset| (offset, offset + self.text.len()));
+            return text
+                .find(&self.text)
+                .map(|offset| (offset, offset + self.text.len()));
         };
         let found = pattern.find_iter(text).find(|found| !found.is_empty())?;
         Some((found.start(), found.end()))

@@ -67,7 +67,8 @@ impl CommandPattern {
             return self;
         }
         self.appends_arguments = true;
-        let argument = |position| Placeholder::Argument(Position::At(position), ArgumentPart::Whole);
+        let argument =
+            |position| Placeholder::Argument(Position::At(position), ArgumentPart::Whole);
         match (&self.shell, &mut self.words[..]) {
             (Some(_), [line]) => {
                 let pieces = (0..sources.width()).flat_map(|position| {
@@ -183,7 +184,7 @@ impl CommandPattern {
             let mut variables = Variables::new(dialect);
             let filled = word.fill_script(script, row, &mut variables);
             if dialect == Dialect::Posix {
-                words.push(variables.head() + &filled);
+                words.push(variables.assignments() + &filled);
             } else {
                 words.splice(0..0, variables.environment());
                 words.insert(0, "env".to_owned());
@@ -221,7 +222,9 @@ impl CommandPattern {
                 words.extend(with_inner_scripts(shared.collect(), 1));
             } else if !word.text.has_placeholders() {
                 let text = word.text.fill(&Row::empty());
-                words.extend((position > 0 || text.contains('/')).then(|| CommandWord::literal(text)));
+                words.extend(
+                    (position > 0 || text.contains('/')).then(|| CommandWord::literal(text)),
+                );
             }
         }
         words
@@ -236,7 +239,7 @@ impl CommandPattern {
             .filter(|word| word.text.has_placeholders())
         {
             match &word.script {
-                Some(script) => words.extend(word.own_script_words(script, row)),
+                Some(script) => words.extend(word.row_script_words(script, row)),
                 None => words.extend(word.fill_words(row).into_iter().map(CommandWord::literal)),
             }
         }
@@ -268,14 +271,14 @@ impl PatternWord {
                 if placeholder.is_unquoted() {
                     placeholder.values(row).join(" ")
                 } else {
-                    variables.place(&placeholder.values(row), context)
+                    variables.substitute(&placeholder.values(row), context)
                 }
             }
         };
         self.text.pieces.iter().map(&mut fill).collect()
     }
 
-    fn own_script_words(&self, script: &Script, row: &Row) -> Vec<CommandWord> {
+    fn row_script_words(&self, script: &Script, row: &Row) -> Vec<CommandWord> {
         if self.text.only_placeholder().is_some() {
             return words_of_text(&self.text.fill(row), 1);
         }
@@ -292,11 +295,14 @@ impl PatternWord {
             let expanded = expand(word, script, &values);
             let unquoted = self.text.placeholders().enumerate();
             let mut unquoted = unquoted.filter(|(_, placeholder)| placeholder.is_unquoted());
-            let previous_word = position.checked_sub(1).and_then(|position| script.words[position].literal());
+            let previous_word = position
+                .checked_sub(1)
+                .and_then(|position| script.words[position].literal());
             // Also parse the expansion as a script if it is unquoted or follows `-c`, because a
             // shell will do the same.
             if unquoted.any(|(index, _)| word.parts.contains(&WordPart::Placeholder(index)))
-                || previous_word.is_some_and(|option| option.starts_with('-') && option.ends_with('c'))
+                || previous_word
+                    .is_some_and(|option| option.starts_with('-') && option.ends_with('c'))
             {
                 words.extend(
                     expanded

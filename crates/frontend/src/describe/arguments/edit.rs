@@ -46,7 +46,7 @@ impl Edit {
     /// for all other Perl.
     pub(super) fn parse_perl(text: &str) -> Option<Edit> {
         let mut edit = Edit::default();
-        let text = to_bytes(text);
+        let text = bytes_as_chars(text);
         let mut rest = text.trim_ascii_start();
         while !rest.is_empty() {
             if let Some(after) = rest.strip_prefix("uq") {
@@ -56,7 +56,8 @@ impl Edit {
                 let after_binding = rest.strip_prefix("$_").map(str::trim_ascii_start);
                 let after_binding = after_binding.and_then(|rest| rest.strip_prefix("=~"));
                 let substitution;
-                (substitution, rest) = parse_substitution(after_binding.unwrap_or(rest).trim_start())?;
+                (substitution, rest) =
+                    parse_substitution(after_binding.unwrap_or(rest).trim_start())?;
                 edit.steps.push(Step::Substitute(substitution));
             }
             rest = rest.trim_ascii_start();
@@ -69,7 +70,7 @@ impl Edit {
 
     /// Parses a `--plus` placeholder without its braces and position, such as `%.txt`.
     pub(super) fn parse_plus(text: &str) -> Option<Edit> {
-        let text = to_bytes(text);
+        let text = bytes_as_chars(text);
         let step = match text.strip_prefix(':') {
             Some(rest) => parse_colon_form(rest)?,
             None => Step::Substitute(parse_pattern_form(&text)?),
@@ -88,7 +89,7 @@ impl Edit {
             Step::Default(_) => text,
             Step::Substring { start, length } => text.chars().skip(*start).take(*length).collect(),
         };
-        let output = self.steps.iter().fold(to_bytes(value), apply_step);
+        let output = self.steps.iter().fold(bytes_as_chars(value), apply_step);
         os_text::encode(&Vec::from_iter(output.chars().map(|byte| byte as u8))).into_owned()
     }
 }
@@ -107,7 +108,9 @@ impl Substitution {
             if !self.is_global || matched.is_empty() && next.is_none() {
                 break;
             }
-            start += next.filter(|_| matched.is_empty()).map_or(0, char::len_utf8);
+            start += next
+                .filter(|_| matched.is_empty())
+                .map_or(0, char::len_utf8);
         }
         output + &text[copied_up_to..]
     }
@@ -167,7 +170,9 @@ fn split_delimited(text: &str, open: char, close: char) -> Option<(&str, &str)> 
     while let Some((offset, character)) = characters.next() {
         match character {
             '\\' => drop(characters.next()),
-            _ if character == close && depth == 0 => return Some((&text[..offset], &text[offset + 1..])),
+            _ if character == close && depth == 0 => {
+                return Some((&text[..offset], &text[offset + 1..]));
+            }
             _ if character == close => depth -= 1,
             _ if character == open => depth += 1,
             _ => {}
@@ -295,7 +300,7 @@ fn parse_pattern_form(text: &str) -> Option<Substitution> {
 }
 
 /// Converts each byte of `text` to one `char`.
-fn to_bytes(text: &str) -> String {
+fn bytes_as_chars(text: &str) -> String {
     os_text::decode(text)
         .iter()
         .copied()

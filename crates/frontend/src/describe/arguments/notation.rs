@@ -22,14 +22,14 @@ pub fn check_notation(
     let user_words = command.words.iter().filter(|_| !command.appends_arguments);
     let texts = user_words.map(|word| &word.text).chain(options);
     let mut placeholders = texts.flat_map(PlaceholderText::placeholders);
-    let mut checker = Check {
+    let mut checker = NotationChecker {
         sources,
         uses_arguments: placeholders
             .any(|placeholder| matches!(placeholder, Placeholder::Argument(..))),
         warnings: Vec::new(),
     };
     for word in &command.words {
-        checker.check_braces(&word.text, &written_words(word))?;
+        checker.check_braces(&word.text, &outline_words(word))?;
         checker.check_several_values(word);
     }
     for text in options {
@@ -39,14 +39,14 @@ pub fn check_notation(
     Ok(checker.warnings)
 }
 
-struct Check<'a> {
+struct NotationChecker<'a> {
     sources: &'a ArgumentSources,
     /// Whether any placeholder stands for an argument.
     uses_arguments: bool,
     warnings: Vec<String>,
 }
 
-impl Check<'_> {
+impl NotationChecker<'_> {
     fn warn(&mut self, warning: String) {
         if !self.warnings.contains(&warning) {
             self.warnings.push(warning);
@@ -101,7 +101,7 @@ impl Check<'_> {
         name: &str,
         words: &[String],
     ) -> Result<(), InvalidArguments> {
-        if let Some(column) = self.sources.nearest(name) {
+        if let Some(column) = self.sources.closest_column_name(name) {
             let (text, column) = (
                 braces.trim_matches(['{', '}']).to_owned(),
                 column.to_owned(),
@@ -159,7 +159,9 @@ impl Check<'_> {
         };
         let has_several_values = |index: &usize| matches!(&pieces[*index], Piece::Placeholder(placeholder) if placeholder.has_several_values());
         let is_joined = (word.script.is_none() || self.sources.takes_several())
-            && (0..pieces.len()).filter(has_several_values).any(is_inside_word);
+            && (0..pieces.len())
+                .filter(has_several_values)
+                .any(is_inside_word);
         if is_joined {
             self.warn(
                 "{} expands to several values inside a longer argument, which GNU parallel would split or repeat; write {1}, {2} and so on"
@@ -223,7 +225,7 @@ fn find_operator(word: &str) -> Option<&'static str> {
 }
 
 /// Returns the words of a word or script, with `{}` for each placeholder.
-fn written_words(word: &PatternWord) -> Vec<String> {
+fn outline_words(word: &PatternWord) -> Vec<String> {
     let text_of = |word: &Word| {
         let text = |part: &WordPart| match part {
             WordPart::Bare(character) | WordPart::Quoted(character) => character.to_string(),

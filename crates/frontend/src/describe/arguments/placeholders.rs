@@ -163,14 +163,17 @@ impl Placeholder {
     /// `{}`.
     pub(super) fn values(&self, row: &Row) -> Vec<String> {
         match self {
-            Placeholder::Argument(position, part) if !row.given.is_empty() => {
-                let values = position.of(&row.values).iter().zip(position.of(&row.given));
+            Placeholder::Argument(position, part) if !row.typed_values.is_empty() => {
+                let values = position
+                    .select(&row.values)
+                    .iter()
+                    .zip(position.select(&row.typed_values));
                 values
-                    .map(|(argument, typed_path)| part.of_renamed(argument, typed_path))
+                    .map(|(argument, typed_path)| part.of_sandbox_path(argument, typed_path))
                     .collect()
             }
             Placeholder::Argument(position, part) => position
-                .of(&row.values)
+                .select(&row.values)
                 .iter()
                 .map(|argument| part.of(argument))
                 .collect(),
@@ -203,13 +206,15 @@ impl Placeholder {
 }
 
 impl Position {
-    fn of(self, values: &[String]) -> &[String] {
+    fn select(self, values: &[String]) -> &[String] {
         let clamp = |width: usize| width.min(values.len());
         let index = match self {
             Position::All(width) => return &values[..clamp(width)],
             Position::At(index) => Some(index),
             Position::FromEnd(width, count) => clamp(width).checked_sub(count),
         };
-        index.and_then(|index| values.get(index..=index)).unwrap_or_default()
+        index
+            .and_then(|index| values.get(index..=index))
+            .unwrap_or_default()
     }
 }

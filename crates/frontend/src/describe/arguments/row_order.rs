@@ -55,7 +55,9 @@ impl RowOrder {
 
     /// Returns the new position of the row that was at `index`; `None` if the row is left out.
     pub fn place_after(&self, index: u64) -> Option<u64> {
-        let position = |positions: &[u64]| Some(positions.iter().position(|candidate| *candidate == index)? as u64);
+        let position = |positions: &[u64]| {
+            Some(positions.iter().position(|candidate| *candidate == index)? as u64)
+        };
         match self {
             RowOrder::Listed(positions) => position(positions),
             RowOrder::Skipping {
@@ -78,7 +80,9 @@ impl RowOrder {
 fn permute(index: u64, count: u64, seed: u64, rounds: impl Iterator<Item = u8>) -> u64 {
     rounds.fold(index, |index, round| {
         let pivot = hash((seed, round)) % count;
-        let partner = pivot.checked_sub(index).unwrap_or_else(|| count - index + pivot);
+        let partner = pivot
+            .checked_sub(index)
+            .unwrap_or_else(|| count - index + pivot);
         if hash((seed, round, index.max(partner))) & 1 == 1 {
             partner
         } else {
@@ -102,20 +106,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn skipped_places_are_left_out_or_come_last() {
+    fn skipped_rows_are_omitted_or_appended() {
         let order = RowOrder::Skipping {
             kept: 3,
             skipped: vec![0, 2, 3, 6],
             appended: vec![3, 0],
         };
-        assert_eq!(places(&order), [1, 4, 5, 3, 0]);
+        assert_eq!(old_positions(&order), [1, 4, 5, 3, 0]);
         assert_eq!(order.place_after(2), None);
     }
 
     #[test]
-    fn a_shuffle_has_each_place_once() {
+    fn shuffle_is_a_permutation() {
         for count in [0, 1, 2, 31, 1_000] {
-            let mut positions = places(&RowOrder::Shuffled { count, seed: 7 });
+            let mut positions = old_positions(&RowOrder::Shuffled { count, seed: 7 });
             assert!(count < 3 || !positions.is_sorted());
             positions.sort_unstable();
             assert!(positions.into_iter().eq(0..count));
@@ -123,7 +127,7 @@ mod tests {
     }
 
     /// Returns the old positions in their new order, and checks the inverse mapping.
-    fn places(order: &RowOrder) -> Vec<u64> {
+    fn old_positions(order: &RowOrder) -> Vec<u64> {
         let positions: Vec<u64> = (0..).map_while(|index| order.place_before(index)).collect();
         for (index, old_position) in (0..).zip(&positions) {
             assert_eq!(order.place_after(*old_position), Some(index));

@@ -60,15 +60,15 @@ impl Script {
     pub(super) fn read(tokens: &[Token]) -> Script {
         let mut parser = Parser {
             tokens,
-            at: 0,
-            open: vec![Open::Plain(None)],
-            documents: Vec::new(),
+            position: 0,
+            construct_stack: vec![Construct::Plain(None)],
+            pending_documents: Vec::new(),
             word: Word::default(),
             open_cases: Vec::new(),
             case_start: None,
             script: Script::default(),
         };
-        parser.parse_above(0);
+        parser.parse_until_depth(0);
         parser.end_word();
         parser.script
     }
@@ -88,7 +88,7 @@ impl Word {
 
 /// A construct that the parser has entered and not yet left.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Open {
+enum Construct {
     /// A command list that ends at this character, or at the end of the script.
     Plain(Option<char>),
     /// A command substitution that ends at this character.
@@ -103,7 +103,7 @@ enum Open {
 }
 
 /// A here document that begins with the next line.
-struct Document {
+struct HereDocument {
     end: String,
     is_literal: bool,
     strips_tabs: bool,
@@ -111,9 +111,9 @@ struct Document {
 
 struct Parser<'a> {
     tokens: &'a [Token],
-    at: usize,
-    open: Vec<Open>,
-    documents: Vec<Document>,
+    position: usize,
+    construct_stack: Vec<Construct>,
+    pending_documents: Vec<HereDocument>,
     /// The word that is being read.
     word: Word,
     /// The nesting depth of each unfinished `case` command.
@@ -125,36 +125,44 @@ struct Parser<'a> {
 
 impl Parser<'_> {
     fn peek(&self, ahead: usize) -> Option<char> {
-        match self.tokens.get(self.at + ahead) {
+        match self.tokens.get(self.position + ahead) {
             Some(Token::Character(character)) => Some(*character),
             Some(Token::Placeholder) | None => None,
         }
     }
 
     /// Parses until only `depth` constructs are open, or to the end of the script.
-    fn parse_above(&mut self, depth: usize) {
-        while self.open.len() > depth
-            && let Some(token) = self.tokens.get(self.at)
+    fn parse_until_depth(&mut self, depth: usize) {
+        while self.construct_stack.len() > depth
+            && let Some(token) = self.tokens.get(self.position)
         {
-            let innermost = self.open.last().copied().unwrap_or(Open::Plain(None));
+            let innermost = self
+                .construct_stack
+                .last()
+                .copied()
+                .unwrap_or(Construct::Plain(None));
             match token {
                 Token::Placeholder => {
                     self.add_placeholder(match innermost {
-                        Open::Plain(_) | Open::Substitution(_) | Open::Condition => Context::Plain,
-                        Open::Double => Context::Double,
-                        Open::Single => Context::Single,
-                        Open::Escaped => Context::Escaped,
-                        Open::Arithmetic(_) => Context::Arithmetic,
+                        Construct::Plain(_) | Construct::Substitution(_) | Construct::Condition => {
+                            Context::Plain
+                        }
+                        Construct::Double => Context::Double,
+                        Construct::Single => Context::Single,
+                        Construct::Escaped => Context::Escaped,
+                        Construct::Arithmetic(_) => Context::Arithmetic,
                     });
-                    self.at += 1;
+                    self.position += 1;
                 }
                 Token::Character(character) => match innermost {
-                    Open::Plain(end) => self.read_plain(*character, end),
-                    Open::Substitution(end) => self.read_plain(*character, Some(end)),
-                    Open::Condition => self.read_plain(*character, Some(')')),
-                    Open::Double => self.read_double(*character),
-                    Open::Single | Open::Escaped => self.read_quoted(*character, innermost),
-                    Open::Arithmetic(depth) => self.read_arithmetic(*character, depth),
+                    Construct::Plain(end) => self.read_plain(*character, end),
+                    Construct::Substitution(end) => self.read_plain(*character, Some(end)),
+                    Construct::Condition => self.read_plain(*character, Some(')')),
+                    Construct::Double => self.read_double(*character),
+                    Construct::Single | Construct::Escaped => {
+                        self.read_quoted(*character, innermost)
+                    }
+                    Construct::Arithmetic(depth) => self.read_arithmetic(*character, depth),
                 },
             }
         }
@@ -168,7 +176,7 @@ impl Parser<'_> {
 
     fn add(&mut self, part: WordPart) {
         self.word.parts.push(part);
-        self.at += 1;
+        self.position += 1;
     }
 
     fn end_word(&mut self) {
@@ -177,16 +185,16 @@ impl Parser<'_> {
         self.word.is_overwritten =
             word.is_overwritten && word.parts.is_empty() && self.peek(0) == Some(' ');
         match word.literal().as_deref() {
-            Some("case") => self.case_start = Some(self.open.len()),
-            Some("in") if self.case_start.take() == Some(self.open.len()) => {
-                self.open_cases.push(self.open.len())
+            Some("case") => self.case_start = Some(self.construct_stack.len()),
+            Some("in") if self.case_start.take() == Some(self.construct_stack.len()) => {
+                self.open_cases.push(self.construct_stack.len())
             }
             Some("esac") => drop(self.open_cases.pop()),
             Some(_) | None => {}
         }
         // Mark words in `(( ))` and `case` patterns as computed, so that a `*` in them is not
         // treated as a glob.
-        word.is_computed |= self.open.last() == Some(&Open::Condition)
+        word.is_computed |= self.construct_stack.last() == Some(&Construct::Condition)
             || self.is_in_case() && self.peek(0) == Some(')');
         if !word.parts.is_empty() {
             self.script.words.push(word);
@@ -195,21 +203,21 @@ impl Parser<'_> {
 
     /// Returns whether a closing parenthesis here ends a pattern of `case`.
     fn is_in_case(&self) -> bool {
-        self.open_cases.last() == Some(&self.open.len())
+        self.open_cases.last() == Some(&self.construct_stack.len())
     }
 
-    fn push(&mut self, open: Open, length: usize) {
-        self.open.push(open);
-        self.at += length;
+    fn push(&mut self, open: Construct, length: usize) {
+        self.construct_stack.push(open);
+        self.position += length;
     }
 
     fn pop(&mut self) {
-        if self.open.len() > 1
-            && let Some(Open::Substitution(_)) = self.open.pop()
+        if self.construct_stack.len() > 1
+            && let Some(Construct::Substitution(_)) = self.construct_stack.pop()
         {
             self.word.is_computed = true;
         }
-        self.at += 1;
+        self.position += 1;
     }
 
     fn read_plain(&mut self, character: char, end: Option<char>) {
@@ -221,32 +229,35 @@ impl Parser<'_> {
         }
         if ";&|)".contains(character) {
             // `case` was an ordinary word, as in `ls case; for name in ...`.
-            self.case_start.take_if(|depth| *depth == self.open.len());
+            self.case_start
+                .take_if(|depth| *depth == self.construct_stack.len());
         }
         match character {
             '\\' => self.read_escape(),
-            ')' if self.is_in_case() => self.at += 1,
+            ')' if self.is_in_case() => self.position += 1,
             _ if Some(character) == end => self.pop(),
-            '\'' => self.push(Open::Single, 1),
-            '"' => self.push(Open::Double, 1),
-            '$' if self.peek(1) == Some('\'') => self.push(Open::Escaped, 2),
+            '\'' => self.push(Construct::Single, 1),
+            '"' => self.push(Construct::Double, 1),
+            '$' if self.peek(1) == Some('\'') => self.push(Construct::Escaped, 2),
             '$' | '`' => self.read_substitution(),
-            '(' if self.character_before() == Some('(') => self.push(Open::Condition, 1),
-            '(' => self.push(Open::Plain(Some(')')), 1),
+            '(' if self.character_before() == Some('(') => self.push(Construct::Condition, 1),
+            '(' => self.push(Construct::Plain(Some(')')), 1),
             '#' if self.begins_word() => self.skip_comment(),
-            '<' if self.peek(1) == Some('<') && self.peek(2) == Some('<') => self.at += 3,
+            '<' if self.peek(1) == Some('<') && self.peek(2) == Some('<') => self.position += 3,
             '<' if self.peek(1) == Some('<') => self.read_document_start(),
             '>' => {
                 self.word.is_overwritten = !matches!(self.character_before(), Some('>' | '<'));
-                self.at += 1;
+                self.position += 1;
             }
             '\n' => {
-                self.at += 1;
-                for document in std::mem::take(&mut self.documents) {
+                self.position += 1;
+                for document in std::mem::take(&mut self.pending_documents) {
                     self.read_document(&document);
                 }
             }
-            _ if character.is_ascii_whitespace() || "|&;<)".contains(character) => self.at += 1,
+            _ if character.is_ascii_whitespace() || "|&;<)".contains(character) => {
+                self.position += 1
+            }
             _ => self.add(WordPart::Bare(character)),
         }
     }
@@ -260,9 +271,9 @@ impl Parser<'_> {
         }
     }
 
-    fn read_quoted(&mut self, character: char, quotes: Open) {
+    fn read_quoted(&mut self, character: char, quotes: Construct) {
         match character {
-            '\\' if quotes == Open::Escaped => self.read_escape(),
+            '\\' if quotes == Construct::Escaped => self.read_escape(),
             '\'' => self.pop(),
             _ => self.add(WordPart::Quoted(character)),
         }
@@ -270,9 +281,9 @@ impl Parser<'_> {
 
     /// Reads a backslash and the character after it.
     fn read_escape(&mut self) {
-        self.at += 1;
+        self.position += 1;
         match self.peek(0) {
-            Some('\n') => self.at += 1,
+            Some('\n') => self.position += 1,
             Some(character) => self.add(WordPart::Quoted(character)),
             None => {}
         }
@@ -287,10 +298,10 @@ impl Parser<'_> {
             ')' => depth - 1,
             _ => depth,
         };
-        if let Some(open) = self.open.last_mut() {
-            *open = Open::Arithmetic(new_depth);
+        if let Some(open) = self.construct_stack.last_mut() {
+            *open = Construct::Arithmetic(new_depth);
         }
-        self.at += 1;
+        self.position += 1;
     }
 
     /// Reads a `$` or a backquote.
@@ -298,16 +309,16 @@ impl Parser<'_> {
         self.word.is_computed = true;
         let (end, length) = match (self.peek(0), self.peek(1), self.peek(2)) {
             (Some('`'), _, _) => ('`', 1),
-            (_, Some('('), Some('(')) => return self.push(Open::Arithmetic(2), 3),
+            (_, Some('('), Some('(')) => return self.push(Construct::Arithmetic(2), 3),
             (_, Some('('), _) => (')', 2),
             _ => return self.add(WordPart::Quoted('$')),
         };
         self.end_word();
-        self.push(Open::Substitution(end), length);
+        self.push(Construct::Substitution(end), length);
     }
 
     fn character_before(&self) -> Option<char> {
-        match self.tokens[self.at.checked_sub(1)?] {
+        match self.tokens[self.position.checked_sub(1)?] {
             Token::Character(previous) => Some(previous),
             Token::Placeholder => None,
         }
@@ -315,27 +326,27 @@ impl Parser<'_> {
 
     fn begins_word(&self) -> bool {
         let ends_word = |previous: char| previous.is_whitespace() || ";&|(".contains(previous);
-        self.at == 0 || self.character_before().is_some_and(ends_word)
+        self.position == 0 || self.character_before().is_some_and(ends_word)
     }
 
     fn skip_comment(&mut self) {
-        while let Some(token) = self.tokens.get(self.at) {
+        while let Some(token) = self.tokens.get(self.position) {
             match token {
                 Token::Character('\n') => return,
                 Token::Character(_) => {}
                 Token::Placeholder => self.script.contexts.push(Context::Comment),
             }
-            self.at += 1;
+            self.position += 1;
         }
     }
 
     /// Reads `<<END`, `<<-END` or `<<'END'`.
     fn read_document_start(&mut self) {
-        self.at += 2;
+        self.position += 2;
         let strips_tabs = self.peek(0) == Some('-');
-        self.at += usize::from(strips_tabs);
+        self.position += usize::from(strips_tabs);
         while self.peek(0).is_some_and(|next| next == ' ' || next == '\t') {
-            self.at += 1;
+            self.position += 1;
         }
         let (mut end, mut is_literal) = (String::new(), false);
         while let Some(next) = self.peek(0) {
@@ -344,9 +355,9 @@ impl Parser<'_> {
                 _ if next.is_whitespace() || ";&|()<>".contains(next) => break,
                 _ => end.push(next),
             }
-            self.at += 1;
+            self.position += 1;
         }
-        self.documents.push(Document {
+        self.pending_documents.push(HereDocument {
             end,
             is_literal,
             strips_tabs,
@@ -355,15 +366,15 @@ impl Parser<'_> {
 
     /// Reads a here document and collects its words, because the program that receives it may open
     /// files named there.
-    fn read_document(&mut self, document: &Document) {
+    fn read_document(&mut self, document: &HereDocument) {
         let context = if document.is_literal {
             Context::Literal
         } else {
             Context::Double
         };
         let mut line = Some(String::new());
-        while let Some(token) = self.tokens.get(self.at) {
-            let depth = self.open.len();
+        while let Some(token) = self.tokens.get(self.position) {
+            let depth = self.construct_stack.len();
             if !document.is_literal
                 && depth < DOCUMENT_DEPTH_MAX
                 && self.character_before() != Some('\\')
@@ -373,11 +384,11 @@ impl Parser<'_> {
                 )
             {
                 self.read_substitution();
-                self.parse_above(depth);
+                self.parse_until_depth(depth);
                 line = None;
                 continue;
             }
-            self.at += 1;
+            self.position += 1;
             let Token::Character(character) = *token else {
                 self.add_placeholder(context);
                 line = None;

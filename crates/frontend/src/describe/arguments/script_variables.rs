@@ -35,7 +35,7 @@ impl Variables {
 
     /// Returns the script text that replaces one placeholder with the arguments `values`.
     /// A task must not run if [`check_value`] refuses one of them.
-    pub(super) fn place(&mut self, values: &[String], context: Context) -> String {
+    pub(super) fn substitute(&mut self, values: &[String], context: Context) -> String {
         if values.iter().all(|value| is_plain(value)) {
             return values.join(" ");
         }
@@ -66,7 +66,7 @@ impl Variables {
     }
 
     /// Returns the variable assignments to prepend to a POSIX script.
-    pub(super) fn head(&self) -> String {
+    pub(super) fn assignments(&self) -> String {
         let assign =
             |(value, number): (&String, u32)| format!("muster_{number}={}; ", single_quote(value));
         self.values.iter().zip(1..).map(assign).collect()
@@ -139,19 +139,19 @@ mod tests {
                 Token::Character(character) => filled.push(character),
                 Token::Placeholder => {
                     let context = contexts.next().expect("one for each placeholder");
-                    filled += &variables.place(&[value.to_owned()], context);
+                    filled += &variables.substitute(&[value.to_owned()], context);
                 }
             }
         }
         let output = Command::new(shell)
             .arg("-c")
-            .arg(variables.head() + &filled)
+            .arg(variables.assignments() + &filled)
             .output();
         String::from_utf8_lossy(&output.expect("a shell").stdout).into_owned()
     }
 
     #[test]
-    fn an_argument_comes_out_of_a_script_as_it_went_in() {
+    fn arguments_pass_through_scripts_unchanged() {
         let values = [
             "plain.txt",
             "two words",

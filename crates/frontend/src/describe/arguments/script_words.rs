@@ -41,7 +41,8 @@ pub(super) fn with_inner_scripts(mut words: Vec<CommandWord>, depth: u32) -> Vec
     if depth < SCRIPT_DEPTH_MAX {
         let texts: Vec<&str> = words.iter().map(|word| word.text.as_str()).collect();
         let inner = script_positions(&texts).into_iter();
-        let inner = Vec::from_iter(inner.flat_map(|position| words_of_text(texts[position], depth + 1)));
+        let inner =
+            Vec::from_iter(inner.flat_map(|position| words_of_text(texts[position], depth + 1)));
         words.extend(inner);
     }
     words
@@ -136,7 +137,7 @@ fn expand_first(word: &[WordPart]) -> Option<Vec<Vec<WordPart>>> {
             let items = content.split(|part| *part == WordPart::Bare(','));
             let items = Some(Vec::from_iter(items.map(<[_]>::to_vec)));
             let items = items.filter(|items| items.len() > 1);
-            if let Some(items) = items.or_else(|| sequence(&text_of(content))) {
+            if let Some(items) = items.or_else(|| expand_sequence(&text_of(content))) {
                 let join = |item: Vec<_>| [&word[..open], &item, &word[close + 1..]].concat();
                 return Some(items.into_iter().map(join).collect());
             }
@@ -146,7 +147,7 @@ fn expand_first(word: &[WordPart]) -> Option<Vec<Vec<WordPart>>> {
 }
 
 /// Expands a sequence expression such as `1..3`, `01..10..2` or `a..c`.
-fn sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
+fn expand_sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
     let mut bounds = text.split("..");
     let (first, last) = (bounds.next()?, bounds.next()?);
     let step = bounds.next().map_or(Ok(1), str::parse::<i32>).ok()?;

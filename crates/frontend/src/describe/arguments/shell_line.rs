@@ -81,7 +81,9 @@ fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<us
         });
         index += match letters {
             None => return has_script.then_some(index),
-            Some("" | "-") => return Some(index + 1).filter(|index| has_script && *index < arguments.len()),
+            Some("" | "-") => {
+                return Some(index + 1).filter(|index| has_script && *index < arguments.len());
+            }
             Some("-rcfile" | "-init-file") => 2,
             Some(long) if long.starts_with('-') => 1,
             Some(letters) => {
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_is_found_behind_any_options_of_its_shell() {
+    fn script_is_found_after_shell_options() {
         for (command, expected) in [
             ("sh -c S", Some(2)),
             ("bash -euo pipefail -c S x", Some(4)),

@@ -74,7 +74,7 @@ pub struct Row {
     /// The value from each column. Missing trailing values are omitted.
     pub values: Vec<String>,
     /// The values as the user typed them, if some were renamed for the sandbox. Otherwise empty.
-    pub(super) given: Vec<String>,
+    pub(super) typed_values: Vec<String>,
 }
 
 impl Column {
@@ -264,7 +264,7 @@ impl Row {
         Row {
             number,
             values,
-            given: typed_values,
+            typed_values,
         }
     }
 
@@ -273,7 +273,7 @@ impl Row {
     pub fn renamed(&self, values: Vec<String>) -> Row {
         let typed_values = (values != self.values).then(|| self.values.clone());
         Row {
-            given: typed_values.unwrap_or_default(),
+            typed_values: typed_values.unwrap_or_default(),
             ..Row::new(self.number, values)
         }
     }
@@ -424,7 +424,8 @@ impl ArgumentSources {
             .checked_sub(1)
             .filter(|index| *index < self.unselected_len())?;
         let count = self.combinations_per_task.unwrap_or(1);
-        let combinations = index * count..(index + 1).saturating_mul(count).min(self.combinations());
+        let combinations =
+            index * count..(index + 1).saturating_mul(count).min(self.combinations());
         let mut values = Vec::new();
         for mut remainder in combinations.rev() {
             for group in self.groups.iter().rev() {
@@ -461,14 +462,21 @@ impl ArgumentSources {
             !name.trim().is_empty() && column_name == name.trim().to_lowercase()
         };
         let exact = self.columns().position(is_exact);
-        let derived =
-            || Some(self.width() + self.derived_names.iter().position(|candidate| candidate == name)?);
+        let derived = || {
+            Some(
+                self.width()
+                    + self
+                        .derived_names
+                        .iter()
+                        .position(|candidate| candidate == name)?,
+            )
+        };
         let found = exact.filter(|_| !name.is_empty()).or_else(derived);
         found.or_else(|| self.columns().position(matches_ignoring_case))
     }
 
     /// Returns the column name of which `name` is most likely a misspelling.
-    pub(super) fn nearest(&self, name: &str) -> Option<&str> {
+    pub(super) fn closest_column_name(&self, name: &str) -> Option<&str> {
         let name = name.trim().to_lowercase();
         let names = self.columns().filter_map(Column::name);
         let close_matches = names.filter_map(|candidate| {

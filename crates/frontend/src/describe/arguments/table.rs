@@ -58,17 +58,17 @@ pub enum Cells {
 
 /// An ambiguity in a table.
 #[derive(Debug)]
-struct TableDoubt {
+struct TableAmbiguity {
     line: u64,
     cause: String,
     /// The options that resolve the ambiguity.
     remedy: String,
 }
 
-impl TableDoubt {
-    fn new(line: u64, cause: impl Into<String>, remedy: impl Into<String>) -> TableDoubt {
+impl TableAmbiguity {
+    fn new(line: u64, cause: impl Into<String>, remedy: impl Into<String>) -> TableAmbiguity {
         let (cause, remedy) = (cause.into(), remedy.into());
-        TableDoubt {
+        TableAmbiguity {
             line,
             cause,
             remedy,
@@ -135,10 +135,10 @@ fn read(
     options: &TableOptions,
     purpose: Purpose<'_>,
 ) -> Result<(Layout, Vec<String>), InvalidArguments> {
-    let to_error = |ambiguity: TableDoubt| ambiguity.into_error(file, purpose);
+    let to_error = |ambiguity: TableAmbiguity| ambiguity.into_error(file, purpose);
     let text = decode_table(text).map_err(|line| {
         let cause = "its encoding is neither UTF-8 nor UTF-16";
-        to_error(TableDoubt::new(
+        to_error(TableAmbiguity::new(
             line as u64,
             cause,
             "save the table as UTF-8",
@@ -147,7 +147,8 @@ fn read(
     let no_table = || InvalidArguments::NoTable {
         file: file.to_owned(),
     };
-    let (mut layout, mut ambiguities) = layout::find(&text, options, purpose).ok_or_else(no_table)?;
+    let (mut layout, mut ambiguities) =
+        layout::find(&text, options, purpose).ok_or_else(no_table)?;
     if let (Some(row), Purpose::Arguments(_)) = (layout.ragged_row(), purpose) {
         return Err(InvalidArguments::Ragged {
             file: file.to_owned(),
@@ -157,7 +158,8 @@ fn read(
         });
     }
     if options.cells != Cells::Verbatim {
-        ambiguities.extend(cells::convert_decimal_commas(&mut layout, options.cells).map_err(to_error)?);
+        ambiguities
+            .extend(cells::convert_decimal_commas(&mut layout, options.cells).map_err(to_error)?);
         match (purpose, cells::find_row_without_data(&layout)) {
             (Purpose::Measurements, Some(ambiguity)) => return Err(to_error(ambiguity)),
             (Purpose::Measurements, None) => {}
@@ -167,6 +169,8 @@ fn read(
             }
         }
     }
-    let warnings = ambiguities.into_iter().map(|ambiguity| to_error(ambiguity).to_string());
+    let warnings = ambiguities
+        .into_iter()
+        .map(|ambiguity| to_error(ambiguity).to_string());
     Ok((layout, warnings.collect()))
 }

@@ -1,24 +1,26 @@
+//! Tests for expanding a command and its argument lists into tasks.
+
 use std::io;
 
 use super::*;
 
 /// The command lines that `line` expands to.
-fn expanded(line: &[&str]) -> Vec<Vec<String>> {
+fn expand_line(line: &[&str]) -> Vec<Vec<String>> {
     let line: Vec<String> = line.iter().map(|&word| word.to_owned()).collect();
-    let (command, groups) = split_command_line(&line, &mut no_files, &Column::parse_lines)
+    let (command, groups) = split_command_line(&line, &mut read_fake_file, &Column::parse_lines)
         .expect("a command with sources");
     let sources = ArgumentSources::new(groups).expect("few tasks");
-    lines(&command, &sources)
+    expand_command(&command, &sources)
 }
 
-fn lines(command: &[String], sources: &ArgumentSources) -> Vec<Vec<String>> {
+fn expand_command(command: &[String], sources: &ArgumentSources) -> Vec<Vec<String>> {
     let pattern = CommandPattern::new(command, sources).or_appending(sources);
     (0..sources.len())
         .map(|index| pattern.fill(&sources.row(index).expect("a row below the length")))
         .collect()
 }
 
-fn no_files(file: &str) -> io::Result<String> {
+fn read_fake_file(file: &str) -> io::Result<String> {
     match file {
         "list" => Ok("one\ntwo words\r\n\nfour\n".to_owned()),
         "empty" => Ok(String::new()),
@@ -27,9 +29,9 @@ fn no_files(file: &str) -> io::Result<String> {
 }
 
 #[test]
-fn a_command_without_sources_runs_once_as_it_stands() {
+fn command_without_sources_runs_once_unchanged() {
     assert_eq!(
-        expanded(&["sh", "-c", "echo {} {1} {#} {.}"]),
+        expand_line(&["sh", "-c", "echo {} {1} {#} {.}"]),
         [["sh", "-c", "echo {} {1} {#} {.}"]]
     );
 }
@@ -37,15 +39,15 @@ fn a_command_without_sources_runs_once_as_it_stands() {
 #[test]
 fn without_a_placeholder_the_argument_is_appended() {
     assert_eq!(
-        expanded(&["echo", ":::", "a", "b c"]),
+        expand_line(&["echo", ":::", "a", "b c"]),
         [["echo", "a"], ["echo", "b c"]]
     );
     assert_eq!(
-        expanded(&["echo", ":::", "a", ":::", "b"]),
+        expand_line(&["echo", ":::", "a", ":::", "b"]),
         [["echo", "a", "b"]]
     );
     assert_eq!(
-        expanded(&["echo", "{#}", ":::", "a"]),
+        expand_line(&["echo", "{#}", ":::", "a"]),
         [["echo", "1"]],
         "a number is a placeholder as well"
     );
@@ -54,19 +56,19 @@ fn without_a_placeholder_the_argument_is_appended() {
 #[test]
 fn last_source_of_a_product_varies_fastest() {
     assert_eq!(
-        expanded(&["e", "{1}{2}", ":::", "a", "b", ":::", "1", "2"]),
+        expand_line(&["e", "{1}{2}", ":::", "a", "b", ":::", "1", "2"]),
         [["e", "a1"], ["e", "a2"], ["e", "b1"], ["e", "b2"]]
     );
 }
 
 #[test]
-fn linked_sources_advance_together_to_the_end_of_the_shortest() {
+fn linked_sources_are_zipped_to_the_shortest() {
     assert_eq!(
-        expanded(&["e", "{1}{2}", ":::", "a", "b", "c", ":::+", "1", "2"]),
+        expand_line(&["e", "{1}{2}", ":::", "a", "b", "c", ":::+", "1", "2"]),
         [["e", "a1"], ["e", "b2"]]
     );
     assert_eq!(
-        expanded(&[
+        expand_line(&[
             "e",
             "{1}{2}{3}",
             ":::",
@@ -86,15 +88,15 @@ fn linked_sources_advance_together_to_the_end_of_the_shortest() {
 #[test]
 fn lines_of_files_are_arguments() {
     assert_eq!(
-        expanded(&["e", "::::", "list"]),
+        expand_line(&["e", "::::", "list"]),
         [["e", "one"], ["e", "two words"], ["e", ""], ["e", "four"]]
     );
     assert_eq!(
-        expanded(&["e", ":::", "1", "2", "::::+", "list"]),
+        expand_line(&["e", ":::", "1", "2", "::::+", "list"]),
         [["e", "1", "one"], ["e", "2", "two words"]]
     );
-    assert!(expanded(&["e", ":::", "a", "::::", "empty"]).is_empty());
-    assert!(expanded(&["e", ":::"]).is_empty());
+    assert!(expand_line(&["e", ":::", "a", "::::", "empty"]).is_empty());
+    assert!(expand_line(&["e", ":::"]).is_empty());
 }
 
 #[test]
@@ -131,13 +133,13 @@ fn placeholders_select_parts_of_a_path() {
     ] {
         let line = ["e", "{}", "{.}", "{/}", "{//}", "{/.}", ":::", value];
         assert_eq!(
-            expanded(&line),
+            expand_line(&line),
             [["e", value, stem, base, directory, base_stem]],
             "{value:?}"
         );
         let line = ["e", "{1}", "{1.}", "{1/}", "{1//}", "{1/.}", ":::", value];
         assert_eq!(
-            expanded(&line),
+            expand_line(&line),
             [["e", value, stem, base, directory, base_stem]],
             "{value:?} by number"
         );
@@ -167,18 +169,14 @@ fn substitution_preserves_word_boundaries_and_other_braces() {
         ("#{#}", "#1"),
     ] {
         let line = ["e", word, "{#}", ":::", "x y"];
-        assert_eq!(
-            expanded(&line),
-            [["e", expected, "1"]],
-            "{word:?}"
-        );
+        assert_eq!(expand_line(&line), [["e", expected, "1"]], "{word:?}");
     }
 }
 
 #[test]
 fn a_placeholder_by_itself_gives_a_word_for_each_argument() {
     assert_eq!(
-        expanded(&["e", "<{}>", "{/.}", ":::", "a/1.x", ":::", "b/2.y"]),
+        expand_line(&["e", "<{}>", "{/.}", ":::", "a/1.x", ":::", "b/2.y"]),
         [["e", "<a/1.x b/2.y>", "1", "2"]]
     );
 }
@@ -186,13 +184,13 @@ fn a_placeholder_by_itself_gives_a_word_for_each_argument() {
 #[test]
 fn placeholders_in_arguments_are_not_expanded() {
     assert_eq!(
-        expanded(&["e", "{1}-{2}", ":::", "{2}", ":::", "{1}"]),
+        expand_line(&["e", "{1}-{2}", ":::", "{2}", ":::", "{1}"]),
         [["e", "{2}-{1}"]]
     );
 }
 
 #[test]
-fn the_columns_of_a_table_are_called_by_name() {
+fn placeholders_refer_to_columns_by_name() {
     let text = "\u{feff}temp, file.x ,note\r\n300,a.pdb,\"said \"\"hi\"\", left\"\r\n\r\n310,b.pdb,\"two\nlines\"\n";
     let sources = table(text);
     let command = [
@@ -206,7 +204,7 @@ fn the_columns_of_a_table_are_called_by_name() {
     ]
     .map(str::to_owned);
     assert_eq!(
-        lines(&command, &sources),
+        expand_command(&command, &sources),
         [
             [
                 "e",
@@ -278,7 +276,7 @@ fn invalid_placeholders_cause_an_error_or_warning() {
 }
 
 #[test]
-fn an_operator_among_the_words_of_a_program_is_warned_of() {
+fn shell_operator_in_program_arguments_causes_a_warning() {
     let sources = table("a\nx\n");
     let warns = |command: &str| {
         let words = Vec::from_iter(command.split(' ').map(str::to_owned));
@@ -309,7 +307,7 @@ fn an_operator_among_the_words_of_a_program_is_warned_of() {
 }
 
 #[test]
-fn the_words_of_a_line_are_those_that_bash_reads() {
+fn shell_line_is_split_into_words_as_in_bash() {
     let sources = table("a\nx *\n");
     let words = |text: &str| {
         let line = CommandPattern::shell_line(text, Shell::default(), &sources);
@@ -419,7 +417,7 @@ fn arrays_are_generated_lazily() {
 fn invalid_command_lines_are_reported() {
     let error_message = |line: &[&str]| {
         let line: Vec<String> = line.iter().map(|&word| word.to_owned()).collect();
-        split_command_line(&line, &mut no_files, &Column::parse_lines)
+        split_command_line(&line, &mut read_fake_file, &Column::parse_lines)
             .expect_err("a mistake")
             .to_string()
     };

@@ -54,7 +54,7 @@ impl DeclaredOutputs {
 
     /// Whether an output names or matches `path`. Patterns that match everything are ignored.
     pub fn covers(&self, path: &str) -> bool {
-        self.covering(path)
+        self.outputs_covering(path)
             .iter()
             .any(|output| !output.trim_matches(['*', '/']).is_empty())
     }
@@ -67,14 +67,17 @@ impl DeclaredOutputs {
         let wildcard = wildcard.trim_start_matches("./");
         let is_broader =
             |output: &&str| *output != wildcard && PathPattern::new(output).covers(wildcard);
-        self.has_name(path) || !self.covering(path).iter().all(is_broader)
+        self.has_name(path) || !self.outputs_covering(path).iter().all(is_broader)
     }
 
     /// Returns the outputs that equal `path`, match it, or are one of its ancestors.
-    fn covering(&self, path: &str) -> Vec<&str> {
+    fn outputs_covering(&self, path: &str) -> Vec<&str> {
         let path = normalize(path);
         let names = with_directories(&path).filter_map(|ancestor| self.names.get(ancestor));
-        let prefix_lengths = path.char_indices().map(|(offset, _)| offset).chain([path.len()]);
+        let prefix_lengths = path
+            .char_indices()
+            .map(|(offset, _)| offset)
+            .chain([path.len()]);
         let patterns = prefix_lengths
             .filter_map(|end| self.patterns.get(&path[..end]))
             .flatten();

@@ -73,7 +73,9 @@ impl Listings {
         let prefix = name.split(['*', '?', '[']).next().unwrap_or_default();
         // Filter by the longest literal part first, which is much faster than glob matching.
         let before_bracket = name.split('[').next().unwrap_or_default();
-        let longest = before_bracket.split(['*', '?']).max_by_key(|part| part.len());
+        let longest = before_bracket
+            .split(['*', '?'])
+            .max_by_key(|part| part.len());
         let (longest, pattern) = (
             unescape(longest.unwrap_or_default()),
             PathPattern::new(name),

@@ -65,7 +65,7 @@ impl LocalEntries {
         let path = local_path(text);
         match self.missing.metadata(&path) {
             Some(metadata) if metadata.is_file() => LocalEntry::Uploaded,
-            Some(metadata) if metadata.is_dir() => self.find_directory(current_dir, path),
+            Some(metadata) if metadata.is_dir() => self.classify_directory(current_dir, path),
             Some(_) | None => LocalEntry::None,
         }
     }
@@ -77,7 +77,7 @@ impl LocalEntries {
             .is_some_and(|metadata| metadata.is_dir())
     }
 
-    fn find_directory(&self, current_dir: &Path, path: PathBuf) -> LocalEntry {
+    fn classify_directory(&self, current_dir: &Path, path: PathBuf) -> LocalEntry {
         let is_ancestor = path
             .canonicalize()
             .is_ok_and(|path| current_dir.starts_with(path));

@@ -50,10 +50,10 @@ impl MissingNames {
         let directory = directories.entry(parent.to_owned()).or_default();
         directory.misses += 1;
         if directory.names.is_none()
-            && directory.misses >= MISSES_MIN
+            && directory.misses >= MISSES_BEFORE_LISTING
             && directory.misses.is_power_of_two()
         {
-            directory.names = list(parent, directory.misses * NAMES_PER_MISS);
+            directory.names = list_names(parent, directory.misses * NAMES_PER_MISS);
         }
     }
 
@@ -63,7 +63,7 @@ impl MissingNames {
 }
 
 /// Returns all names in a directory, or `None` if it is unreadable or has too many.
-fn list(directory: &Path, names_max: usize) -> Option<HashSet<OsString>> {
+fn list_names(directory: &Path, names_max: usize) -> Option<HashSet<OsString>> {
     let mut entries = fs::read_dir(Path::new(".").join(directory)).ok()?;
     let names = entries
         .by_ref()
@@ -77,7 +77,7 @@ fn list(directory: &Path, names_max: usize) -> Option<HashSet<OsString>> {
     }
 }
 
-const MISSES_MIN: usize = 16;
+const MISSES_BEFORE_LISTING: usize = 16;
 /// Roughly how many names can be listed in the time of one lookup.
 const NAMES_PER_MISS: usize = 256;
 const DIRECTORIES_MAX: usize = 4_096;

@@ -38,8 +38,12 @@ pub(super) fn name_arguments(
         });
     }
     for (index, value, sandbox_name) in outside_files {
-        let relative_path = sandbox_name.beside.or_else(|| name_from_here(value));
-        let is_name_free = used_names.get(&sandbox_name.name).is_none_or(|other| *other == value);
+        let relative_path = sandbox_name
+            .outside_name
+            .or_else(|| relative_to_current_dir(value));
+        let is_name_free = used_names
+            .get(&sandbox_name.name)
+            .is_none_or(|other| *other == value);
         let mut names: Vec<RelPath> = relative_path
             .clone()
             .filter(|_| !value.starts_with('/'))
@@ -65,7 +69,7 @@ pub(super) fn name_arguments(
 }
 
 /// Converts an absolute path to one relative to the current directory.
-fn name_from_here(path: &str) -> Option<RelPath> {
+fn relative_to_current_dir(path: &str) -> Option<RelPath> {
     let current_dir = std::env::current_dir().ok()?;
     let levels = current_dir.components().count() - 1;
     let name = format!("{}{}", "../".repeat(levels), path.trim_start_matches('/'));

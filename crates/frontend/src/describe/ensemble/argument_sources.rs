@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use muster_proto::os_text;
 use rustix::fs::FileType;
 
-use super::options::{file_texts, value_texts};
+use super::options::{file_option_values, other_option_values};
 use super::{EnsembleError, EnsembleSpec};
 use crate::describe::arguments::{
     ArgumentSources, Column, Group, HeaderPlace, InvalidArguments, has_list_placeholder,
@@ -38,16 +38,16 @@ pub(super) fn parse_arguments(
         groups.push(Group::from(Column::parse_array(array)?));
     }
     if let Some(file) = &spec.each_line {
-        groups.push(Group::from(parse_list(&read_named(file)?)));
+        groups.push(Group::from(parse_list(&read_argument_file(file)?)));
     }
     if let Some(file) = &spec.from_csv {
         let table;
-        (table, warnings) = read_table_of(spec, file, &command)?;
+        (table, warnings) = read_argument_table(spec, file, &command)?;
         groups.push(table);
     }
     groups.extend(command_line_groups);
     if groups.is_empty() && spec.may_read_stdin && takes_standard_input(spec, &command)? {
-        groups.push(Group::from(parse_list(&read_named("-")?)));
+        groups.push(Group::from(parse_list(&read_argument_file("-")?)));
     }
     for group in &mut groups {
         if let Some(separator) = &options.table.separator {
@@ -72,14 +72,16 @@ pub(super) fn parse_arguments(
     Ok((command, sources, warnings))
 }
 
-fn read_table_of(
+fn read_argument_table(
     spec: &EnsembleSpec,
     file: &str,
     command: &[String],
 ) -> Result<(Group, Vec<String>), InvalidArguments> {
-    let text = read_named(file)?;
+    let text = read_argument_file(file)?;
     let texts = command.iter().map(String::as_str);
-    let texts = texts.chain(file_texts(spec)).chain(value_texts(spec));
+    let texts = texts
+        .chain(file_option_values(spec))
+        .chain(other_option_values(spec));
     let used_names = Vec::from_iter(texts.flat_map(names_in_braces));
     let mut options = spec.argument_options.table.clone();
     // If there is also a list and `--colsep` does not occur in the table, apply the separator to
@@ -102,7 +104,7 @@ fn read(file: &str) -> io::Result<String> {
     Ok(os_text::encode(&bytes).into_owned())
 }
 
-fn read_named(file: &str) -> Result<String, InvalidArguments> {
+fn read_argument_file(file: &str) -> Result<String, InvalidArguments> {
     read(file).map_err(|source| InvalidArguments::File {
         file: if file == "-" { "standard input" } else { file }.to_owned(),
         source,
@@ -130,6 +132,7 @@ fn takes_standard_input(spec: &EnsembleSpec, command: &[String]) -> Result<bool,
     // Do not count `{}` as a placeholder for programs that use braces in their own syntax.
     let program = command[0].rsplit('/').next().unwrap_or_default();
     let program_uses_braces = matches!(program, "find" | "xargs" | "awk" | "parallel");
-    let expects_arguments = has_list_option || !program_uses_braces && command.iter().any(has_placeholder);
+    let expects_arguments =
+        has_list_option || !program_uses_braces && command.iter().any(has_placeholder);
     Ok(kind == FileType::Fifo && expects_arguments)
 }

@@ -91,7 +91,7 @@ impl ParsedCommand {
             if is_file && index == 0 && is_in_python_environment(word) {
                 // Run the program by absolute path instead of uploading it, because it finds its
                 // libraries relative to its own location.
-                let absolute = absolute_text(word);
+                let absolute = absolute_path(word);
                 self.unsent_program = Some(std::mem::replace(word, absolute));
             } else if is_file
                 && let Ok(sandbox_name) = SandboxName::of(word)
@@ -125,7 +125,7 @@ fn is_in_python_environment(word: &str) -> bool {
     environment_root.is_some_and(|environment_root| environment_root.join("pyvenv.cfg").is_file())
 }
 
-fn absolute_text(word: &str) -> String {
+fn absolute_path(word: &str) -> String {
     let path = std::path::absolute(local_path(word)).unwrap_or_else(|_| local_path(word));
     os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
 }

@@ -14,7 +14,7 @@ impl Ensemble {
     /// Returns the targets of all `>` redirections in the tasks' commands.
     pub(crate) fn redirected_paths(&self) -> BTreeSet<String> {
         let mut paths = BTreeSet::new();
-        for row in self.surveyed_rows() {
+        for row in self.first_rows() {
             let line = self
                 .command_pattern
                 .fill(&row)
@@ -40,7 +40,10 @@ impl Ensemble {
 
     /// Returns whether the task at `position` redirects to `path` with `operator`, such as `>>`.
     pub(crate) fn redirects(&self, position: u64, operator: &str, path: &str) -> bool {
-        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
+        let line = self
+            .given_command_of(position)
+            .join(" ")
+            .replace(['\'', '"'], "");
         let mut targets = line
             .split(operator)
             .skip(1)
@@ -62,7 +65,10 @@ impl Ensemble {
 
     /// Returns the directory of the first `cd` in a task's command, and the arguments after it.
     pub(crate) fn entered_directory(&self, position: u64) -> Option<(String, Vec<String>)> {
-        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
+        let line = self
+            .given_command_of(position)
+            .join(" ")
+            .replace(['\'', '"'], "");
         let words = line.split(|letter: char| letter.is_whitespace() || ";&|<>()".contains(letter));
         let mut rest = words
             .filter(|word| !word.is_empty())

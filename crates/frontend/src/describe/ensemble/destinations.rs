@@ -29,7 +29,8 @@ impl Ensemble {
         let has_several_tasks = self.sources.row_of(2).is_some();
         for [name, destination] in self.destinations.iter().filter(|_| has_several_tasks) {
             let value = destination.fill(row);
-            if !(destination.has_placeholders() || value.ends_with('/') && name.has_placeholders()) {
+            if !(destination.has_placeholders() || value.ends_with('/') && name.has_placeholders())
+            {
                 let reason =
                     "all tasks would write to this path; put a placeholder into it, such as {#}";
                 return Err(InvalidOption::Value {

@@ -81,7 +81,7 @@ pub(super) fn is_within(name: &RelPath, root: &RelPath) -> bool {
 pub(super) struct DirectInputs {
     dir: PathBuf,
     /// The working directory of the command.
-    here: PathBuf,
+    working_dir: PathBuf,
     /// Hashes of the paths that earlier tasks have named.
     seen: HashSet<u64>,
     hasher: RandomState,
@@ -104,7 +104,7 @@ impl DirectInputs {
         let is_remote = FileSystem::of(dir_handle).ok()?.is_remote();
         (!is_remote && free_bytes >= FREE_BYTES_MIN).then_some(DirectInputs {
             dir,
-            here: std::env::current_dir().ok()?,
+            working_dir: std::env::current_dir().ok()?,
             seen: HashSet::new(),
             hasher: RandomState::new(),
             waiting: VecDeque::new(),
@@ -125,14 +125,18 @@ impl DirectInputs {
         // Skip files that changed just now, because another write in the same clock tick would not
         // alter the change time.
         let is_settled = changed_ns(&metadata) / 1_000_000 + TICK_MS < wall_ms() as i64;
-        if !metadata.is_file() || !is_settled || metadata.len() > bytes_max || !self.has_room(metadata.len())
+        if !metadata.is_file()
+            || !is_settled
+            || metadata.len() > bytes_max
+            || !self.has_space_for(metadata.len())
         {
             return None;
         }
         let input = DirectInput {
             name: name.clone(),
             number: self.next_number,
-            source: os_text::encode(self.here.join(path).as_os_str().as_bytes()).into_owned(),
+            source: os_text::encode(self.working_dir.join(path).as_os_str().as_bytes())
+                .into_owned(),
             bytes: metadata.len(),
             attributes: attributes_of(&metadata),
             changed_ns: changed_ns(&metadata),
@@ -148,7 +152,7 @@ impl DirectInputs {
         Some(input)
     }
 
-    fn has_room(&mut self, bytes: u64) -> bool {
+    fn has_space_for(&mut self, bytes: u64) -> bool {
         while self.waiting_bytes + disk_bytes(bytes) > self.waiting_bytes_max {
             let is_taken = |copy: &&(u64, u64)| !DirectInput::path(&self.dir, copy.0).exists();
             let Some(&(_, freed_bytes)) = self.waiting.front().filter(is_taken) else {

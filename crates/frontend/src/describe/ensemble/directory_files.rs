@@ -49,7 +49,7 @@ pub(crate) enum ArchiveEntry {
 
 impl ArchiveEntry {
     /// Returns the archive's root entry, with the attributes of the directory `path`.
-    pub(crate) fn top(path: &Path) -> io::Result<ArchiveEntry> {
+    pub(crate) fn root(path: &Path) -> io::Result<ArchiveEntry> {
         Ok(ArchiveEntry::Directory {
             name: b"./".to_vec(),
             attributes: attributes_of(&fs::metadata(path)?),
@@ -100,7 +100,7 @@ pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<Strin
 pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Result<DirectoryFiles> {
     let root = os_text::encode(path.as_os_str().as_bytes());
     let mut files = Vec::new();
-    let mut dirs_and_links = vec![ArchiveEntry::top(path)?];
+    let mut dirs_and_links = vec![ArchiveEntry::root(path)?];
     let mut pending = vec![(path.to_owned(), Vec::new())];
     while let Some((path, parent)) = pending.pop() {
         for entry in fs::read_dir(path)? {
@@ -152,7 +152,7 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
     files.sort();
     dirs_and_links.sort_by(|a, b| a.name().cmp(b.name()));
     let mut contents = if files.len() > SEPARATE_FILES_MAX {
-        DirectoryFiles::of_many(files)
+        DirectoryFiles::split_by_size(files)
     } else {
         DirectoryFiles {
             separate: files,
@@ -166,7 +166,7 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
 impl DirectoryFiles {
     /// Splits sorted files into individual uploads and archives. The largest files are uploaded
     /// individually, up to the number that a task can list.
-    pub(crate) fn of_many(files: Vec<LocalFile>) -> DirectoryFiles {
+    pub(crate) fn split_by_size(files: Vec<LocalFile>) -> DirectoryFiles {
         let mut large = Vec::from_iter(files.iter().enumerate());
         large.retain(|(_, file)| file.bytes > ARCHIVED_FILE_BYTES_MAX);
         large.sort_by_key(|(_, file)| Reverse(file.bytes));

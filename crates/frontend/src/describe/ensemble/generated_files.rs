@@ -30,7 +30,11 @@ impl GeneratedFiles {
             slot => {
                 let data_dir = dirs::data().map_err(|error| io::Error::other(error.to_string()))?;
                 fs::create_dir_all(&data_dir)?;
-                slot.insert(tempfile::Builder::new().prefix("made-").tempdir_in(data_dir)?)
+                slot.insert(
+                    tempfile::Builder::new()
+                        .prefix("made-")
+                        .tempdir_in(data_dir)?,
+                )
             }
         };
         Ok(dir.path())
@@ -88,7 +92,7 @@ pub(crate) fn write_archive(entries: &[ArchiveEntry], file: File) -> io::Result<
     for entry in entries {
         match entry {
             ArchiveEntry::File { path, name } => {
-                let file = File::open(path).map_err(|error| name_file(path, &error))?;
+                let file = File::open(path).map_err(|error| add_path_to_error(path, &error))?;
                 let metadata = file.metadata()?;
                 archive.add_file(name, attributes_of(&metadata), metadata.len(), file)?;
             }
@@ -109,7 +113,7 @@ pub(crate) fn write_archive(entries: &[ArchiveEntry], file: File) -> io::Result<
 }
 
 /// Prefixes an IO error with `path`.
-fn name_file(path: &Path, error: &io::Error) -> io::Error {
+fn add_path_to_error(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 

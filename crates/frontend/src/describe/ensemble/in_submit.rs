@@ -29,7 +29,7 @@ impl Ensemble {
     /// so that the master stores it.
     pub fn keep_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
         if dir.has_placeholders() {
-            self.own_output_dirs = Some((dir.clone(), base, signer));
+            self.per_task_output_dirs = Some((dir.clone(), base, signer));
         } else {
             self.settings.output_dir = Some(signer.output_dir(&base, dir.fill(&Row::empty())));
         }
@@ -69,7 +69,7 @@ impl Ensemble {
     }
 
     pub(super) fn output_dir_of(&self, row: &Row, sandbox_row: &Row) -> Option<Arc<OutputDir>> {
-        let (dir, base, signer) = self.own_output_dirs.as_ref()?;
+        let (dir, base, signer) = self.per_task_output_dirs.as_ref()?;
         Some(signer.output_dir(base, self.fill_path(dir, row, sandbox_row)))
     }
 }
@@ -85,9 +85,12 @@ impl TaskDigests<'_> {
     /// Hashes the parts of `template` that all its tasks share.
     pub fn of(template: &Template) -> TaskDigests<'_> {
         let variables = template.environment.iter();
-        let variables = variables.filter(|(name, _)| !is_of_session(name));
-        let directory = template.in_place.as_ref().map(|in_place| &in_place.directory);
-        let files = contents(template.files(), &[&template.outputs]);
+        let variables = variables.filter(|(name, _)| !is_session_variable(name));
+        let directory = template
+            .in_place
+            .as_ref()
+            .map(|in_place| &in_place.directory);
+        let files = input_digests(template.files(), &[&template.outputs]);
         let mut bytes = Vec::new();
         tagged::append(&(Vec::from_iter(variables), directory, files), &mut bytes);
         // Hash all other fields, including fields added later. The concurrency and rate limits are
@@ -117,7 +120,7 @@ impl TaskDigests<'_> {
             .command
             .argv()
             .filter(|_| task.argv.is_empty());
-        let files = contents(task.files(), &[&self.template.outputs, &task.outputs]);
+        let files = input_digests(task.files(), &[&self.template.outputs, &task.outputs]);
         let mut bytes = Vec::new();
         tagged::append(
             &(
@@ -140,7 +143,7 @@ impl TaskDigests<'_> {
 
 /// Returns the names and digests of inputs. Skips the empty archives of output directories, because
 /// other tasks may have created those directories in the meantime.
-fn contents<'a>(
+fn input_digests<'a>(
     inputs: impl Iterator<Item = &'a InputFile>,
     outputs: &[&[OutputFile]],
 ) -> Vec<(&'a str, &'a [u8])> {
@@ -161,7 +164,7 @@ fn contents<'a>(
 
 /// Returns whether a variable differs between login sessions. Digests ignore these, because
 /// `--in-place` tasks inherit the whole environment.
-pub(crate) fn is_of_session(name: &str) -> bool {
+pub(crate) fn is_session_variable(name: &str) -> bool {
     const NAMES: &str = "_ SHLVL OLDPWD DISPLAY STY KRB5CCNAME GPG_TTY GPG_AGENT_INFO INVOCATION_ID JOURNAL_STREAM SYSTEMD_EXEC_PID \
         MANAGERPID SESSION_MANAGER XAUTHORITY WAYLAND_DISPLAY COLORTERM COLUMNS LINES LS_COLORS MOTD_SHOWN SECURITYSESSIONID";
     const PREFIXES: &str = "SSH_ TERM TMUX XDG_SESSION_ XDG_VTNR XDG_SEAT WINDOW DBUS_SESSION_ GNOME_ KONSOLE_ KITTY_ ALACRITTY_ \

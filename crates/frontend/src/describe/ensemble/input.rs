@@ -112,7 +112,11 @@ impl InputOption {
 
     /// Returns whether the input matches one of the predecessors' outputs in `predecessor_files`, and no local
     /// file.
-    pub(super) fn is_only_passed(&self, row: &Row, predecessor_files: &[Dependency]) -> bool {
+    pub(super) fn is_only_from_predecessors(
+        &self,
+        row: &Row,
+        predecessor_files: &[Dependency],
+    ) -> bool {
         let Some(word) = predecessor_files.first().and_then(|_| self.as_word(row)) else {
             return false;
         };
@@ -170,10 +174,12 @@ impl InputOption {
         });
         // A URL or a file at a site does not exist locally, so split at the last `=`.
         let fallback_split = &self.splits[self.splits.len().min(2) - 1];
-        let (split, source, matches) = local_match.unwrap_or_else(|| (fallback_split, fallback_split.path.fill(row), None));
+        let (split, source, matches) =
+            local_match.unwrap_or_else(|| (fallback_split, fallback_split.path.fill(row), None));
         let explicit_name = split.name.as_ref().map(|name| name.fill(sandbox_row));
         let default_name = |path: &str| {
-            let name = SandboxName::of(path).map(|sandbox_name| sandbox_name.name.as_str().to_owned());
+            let name =
+                SandboxName::of(path).map(|sandbox_name| sandbox_name.name.as_str().to_owned());
             name.unwrap_or_else(|_| path.to_owned())
         };
         let Some(matches) = matches else {
@@ -211,9 +217,9 @@ impl InputOption {
         let find_remote = || {
             paths.iter().skip(1).find(|(_, path)| {
                 FileRef::of_reference(path).is_some()
-                    || input_files
-                        .site_data(path)
-                        .is_some_and(|lookup| !lookup.is_err_and(|error| is_missing_at_site(&error)))
+                    || input_files.site_data(path).is_some_and(|lookup| {
+                        !lookup.is_err_and(|error| is_missing_at_site(&error))
+                    })
             })
         };
         let find_glob = || {
@@ -221,7 +227,8 @@ impl InputOption {
                 .iter()
                 .find(|(_, path)| is_input_pattern(path) && matching_paths(path).is_ok())
         };
-        local_split.or_else(find_glob)
+        local_split
+            .or_else(find_glob)
             .or_else(find_remote)
             .or(paths.first())
             .map_or(&self.splits[0], |(split, _)| split)

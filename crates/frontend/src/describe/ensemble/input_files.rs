@@ -32,7 +32,7 @@ pub struct InputFiles {
     directories: BTreeMap<PathBuf, Arc<PackedDirectory>>,
     /// The number of files listed in `directories`.
     listed_count: usize,
-    handed_out: BTreeSet<Digest>,
+    queued_digests: BTreeSet<Digest>,
     files: Vec<(Digest, PathBuf)>,
     /// Files fetched from URLs, stored in a subdirectory of `generated`.
     url_inputs: Option<UrlInputs>,
@@ -41,9 +41,9 @@ pub struct InputFiles {
     /// Looks up files in site storage.
     finder: Option<DataFinder>,
     /// Cache of the files found in site storage.
-    at_sites: BTreeMap<String, (FileRef, InputKind)>,
-    /// The entries of `at_sites` that the ensemble has not recorded yet.
-    pub(super) new_at_sites: Vec<(String, Digest)>,
+    site_files: BTreeMap<String, (FileRef, InputKind)>,
+    /// The entries of `site_files` that the ensemble has not recorded yet.
+    pub(super) new_site_files: Vec<(String, Digest)>,
     /// Archives, pieces and copies, kept until they are sent.
     generated: GeneratedFiles,
 }
@@ -84,14 +84,14 @@ impl InputFiles {
     /// Looks up `SITE:NAME/PATH` in site storage. Returns `None` if `text` has another form or
     /// names a local file.
     pub(super) fn site_data(&mut self, text: &str) -> Option<io::Result<(FileRef, InputKind)>> {
-        let place = super::site_inputs::place_of(text)?;
-        if let Some(cached) = self.at_sites.get(text) {
+        let place = super::site_inputs::parse_site_path(text)?;
+        if let Some(cached) = self.site_files.get(text) {
             return Some(Ok(*cached));
         }
         let lookup = self.finder.as_ref()?.find_input(&place);
         if let Ok(input) = &lookup {
-            self.at_sites.insert(text.to_owned(), *input);
-            self.new_at_sites.push((text.to_owned(), input.0.digest));
+            self.site_files.insert(text.to_owned(), *input);
+            self.new_site_files.push((text.to_owned(), input.0.digest));
         }
         Some(lookup)
     }
@@ -113,7 +113,7 @@ impl InputFiles {
         let file = match self.hash_file(path, &metadata) {
             // Another process is writing to the file, so upload a snapshot instead.
             Err(_) if has_changed() => {
-                let copy = self.copy_changing(path, metadata.len()).map_err(to_error)?;
+                let copy = self.take_snapshot(path, metadata.len()).map_err(to_error)?;
                 self.add_generated(&copy).map_err(to_error)?
             }
             hashed => hashed.map_err(to_error)?,
@@ -125,10 +125,10 @@ impl InputFiles {
     /// uploaded instead of the original.
     pub(crate) fn copy_changed(&mut self, path: &Path) -> io::Result<()> {
         let bytes = fs::metadata(path)?.len();
-        self.copy_changing(path, bytes).map(drop)
+        self.take_snapshot(path, bytes).map(drop)
     }
 
-    fn copy_changing(&mut self, path: &Path, bytes: u64) -> io::Result<PathBuf> {
+    fn take_snapshot(&mut self, path: &Path, bytes: u64) -> io::Result<PathBuf> {
         let copy = self.generated.copy_start(path, bytes)?;
         self.copies.insert(path.to_owned(), copy.clone());
         Ok(copy)
@@ -139,7 +139,7 @@ impl InputFiles {
         if let Some(hashed) = self.hashed.get(path)
             && hashed.stamp == stamp
         {
-            return Ok(self.hand_out(hashed.file, path));
+            return Ok(self.queue_upload(hashed.file, path));
         }
         if !metadata.is_file() {
             return Err(io::Error::other("not a regular file"));
@@ -148,7 +148,7 @@ impl InputFiles {
             Some((hashed, digest)) if *hashed == stamp => (*digest, stamp.size),
             Some(_) | None => self.digests.hash(path)?,
         };
-        let file = self.hand_out(FileRef { digest, bytes }, path);
+        let file = self.queue_upload(FileRef { digest, bytes }, path);
         if self.hashed.len() >= HASHED_FILES_MAX {
             self.hashed.clear();
         }
@@ -165,7 +165,7 @@ impl InputFiles {
     ) -> io::Result<Arc<PackedDirectory>> {
         if let Some(cached) = self.directories.get(path).cloned() {
             for (file, path) in cached.archives.iter().zip(&cached.archive_paths) {
-                self.hand_out(*file, path);
+                self.queue_upload(*file, path);
             }
             return Ok(cached);
         }
@@ -201,12 +201,12 @@ impl InputFiles {
             slot => slot.insert(UrlInputs::new(self.generated.create_dir("urls")?)),
         };
         let fetched = url_inputs.fetch(url)?;
-        Ok(self.hand_out(fetched.file, &fetched.path))
+        Ok(self.queue_upload(fetched.file, &fetched.path))
     }
 
     /// Queues a file for upload with the current batch, unless it is already queued.
-    fn hand_out(&mut self, file: FileRef, path: &Path) -> FileRef {
-        if self.handed_out.insert(file.digest) {
+    fn queue_upload(&mut self, file: FileRef, path: &Path) -> FileRef {
+        if self.queued_digests.insert(file.digest) {
             self.files.push((file.digest, path.to_owned()));
         }
         file
@@ -224,7 +224,7 @@ impl InputFiles {
 
     /// Returns the files added since the last call.
     pub(super) fn take_files(&mut self) -> Vec<(Digest, PathBuf)> {
-        self.handed_out.clear();
+        self.queued_digests.clear();
         std::mem::take(&mut self.files)
     }
 

@@ -105,7 +105,8 @@ impl Ensemble {
     /// Returns all predecessors that are required to succeed.
     pub fn predecessors(&self) -> TaskSet {
         let ranges = self.dependencies.iter().flat_map(TaskDependency::successes);
-        ranges.flat_map(|range| self.skipped_predecessors.absent_in(range))
+        ranges
+            .flat_map(|range| self.skipped_predecessors.absent_in(range))
             .collect()
     }
 
@@ -126,7 +127,8 @@ impl Ensemble {
             let remaining = self
                 .skipped_predecessors
                 .absent_in((dependency.first, dependency.last));
-            remaining.into_iter()
+            remaining
+                .into_iter()
                 .map(|(first, last)| Dependency {
                     first,
                     last,
@@ -147,10 +149,14 @@ impl Ensemble {
             .dependencies_of(0)
             .filter(|dependency| dependency.output().is_some())
             .collect();
-        if let Some(name) = find_rival(&outputs, sandbox_files.explicit_names()) {
+        if let Some(name) = find_name_conflict(&outputs, sandbox_files.explicit_names()) {
             return Err(EnsembleError::ConflictingInputName(name.clone()));
         }
-        for name in outputs.iter().chain(predecessor_files).filter_map(Dependency::input_name) {
+        for name in outputs
+            .iter()
+            .chain(predecessor_files)
+            .filter_map(Dependency::input_name)
+        {
             sandbox_files.remove(name);
         }
         self.complete_saved_files(&mut sandbox_files, input_files)?;
@@ -161,7 +167,7 @@ impl Ensemble {
 /// Returns the name of a predecessor's output that conflicts with one of `input_names` or with another
 /// predecessor's output. An output inside an input directory is not a conflict; it overwrites the
 /// file there.
-pub(crate) fn find_rival<'a>(
+pub(crate) fn find_name_conflict<'a>(
     dependencies: &'a [Dependency],
     input_names: &[RelPath],
 ) -> Option<&'a RelPath> {
@@ -185,7 +191,8 @@ pub(crate) fn find_rival<'a>(
     let input_conflict = input_names
         .iter()
         .find_map(|name| outputs.get(name.as_str()).or_else(|| find_ancestor(name)));
-    let conflict = input_conflict.or_else(|| outputs.values().find_map(|(name, _)| find_ancestor(name)));
+    let conflict =
+        input_conflict.or_else(|| outputs.values().find_map(|(name, _)| find_ancestor(name)));
     conflict.map(|(name, _)| *name)
 }
 
@@ -203,7 +210,7 @@ mod tests {
                 kind: DependencyKind::Output(path(name)),
             });
             let input_names: Vec<RelPath> = input_names.iter().map(|name| path(name)).collect();
-            find_rival(&Vec::from_iter(outputs), &input_names).map(ToString::to_string)
+            find_name_conflict(&Vec::from_iter(outputs), &input_names).map(ToString::to_string)
         };
         assert_eq!(conflict(&[(1, "r"), (2, "r")], &[]).as_deref(), Some("r"));
         assert_eq!(conflict(&[(1, "r")], &["r"]).as_deref(), Some("r"));

@@ -12,18 +12,19 @@ use crate::describe::sandbox_path::is_current_dir;
 
 /// Returns the environment variables whose values contain placeholders or, if `has_placeholders` is
 /// false, the others.
-pub(super) fn own_variables(
+pub(super) fn parse_variables(
     spec: &EnsembleSpec,
     sources: &ArgumentSources,
     has_placeholders: bool,
 ) -> impl Iterator<Item = (String, PlaceholderText)> {
     let variables = spec.settings.environment.iter();
-    let variables = variables.map(|(name, value)| (name.clone(), PlaceholderText::new(value, sources)));
+    let variables =
+        variables.map(|(name, value)| (name.clone(), PlaceholderText::new(value, sources)));
     variables.filter(move |(_, value)| value.has_placeholders() == has_placeholders)
 }
 
 /// Returns the values of all options that name files.
-pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
+pub(super) fn file_option_values(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     let options = &spec.options;
     let inputs = [
         &options.input,
@@ -33,7 +34,10 @@ pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     ];
     let urls = options.url.iter().flat_map(|(name, url)| [name, url]);
     let inputs = inputs.into_iter().flatten().chain(urls).map(String::as_str);
-    let destinations = options.output_to.iter().map(|(_, destination)| destination.as_str());
+    let destinations = options
+        .output_to
+        .iter()
+        .map(|(_, destination)| destination.as_str());
     inputs
         .chain(options.outputs().map(|output| output.name))
         .chain(destinations)
@@ -41,7 +45,7 @@ pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
 
 /// Returns the values of the other options that may contain placeholders: `--env`, resources and
 /// time limits.
-pub(super) fn value_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
+pub(super) fn other_option_values(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     let variables = spec.options.env.iter();
     let variables = variables.filter_map(|assignment| Some(assignment.split_once('=')?.1));
     variables.chain(spec.row_options.iter().map(|(_, text)| text.as_str()))
@@ -54,10 +58,14 @@ pub(super) fn check_placeholders(
     sources: &ArgumentSources,
 ) -> Result<Vec<String>, EnsembleError> {
     let parse = |text| PlaceholderText::new(text, sources);
-    if let Some(text) = file_texts(spec).find(|text| parse(text).has_slot()) {
+    if let Some(text) = file_option_values(spec).find(|text| parse(text).has_slot()) {
         return Err(InvalidArguments::SlotOfFile(text.to_owned()).into());
     }
-    let texts = Vec::from_iter(file_texts(spec).chain(value_texts(spec)).map(parse));
+    let texts = Vec::from_iter(
+        file_option_values(spec)
+            .chain(other_option_values(spec))
+            .map(parse),
+    );
     Ok(check_notation(command, &texts, sources)?)
 }
 
@@ -105,6 +113,8 @@ pub(super) fn destination_options(
 ) -> Vec<[PlaceholderText; 2]> {
     let texts = spec.options.output_to.iter();
     texts
-        .map(|(name, destination)| [name, destination].map(|text| PlaceholderText::new(text, sources)))
+        .map(|(name, destination)| {
+            [name, destination].map(|text| PlaceholderText::new(text, sources))
+        })
         .collect()
 }

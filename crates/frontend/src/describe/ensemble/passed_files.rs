@@ -21,7 +21,7 @@ use crate::Client;
 use crate::describe::arguments::{CommandWord, Row};
 use crate::describe::command_files::{normalize, parts_of, with_directories};
 use crate::describe::sandbox_path::{is_pattern, local_path};
-use crate::receive::notes::shown;
+use crate::receive::notes::printable;
 use crate::records::deliveries::Deliveries;
 use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 
@@ -31,24 +31,24 @@ pub(super) struct PassedFiles {
     /// The outputs of the predecessors that all tasks share.
     common: OutputIndex,
     /// The outputs of each `--after-each` predecessor.
-    own: BTreeMap<TaskId, OutputIndex>,
-    /// The task in `own` that writes each path; `None` if several tasks do.
+    per_task: BTreeMap<TaskId, OutputIndex>,
+    /// The task in `per_task` that writes each path; `None` if several tasks do.
     writers: HashMap<String, Option<TaskId>>,
     /// The outputs of the tasks that the predecessors depend on, directly or indirectly.
     ancestors: OutputIndex,
     /// The files that earlier runs downloaded. Loaded only if a predecessor declares a pattern or
     /// `--output .`.
-    earlier: Deliveries,
-    here: PathBuf,
+    earlier_deliveries: Deliveries,
+    current_dir: PathBuf,
 }
 
 /// Outputs, by the paths under which a command may name them.
 #[derive(Debug, Default)]
 struct OutputIndex {
     /// Outputs by destination path, relative to the current directory.
-    placed: BTreeMap<String, Output>,
+    by_destination: BTreeMap<String, Output>,
     /// Outputs by sandbox name; `None` for a name that several tasks declare.
-    named: BTreeMap<String, Option<Output>>,
+    by_name: BTreeMap<String, Option<Output>>,
     /// The tasks that declare each pattern, keyed by directory prefix and pattern.
     patterns: BTreeMap<(String, String), Vec<TaskId>>,
 }
@@ -70,7 +70,7 @@ impl Ensemble {
         records: &mut RecordedTasks,
     ) -> Result<(), CommandError> {
         let mut passed = PassedFiles {
-            here: env::current_dir().unwrap_or_default(),
+            current_dir: env::current_dir().unwrap_or_default(),
             ..PassedFiles::default()
         };
         let (mut unrecorded_tasks, mut in_place_task) = (TaskSet::default(), None);
@@ -88,26 +88,27 @@ impl Ensemble {
                 let index = if is_common {
                     &mut passed.common
                 } else {
-                    passed.own.entry(task).or_default()
+                    passed.per_task.entry(task).or_default()
                 };
-                index.add(task, recorded_task, &passed.here);
+                index.add(task, recorded_task, &passed.current_dir);
                 if recorded_task.run.start.is_in_place && recorded_task.end.is_none() {
                     in_place_task = Some(task);
                 }
             }
         }
-        self.steps = StepGraph::read(client, records, &self.predecessors(), &passed.here)?;
+        self.steps = StepGraph::read(client, records, &self.predecessors(), &passed.current_dir)?;
         if self.steps.has_pending_directory()
             || passed
-                .own
+                .per_task
                 .values()
                 .chain([&passed.common])
                 .any(|index| !index.patterns.is_empty())
         {
-            passed.earlier = Deliveries::of_directory(records.state(), &passed.here)?;
+            passed.earlier_deliveries =
+                Deliveries::of_directory(records.state(), &passed.current_dir)?;
         }
         passed.index_writers();
-        passed.ancestors = self.index_ancestors(client, records, &passed.here)?;
+        passed.ancestors = self.index_ancestors(client, records, &passed.current_dir)?;
         self.passed_files = passed;
         self.warn_of_local_copies(&unrecorded_tasks, in_place_task);
         Ok(())
@@ -141,8 +142,8 @@ impl Ensemble {
             return BTreeSet::new();
         }
         let passed = self
-            .surveyed_rows()
-            .flat_map(|row| self.own_passed_files(&row, &row).unwrap_or_default());
+            .first_rows()
+            .flat_map(|row| self.row_passed_files(&row, &row).unwrap_or_default());
         passed
             .filter_map(|dependency| Some(dependency.input_name()?.to_string()))
             .collect()
@@ -164,7 +165,9 @@ impl Ensemble {
             else {
                 continue;
             };
-            let Some(dir) = place_below(&recorded_task.run.start.locate(&planned.place), current_dir) else {
+            let Some(dir) =
+                relative_prefix(&recorded_task.run.start.locate(&planned.place), current_dir)
+            else {
                 continue;
             };
             let is_passed = !direct_predecessors.contains(task)
@@ -174,15 +177,16 @@ impl Ensemble {
                 .outputs
                 .iter()
                 .map(|name| (name, recorded_task.end.is_none()));
-            let outputs = master_outputs.chain(planned.site_outputs.iter().map(|name| (name, true)));
+            let outputs =
+                master_outputs.chain(planned.site_outputs.iter().map(|name| (name, true)));
             for (name, is_not_downloaded) in outputs.filter(|(name, _)| !is_pattern(name)) {
                 let name = normalize(name);
                 if is_passed && is_not_downloaded {
                     index
-                        .placed
+                        .by_destination
                         .insert(format!("{dir}{name}"), Output { task, name });
                 } else {
-                    index.placed.remove(&format!("{dir}{name}"));
+                    index.by_destination.remove(&format!("{dir}{name}"));
                 }
             }
         }
@@ -202,7 +206,7 @@ impl Ensemble {
     }
 
     /// Returns the passed files of the task for `row`.
-    pub(super) fn own_passed_files(
+    pub(super) fn row_passed_files(
         &self,
         row: &Row,
         sandbox_row: &Row,
@@ -211,7 +215,7 @@ impl Ensemble {
         let task_indexes = self.dependencies_of(sandbox_row.number);
         let task_indexes = task_indexes.filter_map(|dependency| {
             passed
-                .own
+                .per_task
                 .get(&dependency.last)
                 .filter(|_| dependency.first == dependency.last)
         });
@@ -236,9 +240,10 @@ impl Ensemble {
             .flat_map(|word| [word.text.as_str()].into_iter().chain(parts_of(&word.text)));
         let writers =
             BTreeSet::from_iter(paths.filter_map(|path| *passed.writers.get(&normalize(path))?));
-        let writer_indexes = writers.iter().map(|writer| &passed.own[writer]);
+        let writer_indexes = writers.iter().map(|writer| &passed.per_task[writer]);
         let indexes = Vec::from_iter(
-            task_indexes.chain([&passed.common])
+            task_indexes
+                .chain([&passed.common])
                 .chain(writer_indexes)
                 .chain([&passed.ancestors]),
         );
@@ -258,12 +263,12 @@ impl Ensemble {
         {
             if let Some(output) = indexes
                 .iter()
-                .find_map(|index| index.placed.get(&normalize(&path)))
+                .find_map(|index| index.by_destination.get(&normalize(&path)))
             {
                 self.files.warn(format!(
                     "the local {} is sent as it is now, although {} will write a new one: wait \
                      for that task first, or use --input-from",
-                    shown(&path),
+                    printable(&path),
                     output.task
                 ));
             }
@@ -276,7 +281,7 @@ impl Ensemble {
         words: impl FnOnce() -> Vec<CommandWord>,
     ) -> Result<Vec<Dependency>, EnsembleError> {
         if indexes.iter().all(|index| {
-            index.placed.is_empty() && index.named.is_empty() && index.patterns.is_empty()
+            index.by_destination.is_empty() && index.by_name.is_empty() && index.patterns.is_empty()
         }) {
             return Ok(Vec::new());
         }
@@ -291,7 +296,9 @@ impl Ensemble {
                 let paths = [word.text.as_str()].into_iter().chain(parts_of(&word.text));
                 for path in paths.filter(|path| !path.starts_with('/')).map(normalize) {
                     let exact_matches = index.at_or_below(&path);
-                    let matched = exact_matches.is_empty().then(|| self.match_patterns(index, &path));
+                    let matched = exact_matches
+                        .is_empty()
+                        .then(|| self.match_patterns(index, &path));
                     outputs_by_path.extend(exact_matches.into_iter().chain(matched.flatten()));
                 }
             }
@@ -302,7 +309,8 @@ impl Ensemble {
         );
         let is_covered = |path: &str| {
             with_directories(path).any(|ancestor| {
-                explicit_inputs.contains(ancestor) || ancestor != path && outputs_by_path.contains_key(ancestor)
+                explicit_inputs.contains(ancestor)
+                    || ancestor != path && outputs_by_path.contains_key(ancestor)
             })
         };
         let passed = outputs_by_path.iter().filter(|(path, _)| !is_covered(path));
@@ -348,7 +356,7 @@ impl Ensemble {
             self.files.warn(format!(
                 "{} is not taken from {}, which declares only a pattern for it: name the file in \
                  that task's --output, or use --input-from",
-                shown(path),
+                printable(path),
                 tasks[0]
             ));
             return None;
@@ -367,14 +375,14 @@ impl PassedFiles {
     /// Returns whether a recorded run has delivered the file at this relative path.
     pub(super) fn is_earlier_result(&self, path: &str) -> bool {
         !self
-            .earlier
-            .to(&self.here.join(local_path(path)))
+            .earlier_deliveries
+            .to(&self.current_dir.join(local_path(path)))
             .is_empty()
     }
 
     fn index_writers(&mut self) {
-        for (task, index) in &self.own {
-            for destination in index.placed.keys() {
+        for (task, index) in &self.per_task {
+            for destination in index.by_destination.keys() {
                 self.writers
                     .entry(destination.clone())
                     .and_modify(|writer| *writer = None)
@@ -390,7 +398,7 @@ impl OutputIndex {
         let (start, Some(planned)) = (&recorded_task.run.start, recorded_task.planned) else {
             return;
         };
-        let dir = place_below(&start.locate(&planned.place), current_dir);
+        let dir = relative_prefix(&start.locate(&planned.place), current_dir);
         let delivered = recorded_task
             .end
             .filter(|end| end.failure.is_none())
@@ -431,10 +439,10 @@ impl OutputIndex {
             name: normalize(name),
         };
         if let Some(dir) = dir {
-            self.placed
+            self.by_destination
                 .insert(format!("{dir}{}", output.name), output.clone());
         }
-        let entry = self.named.entry(output.name.clone());
+        let entry = self.by_name.entry(output.name.clone());
         entry
             .and_modify(|existing| *existing = None)
             .or_insert(Some(output));
@@ -448,11 +456,11 @@ impl OutputIndex {
     ) -> impl Iterator<Item = (&'a String, &'a Output)> {
         let has_prefix = move |path: &String| path.starts_with(text);
         let by_name = self
-            .named
+            .by_name
             .range(text.to_owned()..)
             .take_while(move |entry| has_prefix(entry.0));
         let by_destination = self
-            .placed
+            .by_destination
             .range(text.to_owned()..)
             .take_while(move |entry| has_prefix(entry.0));
         by_name
@@ -463,7 +471,8 @@ impl OutputIndex {
     /// Returns the outputs that a wildcard of the command matches.
     fn matching(&self, wildcard: &str) -> Vec<(String, Output)> {
         let pattern = PathPattern::new(wildcard);
-        let candidates = self.beginning_with(wildcard.split(['*', '?', '[']).next().unwrap_or_default());
+        let candidates =
+            self.beginning_with(wildcard.split(['*', '?', '[']).next().unwrap_or_default());
         let candidates = candidates.filter(|(path, _)| pattern.covers(path));
         candidates
             .map(|(path, output)| (path.clone(), output.clone()))
@@ -475,9 +484,9 @@ impl OutputIndex {
     fn at_or_below(&self, path: &str) -> Vec<(String, Output)> {
         let enclosing = with_directories(path).find_map(|ancestor| {
             let output = self
-                .placed
+                .by_destination
                 .get(ancestor)
-                .or_else(|| self.named.get(ancestor)?.as_ref())?;
+                .or_else(|| self.by_name.get(ancestor)?.as_ref())?;
             let name = format!("{}{}", output.name, &path[ancestor.len()..]);
             Some((path.to_owned(), Output { name, ..*output }))
         });
@@ -490,7 +499,7 @@ impl OutputIndex {
 }
 
 /// Returns the path prefix for files in `destination`, or `None` if `destination` is outside `current_dir`.
-pub(super) fn place_below(destination: &Path, current_dir: &Path) -> Option<String> {
+pub(super) fn relative_prefix(destination: &Path, current_dir: &Path) -> Option<String> {
     let dir = os_text::encode(
         destination
             .strip_prefix(current_dir)

@@ -45,7 +45,7 @@ impl Ensemble {
             self.sources
                 .row(position)
                 .iter()
-                .flat_map(|row| self.own_plan(row)),
+                .flat_map(|row| self.row_plan(row)),
         );
         inputs.sort();
         inputs.dedup_by(|next, input| next.name == input.name);
@@ -58,8 +58,8 @@ impl Ensemble {
         if self.in_place().is_some() || self.task_count() > count_max as u64 {
             return None;
         }
-        let mut files = self.inputs_of_all();
-        files.extend(self.surveyed_rows().flat_map(|row| self.output_names(&row)));
+        let mut files = self.inputs_of_all_tasks();
+        files.extend(self.first_rows().flat_map(|row| self.output_names(&row)));
         (files.count() <= count_max).then_some(files)
     }
 
@@ -79,7 +79,7 @@ impl Ensemble {
         }
         let input_cache = OnceCell::new();
         let collect_files = || {
-            let mut files = self.inputs_of_all();
+            let mut files = self.inputs_of_all_tasks();
             files.extend(own_files().iter().filter(|path| !path.is_empty()));
             files.extend(self.passed_names());
             files
@@ -105,7 +105,7 @@ impl Ensemble {
         }
         let paths_of = |row: Row| {
             let words = self.command_pattern.own_words(&row);
-            let inputs = self.own_plan(&row).into_iter().map(|input| input.source);
+            let inputs = self.row_plan(&row).into_iter().map(|input| input.source);
             Vec::from_iter(inputs.chain(relative_words(words)))
         };
         let count = self.sources.unselected_len();
@@ -121,16 +121,18 @@ impl Ensemble {
         let input_cache = OnceCell::new();
         let is_declared = |path: &str| {
             self.declared_outputs().covers(path)
-                || input_cache.get_or_init(|| self.inputs_of_all()).covers(path)
+                || input_cache
+                    .get_or_init(|| self.inputs_of_all_tasks())
+                    .covers(path)
         };
         RelatedFiles::find(&shared, &sample, &is_declared)
     }
 
     /// Warms the kernel's cache by looking up the first tasks' arguments in parallel. The
     /// sequential checks before a submit then do not wait for a file server.
-    pub(super) fn look_up_arguments(&self) {
+    pub(super) fn prefetch_arguments(&self) {
         let arguments = Vec::from_iter(
-            self.surveyed_rows()
+            self.first_rows()
                 .flat_map(|row| row.values)
                 .take(PREFETCHED_ARGUMENTS_MAX),
         );
@@ -142,16 +144,16 @@ impl Ensemble {
         let first = self.sources.row(0).unwrap_or_else(Row::empty);
         let declarations = Declarations {
             outputs: &|| self.declared_outputs(),
-            inputs: &|| self.given_inputs(&first),
+            inputs: &|| self.declared_inputs(&first),
         };
         self.files.shared(command, &declarations)
     }
 
     /// Returns the files that the words with placeholders name.
-    pub(super) fn find_own_files(&self, row: &Row, sandbox_row: &Row) -> Vec<NamedFile> {
+    pub(super) fn find_row_files(&self, row: &Row, sandbox_row: &Row) -> Vec<NamedFile> {
         let declarations = Declarations {
             outputs: &|| self.declared_outputs(),
-            inputs: &|| self.given_inputs(row),
+            inputs: &|| self.declared_inputs(row),
         };
         self.files
             .own(&self.command_pattern, row, sandbox_row, &declarations)
@@ -168,14 +170,17 @@ impl Ensemble {
             Some(PlannedInput { name, source })
         });
         let named_files = self.command_files.iter().cloned().map(PlannedInput::from);
-        predecessor_inputs.chain(options).chain(named_files).collect()
+        predecessor_inputs
+            .chain(options)
+            .chain(named_files)
+            .collect()
     }
 
-    pub(super) fn own_plan(&self, row: &Row) -> Vec<PlannedInput> {
+    pub(super) fn row_plan(&self, row: &Row) -> Vec<PlannedInput> {
         let Ok((sandbox_row, mut named_files)) = name_arguments(row, self.files.entries()) else {
             return Vec::new();
         };
-        named_files.extend(self.find_own_files(row, &sandbox_row));
+        named_files.extend(self.find_row_files(row, &sandbox_row));
         let options = self.inputs.iter().filter(|input| input.has_placeholders());
         let options = options.flat_map(|input| input.plan(row, &sandbox_row));
         options
@@ -184,21 +189,22 @@ impl Ensemble {
     }
 
     /// Returns the inputs that options declare for `row`.
-    fn given_inputs(&self, row: &Row) -> SentFiles {
+    fn declared_inputs(&self, row: &Row) -> SentFiles {
         let inputs = self.inputs.iter().flat_map(|input| input.plan(row, row));
         inputs
             .flat_map(|input| [input.name, input.source])
             .collect()
     }
 
-    fn inputs_of_all(&self) -> SentFiles {
-        let mut rows = self.surveyed_rows();
+    fn inputs_of_all_tasks(&self) -> SentFiles {
+        let mut rows = self.first_rows();
         let batches = std::iter::repeat_with(|| Vec::from_iter(rows.by_ref().take(BATCH_MAX)))
             .take_while(|batch| !batch.is_empty());
         let row_inputs = batches
-            .flat_map(|batch| parallel_files::map_rows(&batch, |row| self.own_plan(row)))
+            .flat_map(|batch| parallel_files::map_rows(&batch, |row| self.row_plan(row)))
             .flatten();
-        row_inputs.chain(self.shared_plan())
+        row_inputs
+            .chain(self.shared_plan())
             .flat_map(|input| [input.name, input.source])
             .collect()
     }
@@ -211,7 +217,7 @@ impl Ensemble {
                 .iter()
                 .any(|output| output.name.has_placeholders());
             for row in self
-                .surveyed_rows()
+                .first_rows()
                 .take(if differs_per_row { usize::MAX } else { 1 })
             {
                 self.output_names(&row)
@@ -233,7 +239,7 @@ impl Ensemble {
     }
 
     /// Iterates over the first rows, including rows that a resumed run skips.
-    pub(super) fn surveyed_rows(&self) -> impl Iterator<Item = Row> {
+    pub(super) fn first_rows(&self) -> impl Iterator<Item = Row> {
         (1..=super::CHECKED_ROWS_MAX).map_while(|number| self.sources.row_of(number))
     }
 }

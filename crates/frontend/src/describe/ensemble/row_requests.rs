@@ -33,9 +33,9 @@ pub struct RowRequest {
 
 /// An option whose value is expanded for each row.
 #[derive(Debug)]
-pub(super) struct FilledOption {
+pub(super) struct PerRowOption {
     option: RowOption,
-    written: String,
+    raw_value: String,
     text: PlaceholderText,
 }
 
@@ -57,8 +57,12 @@ impl Ensemble {
     /// Returns the per-row options of the task at `position` as command-line arguments.
     pub fn request_words(&self, position: u64) -> Vec<String> {
         let row = self.sources.row(position).unwrap_or_else(Row::empty);
-        let to_arguments =
-            |row_option: &FilledOption| [row_option.option.name().to_owned(), row_option.text.fill(&row)];
+        let to_arguments = |row_option: &PerRowOption| {
+            [
+                row_option.option.name().to_owned(),
+                row_option.text.fill(&row),
+            ]
+        };
         self.row_options.iter().flat_map(to_arguments).collect()
     }
 
@@ -99,7 +103,9 @@ impl Ensemble {
                 value: os_text::display(&value).into_owned(),
                 reason,
             };
-            request.set(row_option.option, value.trim()).map_err(invalid)?;
+            request
+                .set(row_option.option, value.trim())
+                .map_err(invalid)?;
         }
         Ok(request)
     }
@@ -153,16 +159,16 @@ impl RowOption {
     }
 }
 
-impl FilledOption {
+impl PerRowOption {
     /// Parses the placeholders in an option's value. Fails if they cannot be expanded.
     pub(super) fn new(
         option: RowOption,
         raw_value: &str,
         sources: &ArgumentSources,
-    ) -> Result<FilledOption, EnsembleError> {
-        let row_option = FilledOption {
+    ) -> Result<PerRowOption, EnsembleError> {
+        let row_option = PerRowOption {
             option,
-            written: raw_value.to_owned(),
+            raw_value: raw_value.to_owned(),
             text: PlaceholderText::new(raw_value, sources),
         };
         let reason = if sources.is_empty() {
@@ -179,9 +185,9 @@ impl FilledOption {
     }
 }
 
-impl std::fmt::Display for FilledOption {
+impl std::fmt::Display for PerRowOption {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.option.name(), self.written)
+        write!(f, "{} {}", self.option.name(), self.raw_value)
     }
 }
 

@@ -16,7 +16,7 @@ use super::{EnsembleError, InputFiles};
 
 /// The input files of one task, keyed by their names in the sandbox.
 pub(super) struct SandboxFiles {
-    number: u64,
+    task_number: u64,
     /// The paths to exclude from input directories and patterns.
     pub excluded: Arc<ExcludedPaths>,
     files: BTreeMap<RelPath, SandboxFile>,
@@ -56,7 +56,7 @@ impl SandboxFiles {
     pub(super) fn new(number: u64, excluded: &Arc<ExcludedPaths>) -> SandboxFiles {
         SandboxFiles {
             excluded: Arc::clone(excluded),
-            number,
+            task_number: number,
             files: BTreeMap::new(),
             added: Vec::new(),
             explicit: Vec::new(),
@@ -158,7 +158,7 @@ impl SandboxFiles {
             && existing.path != path
             && existing.digests(input_files)? != [input_files.add_file(path)?.0]
         {
-            return Err(self.same_name(name, path));
+            return Err(self.name_conflict_error(name, path));
         }
         let file = SandboxFile {
             path: path.to_owned(),
@@ -180,7 +180,7 @@ impl SandboxFiles {
         if let Some(existing) = self.files.get(&name)
             && existing.digests(input_files)? != files
         {
-            return Err(self.same_name(name, path));
+            return Err(self.name_conflict_error(name, path));
         }
         let path = path.to_owned();
         let contents = Contents::Stored(files, kind);
@@ -198,12 +198,13 @@ impl SandboxFiles {
         path: &Path,
     ) -> Result<(), EnsembleError> {
         let prefix = format!("{name}/");
-        let is_inside = |existing: &RelPath| existing == name || existing.as_str().starts_with(&prefix);
+        let is_inside =
+            |existing: &RelPath| existing == name || existing.as_str().starts_with(&prefix);
         if self.files.keys().any(is_inside) {
             return Ok(());
         }
         let to_error = |source| EnsembleError::file(path, source);
-        let root = [ArchiveEntry::top(path).map_err(to_error)?];
+        let root = [ArchiveEntry::root(path).map_err(to_error)?];
         let archive = input_files.add_archive(&root).map_err(to_error)?;
         self.insert(
             input_files,
@@ -261,17 +262,18 @@ impl SandboxFiles {
             let (name, path) = (name.as_bytes().into_owned(), file.path.clone());
             Some(LocalFile { name, path, bytes })
         });
-        let DirectoryFiles { archived, .. } = DirectoryFiles::of_many(local_entries.collect());
+        let DirectoryFiles { archived, .. } =
+            DirectoryFiles::split_by_size(local_entries.collect());
         let packed = BTreeSet::from_iter(archived.iter().flatten().map(ArchiveEntry::name));
         self.files
             .retain(|name, _| !packed.contains(&*name.as_bytes()));
         archived
     }
 
-    fn same_name(&self, name: RelPath, other: &Path) -> EnsembleError {
+    fn name_conflict_error(&self, name: RelPath, other: &Path) -> EnsembleError {
         let one = self.files.get(&name).map(|existing| existing.path.clone());
         EnsembleError::SameName {
-            number: self.number,
+            number: self.task_number,
             name,
             one: one.unwrap_or_default(),
             other: other.to_owned(),

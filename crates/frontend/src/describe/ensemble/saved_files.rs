@@ -12,7 +12,7 @@ use muster_proto::diagnostic::CommandError;
 
 use super::sandbox_files::SandboxFiles;
 use super::{Ensemble, EnsembleError, InputFiles};
-use crate::receive::notes::shown;
+use crate::receive::notes::printable;
 use crate::records::deliveries::{Deliveries, Delivery};
 use crate::records::dirs;
 use crate::records::run_record::short_contents;
@@ -50,7 +50,9 @@ impl Ensemble {
                 .to(&path)
                 .last()
                 .filter(|delivery| delivery.together.len() > 1);
-            let Some(saved) = last_delivery.filter(|delivery| !completed_tasks.contains(&delivery.source)) else {
+            let Some(saved) =
+                last_delivery.filter(|delivery| !completed_tasks.contains(&delivery.source))
+            else {
                 continue;
             };
             if !is_intact(input_files, &path, saved.digest) {
@@ -65,7 +67,7 @@ impl Ensemble {
                 .clone()
                 .all(|(path, digest)| is_intact(input_files, path, *digest) && !is_renamed(path))
             {
-                for (name, path) in names_beside(saved, &name, &path) {
+                for (name, path) in sandbox_names_of(saved, &name, &path) {
                     sandbox_files.add_path(input_files, &name, path)?;
                 }
                 completed_tasks.push(saved.source);
@@ -78,7 +80,7 @@ impl Ensemble {
                 self.files.warn(format!(
                     "{} is not sent: it comes from an unsuccessful task of run {}, whose other \
                      files have changed since. Add --input to send it anyway",
-                    shown(name.as_str()),
+                    printable(name.as_str()),
                     saved.source.run
                 ));
             }
@@ -95,11 +97,19 @@ fn is_intact(input_files: &mut InputFiles, path: &Path, digest: u64) -> bool {
 
 /// Returns the sandbox name and local path of each saved file, given that `path` is called `name`
 /// in the sandbox.
-fn names_beside<'a>(saved: &'a Delivery, name: &RelPath, path: &Path) -> Vec<(RelPath, &'a Path)> {
+fn sandbox_names_of<'a>(
+    saved: &'a Delivery,
+    name: &RelPath,
+    path: &Path,
+) -> Vec<(RelPath, &'a Path)> {
     let output_root = path.ancestors().nth(name.parts().count()).unwrap_or(path);
     let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
     let entries = files.filter_map(|(path, _)| {
-        let name = path.strip_prefix(output_root).ok()?.as_os_str().as_encoded_bytes();
+        let name = path
+            .strip_prefix(output_root)
+            .ok()?
+            .as_os_str()
+            .as_encoded_bytes();
         Some((RelPath::of_bytes(name).ok()?, path.as_path()))
     });
     entries.collect()

@@ -15,7 +15,7 @@ use crate::connect::client::DataFinder;
 use crate::describe::arguments::Row;
 
 /// Parses `text` as a path in site storage, unless a local file has that name.
-pub(super) fn place_of(text: &str) -> Option<DataPlace> {
+pub(super) fn parse_site_path(text: &str) -> Option<DataPlace> {
     DataPlace::parse_input(text).filter(|_| !Path::new(text).exists())
 }
 
@@ -54,7 +54,7 @@ impl Ensemble {
 
     /// Records the digests of the site inputs that `files` has looked up.
     pub(super) fn note_site_inputs(&self, files: &mut InputFiles) {
-        self.site_digests().extend(files.new_at_sites.drain(..));
+        self.site_digests().extend(files.new_site_files.drain(..));
     }
 
     /// Returns the known digests, keyed by `SITE:NAME/PATH`.
@@ -72,7 +72,7 @@ impl Ensemble {
             .flat_map(|option| option.plan(&row, &row));
         inputs
             .map(|input| input.source)
-            .filter(|source| place_of(source).is_some())
+            .filter(|source| parse_site_path(source).is_some())
             .collect()
     }
 }

@@ -15,7 +15,7 @@ use muster_proto::task::{Dependency, DependencyKind, Overlay, WHOLE_DIRECTORY};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{HERE, RelPath, TaskId};
 
-use super::passed_files::place_below;
+use super::passed_files::relative_prefix;
 use super::{Ensemble, EnsembleError};
 use crate::describe::arguments::Row;
 use crate::describe::command_files::normalize;
@@ -41,9 +41,9 @@ struct StepTask {
     /// The number of steps before the task.
     step: u32,
     /// The output directory, relative to the current directory.
-    place: String,
+    output_dir: String,
     /// The declared output names and patterns. Empty if the outputs are already local.
-    pending: Vec<String>,
+    pending_outputs: Vec<String>,
 }
 
 impl StepGraph {
@@ -65,11 +65,16 @@ impl StepGraph {
                 if let Some(recorded_task) = records.find(client, task)? {
                     let step = StepTask::new(recorded_task, current_dir);
                     to_visit.extend(&step.predecessors);
-                    graph.summary.commands.insert(recorded_task.run.start.command);
+                    graph
+                        .summary
+                        .commands
+                        .insert(recorded_task.run.start.command);
                     graph.summary.count = graph.summary.count.max(step.step + 1);
-                    graph.has_pending_outputs |= !step.pending.is_empty();
-                    graph.has_pending_directory |=
-                        step.pending.iter().any(|name| name == WHOLE_DIRECTORY);
+                    graph.has_pending_outputs |= !step.pending_outputs.is_empty();
+                    graph.has_pending_directory |= step
+                        .pending_outputs
+                        .iter()
+                        .any(|name| name == WHOLE_DIRECTORY);
                     graph.tasks.insert(task, step);
                 }
             }
@@ -91,7 +96,7 @@ impl StepGraph {
             for (first, last) in seen.absent_in(range) {
                 for (id, task) in self.tasks.range(first..=last) {
                     to_visit.extend(&task.predecessors);
-                    pending_tasks.extend((!task.pending.is_empty()).then_some((*id, task)));
+                    pending_tasks.extend((!task.pending_outputs.is_empty()).then_some((*id, task)));
                 }
             }
             seen.insert_range(range);
@@ -108,15 +113,21 @@ impl StepTask {
             .iter()
             .filter_map(|dependency| dependency.of_task(recorded_task.number));
         let is_local = start.is_in_place
-            || recorded_task.run.last_end(recorded_task.number).is_some_and(|end| {
-                end.failure.is_none()
-                    && end
-                        .delivered
-                        .iter()
-                        .all(|(path, _)| start.locate(path).starts_with(current_dir))
-            });
+            || recorded_task
+                .run
+                .last_end(recorded_task.number)
+                .is_some_and(|end| {
+                    end.failure.is_none()
+                        && end
+                            .delivered
+                            .iter()
+                            .all(|(path, _)| start.locate(path).starts_with(current_dir))
+                });
         let outputs = recorded_task.planned.and_then(|planned| {
-            let output_dir = normalize(&place_below(&start.locate(&planned.place), current_dir)?);
+            let output_dir = normalize(&relative_prefix(
+                &start.locate(&planned.place),
+                current_dir,
+            )?);
             let names = planned.outputs.iter().map(|name| {
                 if is_pattern(name) {
                     name.clone()
@@ -128,30 +139,31 @@ impl StepTask {
         });
         let (output_dir, pending) = outputs.unwrap_or_default();
         StepTask {
-            predecessors: successes(dependencies),
+            predecessors: required_successes(dependencies),
             step: start.earlier_steps.count,
-            place: output_dir,
-            pending,
+            output_dir,
+            pending_outputs: pending,
         }
     }
 
     /// Returns whether the output `name` may put files in `directory`.
-    fn reaches(&self, name: &str, directory: &str) -> bool {
+    fn may_write_to(&self, name: &str, directory: &str) -> bool {
         let fixed_part = if is_pattern(name) {
             PathPattern::new(name).base()
         } else {
             name.to_owned()
         };
-        let path = join(&self.place, &fixed_part);
+        let path = join(&self.output_dir, &fixed_part);
         let may_descend =
             !is_pattern(name) || name.contains("**") || name.contains('/') || name.ends_with('*');
-        below(&path, directory).is_some() || may_descend && below(directory, &path).is_some()
+        strip_directory(&path, directory).is_some()
+            || may_descend && strip_directory(directory, &path).is_some()
     }
 
     fn overlay(&self, directory: &str, number: usize) -> Option<DependencyKind> {
         let path = |text: &str| RelPath::new(if text.is_empty() { HERE } else { text }).ok();
-        let (output, target) =
-            below(directory, &self.place).map_or(("", &*self.place), |rest| (rest, directory));
+        let (output, target) = strip_directory(directory, &self.output_dir)
+            .map_or(("", &*self.output_dir), |rest| (rest, directory));
         Some(DependencyKind::Overlay(Box::new(Overlay {
             output: path(output)?,
             staging: path(&format!(".muster-step-{number}"))?,
@@ -185,25 +197,26 @@ impl Ensemble {
         if directories.is_empty() {
             return Ok(Vec::new());
         }
-        let (mut named_outputs, mut overlays, mut needs_overlays) = (BTreeMap::new(), Vec::new(), false);
+        let (mut named_outputs, mut overlays, mut needs_overlays) =
+            (BTreeMap::new(), Vec::new(), false);
         for (id, task) in self
             .steps
-            .find_pending(successes(self.dependencies_of(row.number)))
+            .find_pending(required_successes(self.dependencies_of(row.number)))
         {
             for directory in &directories {
                 let names = Vec::from_iter(
-                    task.pending
+                    task.pending_outputs
                         .iter()
-                        .filter(|name| task.reaches(name, directory)),
+                        .filter(|name| task.may_write_to(name, directory)),
                 );
                 if !names.is_empty() {
                     overlays.extend(
                         task.overlay(directory, overlays.len())
-                            .map(|kind| on_task(id, kind)),
+                            .map(|kind| dependency_on(id, kind)),
                     );
                 }
                 for name in names {
-                    let path = join(&task.place, name);
+                    let path = join(&task.output_dir, name);
                     // A directory needs an overlay too. As an ordinary dependency it would replace
                     // the local directory, which may hold other results.
                     needs_overlays |= is_pattern(name)
@@ -228,7 +241,7 @@ impl Ensemble {
             named_outputs.remove(dependency.input_name().map_or("", RelPath::as_str));
         }
         let outputs = named_outputs.into_iter().filter_map(|(path, (id, name))| {
-            Some(on_task(
+            Some(dependency_on(
                 id,
                 DependencyKind::of_output(RelPath::new(name).ok()?, RelPath::new(&path).ok()?),
             ))
@@ -243,7 +256,7 @@ impl Ensemble {
         if !self.steps.has_pending_outputs || self.in_place().is_some() {
             return directories;
         }
-        for input in self.shared_plan().into_iter().chain(self.own_plan(row)) {
+        for input in self.shared_plan().into_iter().chain(self.row_plan(row)) {
             let path = normalize(&input.source);
             // Update the whole sandbox if the input is `.`, or is an earlier result that a step
             // with `--output .` may rewrite.
@@ -263,14 +276,14 @@ impl Ensemble {
     }
 }
 
-fn successes(dependencies: impl Iterator<Item = Dependency>) -> Vec<TaskRange> {
+fn required_successes(dependencies: impl Iterator<Item = Dependency>) -> Vec<TaskRange> {
     let successes = dependencies.filter(|dependency| dependency.kind == DependencyKind::Succeeded);
     successes
         .map(|dependency| (dependency.first, dependency.last))
         .collect()
 }
 
-fn on_task(task: TaskId, kind: DependencyKind) -> Dependency {
+fn dependency_on(task: TaskId, kind: DependencyKind) -> Dependency {
     Dependency {
         first: task,
         last: task,
@@ -279,6 +292,6 @@ fn on_task(task: TaskId, kind: DependencyKind) -> Dependency {
 }
 
 /// Returns the rest of `path` if it is at or below `directory`.
-fn below<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
+fn strip_directory<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
     Path::new(path).strip_prefix(directory).ok()?.to_str()
 }

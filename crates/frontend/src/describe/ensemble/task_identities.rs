@@ -21,12 +21,12 @@ use crate::describe::task_options::{PassedVariables, select_variables};
 pub struct TaskIdentities {
     variables: Vec<(String, PlaceholderText)>,
     /// The destinations of output files, standard output and standard error.
-    places: Vec<PlaceholderText>,
+    result_paths: Vec<PlaceholderText>,
     current_dir: PathBuf,
     /// The identities computed so far, in task order. Duplicate tasks are distinguished by their
     /// order.
-    first: Vec<u64>,
-    repeats: HashMap<u64, u32>,
+    identities: Vec<u64>,
+    duplicate_counts: HashMap<u64, u32>,
 }
 
 impl TaskIdentities {
@@ -53,33 +53,35 @@ impl TaskIdentities {
             .chain(renamed);
         TaskIdentities {
             variables: variables.into_iter().map(parse).collect(),
-            places: result_paths
+            result_paths: result_paths
                 .map(|destination| ensemble.parse_placeholders(destination))
                 .collect(),
             current_dir: env::current_dir().unwrap_or_default(),
-            first: Vec::new(),
-            repeats: HashMap::new(),
+            identities: Vec::new(),
+            duplicate_counts: HashMap::new(),
         }
     }
 
     /// Returns the identity of the task with this number, counted from 1.
     pub fn of(&mut self, ensemble: &Ensemble, number: u64) -> u64 {
         if number > TaskIdentities::MOVABLE_MAX {
-            return short_digest(&(self.describe(ensemble, number), number));
+            return short_digest(&(self.digest_of_task(ensemble, number), number));
         }
-        for next in self.first.len() as u64 + 1..=number {
-            let digest = self.describe(ensemble, next);
-            let duplicates = self.repeats.entry(digest).or_default();
-            self.first.push(digest.wrapping_add(u64::from(*duplicates)));
+        for next in self.identities.len() as u64 + 1..=number {
+            let digest = self.digest_of_task(ensemble, next);
+            let duplicates = self.duplicate_counts.entry(digest).or_default();
+            self.identities
+                .push(digest.wrapping_add(u64::from(*duplicates)));
             *duplicates += 1;
         }
-        self.first[number as usize - 1]
+        self.identities[number as usize - 1]
     }
 
-    fn describe(&self, ensemble: &Ensemble, number: u64) -> u64 {
+    fn digest_of_task(&self, ensemble: &Ensemble, number: u64) -> u64 {
         let row = ensemble.sources.row_of(number).unwrap_or_else(Row::empty);
-        let has_files =
-            !(ensemble.inputs.is_empty() && ensemble.outputs.is_empty() && self.places.is_empty());
+        let has_files = !(ensemble.inputs.is_empty()
+            && ensemble.outputs.is_empty()
+            && self.result_paths.is_empty());
         let renamed_row = has_files.then(|| name_arguments(&row, ensemble.files.entries()).ok());
         let renamed_row = renamed_row.flatten();
         let sandbox_row = renamed_row.as_ref().map_or(&row, |(row, _)| row);
@@ -95,7 +97,7 @@ impl TaskIdentities {
             let name = output.name.fill_with(sandbox_row, escape_pattern);
             (name, output.location == OutputLocation::Master)
         });
-        let result_paths = self.places.iter().map(|destination| {
+        let result_paths = self.result_paths.iter().map(|destination| {
             let path = self
                 .current_dir
                 .join(local_path(&destination.fill_local(&row, sandbox_row)));
@@ -107,7 +109,8 @@ impl TaskIdentities {
             .into_owned()
         });
         let destinations = ensemble.destination_texts(sandbox_row);
-        let result_paths = result_paths.chain(destinations.map(|(name, destination)| format!("{name}={destination}")));
+        let result_paths = result_paths
+            .chain(destinations.map(|(name, destination)| format!("{name}={destination}")));
         let (mut inputs, mut outputs) = (Vec::from_iter(inputs), Vec::from_iter(outputs));
         inputs.sort();
         outputs.sort();

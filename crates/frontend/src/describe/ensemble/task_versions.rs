@@ -33,7 +33,7 @@ pub struct TaskVersions {
     /// Finds the files that an in-place command names.
     files: CommandFiles,
     /// Cache of fingerprints by path.
-    known: HashMap<String, u64>,
+    cache: HashMap<String, u64>,
 }
 
 /// Maps each input's name to its path and to whether it is uploaded.
@@ -46,7 +46,7 @@ impl TaskVersions {
             directories: Directories::new(),
             start: start.clone(),
             files: CommandFiles::new(LocalEntries::of_current_dir(), Syntax::CommandLine),
-            known: HashMap::new(),
+            cache: HashMap::new(),
         }
     }
 
@@ -79,23 +79,24 @@ impl TaskVersions {
         rows: &[u64],
         digests: &mut fingerprint::HashedFiles,
     ) -> Vec<FileSet> {
-        let mut sets = parallel_files::map_rows(rows, |position| self.find(ensemble, Some(*position)));
-        if self.known.len() >= KNOWN_MAX {
-            self.known.clear();
+        let mut sets =
+            parallel_files::map_rows(rows, |position| self.find(ensemble, Some(*position)));
+        if self.cache.len() >= CACHED_FINGERPRINTS_MAX {
+            self.cache.clear();
         }
         let paths = sets
             .iter()
             .flat_map(|set| set.inputs.values())
             .map(|input| &input.path);
         let uncached_paths = Vec::from_iter(BTreeSet::from_iter(
-            paths.filter(|path| !self.known.contains_key(*path)),
+            paths.filter(|path| !self.cache.contains_key(*path)),
         ));
         let hashed = parallel_files::map(&uncached_paths, |path| {
             fingerprint::hash_small(&self.start.locate(path))
         });
         for (path, hashed) in uncached_paths.into_iter().zip(hashed) {
             if let Some((stamp, digest)) = hashed {
-                self.known.insert(path.clone(), short_contents(digest));
+                self.cache.insert(path.clone(), short_contents(digest));
                 digests.insert(local_path(path), (stamp, digest));
             }
         }
@@ -156,10 +157,10 @@ impl TaskVersions {
         }
         for output in ensemble.in_place().iter().flat_map(|_| &ensemble.outputs) {
             if output.name.has_placeholders() == position.is_some() {
-                set.named.push(
-                    self.start
-                        .recorded_text(&output.name.fill_with(row_or_empty, super::escape_pattern)),
-                );
+                set.named
+                    .push(self.start.recorded_text(
+                        &output.name.fill_with(row_or_empty, super::escape_pattern),
+                    ));
             }
         }
         set
@@ -200,7 +201,7 @@ impl TaskVersions {
         let is_file = |path: &String| local_path(path).is_file();
         let mut sources: Sources = match (ensemble.in_place(), &row) {
             (None, None) => as_uploaded(ensemble.shared_plan()).collect(),
-            (None, Some(row)) => as_uploaded(ensemble.own_plan(row)).collect(),
+            (None, Some(row)) => as_uploaded(ensemble.row_plan(row)).collect(),
             (Some(_), None) => self
                 .files
                 .shared(pattern, &declarations)
@@ -246,7 +247,7 @@ impl TaskVersions {
     }
 
     fn fingerprint(&mut self, input: &InputState, excluded: &ExcludedPaths) -> u64 {
-        if let Some(cached) = self.known.get(&input.path) {
+        if let Some(cached) = self.cache.get(&input.path) {
             return *cached;
         }
         let path = self.start.locate(&input.path);
@@ -256,10 +257,10 @@ impl TaskVersions {
             Ok(metadata) if metadata.is_dir() => self.read_directory(input, excluded),
             Ok(metadata) => fingerprint::of_file(&path, &metadata, None),
         };
-        if self.known.len() >= KNOWN_MAX {
-            self.known.clear();
+        if self.cache.len() >= CACHED_FINGERPRINTS_MAX {
+            self.cache.clear();
         }
-        self.known.insert(input.path.clone(), fingerprint);
+        self.cache.insert(input.path.clone(), fingerprint);
         fingerprint
     }
 
@@ -359,7 +360,9 @@ impl Ensemble {
             .iter()
             .filter_map(|word| word.rsplit('=').next())
             .filter(|word| {
-                word.starts_with("../") && !is_pattern(word) && !self.redirects(position, ">>", word)
+                word.starts_with("../")
+                    && !is_pattern(word)
+                    && !self.redirects(position, ">>", word)
             });
         Some(parent_paths.filter_map(resolve).collect())
     }
@@ -396,6 +399,6 @@ fn is_kernel_path(path: &str) -> bool {
 }
 
 /// Maximum number of cached fingerprints.
-const KNOWN_MAX: usize = 100_000;
+const CACHED_FINGERPRINTS_MAX: usize = 100_000;
 /// Maximum length of a path. A longer argument is assumed to be a script or data.
 const PATH_BYTES_MAX: usize = 1_024;

@@ -1,3 +1,5 @@
+//! Tests for building an ensemble, the set of tasks that one command describes.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
@@ -66,7 +68,9 @@ fn paths_inside_the_current_directory_are_not_renamed() {
     }
     let name_with_newline = SandboxName::of("a\nb").expect("a name").name;
     assert_eq!(&*name_with_newline.as_bytes(), b"a\nb");
-    let relative_path = SandboxName::of("../d/../y.txt").expect("a name").beside;
+    let relative_path = SandboxName::of("../d/../y.txt")
+        .expect("a name")
+        .outside_name;
     assert_eq!(&*relative_path.expect("a name").as_bytes(), b"../y.txt");
     for invalid in ["/", ".", ".."] {
         assert!(SandboxName::of(invalid).is_err(), "{invalid:?}");
@@ -110,11 +114,14 @@ fn file_argument_is_uploaded_under_its_sandbox_name() {
     let second_batch = ensemble
         .tasks(&mut input_files, 0..1)
         .expect("the first once more");
-    assert_eq!(second_batch.files, prepared.files, "each part has its files");
+    assert_eq!(
+        second_batch.files, prepared.files,
+        "each part has its files"
+    );
 }
 
 #[test]
-fn inputs_may_be_files_and_directories_under_other_names() {
+fn input_files_and_directories_can_be_renamed() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::create_dir_all(dir.path().join("set/deep")).expect("directories");
     for file in ["set/x", "set/deep/y", "a=b", "1.cfg"] {
@@ -152,7 +159,7 @@ fn inputs_may_be_files_and_directories_under_other_names() {
 }
 
 #[test]
-fn files_of_one_name_are_told_apart() {
+fn files_with_the_same_base_name_do_not_collide() {
     let dir = tempfile::tempdir().expect("a directory");
     for sub in ["p", "q", "r"] {
         fs::create_dir(dir.path().join(sub)).expect("a directory");
@@ -182,7 +189,7 @@ fn files_of_one_name_are_told_apart() {
 }
 
 #[test]
-fn an_archive_is_unpacked_into_the_directory_that_its_option_names() {
+fn unpack_uses_the_given_or_default_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("data.tar.gz"), "packed").expect("a file");
     let line = [
@@ -242,7 +249,10 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
             }
         });
         let uploads: BTreeMap<Digest, usize> = entries.collect();
-        let new_count = uploads.keys().filter(|digest| !known_digests.contains(digest)).count();
+        let new_count = uploads
+            .keys()
+            .filter(|digest| !known_digests.contains(digest))
+            .count();
         (uploads, new_count)
     };
     let digests_of = |uploads: &BTreeMap<Digest, usize>| uploads.keys().copied().collect();
@@ -253,8 +263,16 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
         FILES + 2,
         "each small file once"
     );
-    assert!((8..40).contains(&uploads.len()), "{} archives", uploads.len());
-    assert_eq!(send(&digests_of(&uploads)).1, 0, "the same files, the same contents");
+    assert!(
+        (8..40).contains(&uploads.len()),
+        "{} archives",
+        uploads.len()
+    );
+    assert_eq!(
+        send(&digests_of(&uploads)).1,
+        0,
+        "the same files, the same contents"
+    );
     fs::write(file(700), "changed").expect("a file");
     let (uploads, new_count) = send(&digests_of(&uploads));
     assert_eq!(new_count, 1, "one file has changed");
@@ -303,7 +321,7 @@ fn pieces_and_urls_become_input_files() {
 }
 
 #[test]
-fn outputs_stay_inside_and_do_not_overwrite_each_other() {
+fn escaping_or_conflicting_outputs_are_rejected() {
     let dir = tempfile::tempdir().expect("a directory");
     let prepare = |output: &str, output_dir: &str| {
         let line = ["--output", output, "--", "true", ":::", "a", "b"];
@@ -328,7 +346,7 @@ fn outputs_stay_inside_and_do_not_overwrite_each_other() {
 }
 
 #[test]
-fn a_command_without_arguments_is_one_task_of_its_programs_category() {
+fn plain_command_is_one_task_with_program_name_as_category() {
     let dir = tempfile::tempdir().expect("a directory");
     let ensemble = ensemble(dir.path(), &["--", "/bin/true"]).expect("an ensemble");
     let mut files = InputFiles::default();
@@ -348,7 +366,8 @@ fn files_named_by_a_script_or_option_are_uploaded_once() {
     // Build paths relative to the test's working directory, the package root.
     let current_dir = std::env::current_dir().expect("a directory");
     let path_to_root = "../".repeat(current_dir.components().count() - 1);
-    let path = |name: &str| format!("{path_to_root}{}/{name}", dir.path().display()).replace("//", "/");
+    let path =
+        |name: &str| format!("{path_to_root}{}/{name}", dir.path().display()).replace("//", "/");
     let [reference, a, spaced] = ["ref.txt", "a.txt", "b c.txt"].map(path);
     let script = format!("cat {reference} {{}} '{spaced}' > out");
     let option = format!("--config={a}");

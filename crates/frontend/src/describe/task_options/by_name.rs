@@ -28,7 +28,7 @@ pub enum OptionValue {
 }
 
 /// Why a value was rejected. Converted to an `InvalidOption` together with the option's name.
-enum Refusal {
+enum SetError {
     Unknown,
     Type(&'static str),
     Value(String),
@@ -44,9 +44,12 @@ impl TaskOptions {
         let to_error = |error| {
             let name = name.to_owned();
             match error {
-                Refusal::Unknown => InvalidOption::Unknown(name),
-                Refusal::Type(expected_type) => InvalidOption::Type { name, wanted: expected_type },
-                Refusal::Value(reason) => {
+                SetError::Unknown => InvalidOption::Unknown(name),
+                SetError::Type(expected_type) => InvalidOption::Type {
+                    name,
+                    wanted: expected_type,
+                },
+                SetError::Value(reason) => {
                     let value = value.to_string();
                     InvalidOption::Value {
                         name,
@@ -60,7 +63,7 @@ impl TaskOptions {
             .map_err(to_error)
     }
 
-    fn set_field(&mut self, name: &str, value: &OptionValue) -> Result<(), Refusal> {
+    fn set_field(&mut self, name: &str, value: &OptionValue) -> Result<(), SetError> {
         match name {
             "input" => self.input.push(value.path_and_name()?),
             "exclude_input" => self.exclude_input.push(value.text()?),
@@ -74,7 +77,7 @@ impl TaskOptions {
             "output_at_site" => self.output_at_site.push(value.text()?),
             "output_to" => self
                 .output_to
-                .push(super::split_output_to(&value.name_and_place()?)?),
+                .push(super::split_output_to(&value.name_and_destination()?)?),
             "checkpoint" => self.checkpoint.push(value.text()?),
             "checkpoint_every" => self.checkpoint_every = Some(value.time(parse_time)?),
             "allow_unchanged" => self.allow_unchanged = value.flag()?,
@@ -95,8 +98,8 @@ impl TaskOptions {
             "delay" => self.delay = Some(value.time(parse_time)?),
             "feature" => self.feature.push(parse_name(&value.text()?)?),
             "keep_failed" => self.keep_failed = Some(value.time(parse_time)?),
-            "priority" => self.priority = value.whole("from -2147483648 to 2147483647")?,
-            "retries" => self.retries = value.whole("from 0 to 65535")?,
+            "priority" => self.priority = value.integer("from -2147483648 to 2147483647")?,
+            "retries" => self.retries = value.integer("from 0 to 65535")?,
             "category" => self.category = Some(value.text()?),
             "fast_abort" => self.fast_abort_percent = Some(parse_multiple(&value.number()?)?),
             "speculate" => self.speculate_percent = value.speculation_percent()?,
@@ -107,51 +110,51 @@ impl TaskOptions {
             "env" => self.env.push(value.variable()?),
             "env_all" => self.env_all = value.flag()?,
             "shell" => self.shell = Shell::parse(&value.text()?)?,
-            _ => return Err(Refusal::Unknown),
+            _ => return Err(SetError::Unknown),
         }
         Ok(())
     }
 }
 
 impl OptionValue {
-    fn text(&self) -> Result<String, Refusal> {
+    fn text(&self) -> Result<String, SetError> {
         let OptionValue::Text(text) = self else {
-            return Err(Refusal::Type("a text"));
+            return Err(SetError::Type("a text"));
         };
         Ok(text.clone())
     }
 
-    fn flag(&self) -> Result<bool, Refusal> {
+    fn flag(&self) -> Result<bool, SetError> {
         let OptionValue::Flag(is_set) = self else {
-            return Err(Refusal::Type("a switch, without a value"));
+            return Err(SetError::Type("a switch, without a value"));
         };
         Ok(*is_set)
     }
 
     /// Converts the value to command-line syntax, appending `unit` to a number.
-    fn with_unit(&self, unit: &str, expected_type: &'static str) -> Result<String, Refusal> {
+    fn with_unit(&self, unit: &str, expected_type: &'static str) -> Result<String, SetError> {
         match self {
             OptionValue::Text(text) => Ok(text.clone()),
             // Adding zero removes the sign of a negative zero.
             OptionValue::Number(number) => Ok(format!("{}{unit}", number + 0.0)),
-            OptionValue::Flag(_) | OptionValue::Named(..) => Err(Refusal::Type(expected_type)),
+            OptionValue::Flag(_) | OptionValue::Named(..) => Err(SetError::Type(expected_type)),
         }
     }
 
-    fn number(&self) -> Result<String, Refusal> {
+    fn number(&self) -> Result<String, SetError> {
         self.with_unit("", "a number")
     }
 
-    fn whole<T: FromStr>(&self, range: &str) -> Result<T, Refusal> {
+    fn integer<T: FromStr>(&self, range: &str) -> Result<T, SetError> {
         const WANTED: &str = "a whole number";
         if matches!(self, OptionValue::Number(number) if number.fract() != 0.0) {
-            return Err(Refusal::Type(WANTED));
+            return Err(SetError::Type(WANTED));
         }
         let parsed = self.with_unit("", WANTED)?.trim().parse();
-        parsed.map_err(|_| Refusal::Value(format!("expected {WANTED} {range}")))
+        parsed.map_err(|_| SetError::Value(format!("expected {WANTED} {range}")))
     }
 
-    fn cores_milli(&self) -> Result<u32, Refusal> {
+    fn cores_milli(&self) -> Result<u32, SetError> {
         // Unlike the command line, libraries may pass 0 for a task that occupies no core.
         if matches!(self, OptionValue::Number(cores) if (0.0..0.001).contains(cores)) {
             return Ok(0);
@@ -159,17 +162,17 @@ impl OptionValue {
         Ok(parse_cores(&self.number()?).map_err(|error| error.to_string())?)
     }
 
-    fn bytes(&self) -> Result<u64, Refusal> {
+    fn bytes(&self) -> Result<u64, SetError> {
         let text = self.with_unit("B", "a number of bytes, or a string such as \"4G\"")?;
         Ok(parse_memory(&text)?)
     }
 
-    fn time(&self, parse: fn(&str) -> Result<Span, String>) -> Result<Span, Refusal> {
+    fn time(&self, parse: fn(&str) -> Result<Span, String>) -> Result<Span, SetError> {
         let text = self.with_unit("s", "a number of seconds, or a string such as \"1h30m\"")?;
         Ok(parse(&text)?)
     }
 
-    fn speculation_percent(&self) -> Result<Option<u32>, Refusal> {
+    fn speculation_percent(&self) -> Result<Option<u32>, SetError> {
         let multiple = match self {
             OptionValue::Flag(false) => return Ok(None),
             OptionValue::Flag(true) => SPECULATE_DEFAULT.to_owned(),
@@ -180,41 +183,41 @@ impl OptionValue {
         Ok(Some(parse_multiple(&multiple)?))
     }
 
-    fn name_and_place(&self) -> Result<String, Refusal> {
+    fn name_and_destination(&self) -> Result<String, SetError> {
         if let OptionValue::Named(name, destination) = self {
             return Ok(format!("{name}={destination}"));
         }
         self.text()
     }
 
-    fn path_and_name(&self) -> Result<String, Refusal> {
+    fn path_and_name(&self) -> Result<String, SetError> {
         if let OptionValue::Named(name, path) = self {
             return Ok(format!("{path}={name}"));
         }
         self.text()
     }
 
-    fn named_url(&self) -> Result<(String, String), Refusal> {
+    fn named_url(&self) -> Result<(String, String), SetError> {
         if let OptionValue::Named(name, url) = self {
             return Ok((name.clone(), url.clone()));
         }
         Ok(parse_named_url(&self.text()?)?)
     }
 
-    fn named_amount(&self) -> Result<(String, u32), Refusal> {
+    fn named_amount(&self) -> Result<(String, u32), SetError> {
         if let OptionValue::Named(name, amount) = self {
             return Ok(parse_resource(&format!("{name}={amount}"))?);
         }
         Ok(parse_resource(&self.text()?)?)
     }
 
-    fn variable(&self) -> Result<String, Refusal> {
+    fn variable(&self) -> Result<String, SetError> {
         let OptionValue::Named(name, value) = self else {
             return self.text();
         };
         if name.is_empty() || name.contains('=') {
             let reason = "a variable cannot be set unless it has a name without =";
-            return Err(Refusal::Value(reason.to_owned()));
+            return Err(SetError::Value(reason.to_owned()));
         }
         Ok(format!("{name}={value}"))
     }
@@ -233,9 +236,9 @@ impl fmt::Display for OptionValue {
     }
 }
 
-impl From<String> for Refusal {
-    fn from(reason: String) -> Refusal {
-        Refusal::Value(reason)
+impl From<String> for SetError {
+    fn from(reason: String) -> SetError {
+        SetError::Value(reason)
     }
 }
 
@@ -245,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_bytes_and_seconds_and_texts_are_those_of_the_command_line() {
+    fn numbers_use_base_units_and_strings_use_cli_syntax() {
         let memory = |value| set("memory", &value).unwrap().memory_bytes;
         assert_eq!(memory(Number(4096.0)), 4096);
         assert_eq!(memory(text("4096")), 4 << 30);
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_value_is_refused_with_the_name_of_its_option() {
+    fn invalid_value_error_names_the_option() {
         for (name, value) in [
             ("memory", Number(-1.0)),
             ("memory", Number(f64::NAN)),

@@ -27,7 +27,7 @@ pub fn split_output_to(text: &str) -> Result<(String, String), String> {
             Err("name a file or a directory, not a pattern".to_owned())
         }
         Some((name, destination)) => Ok((name.to_owned(), destination.to_owned())),
-        None => Err(FORM.to_owned()),
+        None => Err(SYNTAX_HINT.to_owned()),
     }
 }
 
@@ -50,8 +50,12 @@ pub(crate) fn parse_destinations(
             let file_name = os_text::decode(name.parts().last().unwrap_or_default());
             destination += &*os_text::encode_except(&file_name, char::is_control);
         }
-        let parts = Vec::from_iter(destination.split('/').filter(|part| !matches!(*part, "" | ".")));
-        let destination = DataPlace::parse(&parts.join("/")).ok_or_else(|| invalid(FORM))?;
+        let parts = Vec::from_iter(
+            destination
+                .split('/')
+                .filter(|part| !matches!(*part, "" | ".")),
+        );
+        let destination = DataPlace::parse(&parts.join("/")).ok_or_else(|| invalid(SYNTAX_HINT))?;
         let is_downloaded = |output: &&OutputFile| {
             output.location == OutputLocation::Master
                 && matches!(output.when, ReturnWhen::Always | ReturnWhen::Success)
@@ -71,9 +75,13 @@ pub(crate) fn parse_destinations(
                 "another output of the task has the same destination",
             ));
         }
-        destinations.push(SiteDestination { name, place: destination });
+        destinations.push(SiteDestination {
+            name,
+            place: destination,
+        });
     }
     Ok(destinations)
 }
 
-const FORM: &str = "write it as NAME=SITE:DATA/PATH, such as out.bam=nd:results/run1/out.bam";
+const SYNTAX_HINT: &str =
+    "write it as NAME=SITE:DATA/PATH, such as out.bam=nd:results/run1/out.bam";

@@ -32,7 +32,7 @@ fn select(
 ) -> Vec<(String, String)> {
     let is_passed = |name: &str| match passed {
         PassedVariables::None => false,
-        PassedVariables::AllButOwn => !is_own(name),
+        PassedVariables::AllButOwn => !is_process_specific(name),
         PassedVariables::All => true,
     };
     let mut selected: Vec<(String, String)> = environment
@@ -57,8 +57,8 @@ fn select(
 }
 
 /// Returns whether a variable describes this process's location or resources.
-fn is_own(name: &str) -> bool {
-    const OWN: [&str; 12] = [
+fn is_process_specific(name: &str) -> bool {
+    const NAMES: [&str; 12] = [
         "PWD",
         "OLDPWD",
         "SHLVL",
@@ -72,10 +72,10 @@ fn is_own(name: &str) -> bool {
         "GPUS",
         "WORK_QUEUE_SANDBOX",
     ];
-    const OWN_ENDS: [&str; 3] = ["_NUM_THREADS", "_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
-    OWN.contains(&name)
+    const SUFFIXES: [&str; 3] = ["_NUM_THREADS", "_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
+    NAMES.contains(&name)
         || name.starts_with("MUSTER_")
-        || OWN_ENDS.iter().any(|suffix| name.ends_with(suffix))
+        || SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// Returns whether `name` matches a pattern in which `*` stands for any characters.
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_are_given_named_or_matched() {
+    fn variables_are_selected_by_assignment_name_or_pattern() {
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let environment = [
             pair("PYTHONPATH", "lib"),

@@ -18,8 +18,10 @@ impl ExcludedNames {
     /// Fails if the list is empty or malformed, or contains an invalid host name.
     pub fn parse(text: &str) -> Result<ExcludedNames, String> {
         let names = expand_hosts(text)?;
-        let is_name_character = |character: char| character.is_alphanumeric() || "._-".contains(character);
-        let is_name = |name: &String| name.len() <= HOST_BYTES_MAX && name.chars().all(is_name_character);
+        let is_name_character =
+            |character: char| character.is_alphanumeric() || "._-".contains(character);
+        let is_name =
+            |name: &String| name.len() <= HOST_BYTES_MAX && name.chars().all(is_name_character);
         if names.is_empty() || !names.iter().all(is_name) {
             return Err(
                 "expected the name of a host or site, or a list such as node[01-04],login2"
@@ -84,7 +86,9 @@ pub fn expand_hosts(list: &str) -> Result<Vec<String>, String> {
     let (mut hosts, mut partial_names, mut rest) = (Vec::new(), vec![String::new()], list);
     while !rest.is_empty() {
         let (text, after) = rest.split_at(rest.find([',', '[']).unwrap_or(rest.len()));
-        partial_names.iter_mut().for_each(|name| name.push_str(text));
+        partial_names
+            .iter_mut()
+            .for_each(|name| name.push_str(text));
         rest = after.get(1..).unwrap_or_default();
         if after.starts_with('[') {
             let ranges;
@@ -120,7 +124,8 @@ fn expand_numbers(ranges: &str) -> Result<Vec<String>, String> {
             .filter(|(low, high)| low <= high)
             .ok_or_else(|| format!("[{range}] is not a range of numbers such as [01-04]"))?;
         let values = (low..=high).take(HOSTS_MAX + 1 - numbers.len());
-        numbers.extend(values.map(|number| format!("{number:0width$}", width = first.len().min(20))));
+        numbers
+            .extend(values.map(|number| format!("{number:0width$}", width = first.len().min(20))));
     }
     Ok(numbers)
 }
@@ -140,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_can_name_no_host_is_refused() {
+    fn invalid_host_lists_are_rejected() {
         for text in ["", ",", "n*", "a b", "a,n[3-1]", "n[1", "n[1-99999999999]"] {
             assert!(ExcludedNames::parse(text).is_err(), "{text}");
         }

@@ -51,7 +51,10 @@ pub fn parse_jobs(text: &str) -> Result<u32, String> {
         }
         None => text.parse().ok(),
     };
-    match jobs.filter(|jobs| *jobs <= JOBS_MAX).ok_or_else(syntax_error)? {
+    match jobs
+        .filter(|jobs| *jobs <= JOBS_MAX)
+        .ok_or_else(syntax_error)?
+    {
         0 => Ok(cores),
         jobs => Ok(jobs),
     }

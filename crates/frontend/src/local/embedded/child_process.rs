@@ -113,7 +113,7 @@ impl ProcessSpec {
         })
     }
 
-    fn not_ready(&self) -> EmbeddedError {
+    fn not_ready_error(&self) -> EmbeddedError {
         let log = self.log_path();
         let log_end = read_log_end(&log).unwrap_or_default();
         EmbeddedError::NotReady {
@@ -164,7 +164,7 @@ impl ChildProcess {
                 .await
                 .is_ok();
             if has_exited || clock.now() > deadline {
-                return Err(self.spec.not_ready());
+                return Err(self.spec.not_ready_error());
             }
         }
     }

@@ -31,7 +31,8 @@ pub fn warn_of_discarded(
     arguments: &[String],
 ) -> Option<String> {
     let names = Vec::from_iter(
-        run_result.dropped_names(DropReason::Unnamed)
+        run_result
+            .dropped_names(DropReason::Unnamed)
             .map(|name| name.as_str().to_owned()),
     );
     let top_level_name = names.first()?.split('/').next()?.to_owned();
@@ -53,7 +54,7 @@ pub fn warn_of_discarded(
     };
     Some(format!(
         "files that a task wrote in its sandbox were discarded: {}. {remedy}",
-        super::list(&names)
+        super::format_list(&names)
     ))
 }
 

@@ -6,7 +6,7 @@ use muster_proto::outcome::RunResult;
 use muster_proto::task::Template;
 use serde::{Deserialize, Serialize};
 
-use super::{Syntax, shown};
+use super::{Syntax, printable};
 
 /// The software environment that was active at submission but is not passed to the tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,9 +34,12 @@ impl ExpectedEnvironment {
     /// Returns a warning if the task's worker had a different environment.
     pub fn compare(&self, run_result: &RunResult, syntax: Syntax) -> Option<String> {
         let environments = self.0.iter().zip(run_result.environment).zip(VARIABLES);
-        let missing = environments.filter(|((expected, worker_checksum), _)| !expected.is_empty() && checksum(expected) != *worker_checksum);
-        let missing =
-            Vec::from_iter(missing.map(|((expected, _), (_, kind))| format!("{kind} {}", shown(expected))));
+        let missing = environments.filter(|((expected, worker_checksum), _)| {
+            !expected.is_empty() && checksum(expected) != *worker_checksum
+        });
+        let missing = Vec::from_iter(
+            missing.map(|((expected, _), (_, kind))| format!("{kind} {}", printable(expected))),
+        );
         let (env_option, software_option) = match syntax {
             Syntax::CommandLine => ("--env-all", "--software"),
             Syntax::Python => ("env_all=True", "software="),
@@ -45,7 +48,7 @@ impl ExpectedEnvironment {
             format!(
                 "tasks ran in the environment of worker {}, not with your {}. With a shared disk, \
                  add {env_option} or {}; without one, send a packed environment with {software_option}",
-                shown(&run_result.worker),
+                printable(&run_result.worker),
                 missing.join(" and "),
                 syntax.in_place()
             )

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use muster_proto::outcome::{Failure, RunResult};
 
-use super::{TaskFacts, shown};
+use super::{TaskFacts, printable};
 use crate::describe::command_files::Listings;
 use crate::describe::sandbox_path::local_path;
 
@@ -96,8 +96,8 @@ pub(super) fn advice(name: &str) -> String {
         &nearest
     };
     if suggestion == name {
-        format!(" This host has it as {}.", shown(&nearest))
+        format!(" This host has it as {}.", printable(&nearest))
     } else {
-        format!(" Did you mean {}?", shown(suggestion))
+        format!(" Did you mean {}?", printable(suggestion))
     }
 }

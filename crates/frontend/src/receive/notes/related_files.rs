@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use muster_proto::outcome::RunResult;
 
-use super::{Syntax, list};
+use super::{Syntax, format_list};
 use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::Listings;
 
@@ -14,9 +14,9 @@ use crate::describe::command_files::Listings;
 #[derive(Debug, Default)]
 pub struct RelatedFiles {
     /// Companions of the inputs that all tasks share. They are always reported.
-    of_shared: BTreeMap<String, BTreeSet<String>>,
+    always_reported: BTreeMap<String, BTreeSet<String>>,
     /// Files that are less likely to be needed. They are reported only after a failure.
-    of_others: BTreeMap<String, BTreeSet<String>>,
+    reported_on_failure: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl RelatedFiles {
@@ -62,16 +62,17 @@ impl RelatedFiles {
                 paths.into_iter().map(move |path| (prefix, path))
             }) {
                 let suffix = path.rsplit('.').next().unwrap_or_default();
-                let (is_index, adds_extension) = (INDEX_ENDINGS.contains(&suffix), prefix == word);
+                let (is_index, adds_extension) =
+                    (INDEX_EXTENSIONS.contains(&suffix), prefix == word);
                 let is_likely = is_index || adds_extension && stat.is_some() && is_shared;
                 let is_wanted = is_likely || adds_extension && stat.is_none() && is_prefix(word);
                 let is_source =
-                    is_program && SOURCE_ENDINGS.contains(&suffix) || is_leftover(suffix);
+                    is_program && SOURCE_EXTENSIONS.contains(&suffix) || is_leftover(suffix);
                 if is_wanted && !is_source && !is_declared(&path) && seen.insert(path.clone()) {
                     let files = if is_likely && is_shared {
-                        &mut related.of_shared
+                        &mut related.always_reported
                     } else {
-                        &mut related.of_others
+                        &mut related.reported_on_failure
                     };
                     files.entry(format!("{prefix}.*")).or_default().insert(path);
                 }
@@ -83,9 +84,9 @@ impl RelatedFiles {
     /// Forgets the files that a task has written itself.
     pub(super) fn remove_written(&mut self, run_result: &RunResult) {
         for files in self
-            .of_shared
+            .always_reported
             .values_mut()
-            .chain(self.of_others.values_mut())
+            .chain(self.reported_on_failure.values_mut())
         {
             for name in run_result.file_names() {
                 files.remove(name.as_str());
@@ -98,15 +99,19 @@ impl RelatedFiles {
     pub fn describe(&self, syntax: Syntax, has_failure: bool) -> Vec<String> {
         let has_files = |(_, files): &(&String, &BTreeSet<String>)| !files.is_empty();
         let shared = self
-            .of_shared
+            .always_reported
             .iter()
             .filter(has_files)
             .take(super::NAMES_SHOWN_MAX);
-        let other = self.of_others.iter().find(has_files).filter(|_| has_failure);
+        let other = self
+            .reported_on_failure
+            .iter()
+            .find(has_files)
+            .filter(|_| has_failure);
         let describe = |(pattern, files): (&String, &BTreeSet<String>)| {
             format!(
                 "not sent: {}; if the program reads such files beside its input, add {}",
-                list(&Vec::from_iter(files.iter().cloned())),
+                format_list(&Vec::from_iter(files.iter().cloned())),
                 syntax.input(pattern)
             )
         };
@@ -134,11 +139,11 @@ fn is_leftover(suffix: &str) -> bool {
 /// Maximum number of paths per task that are searched for companion files.
 const SAMPLED_PATHS_MAX: usize = 64;
 /// Index file suffixes of samtools, tabix, bwa, bowtie2, Picard, BLAST and others.
-const INDEX_ENDINGS: [&str; 24] = [
+const INDEX_EXTENSIONS: [&str; 24] = [
     "fai", "gzi", "bai", "crai", "csi", "tbi", "idx", "index", "dict", "amb", "ann", "bwt", "pac",
     "sa", "0123", "bt2", "ht2", "mmi", "nhr", "nin", "nsq", "phr", "pin", "psq",
 ];
 /// Extensions of source files, which a compiled program of the same name does not need.
-const SOURCE_ENDINGS: [&str; 13] = [
+const SOURCE_EXTENSIONS: [&str; 13] = [
     "c", "cc", "cpp", "cxx", "cu", "h", "hpp", "f", "f90", "F90", "rs", "go", "o",
 ];

@@ -12,7 +12,7 @@ use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_proto::os_text;
 use muster_proto::text::quantity::counted;
 
-use super::{Syntax, list, shown};
+use super::{Syntax, format_list, printable};
 use crate::describe::command_files::{DeclaredOutputs, SentFiles};
 use crate::describe::sandbox_path::{is_current_dir, local_path};
 
@@ -40,7 +40,7 @@ impl std::fmt::Debug for SandboxNotice<'_> {
 impl SandboxNotice<'_> {
     /// Returns the notice as one line, or `None` if there is nothing to report.
     pub fn describe(mut self) -> Option<String> {
-        let mut reader = Reader {
+        let mut reader = DirectoryReader {
             excluded: ExcludedPaths::new(self.excluded),
             entries_left: SANDBOX_FILES_MAX as usize,
         };
@@ -61,18 +61,23 @@ impl SandboxNotice<'_> {
         let shared_clause = if self.shared.is_empty() {
             String::new()
         } else {
-            format!(" with {}", list(&self.shared))
+            format!(" with {}", format_list(&self.shared))
         };
         Some(format!(
             "Tasks run in sandboxes{shared_clause}. Not sent: {}. If tasks need these, use {}",
-            shown(&names.join(", ")),
-            self.syntax.recipes()
+            printable(&names.join(", ")),
+            self.syntax.catch_all_options()
         ))
     }
 
     /// Collects the entries below `prefix` that are neither inputs nor outputs. Returns whether it
     /// also found an input or output.
-    fn find_unsent(&self, reader: &mut Reader, prefix: &str, unsent: &mut Vec<String>) -> bool {
+    fn find_unsent(
+        &self,
+        reader: &mut DirectoryReader,
+        prefix: &str,
+        unsent: &mut Vec<String>,
+    ) -> bool {
         let mut has_declared = false;
         for path in reader.list(prefix) {
             let name = &path[prefix.len()..];
@@ -89,7 +94,8 @@ impl SandboxNotice<'_> {
                     let (directory, len_before) = (format!("{path}/"), unsent.len());
                     let should_descend = inputs.overlaps(&path) || outputs.may_be_below(&path);
                     if should_descend
-                        && (self.find_unsent(reader, &directory, unsent) || unsent.len() == len_before)
+                        && (self.find_unsent(reader, &directory, unsent)
+                            || unsent.len() == len_before)
                     {
                         has_declared = true;
                     } else {
@@ -97,19 +103,27 @@ impl SandboxNotice<'_> {
                         unsent.push(directory);
                     }
                 }
-                Ok(metadata) if metadata.is_file() && !is_own_stream(&metadata) => unsent.push(path),
+                Ok(metadata) if metadata.is_file() && !is_stdout_or_stderr(&metadata) => {
+                    unsent.push(path)
+                }
                 Ok(_) | Err(_) => {}
             }
         }
         has_declared
     }
 
-    fn describe_whole_directory(&self, reader: &mut Reader) -> String {
+    fn describe_whole_directory(&self, reader: &mut DirectoryReader) -> String {
         let (mut notable_entries, mut files, mut bytes) = (Vec::new(), 0, 0);
         for path in reader.list("") {
             let len_before = notable_entries.len();
             let (count, size) = reader.measure(&path, &mut notable_entries);
-            if size - notable_entries[len_before..].iter().map(|(_, size)| size).sum::<u64>() >= LARGE_BYTES {
+            if size
+                - notable_entries[len_before..]
+                    .iter()
+                    .map(|(_, size)| size)
+                    .sum::<u64>()
+                >= LARGE_BYTES
+            {
                 notable_entries.push((path, size));
             }
             (files, bytes) = (files + count, bytes + size);
@@ -122,13 +136,18 @@ impl SandboxNotice<'_> {
         if notable_entries.is_empty() {
             return text;
         }
-        notable_entries.sort_by_key(|(path, size)| (*size >= LARGE_BYTES, path.matches('/').count()));
-        let rest = if notable_entries.len() > NAMES_MAX { ", ..." } else { "" };
+        notable_entries
+            .sort_by_key(|(path, size)| (*size >= LARGE_BYTES, path.matches('/').count()));
+        let rest = if notable_entries.len() > NAMES_MAX {
+            ", ..."
+        } else {
+            ""
+        };
         notable_entries.truncate(NAMES_MAX);
         let names = Vec::from_iter(
             notable_entries
                 .iter()
-                .map(|(path, size)| format!("{} ({})", shown(path), format_size(*size))),
+                .map(|(path, size)| format!("{} ({})", printable(path), format_size(*size))),
         );
         let paths = Vec::from_iter(notable_entries.into_iter().map(|(path, _)| path));
         let option = match self.syntax {
@@ -143,12 +162,12 @@ impl SandboxNotice<'_> {
 }
 
 /// Reads a bounded number of directory entries.
-struct Reader {
+struct DirectoryReader {
     excluded: ExcludedPaths,
     entries_left: usize,
 }
 
-impl Reader {
+impl DirectoryReader {
     /// Returns the paths in a directory that are not excluded. `prefix` is empty or ends in a slash.
     fn list(&mut self, prefix: &str) -> Vec<String> {
         let entries = fs::read_dir(local_path(&format!("./{prefix}")))
@@ -208,8 +227,11 @@ impl Reader {
 fn abbreviate(paths: Vec<String>) -> Vec<String> {
     let mut kinds = BTreeMap::<String, Vec<String>>::new();
     for path in paths {
-        let (directory, name) =
-            path.split_at(path.trim_end_matches('/').rfind('/').map_or(0, |offset| offset + 1));
+        let (directory, name) = path.split_at(
+            path.trim_end_matches('/')
+                .rfind('/')
+                .map_or(0, |offset| offset + 1),
+        );
         let kind = match name
             .rsplit_once('.')
             .filter(|(stem, _)| !stem.is_empty() && !name.ends_with('/'))
@@ -245,7 +267,7 @@ fn abbreviate(paths: Vec<String>) -> Vec<String> {
 }
 
 /// Returns whether this process's stdout or stderr is redirected to `file`.
-fn is_own_stream(file: &Metadata) -> bool {
+fn is_stdout_or_stderr(file: &Metadata) -> bool {
     let streams = [
         rustix::fs::fstat(std::io::stdout()),
         rustix::fs::fstat(std::io::stderr()),

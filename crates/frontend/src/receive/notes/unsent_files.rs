@@ -33,11 +33,16 @@ impl UnsentFiles {
         let mut paths = Vec::from_iter(found.collect::<BTreeSet<String>>());
         let absent_paths = mentions
             .iter()
-            .filter(|mention| mention.is_set_off && mention.text.contains(['.', '/']));
+            .filter(|mention| mention.is_delimited && mention.text.contains(['.', '/']));
         let absent_paths = absent_paths.filter(|mention| listings.metadata(mention.text).is_none());
-        let absent_paths = Vec::from_iter(absent_paths.map(|mention| mention.text.trim_start_matches("./")));
+        let absent_paths =
+            Vec::from_iter(absent_paths.map(|mention| mention.text.trim_start_matches("./")));
         if !absent_paths.is_empty() {
-            paths.extend(find_beside(&task.outside_inputs(), &absent_paths, listings));
+            paths.extend(find_next_to_inputs(
+                &task.outside_inputs(),
+                &absent_paths,
+                listings,
+            ));
         }
         let parents = absent_paths
             .iter()
@@ -96,7 +101,7 @@ impl UnsentFiles {
     fn describe_files(&self, syntax: Syntax) -> Option<String> {
         let names = Vec::from_iter(self.files.names.iter().cloned());
         let inputs = if names.len() > super::NAMES_SHOWN_MAX {
-            widen(&names)
+            generalize_to_patterns(&names)
         } else {
             names
         };
@@ -114,19 +119,23 @@ impl UnsentFiles {
 
 /// Looks for `names` next to inputs from outside the current directory. A task sees those inputs
 /// under their base names, so its messages lack the directory.
-fn find_beside(inputs: &[String], names: &[&str], listings: &Listings) -> BTreeSet<String> {
+fn find_next_to_inputs(inputs: &[String], names: &[&str], listings: &Listings) -> BTreeSet<String> {
     let directories = inputs
         .iter()
         .filter_map(|input| Some(input.rsplit_once('/')?.0));
     let directories = BTreeSet::from_iter(directories).into_iter();
     let paths = directories.flat_map(|dir| names.iter().map(move |name| format!("{dir}/{name}")));
     paths
-        .filter(|path| listings.metadata(path).is_some_and(|metadata| metadata.is_file()))
+        .filter(|path| {
+            listings
+                .metadata(path)
+                .is_some_and(|metadata| metadata.is_file())
+        })
         .collect()
 }
 
 /// Generalises `names`, which are only a sample, to one pattern per directory and extension.
-fn widen(names: &[String]) -> Vec<String> {
+fn generalize_to_patterns(names: &[String]) -> Vec<String> {
     let pattern = |name: &String| {
         let (directory, base) = name.split_at(name.rfind('/').map_or(0, |offset| offset + 1));
         let extension = base.rsplit_once('.').filter(|(stem, _)| !stem.is_empty());
@@ -143,7 +152,7 @@ struct Mention<'a> {
     text: &'a str,
     /// Whether the message delimits the text, as in `cat: NAME: No such file` or `cannot open
     /// 'NAME'`.
-    is_set_off: bool,
+    is_delimited: bool,
 }
 
 impl Mention<'_> {
@@ -151,13 +160,15 @@ impl Mention<'_> {
     fn local_paths(&self, listings: &Listings) -> Vec<String> {
         let text = self.text.trim_start_matches("./").trim_end_matches('/');
         // A plain word such as "data" is taken as a file name only if the message delimits it.
-        let is_path = self.is_set_off || text.contains(['.', '/']);
+        let is_path = self.is_delimited || text.contains(['.', '/']);
         if !is_path || !text.contains(char::is_alphanumeric) {
             return Vec::new();
         }
         let exists = |path: &&str| {
             let found = listings.metadata(path);
-            found.is_some_and(|metadata| metadata.is_file() || metadata.is_dir() && self.is_set_off)
+            found.is_some_and(|metadata| {
+                metadata.is_file() || metadata.is_dir() && self.is_delimited
+            })
         };
         if text.starts_with('/') {
             // Map a path in the task's sandbox, whose directory is called `box`, back to a relative
@@ -172,7 +183,7 @@ impl Mention<'_> {
             return vec![text.to_owned()];
         }
         // Expand globs, because a shell passes a glob on unchanged if it matches nothing.
-        if self.is_set_off && is_pattern(text) && !text.contains(' ') {
+        if self.is_delimited && is_pattern(text) && !text.contains(' ') {
             return listings.matches(text);
         }
         Vec::new()
@@ -189,9 +200,9 @@ fn mentions(line: &str) -> Vec<Mention<'_>> {
         .split(is_delimiter)
         .map(|word| word.trim_end_matches(['.', '!']))
         .collect();
-    let mention = |is_delimited| move |text| Mention { text, is_set_off: is_delimited };
+    let mention = |is_delimited| move |text| Mention { text, is_delimited };
     let mut candidates: Vec<Mention<'_>> = words.iter().copied().map(mention(false)).collect();
-    if is_complaint(line) {
+    if reports_missing_file(line) {
         let quoted = line.split(QUOTES).skip(1);
         let between_colons = line.split(": ").map(str::trim);
         // Skip the first part, which is the program's name unless the line has only one colon.
@@ -211,16 +222,16 @@ fn mentions(line: &str) -> Vec<Mention<'_>> {
 }
 
 /// Returns the lines that report something missing.
-pub(super) fn complaints(bytes: &[u8]) -> String {
+pub(super) fn missing_file_lines(bytes: &[u8]) -> String {
     let text = muster_proto::os_text::encode(bytes);
     text.lines()
-        .filter(|line| is_complaint(line))
+        .filter(|line| reports_missing_file(line))
         .flat_map(|line| [line, "\n"])
         .collect()
 }
 
 /// Returns whether a line contains one of the usual phrases for a missing file.
-fn is_complaint(line: &str) -> bool {
+fn reports_missing_file(line: &str) -> bool {
     const PHRASES: [&str; 9] = [
         "no such",
         "not found",

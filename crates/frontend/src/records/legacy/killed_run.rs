@@ -35,7 +35,11 @@ pub(crate) async fn find_open_tasks(
     let resume_file_tasks = ResumeFile::open(name, job_log)?
         .find(client, ensemble)
         .await?;
-    let mut matched = BTreeMap::from_iter(resume_file_tasks.into_iter().map(|(task, position)| (position, task)));
+    let mut matched = BTreeMap::from_iter(
+        resume_file_tasks
+            .into_iter()
+            .map(|(task, position)| (position, task)),
+    );
     let runs = client
         .submit_by_key(key)
         .await?
@@ -62,15 +66,21 @@ pub(crate) async fn find_open_tasks(
             else {
                 continue;
             };
-            let current_tasks = ensemble.readable_tasks(&mut files, position..position + 1)?.value.tasks;
+            let current_tasks = ensemble
+                .readable_tasks(&mut files, position..position + 1)?
+                .value
+                .tasks;
             let row_override = ensemble
                 .request_of(position)
                 .map(|request| request.apply(&template));
             let row_override = row_override.as_ref().map(TaskDigests::of);
-            if current_tasks
-                .iter()
-                .any(|(_, task)| row_override.as_ref().unwrap_or(&shared_digests).digest(task) == run.digest)
-            {
+            if current_tasks.iter().any(|(_, task)| {
+                row_override
+                    .as_ref()
+                    .unwrap_or(&shared_digests)
+                    .digest(task)
+                    == run.digest
+            }) {
                 unmatched.remove(*matched.entry(position).or_insert(run.first));
             }
         }
@@ -82,7 +92,10 @@ pub(crate) async fn find_open_tasks(
 /// Derives the submit key from the job log's path, inode and creation time. Returns `None` if a
 /// running command still has the file locked.
 fn submit_key(job_log: &Path) -> Option<SubmitKey> {
-    let metadata = job_log.metadata().ok().filter(|metadata| metadata.is_file())?;
+    let metadata = job_log
+        .metadata()
+        .ok()
+        .filter(|metadata| metadata.is_file())?;
     if matches!(
         File::open(job_log).ok()?.try_lock_shared(),
         Err(TryLockError::WouldBlock)

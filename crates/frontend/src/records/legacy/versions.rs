@@ -13,7 +13,7 @@ use crate::records::run_record::{RunStart, TaskEntry};
 
 /// Upgrades a release 0.4 task entry by filling in `ended_ms` and `touched`. Does nothing for newer
 /// entries.
-pub(crate) fn convert_end(start: &RunStart, entry: &mut TaskEntry) {
+pub(crate) fn upgrade_task_entry(start: &RunStart, entry: &mut TaskEntry) {
     if entry.ended_ms > 0 {
         return;
     }
@@ -57,19 +57,25 @@ impl OldVersions {
         };
         let (shared, sum) = self.shared.get_or_insert_with(|| {
             let values = ensemble.exported_values().into_iter();
-            let values =
-                values.map(|(name, value)| with_name(name, short_digest(&value.as_encoded_bytes())));
+            let values = values
+                .map(|(name, value)| with_name(name, short_digest(&value.as_encoded_bytes())));
             let shared: HashMap<_, _> = digests(None).chain(values).collect();
             let sum = shared.values().copied().fold(0, u64::wrapping_add);
             (shared, sum)
         });
-        let written_paths =
-            BTreeSet::from_iter(entry.delivered.iter().map(|(path, _)| path).chain(&entry.logs));
+        let written_paths = BTreeSet::from_iter(
+            entry
+                .delivered
+                .iter()
+                .map(|(path, _)| path)
+                .chain(&entry.logs),
+        );
         let sum = written_paths
             .iter()
             .filter_map(|name| shared.get(*name).copied())
             .fold(*sum, u64::wrapping_sub);
-        let task_digests = digests(Some(position)).filter(|(name, _)| !written_paths.contains(name));
+        let task_digests =
+            digests(Some(position)).filter(|(name, _)| !written_paths.contains(name));
         entry.version == Some(task_digests.fold(sum, |sum, (_, digest)| sum.wrapping_add(digest)))
     }
 }

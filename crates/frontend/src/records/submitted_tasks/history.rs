@@ -8,13 +8,13 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::Numbering;
 use muster_proto::task_set::TaskSet;
 
-use super::{Part, SubmittedTasks};
+use super::{SubmitRange, SubmittedTasks};
 
 /// The tasks that this computer has submitted to one project name.
 #[derive(Debug)]
 pub struct SubmitHistory<'a> {
     numbering: &'a Numbering,
-    present: SubmittedTasks,
+    current: SubmittedTasks,
     /// The tasks of earlier masters with the same name, most recent first.
     former: Vec<SubmittedTasks>,
 }
@@ -43,7 +43,7 @@ impl<'a> SubmitHistory<'a> {
         former.retain(|index| !index.parts.is_empty());
         Ok(SubmitHistory {
             numbering,
-            present: current,
+            current,
             former,
         })
     }
@@ -54,8 +54,8 @@ impl<'a> SubmitHistory<'a> {
     /// After a submit to a recreated project, the former project's tasks are included until their
     /// loss has been reported.
     pub fn lost(&self) -> TaskSet {
-        let (latest, earlier) = self.split();
-        let parts = self.present.parts.values();
+        let (latest, earlier) = self.latest_and_earlier();
+        let parts = self.current.parts.values();
         let kept: TaskSet = parts.flat_map(|part| part.kept(self.numbering)).collect();
         let unreported = earlier.iter().flat_map(|tasks| {
             let parts = tasks.parts.values();
@@ -70,8 +70,13 @@ impl<'a> SubmitHistory<'a> {
 
     /// Returns the lost tasks in `category`.
     pub fn lost_of_category(&self, category: &str) -> TaskSet {
-        let is_in_category = |part: &&Part| part.description.category == category;
-        let parts = self.split().0.parts.values().filter(is_in_category);
+        let is_in_category = |part: &&SubmitRange| part.description.category == category;
+        let parts = self
+            .latest_and_earlier()
+            .0
+            .parts
+            .values()
+            .filter(is_in_category);
         parts.flat_map(|part| part.lost(self.numbering)).collect()
     }
 
@@ -84,7 +89,7 @@ impl<'a> SubmitHistory<'a> {
                 tasks.append_reported(part.incarnation, unreported);
             }
         };
-        let (latest, earlier) = self.split();
+        let (latest, earlier) = self.latest_and_earlier();
         let mut losses = UnreportedLosses::default();
         take(latest, &mut losses.latest);
         for tasks in earlier {
@@ -95,7 +100,7 @@ impl<'a> SubmitHistory<'a> {
 
     /// Records that the loss of these tasks has been reported to the user.
     pub fn note_lost(&self, numbers: &TaskSet) {
-        for tasks in self.former.iter().chain([&self.present]) {
+        for tasks in self.former.iter().chain([&self.current]) {
             for part in tasks.parts.values() {
                 let lost = tasks.unreported_losses(part, self.numbering).into_iter();
                 let reported = lost.flat_map(|range| numbers.present_in(range));
@@ -106,10 +111,10 @@ impl<'a> SubmitHistory<'a> {
 
     /// Returns the tasks of the master that received the last submit, and the tasks of earlier
     /// masters.
-    fn split(&self) -> (&SubmittedTasks, &[SubmittedTasks]) {
+    fn latest_and_earlier(&self) -> (&SubmittedTasks, &[SubmittedTasks]) {
         match self.former.split_first() {
-            Some(split) if self.present.parts.is_empty() => split,
-            Some(_) | None => (&self.present, &self.former),
+            Some(split) if self.current.parts.is_empty() => split,
+            Some(_) | None => (&self.current, &self.former),
         }
     }
 }

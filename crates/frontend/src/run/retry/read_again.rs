@@ -52,13 +52,13 @@ impl Retry<'_> {
     ) -> Result<NewNumbers, CommandError> {
         let (previous_dir, directory) = (env::current_dir(), local_path(&submit.directory));
         env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
-        let sent = self.read_here(submit, tasks, reading);
+        let sent = self.read_in_current_dir(submit, tasks, reading);
         // Ignore errors: if the previous directory is gone, nothing that follows needs it.
         previous_dir.and_then(env::set_current_dir).ok();
         sent
     }
 
-    fn read_here(
+    fn read_in_current_dir(
         &self,
         submit: &RememberedSubmit,
         tasks: &[&TaskRecord],
@@ -90,7 +90,7 @@ impl Retry<'_> {
         let run = records
             .submitted
             .place_in_run(self.client, selected_tasks[0])
-            .map(|(run, _)| self.read_now(run));
+            .map(|(run, _)| self.retry_part(run));
         let is_amendment = matches!(reading, Reading::Files);
         plan.repeat = Some(Repeat {
             run,
@@ -106,7 +106,9 @@ impl Retry<'_> {
             self.command.warn(warning);
         }
         if !self.client.stores_submits() {
-            records.submitted.note_retried(self.client, &selected_tasks)?;
+            records
+                .submitted
+                .note_retried(self.client, &selected_tasks)?;
         }
         Ok(sent)
     }
@@ -246,7 +248,7 @@ fn select_rows(
         let Some(row) = row.filter(|row| submit.map.is_some() || matches_task(row)) else {
             continue;
         };
-        match find_lacking_input(ensemble, row, record, &mut files) {
+        match find_missing_input(ensemble, row, record, &mut files) {
             Some(name) if !std::mem::replace(&mut has_reported_missing, true) => {
                 command.note(&format!(
                     "{}: its input {} no longer exists here, so none of its input files is read \
@@ -268,7 +270,7 @@ fn select_rows(
 
 /// Returns an input of the original task that no longer exists locally. The rebuilt task would
 /// silently lack it, because an argument that names no file is treated as plain text.
-fn find_lacking_input<'a>(
+fn find_missing_input<'a>(
     ensemble: &Ensemble,
     row: u64,
     record: &'a TaskRecord,

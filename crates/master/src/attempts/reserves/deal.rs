@@ -36,9 +36,9 @@ impl Attempts {
         if reserves
             .sites
             .values()
-            .any(|site| site.offer.is_some() || site.told_enabled == Some(true))
+            .any(|site| site.offer.is_some() || site.sent_enabled == Some(true))
         {
-            reserves.switch_sites(journal, &sched.drained_names(), out);
+            reserves.update_enabled_sites(journal, &sched.drained_names(), out);
         }
         reserves
             .timer
@@ -105,7 +105,7 @@ impl Attempts {
                 .map(|task| (task.task, task.attempt_no))
                 .collect();
             journal.record(MasterEvent::Reserved(foreman.clone(), attempts), out);
-            send(
+            send_update(
                 journal,
                 link,
                 Reserve {
@@ -139,11 +139,11 @@ impl Leases {
         for site in self.reserves.sites.values_mut() {
             let withdrawn = std::mem::take(&mut site.withdrawn);
             let needs_empty_frame = std::mem::take(&mut site.has_loss) && withdrawn.is_empty();
-            if let Some((_, link)) = site.connection.filter(|_| site.told_enabled == Some(true)) {
+            if let Some((_, link)) = site.connection.filter(|_| site.sent_enabled == Some(true)) {
                 let counts = &journal.state().failure_counts.failed;
-                if site.told_failures != *counts {
-                    site.told_failures.clone_from(counts);
-                    send(
+                if site.sent_failures != *counts {
+                    site.sent_failures.clone_from(counts);
+                    send_update(
                         journal,
                         link,
                         Reserve {
@@ -158,7 +158,7 @@ impl Leases {
                     .chunks(BATCH_MAX)
                     .chain(needs_empty_frame.then_some(&[][..]))
                 {
-                    send(
+                    send_update(
                         journal,
                         link,
                         Reserve {
@@ -176,11 +176,16 @@ impl Leases {
 
 impl Reserves {
     /// Tells sites whether they may hold a reserve, on a new link and after each change.
-    fn switch_sites(&mut self, journal: &MasterJournal, drained: &[String], out: &mut Vec<Effect>) {
+    fn update_enabled_sites(
+        &mut self,
+        journal: &MasterJournal,
+        drained: &[String],
+        out: &mut Vec<Effect>,
+    ) {
         let enabled_flags = Vec::from_iter(
             self.sites
                 .iter()
-                .map(|(foreman, site)| self.obstacle(foreman, site, drained).is_none()),
+                .map(|(foreman, site)| self.disabled_reason(foreman, site, drained).is_none()),
         );
         for ((foreman, site), is_enabled) in self.sites.iter_mut().zip(enabled_flags) {
             if site.is_withdrawing
@@ -199,10 +204,10 @@ impl Reserves {
             // Skip a foreman that has never asked for a reserve, because its release may not know
             // this frame.
             if let Some((_, link)) = site.connection
-                && (site.offer.is_some() || site.told_enabled.is_some())
-                && site.told_enabled.replace(is_enabled) != Some(is_enabled)
+                && (site.offer.is_some() || site.sent_enabled.is_some())
+                && site.sent_enabled.replace(is_enabled) != Some(is_enabled)
             {
-                send(
+                send_update(
                     journal,
                     link,
                     Reserve {
@@ -239,7 +244,7 @@ impl Reserves {
 impl ReserveSite {
     /// Returns whether tasks can be added to the site's reserve now.
     pub(super) fn takes_tasks(&self) -> bool {
-        self.told_enabled == Some(true) && self.reconciled().is_some()
+        self.sent_enabled == Some(true) && self.reconciled().is_some()
     }
 }
 
@@ -249,7 +254,7 @@ fn failure_counts(journal: &MasterJournal) -> Vec<(FailureLimit, u64)> {
 }
 
 /// Sends a reserve update, keeping it in order with the assignments.
-fn send(journal: &MasterJournal, link: LinkId, change: Reserve, out: &mut Vec<Effect>) {
+fn send_update(journal: &MasterJournal, link: LinkId, change: Reserve, out: &mut Vec<Effect>) {
     let (master, epoch) = (journal.state().master, journal.state().epoch);
     out.push(send_after(
         journal.position().assign_after(),

@@ -145,7 +145,7 @@ impl<'a> Planner<'a> {
             let fits: &Vec<Fit> = fits_by_class
                 .entry(class)
                 .or_insert_with(|| self.fits_of(class));
-            match self.deal(key.task, holder, fits) {
+            match self.choose_site(key.task, holder, fits) {
                 Some(site) if Some(site) == holder => drop(kept.insert(key.task)),
                 Some(site) => {
                     added += 1;
@@ -222,7 +222,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Chooses a site for a task and adds the task to that site's plan. Returns the site's index.
-    fn deal(&mut self, task: TaskId, holder: Option<usize>, fits: &[Fit]) -> Option<usize> {
+    fn choose_site(&mut self, task: TaskId, holder: Option<usize>, fits: &[Fit]) -> Option<usize> {
         let (template, open_task) = self.state.described(task)?;
         let weight = *self
             .template_weights
@@ -236,7 +236,7 @@ impl<'a> Planner<'a> {
         }
         // Let the holder keep tasks beyond its target, because run time estimates fluctuate. The
         // margin is larger for a task with inputs, which would have to be sent again.
-        let keep_limit_percent = if own_files(open_task).next().is_some() {
+        let keep_limit_percent = if task_inputs(open_task).next().is_some() {
             300
         } else {
             150
@@ -260,7 +260,7 @@ impl<'a> Planner<'a> {
             let site = &self.sites[fit.site];
             (
                 Some(fit.site) != holder,
-                site.missing_bytes(own_files(open_task)),
+                site.missing_bytes(task_inputs(open_task)),
                 filled.0 > min_filled + fit.run_time.0,
                 // Spread each submitter's tasks, because every site shares its slots among all
                 // submitters.
@@ -288,7 +288,7 @@ impl<'a> SitePlan<'a> {
 
     fn has_space(&mut self, template: &Template, open_task: &OpenTask) -> bool {
         let bytes_left = self.offer.input_bytes_max.saturating_sub(self.input_bytes);
-        let mut missing = self.missing_bytes(own_files(open_task));
+        let mut missing = self.missing_bytes(task_inputs(open_task));
         if self.oversized.contains(&open_task.template) {
             return false;
         }
@@ -309,17 +309,21 @@ impl<'a> SitePlan<'a> {
     }
 
     fn add(&mut self, fit: &Fit, template: &'a Template, open_task: &OpenTask) {
-        let new_template = self.templates.insert(open_task.template).then_some(template);
+        let new_template = self
+            .templates
+            .insert(open_task.template)
+            .then_some(template);
         let shared = new_template
             .into_iter()
             .flat_map(Template::files)
             .map(|input| input.file);
-        for file in shared.chain(own_files(open_task)) {
+        for file in shared.chain(task_inputs(open_task)) {
             if self.inputs.insert(file.digest) {
                 self.input_bytes += file.bytes;
             }
         }
-        self.description_bytes += open_task.body.weight() + new_template.map_or(0, Template::weight);
+        self.description_bytes +=
+            open_task.body.weight() + new_template.map_or(0, Template::weight);
         let time = Span(fit.run_time.0.div_ceil(fit.slots).max(1));
         self.filled[fit.lane] += time;
         *self
@@ -349,14 +353,15 @@ impl<'a> SitePlan<'a> {
     }
 }
 
-fn own_files(open_task: &OpenTask) -> impl Iterator<Item = FileRef> {
+fn task_inputs(open_task: &OpenTask) -> impl Iterator<Item = FileRef> {
     open_task.body.files().map(|input| input.file)
 }
 
 /// Returns whether one of the task's own inputs is kept at another site. The task will probably run
 /// there, so relaying the file for a reserve would be wasted.
 fn reads_other_site(state: &DurableState, open_task: &OpenTask, foreman: &Peer) -> bool {
-    let mut site_outputs = own_files(open_task).filter_map(|file| state.site_outputs.get(&file.digest));
+    let mut site_outputs =
+        task_inputs(open_task).filter_map(|file| state.site_outputs.get(&file.digest));
     site_outputs.any(|output| output.holder.role == Role::Foreman && output.holder != *foreman)
 }
 
@@ -401,7 +406,13 @@ impl PlanTimer {
     pub fn take_due(&mut self, now: Time, reserved: usize) -> bool {
         if self.is_requested || self.changes > 0 {
             let is_urgent = self.is_requested || self.changes * REFILL_PARTS >= reserved as u64;
-            let due = (now + if is_urgent { DELAY } else { DELAY_MAX }).max(self.not_before);
+            let due = (now
+                + if is_urgent {
+                    PLAN_DELAY
+                } else {
+                    PLAN_DELAY_MAX
+                })
+            .max(self.not_before);
             self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
         }
         self.due.take_if(|due| *due <= now).is_some()
@@ -410,7 +421,7 @@ impl PlanTimer {
     pub fn note_plan(&mut self, now: Time, plan: &Plan) {
         (self.changes, self.is_requested) = (0, plan.is_partial);
         self.has_grown = false;
-        self.not_before = now + DELAY + Span(PAUSE_PER_STEP.0 * plan.steps as u64);
+        self.not_before = now + PLAN_DELAY + Span(PAUSE_PER_STEP.0 * plan.steps as u64);
         self.due = plan.is_partial.then_some(self.not_before);
     }
 }
@@ -420,9 +431,9 @@ const ADDED_MIN: usize = 512;
 /// The maximum number of tasks that a plan examines, which bounds how long it blocks the master.
 const STEPS_MAX: usize = 2 * RESERVED_TASKS_MAX;
 /// The time from a change to the next plan. Changes within this time share one plan.
-const DELAY: Span = Span::millis(500);
+const PLAN_DELAY: Span = Span::millis(500);
 /// The time to the next plan if fewer than one in [`REFILL_PARTS`] reserved tasks have changed.
-const DELAY_MAX: Span = Span::secs(5 * 60);
+const PLAN_DELAY_MAX: Span = Span::secs(5 * 60);
 const REFILL_PARTS: u64 = 32;
 /// The pause after a plan, per task examined.
 const PAUSE_PER_STEP: Span = Span(50);

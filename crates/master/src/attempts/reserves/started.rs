@@ -128,8 +128,9 @@ impl Attempts {
         // again. A site that lacks the program fails its whole reserve at once, and may reconnect
         // before the other sites.
         let run_result = &*run.ran;
-        let may_be_site_fault =
-            run_result.result.is_err() && run_result.measured.wall < AT_ONCE_MAX && !run_result.kind_works_here;
+        let may_be_site_fault = run_result.result.is_err()
+            && run_result.measured.wall < AT_ONCE_MAX
+            && !run_result.kind_works_here;
         if !may_be_site_fault && self.leases.tasks.holder_of(run.task()).is_none() {
             let held = HeldAttempt {
                 attempt: run.attempt,

@@ -11,21 +11,22 @@ const RUST: &str = include_str!("../../../../client/src/library/task.rs");
 const PYTHON: &str = include_str!("../../../../python/python/muster/_task.py");
 const C: &str = include_str!("../../../../capi/include/muster.h");
 
-const MAKES_TASKS: &str = "it makes many tasks of one command, for which a program has a loop";
+const MULTI_TASK_REASON: &str =
+    "it makes many tasks of one command, for which a program has a loop";
 
 /// Options that do not apply to a library's `Task`, each with the reason.
 const EXEMPT: [(&str, &str); 12] = [
-    ("array", MAKES_TASKS),
-    ("each-line", MAKES_TASKS),
-    ("from-csv", MAKES_TASKS),
-    ("null", MAKES_TASKS),
-    ("colsep", MAKES_TASKS),
-    ("header", MAKES_TASKS),
-    ("verbatim", MAKES_TASKS),
-    ("decimal-comma", MAKES_TASKS),
-    ("link", MAKES_TASKS),
-    ("plus", MAKES_TASKS),
-    ("max-args", MAKES_TASKS),
+    ("array", MULTI_TASK_REASON),
+    ("each-line", MULTI_TASK_REASON),
+    ("from-csv", MULTI_TASK_REASON),
+    ("null", MULTI_TASK_REASON),
+    ("colsep", MULTI_TASK_REASON),
+    ("header", MULTI_TASK_REASON),
+    ("verbatim", MULTI_TASK_REASON),
+    ("decimal-comma", MULTI_TASK_REASON),
+    ("link", MULTI_TASK_REASON),
+    ("plus", MULTI_TASK_REASON),
+    ("max-args", MULTI_TASK_REASON),
     (
         "after-each",
         "for one task it is `after`; Python's `map` has it",
@@ -50,17 +51,22 @@ fn each_option_exists_in_each_language() {
             name => name,
         };
         let set_result = Task::default().set(&option, &OptionValue::Flag(true));
-        let is_known_to_c = !set_result.is_err_and(|error| error.to_string().contains("has no option"));
+        let is_known_to_c =
+            !set_result.is_err_and(|error| error.to_string().contains("has no option"));
         let languages = [
             ("Rust", RUST.contains(&format!("pub fn {method}("))),
             ("Python", signature.contains(&format!(" {name}: "))),
             ("C", is_known_to_c),
             (
                 "muster.h",
-                c_header_options.split_whitespace().any(|word| word == option),
+                c_header_options
+                    .split_whitespace()
+                    .any(|word| word == option),
             ),
         ];
-        let lacking = languages.into_iter().filter(|(_, is_supported)| !is_supported);
+        let lacking = languages
+            .into_iter()
+            .filter(|(_, is_supported)| !is_supported);
         missing.extend(lacking.map(|(language, _)| format!("--{option} in {language}")));
     }
     assert!(

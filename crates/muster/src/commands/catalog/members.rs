@@ -147,8 +147,8 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
                         | CatalogError::Busy
                         | CatalogError::OutcomeUnknown,
                     ) if !time_left.is_zero() => {
-                        time_left = time_left.saturating_sub(PAUSE);
-                        sleep(PAUSE).await;
+                        time_left = time_left.saturating_sub(PROMOTE_RETRY_INTERVAL);
+                        sleep(PROMOTE_RETRY_INTERVAL).await;
                     }
                     Err(error) => return Err(error.into()),
                 }
@@ -188,4 +188,4 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
 /// Timeout for a request to a single replica.
 pub const REPLICA_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time between attempts to promote a learner that is still catching up.
-const PAUSE: Duration = Duration::from_millis(100);
+const PROMOTE_RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -128,7 +128,7 @@ impl WritableKind {
     }
 }
 
-fn setting(name: &str) -> Key {
+fn setting_key(name: &str) -> Key {
     Key {
         kind: KeyKind::Setting,
         name: name.to_owned(),
@@ -137,7 +137,7 @@ fn setting(name: &str) -> Key {
 
 /// Prints a setting. The exit code is 1 if it does not exist.
 pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
-    let key = setting(&args.key);
+    let key = setting_key(&args.key);
     let (item, read_info) =
         args.read
             .client
@@ -177,7 +177,7 @@ pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
 /// Writes a value, whatever its current version.
 pub fn put(args: &PutArgs) -> Result<ExitCode, CommandError> {
     let value = args.kind.value(&args.value)?;
-    change(args.kind.key(&args.key), &args.write, |key| {
+    send_command(args.kind.key(&args.key), &args.write, |key| {
         CatalogCommand::Put {
             key,
             value,
@@ -189,24 +189,26 @@ pub fn put(args: &PutArgs) -> Result<ExitCode, CommandError> {
 /// Writes a setting only if it has the expected version. Otherwise the exit code is 1.
 pub fn cas(args: &CasArgs) -> Result<ExitCode, CommandError> {
     let value = Value::Setting(args.value.clone().into_bytes());
-    change(setting(&args.key), &args.write, |key| CatalogCommand::Put {
-        key,
-        value,
-        expect: expected(args.version),
+    send_command(setting_key(&args.key), &args.write, |key| {
+        CatalogCommand::Put {
+            key,
+            value,
+            expect: version_precondition(args.version),
+        }
     })
 }
 
 /// Deletes a setting. The exit code is 1 if it does not exist.
 pub fn del(args: &DelArgs) -> Result<ExitCode, CommandError> {
-    change(args.kind.key(&args.key), &args.write, |key| {
+    send_command(args.kind.key(&args.key), &args.write, |key| {
         CatalogCommand::Delete {
             key,
-            expect: args.version.map_or(Precondition::Any, expected),
+            expect: args.version.map_or(Precondition::Any, version_precondition),
         }
     })
 }
 
-fn expected(version: u64) -> Precondition {
+fn version_precondition(version: u64) -> Precondition {
     match version {
         0 => Precondition::Absent,
         version => Precondition::Version(version),
@@ -214,7 +216,7 @@ fn expected(version: u64) -> Precondition {
 }
 
 /// Sends a command and prints the reply.
-fn change(
+fn send_command(
     key: Key,
     write: &WriteArgs,
     command: impl FnOnce(Key) -> CatalogCommand,

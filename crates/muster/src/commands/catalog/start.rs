@@ -53,7 +53,7 @@ pub fn start(args: &StartArgs) -> Result<(), CommandError> {
     };
     daemon::run_catalog(&CatalogOptions {
         common: args.daemon.options(state_dir, None)?,
-        site: site_of(args)?,
+        site: replica_site(args)?,
         name: args.name.clone(),
         join: args.join.clone(),
         waits_to_be_added: args.wait,
@@ -79,7 +79,7 @@ fn known_replicas(keys: &Path) -> Vec<String> {
 
 /// Returns the replica's site. If this host joined with the catalog role, the site in its
 /// certificate replaces the default.
-fn site_of(args: &StartArgs) -> Result<String, CommandError> {
+fn replica_site(args: &StartArgs) -> Result<String, CommandError> {
     let host = joined::host(Some(&args.daemon.keys_dir()?)).filter(|_| args.site == "home");
     let roles = host.iter().flat_map(|host| host.roles());
     let mut peers = roles.map(|role| role.credentials.peer().clone());

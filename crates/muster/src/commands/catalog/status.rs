@@ -34,8 +34,12 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             let members = list_members(client, time_limit).await?;
             let mut rows: Vec<(Member, Option<ReplicaStatus>)> = Vec::new();
             for member in members {
-                let replica_client = CatalogClient::of_replica(member.addresses.clone(), credentials.clone());
-                let replica = replica_client.status(REPLICA_TIMEOUT.min(time_limit)).await.ok();
+                let replica_client =
+                    CatalogClient::of_replica(member.addresses.clone(), credentials.clone());
+                let replica = replica_client
+                    .status(REPLICA_TIMEOUT.min(time_limit))
+                    .await
+                    .ok();
                 replica_client.close().await;
                 // Check the node ID, because another replica may have taken over the address.
                 let replica = replica.filter(|replica| replica.node == member.node);

@@ -39,8 +39,8 @@ fn section(command: &Command, level: &str) -> String {
     let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
     let command_help = format!("{level} {name}\n\n```text\n{}\n```\n", lines.join("\n"));
     let subcommands = command.get_subcommands();
-    let subcommands =
-        subcommands.filter(|subcommand| !subcommand.is_hide_set() && subcommand.get_name() != "help");
+    let subcommands = subcommands
+        .filter(|subcommand| !subcommand.is_hide_set() && subcommand.get_name() != "help");
     subcommands.fold(command_help, |page, subcommand| {
         format!("{page}\n{}", section(subcommand, "##"))
     })
@@ -52,7 +52,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_book_has_the_present_help() {
+    fn command_reference_is_up_to_date() {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/commands");
 
         let pages = super::pages(crate::command_line());

@@ -81,10 +81,10 @@ pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
     );
     bases.extend(dirs::named_scratch());
     custom_dirs.iter().for_each(|dir| places.add_daemon(dir));
-    places.add_top(&state);
+    places.add_root(&state);
     bases
         .iter()
-        .for_each(|base| places.add_top(&dirs::own_below(base)));
+        .for_each(|base| places.add_root(&dirs::own_below(base)));
     for base in bases
         .into_iter()
         .chain(host::temporary_dirs())
@@ -106,7 +106,7 @@ struct Places(BTreeMap<PathBuf, DiskPlace>);
 
 impl Places {
     /// Adds the user's state directory, or the user's directory below a scratch directory.
-    fn add_top(&mut self, root: &Path) {
+    fn add_root(&mut self, root: &Path) {
         self.add(DiskPurpose::Records, root);
         for kind in ["masters", "foremen", "workers", "catalogs"] {
             entries(&root.join(kind)).for_each(|dir| self.add_daemon(&dir));

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn invalid_dates_are_rejected() {
         for text in ["", " ", "Friyay", "2027-02-30", "25:00", "1969-01-01"] {
             assert_eq!(parse_date_at(text, &now()), None, "{text}");
         }

@@ -191,7 +191,9 @@ async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
         let active_windows = windows
             .iter()
             .filter(|window| window.begins_ms <= wall_ms());
-        if BTreeSet::from_iter(applied) == BTreeSet::from_iter(active_windows.map(|window| &window.name)) {
+        if BTreeSet::from_iter(applied)
+            == BTreeSet::from_iter(active_windows.map(|window| &window.name))
+        {
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -27,7 +27,7 @@ pub struct StreamPaths {
 struct Relay {
     /// A write end that keeps the FIFO open until the task has ended.
     pipe: File,
-    copying: BlockingTask<io::Result<u64>>,
+    copy_task: BlockingTask<io::Result<u64>>,
 }
 
 impl StreamPaths {
@@ -52,7 +52,7 @@ impl StreamPaths {
             // overwrite it from the beginning, and a socket cannot be reopened at all.
             let path = if !matches!(kind, FileType::RegularFile | FileType::Socket) {
                 fd_path(number)
-            } else if number == 2 && is_one_file(outputs) {
+            } else if number == 2 && is_same_file(outputs) {
                 paths[1].clone()
             } else {
                 let path = scratch.join(format!("output{number}"));
@@ -71,7 +71,11 @@ impl StreamPaths {
 
     /// Waits until the relays have copied all output.
     pub async fn finish(self) -> io::Result<()> {
-        for Relay { pipe, copying } in self.relays {
+        for Relay {
+            pipe,
+            copy_task: copying,
+        } in self.relays
+        {
             drop(pipe);
             copying.await.map_err(io::Error::other)??;
         }
@@ -120,7 +124,10 @@ impl Relay {
         let (mut reader, pipe) = make_pipe(path).map_err(to_file_error)?;
         let mut stream = File::from(stream.try_clone_to_owned().map_err(to_file_error)?);
         let copying = spawn_blocking(move || io::copy(&mut reader, &mut stream));
-        Ok(Relay { pipe, copying })
+        Ok(Relay {
+            pipe,
+            copy_task: copying,
+        })
     }
 }
 
@@ -136,7 +143,7 @@ fn make_pipe(path: &Path) -> io::Result<(File, File)> {
 }
 
 /// Returns whether two streams lead to the same file, as after `2>&1`.
-fn is_one_file(streams: [BorrowedFd<'_>; 2]) -> bool {
+fn is_same_file(streams: [BorrowedFd<'_>; 2]) -> bool {
     let [a, b] =
         streams.map(|stream| rustix::fs::fstat(stream).map(|stat| (stat.st_dev, stat.st_ino)));
     a.is_ok() && a == b

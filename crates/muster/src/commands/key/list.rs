@@ -11,7 +11,7 @@ use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, JoinedMember};
 use serde_json::json;
 
-use super::{KEY_DIGITS, described};
+use super::{KEY_DIGITS, describe_invitee};
 use crate::args::KeysArgs;
 use crate::output::{format_minutes, print};
 
@@ -73,7 +73,7 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
         };
         text += &format!(
             "invitation for {}: {state}, {uses} left\n",
-            described(invitation)
+            describe_invitee(invitation)
         );
     }
     let dir = args.keys.dir()?;
@@ -104,9 +104,14 @@ fn member_table(authority: &Authority, members: &[JoinedMember]) -> String {
                 format_minutes(remaining_ms)
             ),
             (None, remaining_ms) if is_rotating && member.predates_rotation => {
-                format!("signed by the old key, valid for {}", format_minutes(remaining_ms))
+                format!(
+                    "signed by the old key, valid for {}",
+                    format_minutes(remaining_ms)
+                )
             }
-            (None, remaining_ms) => format!("valid for {}, then renewed", format_minutes(remaining_ms)),
+            (None, remaining_ms) => {
+                format!("valid for {}, then renewed", format_minutes(remaining_ms))
+            }
         };
         let key = member.key.to_string()[..KEY_DIGITS].to_owned();
         let contact = authority.last_contact(member);

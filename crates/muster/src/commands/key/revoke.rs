@@ -91,7 +91,11 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
     runtime()?.block_on(async {
         let propagation = Spread::run(&authority, &args.master.location()).await?;
         let mut code = code;
-        for host in propagation.unknown_masters.iter().filter(|_| !people.is_empty()) {
+        for host in propagation
+            .unknown_masters
+            .iter()
+            .filter(|_| !people.is_empty())
+        {
             eprintln!(
                 "muster: cannot list the revoked person's tasks on the host {host}: give \
                  --catalog or --master"

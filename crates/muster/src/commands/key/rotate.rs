@@ -33,7 +33,7 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
     .authority()?;
     if !args.finish {
         authority.rotate()?;
-    } else if may_finish(&authority, args.yes)? {
+    } else if confirm_finish(&authority, args.yes)? {
         authority.finish_rotation()?;
     } else {
         eprintln!(
@@ -52,7 +52,7 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-fn may_finish(authority: &Authority, is_confirmed: bool) -> Result<bool, CommandError> {
+fn confirm_finish(authority: &Authority, is_confirmed: bool) -> Result<bool, CommandError> {
     let mut unrenewed_members = authority.members()?;
     unrenewed_members.retain(|member| {
         member.predates_rotation && !member.has_untrusted_issuer && member.revoked.is_none()
@@ -64,7 +64,8 @@ fn may_finish(authority: &Authority, is_confirmed: bool) -> Result<bool, Command
         "These members have no certificate of the new key. Finishing the rotation revokes them, \
          and they then need a new invitation:"
     );
-    unrenewed_members.iter()
+    unrenewed_members
+        .iter()
         .for_each(|member| eprintln!("  {}", member.peer));
     Ok(is_confirmed || confirm("Finish the rotation?").unwrap_or(true))
 }

@@ -68,7 +68,8 @@ pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
         for name in &lines {
             let destination = directory.join(name.trim_start_matches('/'));
             let parent = destination.parent().unwrap_or(directory);
-            let copied = fs::create_dir_all(parent).and_then(|()| fs::copy(local_path(name), &destination));
+            let copied =
+                fs::create_dir_all(parent).and_then(|()| fs::copy(local_path(name), &destination));
             copied.map_err(|source| FileError::new(local_path(name), source))?;
         }
         return print(&format!(

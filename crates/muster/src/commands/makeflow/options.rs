@@ -185,7 +185,7 @@ impl MakeflowArgs {
             language: self.language.language(),
             place,
             retries: self.retries(),
-            collection: self.collection(),
+            collection: self.garbage_collection(),
             storage_limit: self.storage_limit.filter(|_| self.storage_type < 3),
             sandbox: self.sandbox,
             wrappers: self.wrappers(),
@@ -206,7 +206,7 @@ impl MakeflowArgs {
         })
     }
 
-    fn collection(&self) -> Collection {
+    fn garbage_collection(&self) -> Collection {
         match self.gc.as_deref() {
             None | Some("none") => Collection::None,
             Some(_) => Collection::AtCount(self.gc_count.unwrap_or(1).max(1)),

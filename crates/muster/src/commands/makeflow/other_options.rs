@@ -6,21 +6,21 @@ use muster_engine::Unsupported;
 /// The unsupported options that were given.
 #[derive(Debug, Default)]
 pub struct OtherOptions {
-    without_effect: Vec<&'static str>,
-    refused: Vec<&'static str>,
+    ignored: Vec<&'static str>,
+    rejected: Vec<&'static str>,
 }
 
 impl OtherOptions {
     /// Rejects the options that cannot be ignored without changing results.
     pub fn check(&self) -> Result<(), Unsupported> {
-        self.refused
+        self.rejected
             .first()
             .map_or(Ok(()), |name| Err(Unsupported(format!("--{name}"))))
     }
 
     /// Warns about each ignored option.
     pub fn warn(&self) {
-        for name in &self.without_effect {
+        for name in &self.ignored {
             eprintln!("muster: warning: --{name} has no effect");
         }
     }
@@ -35,8 +35,8 @@ impl FromArgMatches for OtherOptions {
                 .collect()
         };
         Ok(OtherOptions {
-            without_effect: find_present(WITHOUT_EFFECT),
-            refused: find_present(REFUSED),
+            ignored: find_present(IGNORED_OPTIONS),
+            rejected: find_present(REJECTED_OPTIONS),
         })
     }
 
@@ -47,9 +47,9 @@ impl FromArgMatches for OtherOptions {
 
 impl Args for OtherOptions {
     fn augment_args(command: Command) -> Command {
-        let options = WITHOUT_EFFECT
+        let options = IGNORED_OPTIONS
             .split_whitespace()
-            .chain(REFUSED.split_whitespace());
+            .chain(REJECTED_OPTIONS.split_whitespace());
         command.args(options.map(|spec| {
             let short = spec
                 .split_once(',')
@@ -80,7 +80,7 @@ fn long_name(spec: &'static str) -> &'static str {
 }
 
 /// The ignored options, each written as `[SHORT,]LONG` with a trailing `=` if it takes a value.
-const WITHOUT_EFFECT: &str = "A,disable-afs-check a,advertise E,wq-estimate-capacity= L,batch-log= S,submission-timeout= \
+const IGNORED_OPTIONS: &str = "A,disable-afs-check a,advertise E,wq-estimate-capacity= L,batch-log= S,submission-timeout= \
     t,keepalive-timeout= u,keepalive-interval= m,email= f,summary-log= wq-keepalive-timeout= wq-keepalive-interval= shared-fs= \
     debug-rotate-max= local-disk= gc-size= work-queue-preferred-connection= preferred-connection= batch-mem-type= file-status= \
     file-status-interval= wait-for-files-upto= log-verbose skip-file-check do-not-save-failed-output disable-cache cache-mode= cache= \
@@ -88,5 +88,5 @@ const WITHOUT_EFFECT: &str = "A,disable-afs-check a,advertise E,wq-estimate-capa
     archive archive-read archive-write archive-dir= archive-s3= archive-s3-no-check= s3-hostname= s3-keyid= s3-secretkey= \
     monitor= monitor-exe= monitor-interval= monitor-with-time-series monitor-with-opened-files monitor-log-fmt= monitor-measure-dir \
     allocation= tlq= amazon-config= lambda-config= k8s-image= mpi-cores= mpi-memory= enforcement parrot-path= env-replace-path=";
-const REFUSED: &str = "mounts= working-dir= docker-tar= umbrella-spec= umbrella-binary= umbrella-log-prefix= umbrella-mode= \
+const REJECTED_OPTIONS: &str = "mounts= working-dir= docker-tar= umbrella-spec= umbrella-binary= umbrella-log-prefix= umbrella-mode= \
     vc3-builder vc3-exe= vc3-log= vc3-options=";

@@ -66,7 +66,8 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
     }
     let mut reported_notes = Vec::new();
     for (name, addresses) in &projects {
-        let Some(status) = ask_master(name, addresses, args, &credentials, steps).await else {
+        let Some(status) = fetch_master_status(name, addresses, args, &credentials, steps).await
+        else {
             continue;
         };
         if registrations
@@ -91,7 +92,12 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
             steps.add("tunnel", false, note.to_string());
         }
     }
-    check_foremen(&registrations.unwrap_or_default().foremen, &credentials, steps).await;
+    check_foremen(
+        &registrations.unwrap_or_default().foremen,
+        &credentials,
+        steps,
+    )
+    .await;
     Ok(())
 }
 
@@ -167,7 +173,7 @@ async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &m
     }
 }
 
-async fn ask_master(
+async fn fetch_master_status(
     name: &str,
     addresses: &[String],
     args: &MasterAddressArgs,

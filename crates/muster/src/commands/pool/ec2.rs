@@ -61,14 +61,17 @@ impl Ec2Args {
         }
         Ok(Ec2Settings {
             program_url,
-            program_sha256: self.program_sha256.clone().map_or_else(own_hash, Ok)?,
+            program_sha256: self
+                .program_sha256
+                .clone()
+                .map_or_else(hash_current_executable, Ok)?,
             is_spot: self.spot,
             tags: self.tags.iter().cloned().collect(),
         })
     }
 }
 
-fn own_hash() -> Result<String, FileError> {
+fn hash_current_executable() -> Result<String, FileError> {
     let path = Path::new("/proc/self/exe");
     let program = fs::read(path).map_err(|source| FileError::new(path, source))?;
     Ok(Sha256::digest(program)
@@ -100,13 +103,16 @@ fn expires_soon(url: &str, now: Timestamp) -> bool {
         let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
         pairs.find_map(|(key, parameter)| key.eq_ignore_ascii_case(name).then_some(parameter))
     };
-    let is_soon = |expiry: Option<i64>| expiry.is_none_or(|expiry| expiry < now.as_second() + YEAR_S);
+    let is_soon =
+        |expiry: Option<i64>| expiry.is_none_or(|expiry| expiry < now.as_second() + YEAR_S);
     let end_of_day = |text: &str| {
         let day: Timestamp = format!("{}T23:59:59Z", text.get(..10)?).parse().ok()?;
         Some(day.as_second())
     };
     // Signatures with `X-Amz-` or `X-Goog-` parameters are valid for a week at most.
-    parameter("X-Amz-Expires").or(parameter("X-Goog-Expires")).is_some()
+    parameter("X-Amz-Expires")
+        .or(parameter("X-Goog-Expires"))
+        .is_some()
         || parameter("X-Amz-Security-Token").is_some()
         || parameter("Expires").is_some_and(|expiry| is_soon(expiry.parse().ok()))
         || parameter("sig")
@@ -136,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_that_ends_within_a_year_is_recognised() {
+    fn detects_urls_that_expire_within_a_year() {
         let now = "2026-01-01T00:00:00Z".parse().unwrap();
         for (query, expires) in [
             ("", false),

@@ -72,9 +72,25 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
             "max_workers",
             "note",
         ];
-        let [name, site, system, state, workers, queued, max_workers, note] = names.map(text);
+        let [
+            name,
+            site,
+            system,
+            state,
+            workers,
+            queued,
+            max_workers,
+            note,
+        ] = names.map(text);
         table.row([
-            &name, &site, &system, &state, &workers, &queued, &max_workers, &note,
+            &name,
+            &site,
+            &system,
+            &state,
+            &workers,
+            &queued,
+            &max_workers,
+            &note,
         ]);
     }
     print(&table.to_string())

@@ -86,10 +86,10 @@ impl RetrySelection {
         tasks.retain(|_, record| !is_open(&&*record));
         note(open, "not retried, because still waiting or running");
         if !selection.is_by_number {
-            leave_out_superseded(client, tasks, records).await?;
+            remove_superseded(client, tasks, records).await?;
         }
         if filter.state() != Some(TaskState::Failed) && !tasks.is_empty() {
-            selection.add_followers(client).await?;
+            selection.add_failed_dependents(client).await?;
         }
         Ok(selection)
     }
@@ -140,7 +140,10 @@ impl RetrySelection {
         };
         filter.unfiltered().for_each(client, add).await?;
         self.has_gaps = !expected.is_empty() || self.is_by_number && !skipped_foreign.is_empty();
-        note(skipped_foreign, "submitted by another person, so not retried");
+        note(
+            skipped_foreign,
+            "submitted by another person, so not retried",
+        );
         if !expected.is_empty() {
             let tasks = describe_tasks(&Vec::from_iter(expected.ranges()));
             eprintln!(
@@ -152,7 +155,7 @@ impl RetrySelection {
     }
 
     /// Adds the tasks that failed because they depend on a selected task.
-    async fn add_followers(&mut self, client: &Client) -> Result<(), CommandError> {
+    async fn add_failed_dependents(&mut self, client: &Client) -> Result<(), CommandError> {
         let first = self.tasks.keys().next().copied().unwrap_or_default();
         let add = |record: &TaskRecord| {
             if record.retried_as.is_none()
@@ -179,7 +182,7 @@ fn note(tasks: impl IntoIterator<Item = TaskId>, message: &str) {
 
 /// Removes unsuccessful tasks that a later run has superseded, by succeeding with the same command
 /// or output, or by resubmitting them in a resume.
-async fn leave_out_superseded(
+async fn remove_superseded(
     client: &Client,
     tasks: &mut Records,
     records: &mut RecordedTasks,
@@ -224,7 +227,7 @@ async fn leave_out_superseded(
             "`muster retry --run` has already repeated the work",
         ),
     ] {
-        note_skipped(client, skipped, reason, records)?;
+        report_skipped(client, skipped, reason, records)?;
     }
     note(
         tasks
@@ -238,7 +241,7 @@ async fn leave_out_superseded(
 
 /// Reports skipped tasks with a separate retry command for each run, so that the user can force a
 /// retry of just one run's tasks.
-fn note_skipped(
+fn report_skipped(
     client: &Client,
     tasks: &TaskSet,
     reason: &str,

@@ -144,7 +144,7 @@ impl NodeWorkers {
                 }
                 .into());
             }
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -168,7 +168,7 @@ impl NodeWorkers {
     pub async fn lost(&self) -> CommandError {
         self.wait_for_end().await;
         // Wait for outcomes that may still be in transit.
-        sleep(LAST_OUTCOMES).await;
+        sleep(OUTCOME_GRACE_PERIOD).await;
         NodesError::AllLeft(self.describe_log()).into()
     }
 
@@ -181,7 +181,7 @@ impl NodeWorkers {
 
     async fn wait_for_end(&self) {
         while self.is_running() {
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -248,12 +248,12 @@ impl Diagnostic for NodesError {
     }
 }
 
-const INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for late nodes before starting tasks without them.
 const LATE_TIMEOUT: Span = Span::secs(15);
 /// How long to wait for the first worker. Node prolog scripts can take minutes.
 const START_TIMEOUT: Span = Span::secs(300);
 /// How long to wait for workers to stop. A worker normally needs at most ten seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
-const LAST_OUTCOMES: Duration = Duration::from_secs(5);
+const OUTCOME_GRACE_PERIOD: Duration = Duration::from_secs(5);
 const LOG_LINES: usize = 5;

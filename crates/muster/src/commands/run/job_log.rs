@@ -62,8 +62,9 @@ impl JobLogPath {
         if resumed == Resumed::Nothing {
             return Ok(LoggedEnds::default());
         }
-        let log = make_plain(&self.path).and_then(|()| File::open(&self.path));
-        let outcomes = match log.and_then(|log| find_ends(BufReader::new(log), ensemble)) {
+        let log = normalize_encoding(&self.path).and_then(|()| File::open(&self.path));
+        let outcomes = match log.and_then(|log| find_logged_outcomes(BufReader::new(log), ensemble))
+        {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             read => read.map_err(|source| FileError::new(&self.path, source))?,
         };
@@ -162,7 +163,7 @@ fn exit_of(task: &DeliveredTask<'_>) -> (i32, i32) {
 
 /// Converts a log back to plain UTF-8 if an editor saved it with a byte order mark, as UTF-16 or
 /// with other line endings, so that lines can be appended.
-fn make_plain(path: &Path) -> io::Result<()> {
+fn normalize_encoding(path: &Path) -> io::Result<()> {
     let mut prefix = Vec::new();
     File::open(path)?
         .take(HEADER.len() as u64)
@@ -172,7 +173,7 @@ fn make_plain(path: &Path) -> io::Result<()> {
     }
     let text = plain_text(&fs::read(path)?) + "\n";
     if !text.starts_with(HEADER) {
-        return Err(not_understood(1));
+        return Err(invalid_line_error(1));
     }
     let path = fs::canonicalize(path)?;
     let temporary = path.with_extension(format!("{}.new", std::process::id()));
@@ -180,7 +181,7 @@ fn make_plain(path: &Path) -> io::Result<()> {
     fs::rename(temporary, path)
 }
 
-fn not_understood(line: usize) -> io::Error {
+fn invalid_line_error(line: usize) -> io::Error {
     let columns = HEADER.trim_end().replace('\t', ", ");
     io::Error::other(format!(
         "line {line} is not a line of a job log, so it is unknown which tasks are done; the \
@@ -228,7 +229,7 @@ fn has_torn_line(path: &Path) -> io::Result<bool> {
 ///
 /// A command is first looked up by its logged number. If the arguments have changed so that the
 /// number no longer matches, the ensemble is searched for the command.
-fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64, bool>> {
+fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64, bool>> {
     // Each value holds the line number and whether the task succeeded.
     let mut outcomes: BTreeMap<u64, (usize, bool)> = BTreeMap::new();
     // Accept two spellings of each command, because earlier releases logged the file names used in
@@ -242,8 +243,8 @@ fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64,
     while let Some((line, at)) = lines.next() {
         let line = line?;
         let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line));
-        let parsed =
-            parse_line(&line, at > 1 && lines.peek().is_none()).map_err(|()| not_understood(at))?;
+        let parsed = parse_line(&line, at > 1 && lines.peek().is_none())
+            .map_err(|()| invalid_line_error(at))?;
         let Some((number, has_succeeded, command)) = parsed else {
             continue;
         };
@@ -275,7 +276,10 @@ fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64,
             unmatched -= 1;
         }
     }
-    Ok(outcomes.into_iter().map(|(at, outcome)| (at, outcome.1)).collect())
+    Ok(outcomes
+        .into_iter()
+        .map(|(at, outcome)| (at, outcome.1))
+        .collect())
 }
 
 fn default_path(command: &[String]) -> io::Result<PathBuf> {
@@ -303,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_line_of_a_task_says_whether_it_is_done() {
+    fn last_line_determines_task_outcome() {
         let log = format!(
             "{HEADER}1\tw\t0\t0\t0\t0\t0\t0\ta 1\n2\tw\t0\t0\t0\t0\t3\t0\ta 2\n3\tw\t0\t0\t0\t0\t0\t9\ta 3\n\
              2\tw\t0\t0\t0\t0\t0\t0\ta 2\n4\tw\t0\t0\t0\t0\t0\t0\ta 1\n5\t:\t0\t0.000\t0\t0\t-1\t15\ta 1\ncut"
@@ -315,7 +319,7 @@ mod tests {
                 ..EnsembleSpec::default()
             })
             .unwrap();
-            Vec::from_iter(find_ends(log.as_bytes(), &ensemble).unwrap())
+            Vec::from_iter(find_logged_outcomes(log.as_bytes(), &ensemble).unwrap())
         };
         assert_eq!(
             outcomes("a ::: 1 2 3 1 1"),
@@ -335,7 +339,7 @@ mod tests {
                 command: line.split(' ').map(str::to_owned).collect(),
                 ..EnsembleSpec::default()
             };
-            let outcomes = find_ends(log.as_bytes(), &Ensemble::new(&spec).unwrap());
+            let outcomes = find_logged_outcomes(log.as_bytes(), &Ensemble::new(&spec).unwrap());
             assert_eq!(Vec::from_iter(outcomes.unwrap()), [(position, false)]);
         }
     }

@@ -15,14 +15,14 @@ use muster_store::publish::{self, Durability};
 #[derive(Debug)]
 pub struct ResultFiles {
     /// A directory or, if the text has placeholders, the file for each task's standard output.
-    place: PlaceholderText,
+    path_template: PlaceholderText,
 }
 
 impl ResultFiles {
     /// Prepares to write to `text`, a directory or a path with placeholders.
     pub fn new(text: &str, ensemble: &Ensemble) -> ResultFiles {
         ResultFiles {
-            place: ensemble.parse_placeholders(text),
+            path_template: ensemble.parse_placeholders(text),
         }
     }
 
@@ -37,8 +37,8 @@ impl ResultFiles {
         streams: &TaskStreams,
         durability: Durability,
     ) -> Result<(), FileError> {
-        let base_path = local_path(&ensemble.fill(&self.place, row));
-        let [stdout, stderr, number] = if self.place.has_placeholders() {
+        let base_path = local_path(&ensemble.fill(&self.path_template, row));
+        let [stdout, stderr, number] = if self.path_template.has_placeholders() {
             ["", ".err", ".seq"].map(|suffix| {
                 let mut path = base_path.clone().into_os_string();
                 path.push(suffix);
@@ -49,7 +49,7 @@ impl ResultFiles {
             let parts = arguments.iter().flat_map(|(name, value)| [name, value]);
             let number = ensemble.number_of(row);
             let dir = parts.fold(base_path, |dir, part| {
-                dir.join(local_path(&component(part, number)))
+                dir.join(local_path(&escape_component(part, number)))
             });
             ["stdout", "stderr", "seq"].map(|name| dir.join(name))
         };
@@ -76,11 +76,11 @@ fn write_stream(
 
 /// Escapes an argument as a single path component, as GNU parallel does. A long argument is
 /// truncated, and the task `number` is appended.
-fn component(text: &str, number: u64) -> String {
+fn escape_component(text: &str, number: u64) -> String {
     match text {
         _ if text.len() > LENGTH_MAX => {
             let prefix: String = text.chars().take(LENGTH_MAX / 8).collect();
-            component(&format!("{prefix}...{number}"), number)
+            escape_component(&format!("{prefix}...{number}"), number)
         }
         // Unescaped, these names would refer to the directory itself or to its parent.
         "" | "." | ".." => format!("\\{text}"),
@@ -99,11 +99,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_argument_is_one_component() {
+    fn argument_becomes_one_path_component() {
         for (argument, name) in [("a/b c", "a\\_b c"), ("x\\y", "x\\\\y"), ("..", "\\..")] {
-            assert_eq!(component(argument, 1), name);
+            assert_eq!(escape_component(argument, 1), name);
         }
         let long = "/".repeat(300);
-        assert!(component(&long, 7).len() <= 255 && component(&long, 7).ends_with("...7"));
+        assert!(
+            escape_component(&long, 7).len() <= 255 && escape_component(&long, 7).ends_with("...7")
+        );
     }
 }

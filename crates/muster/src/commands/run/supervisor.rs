@@ -255,7 +255,8 @@ impl<'a> Supervisor<'a> {
             if loss_reason.is_none() && line.is_leased() {
                 return;
             }
-            let loss_note = loss_reason.map(|loss_reason| format!("; an earlier attempt was lost: {loss_reason}"));
+            let loss_note = loss_reason
+                .map(|loss_reason| format!("; an earlier attempt was lost: {loss_reason}"));
             let loss_note = loss_note.unwrap_or_default();
             self.output.printer.progress.clear();
             eprintln!(

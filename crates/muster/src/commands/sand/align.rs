@@ -95,7 +95,7 @@ impl AlignmentArgs {
         }
     }
 
-    fn words(&self) -> String {
+    fn to_command_line(&self) -> String {
         let name = |value: &dyn Fn() -> Option<clap::builder::PossibleValue>| {
             value().map_or_else(String::new, |value| value.get_name().to_owned())
         };
@@ -129,7 +129,7 @@ pub struct AlignKernelArgs {
 
 /// Parses the kernel options in the value of `--extra`.
 #[derive(Debug, Parser)]
-struct KernelLine {
+struct KernelCli {
     #[command(flatten)]
     args: AlignKernelArgs,
 }
@@ -175,16 +175,20 @@ pub fn align(args: &AlignArgs) -> Result<ExitCode, CommandError> {
     let extra = args.extra.as_deref().unwrap_or_default();
     let kernel_args = shlex::split(extra).unwrap_or_default();
     let options = if args.extra.is_some() && program.is_none() {
-        KernelLine::parse_from(["sand_align_kernel".to_owned()].into_iter().chain(kernel_args))
-            .args
-            .options()
+        KernelCli::parse_from(
+            ["sand_align_kernel".to_owned()]
+                .into_iter()
+                .chain(kernel_args),
+        )
+        .args
+        .options()
     } else {
         args.options.clone()
     };
     let kernel_args = if program.is_some() {
         extra.to_owned()
     } else {
-        options.words()
+        options.to_command_line()
     };
     let options = AlignOptions {
         pairs: pairs.clone(),

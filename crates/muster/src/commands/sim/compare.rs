@@ -64,7 +64,7 @@ pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
     }
     let files = ReportFiles::page(args.page.clone());
     files.prepare()?;
-    let comparison = Comparison::new(sides_of(sides, args.seed, args.seeds)?);
+    let comparison = Comparison::new(build_sides(sides, args.seed, args.seeds)?);
     let text = if args.json {
         comparison.json() + "\n"
     } else {
@@ -85,7 +85,7 @@ enum Entry {
 }
 
 /// Converts entries to sides, running the simulations that have no saved report.
-fn sides_of(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
+fn build_sides(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
     let (mut sides, mut simulations) = (Vec::new(), Vec::new());
     for entry in entries {
         match entry {
@@ -129,7 +129,7 @@ fn scenarios(source: &ScenarioSource, settings: &[Vec<Override>]) -> Result<Vec<
             let set = [changes.as_slice(), setting].concat();
             let name = match settings.len() {
                 1 => name.clone(),
-                _ => format!("{name} {}", words(setting)),
+                _ => format!("{name} {}", format_overrides(setting)),
             };
             entries.push(Entry::Scenario(Box::new(Simulation {
                 scenario: source.scenario(&set)?,
@@ -141,7 +141,7 @@ fn scenarios(source: &ScenarioSource, settings: &[Vec<Override>]) -> Result<Vec<
     Ok(entries)
 }
 
-fn words(setting: &[Override]) -> String {
+fn format_overrides(setting: &[Override]) -> String {
     let assignments: Vec<String> = setting
         .iter()
         .map(|(key, value)| format!("{key}={value}"))
@@ -187,7 +187,8 @@ fn parse_reports(path: &str, text: &str) -> Result<Vec<Entry>, SimError> {
         let set = set.filter_map(Value::as_str).map(str::to_owned).collect();
         let has_other_seed = |run: &Value| run["seed"] != report["seed"];
         let mut known = sides.iter_mut();
-        let matching_side = known.find(|(known, runs)| *known == set && runs.iter().all(has_other_seed));
+        let matching_side =
+            known.find(|(known, runs)| *known == set && runs.iter().all(has_other_seed));
         match matching_side {
             Some((_, runs)) => runs.push(report),
             None => sides.push((set, vec![report])),
@@ -222,11 +223,11 @@ mod tests {
     }
 
     #[test]
-    fn saved_reports_are_sides_and_lines_of_a_sweep_are_named_by_their_settings() {
+    fn saved_reports_are_named_by_file_and_settings() {
         let line = serde_json::to_string(&fixture::report()).expect("a report is JSON");
         let names = |text: &str| -> Vec<String> {
             let entries = parse_reports("dir/may.json", text).expect("reports");
-            let sides = sides_of(entries, 0, 1).expect("it ran").into_iter();
+            let sides = build_sides(entries, 0, 1).expect("it ran").into_iter();
             sides.map(|side| side.name).collect()
         };
         assert_eq!(names(&line), ["may"]);

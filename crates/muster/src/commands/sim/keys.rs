@@ -24,7 +24,7 @@ pub struct KeysArgs {
 struct Key {
     table: String,
     names: String,
-    is: String,
+    description: String,
     bounds: String,
     default: String,
 }
@@ -41,7 +41,7 @@ pub fn keys(args: &KeysArgs) -> Result<ExitCode, CommandError> {
             json!({
                 "table": key.table,
                 "key": key.names,
-                "is": key.is,
+                "is": key.description,
                 "bounds": key.bounds,
                 "default": key.default,
             })
@@ -53,7 +53,13 @@ pub fn keys(args: &KeysArgs) -> Result<ExitCode, CommandError> {
     let mut table = TextTable::new([Left; 5]);
     table.row([&"table", &"key", &"default", &"bounds", &"is"]);
     for key in &keys {
-        table.row([&key.table, &key.names, &key.default, &key.bounds, &key.is]);
+        table.row([
+            &key.table,
+            &key.names,
+            &key.default,
+            &key.bounds,
+            &key.description,
+        ]);
     }
     print(&table.to_string())
 }
@@ -83,12 +89,15 @@ fn read_keys(manual: &str) -> Vec<Key> {
         }
         let cell = |name: &str| {
             let index = columns.iter().position(|column| column == name);
-            index.and_then(|index| cells.get(index)).cloned().unwrap_or_default()
+            index
+                .and_then(|index| cells.get(index))
+                .cloned()
+                .unwrap_or_default()
         };
         parsed_keys.push(Key {
             table: table.clone(),
             names: cell("key"),
-            is: cell("is"),
+            description: cell("is"),
             bounds: cell("bounds"),
             default: cell("default"),
         });
@@ -111,7 +120,11 @@ mod tests {
         };
         let count = key("[[master]]", "count");
         assert_eq!((&*count.bounds, &*count.default), ("1 to 1000", "1"));
-        assert!(key("link, lan", "bandwidth").is.starts_with("rate"));
+        assert!(
+            key("link, lan", "bandwidth")
+                .description
+                .starts_with("rate")
+        );
         assert!(key("[[pool]]", "idle_timeout").default.contains("5min"));
         assert!(keys.len() > 50, "{}", keys.len());
     }

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_scenario_that_ships_can_be_read_and_says_what_it_is() {
+    fn shipped_scenarios_parse_and_have_descriptions() {
         for (name, _) in SHIPPED {
             let source = ScenarioSource::find(name).expect("it ships");
             let about = source.scenario(&[]).expect("it makes sense").about;

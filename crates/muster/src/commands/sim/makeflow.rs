@@ -46,7 +46,7 @@ pub struct MakeflowArgs {
 pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let (makeflow, graph) =
         read_workflow(&args.file, &Language::default(), &default_log(&args.file))?;
-    let times = times_of(args, &makeflow)?;
+    let times = rule_run_times(args, &makeflow)?;
     let forecast = Forecast::new(&makeflow, &graph, &times);
     let jobs = args.jobs.unwrap_or(host::cores() as usize).max(1);
     let makespan = forecast.end(jobs);
@@ -124,7 +124,7 @@ fn simulate_site(mut rules: Vec<FoundJob>, workers: usize) -> Result<f64, SimErr
 
 /// Returns each rule's run time in microseconds. The sources, in order, are the log, `--seconds
 /// CATEGORY=`, the category's mean, plain `--seconds`, and the overall mean.
-fn times_of(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, CommandError> {
+fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, CommandError> {
     let path = args.log.clone();
     let path = path.unwrap_or_else(|| default_log(&args.file));
     let logged = match fs::read(&path) {

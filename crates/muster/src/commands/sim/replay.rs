@@ -151,8 +151,9 @@ fn read_journal(dir: &Path, logged: &LoggedRun) -> Result<JournaledRun, CommandE
     for record in journal::read(dir)? {
         let (lsn, bytes) = record?;
         let event = MasterEvent::decode(&bytes);
-        let is_master_journal = matches!(event, Ok(MasterEvent::Opened(_) | MasterEvent::Restored(_)))
-            || run.starts > 0;
+        let is_master_journal =
+            matches!(event, Ok(MasterEvent::Opened(_) | MasterEvent::Restored(_)))
+                || run.starts > 0;
         if !is_master_journal {
             return Err(not_replayable(NotReplayable::Foreman).into());
         }

@@ -91,7 +91,10 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Runs all simulations. With `--csv`, appends each simulation's tasks to `tasks.csv`.
-fn simulate_sweep(args: &RunArgs, simulations: &[Simulation]) -> Result<Vec<Vec<RunReport>>, CommandError> {
+fn simulate_sweep(
+    args: &RunArgs,
+    simulations: &[Simulation],
+) -> Result<Vec<Vec<RunReport>>, CommandError> {
     let repeats = Repeats {
         lists_tasks: args.files.has_tables(),
         ..Repeats::new(args.seed, args.seeds)
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_one_line_with_the_contracts_fields() {
+    fn json_report_is_one_line_with_required_fields() {
         let line = json_line(&fixture::report()).expect("a report is JSON");
         assert_eq!((line.lines().count(), line.ends_with('\n')), (1, true));
         let json: serde_json::Value = serde_json::from_str(&line).expect("JSON");
@@ -209,7 +212,8 @@ mod tests {
     #[test]
     fn documented_options_are_parsed() {
         let command = RunArgs::augment_args(clap::Command::new("run"));
-        let command_line = "run million --seed 3 --set a=1,2 --set b=4 --json -o r.html --csv c --svg s";
+        let command_line =
+            "run million --seed 3 --set a=1,2 --set b=4 --json -o r.html --csv c --svg s";
         let matches = command.try_get_matches_from(command_line.split(' '));
         let args = RunArgs::from_arg_matches(&matches.expect("it is a command line"));
         let args = args.expect("it has all it needs");
@@ -218,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_ends_with_usage_and_its_code() {
+    fn bad_input_is_a_usage_error() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("bad.toml");
         std::fs::write(&path, "about = \"x\"\nnonsense\n").expect("a file");

@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_name_ends_with_usage() {
+    fn unknown_name_is_a_usage_error() {
         let name = "milion".to_owned();
         let error = show(&ShowArgs { name }).expect_err("there is none");
         assert_eq!(

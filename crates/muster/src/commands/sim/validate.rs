@@ -88,7 +88,7 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     let mut report = |result: ValidationResult| {
         all_within_tolerance &= result.is_near();
         print(&if args.json {
-            line(&result, &host)?
+            json_line(&result, &host)?
         } else {
             result.text() + "\n"
         })
@@ -241,7 +241,7 @@ async fn run_and_simulate(
 }
 
 /// Returns a result as a line of JSON with the schema `muster.sim.validate/1`.
-fn line(result: &ValidationResult, host: &HostParameters) -> Result<String, CommandError> {
+fn json_line(result: &ValidationResult, host: &HostParameters) -> Result<String, CommandError> {
     let check_json = |value: serde_json::Result<serde_json::Value>| value.map_err(JsonError);
     let line = json!({
         "schema": "muster.sim.validate/1",

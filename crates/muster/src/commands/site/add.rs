@@ -82,7 +82,11 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         args.master.clone(),
     );
     let host = super::ssh_host(args.ssh.as_ref(), &record)?;
-    if let Some(previous_host) = record.ssh.as_ref().filter(|previous_host| **previous_host != host) {
+    if let Some(previous_host) = record
+        .ssh
+        .as_ref()
+        .filter(|previous_host| **previous_host != host)
+    {
         eprintln!(
             "muster: warning: {site} was set up through {previous_host}. If {host} is another cluster or account, stop the site at the first one with `muster down {site}`"
         );

@@ -31,10 +31,10 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
 
     let (people_rules, budgets) = (&rules.site.people, &rules.site.budgets);
     let mut lines = vec![
-        split("projects", &projects, |project| {
+        describe_admission("projects", &projects, |project| {
             rules.projects.allow_project(project)
         }),
-        split("people", &people, |person| {
+        describe_admission("people", &people, |person| {
             people_rules.allow_person(Some(person))
         }),
     ];
@@ -63,7 +63,11 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
         .collect()
 }
 
-fn split(label: &str, names: &BTreeSet<String>, admits: impl Fn(&str) -> bool) -> String {
+fn describe_admission(
+    label: &str,
+    names: &BTreeSet<String>,
+    admits: impl Fn(&str) -> bool,
+) -> String {
     let [admitted, excluded] = [true, false].map(|is_admitted| {
         let names = Vec::from_iter(
             names

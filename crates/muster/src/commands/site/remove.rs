@@ -95,9 +95,9 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     }
     let projects = running_projects(master)?;
     deny_standbys(&authority, site, &projects)?;
-    run_there(session.as_mut(), &Request::RemoveServices)?;
+    run_at_site(session.as_mut(), &Request::RemoveServices)?;
     Replicas::read(&master.location())?.remove(site, &master.location())?;
-    run_there(session.as_mut(), &Request::RemoveRest)?;
+    run_at_site(session.as_mut(), &Request::RemoveRest)?;
     drop(session);
     if let (Some(service), Some(host)) = (tunnel::find(site), &record.ssh) {
         tunnel::remove(&service)?;
@@ -137,7 +137,7 @@ fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandErro
     Ok(session)
 }
 
-fn run_there(session: Option<&mut Session>, request: &Request) -> Result<(), CommandError> {
+fn run_at_site(session: Option<&mut Session>, request: &Request) -> Result<(), CommandError> {
     session.map_or(Ok(()), |session| {
         print_steps(session.ask::<Vec<Step>>(request)?).map(drop)
     })
@@ -153,7 +153,7 @@ fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), Comman
         ))
     };
     for Standby { project, .. } in session.ask::<Vec<Standby>>(&Request::ListStandbys)? {
-        let location = of_project(&args.master, &project).location();
+        let location = args_for_project(&args.master, &project).location();
         wait_for(&format!("the master of {project}"), Span::secs(15), || {
             primary::status(&location)
         })
@@ -165,7 +165,7 @@ fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), Comman
         is_primary,
     } in session.ask::<Vec<Standby>>(&Request::ListStandbys)?
     {
-        let location = of_project(&args.master, &project).location();
+        let location = args_for_project(&args.master, &project).location();
         if is_primary {
             if !primary::wait_for_standby(&location) {
                 return Err(refuse(&project).into());
@@ -180,7 +180,7 @@ fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), Comman
     Ok(())
 }
 
-fn of_project(master: &MasterAddressArgs, project: &str) -> MasterAddressArgs {
+fn args_for_project(master: &MasterAddressArgs, project: &str) -> MasterAddressArgs {
     MasterAddressArgs {
         project: Some(project.to_owned()),
         master: None,
@@ -196,7 +196,7 @@ fn running_projects(master: &MasterAddressArgs) -> Result<Vec<MasterAddressArgs>
     let mut projects = Vec::from_iter(
         BTreeSet::from_iter(names)
             .iter()
-            .map(|name| of_project(master, name)),
+            .map(|name| args_for_project(master, name)),
     );
     projects.retain(|project| primary::status(&project.location()).is_some());
     Ok(projects)

@@ -132,7 +132,7 @@ fn describe_failures(live: &LiveProject) -> Vec<String> {
         .map(|(tasks, first)| {
             let line = format!(
                 "{}: {}",
-                name_tasks(*tasks, first.task),
+                describe_task_group(*tasks, first.task),
                 describe_group(first, *tasks)
             );
             let message: String = first
@@ -170,7 +170,12 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
         None => !queue.is_blocked,
     };
     let mut groups: Vec<(u64, &WaitingQueue)> = Vec::new();
-    for queue in live.overview.queues.iter().filter(|queue| !only_needs_slot(queue)) {
+    for queue in live
+        .overview
+        .queues
+        .iter()
+        .filter(|queue| !only_needs_slot(queue))
+    {
         let wait_of = |queue: &WaitingQueue| queue.reason.wait().map(|(_, wait)| wait.clone());
         let wait = wait_of(queue);
         match (groups.iter_mut()).find(|(_, first)| wait.is_some() && wait_of(first) == wait) {
@@ -187,7 +192,7 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
         groups
             .iter()
             .map(|(tasks, queue)| match queue.reason.wait() {
-                Some((first, wait)) => format!("{}: {wait}", name_tasks(*tasks, first)),
+                Some((first, wait)) => format!("{}: {wait}", describe_task_group(*tasks, first)),
                 None => format!("{}: {}", counted(count(*tasks), "task"), queue.reason),
             }),
     );
@@ -212,7 +217,7 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
     lines
 }
 
-fn name_tasks(tasks: u64, first: muster_proto::TaskId) -> String {
+fn describe_task_group(tasks: u64, first: muster_proto::TaskId) -> String {
     if tasks == 1 {
         first.to_string()
     } else {
@@ -231,7 +236,8 @@ fn describe_losses(status: &StatusReply) -> Vec<String> {
 }
 
 fn describe_workers(sites: &[SiteActivity]) -> String {
-    let sum = |field: fn(&SiteActivity) -> u64| sites.iter().map(field).fold(0, u64::saturating_add);
+    let sum =
+        |field: fn(&SiteActivity) -> u64| sites.iter().map(field).fold(0, u64::saturating_add);
     let cores = |milli: u64| milli as f64 / 1e3;
     let gpus = match sum(|site| site.gpus_milli) {
         0 => String::new(),
@@ -271,8 +277,9 @@ fn describe_reserves(status: &StatusReply) -> Vec<String> {
 }
 
 fn describe_protection(status: &StatusReply) -> Vec<String> {
-    let lines = (status.protection.iter())
-        .map(|(mechanism, workers)| format!("{}: {}", counted(workers, "worker"), mechanism.describe()));
+    let lines = (status.protection.iter()).map(|(mechanism, workers)| {
+        format!("{}: {}", counted(workers, "worker"), mechanism.describe())
+    });
     lines.collect()
 }
 
@@ -417,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn details_are_shown_on_request_and_scripts_keep_their_lines() {
+    fn details_are_optional_and_parsed_lines_are_stable() {
         let render = |is_verbose, has_invited_people| {
             describe(
                 &project(),

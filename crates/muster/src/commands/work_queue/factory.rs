@@ -141,7 +141,7 @@ pub fn factory(cli_args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError
         exit_with_usage("-T must be local, slurm, sge, pbs or condor; `muster pool add command` covers other systems")
     });
     let args = cli_args
-        .with_file()?
+        .with_config_file()?
         .unwrap_or_else(|message| exit_with_usage(&message));
     if args.manager.address().is_none() && args.manager.name.is_none() {
         exit_with_usage("give HOST PORT, or the manager's name by -M");
@@ -169,8 +169,8 @@ pub fn factory(cli_args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError
         let mut interrupt = Interrupt::listen()?;
         tokio::select! {
             () = interrupt.received() => Ok(()),
-            ended = input_ended(), if cli_args.end_with_input => ended,
-            ended = follow(cli_args, args, &system, &mut pool) => ended,
+            ended = wait_for_stdin_eof(), if cli_args.end_with_input => ended,
+            ended = run_control_loop(cli_args, args, &system, &mut pool) => ended,
         }
     });
     pool.map_or(Ok(()), FactoryPool::remove)?;
@@ -179,7 +179,7 @@ pub fn factory(cli_args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError
 
 impl WorkQueueFactoryArgs {
     /// Returns the options merged with the current configuration file, or the error in that file.
-    fn with_file(&self) -> Result<Result<WorkQueueFactoryArgs, String>, FileError> {
+    fn with_config_file(&self) -> Result<Result<WorkQueueFactoryArgs, String>, FileError> {
         let Some(path) = &self.config_file else {
             return Ok(Ok(self.clone().with_extra_options()));
         };
@@ -214,7 +214,7 @@ impl WorkQueueFactoryArgs {
 
 /// Polls the configuration file and the manager. Replaces the pool if the manager's address
 /// changes.
-async fn follow(
+async fn run_control_loop(
     cli_args: &WorkQueueFactoryArgs,
     mut args: WorkQueueFactoryArgs,
     system: &BatchSystem,
@@ -222,20 +222,18 @@ async fn follow(
 ) -> Result<(), CommandError> {
     let (clock, mut reported_problems) = (Clock::start(), Vec::new());
     let mut last_busy_at = clock.now();
-    while args
-        .sizes
-        .factory_timeout
-        .is_none_or(|timeout| timeout == 0.0 || clock.now().since(last_busy_at).as_secs_f64() < timeout)
-    {
+    while args.sizes.factory_timeout.is_none_or(|timeout| {
+        timeout == 0.0 || clock.now().since(last_busy_at).as_secs_f64() < timeout
+    }) {
         let mut problems = Vec::new();
         match cli_args
-            .with_file()
+            .with_config_file()
             .unwrap_or_else(|error| Err(error.to_string()))
         {
             Ok(changed) => args = changed,
             Err(problem) => problems.push(format!("{problem}; keeping the earlier settings")),
         }
-        match ask_manager(&args).await {
+        match query_manager(&args).await {
             Ok((address, tasks)) => {
                 pool.take_if(|pool| pool.manager != address)
                     .map_or(Ok(()), FactoryPool::remove)?;
@@ -249,7 +247,10 @@ async fn follow(
             }
             Err(error) => problems.push(format!("{error}; retrying every second")),
         }
-        for problem in problems.iter().filter(|problem| !reported_problems.contains(*problem)) {
+        for problem in problems
+            .iter()
+            .filter(|problem| !reported_problems.contains(*problem))
+        {
             eprintln!("muster: {}", escape_control(problem));
         }
         reported_problems = problems;
@@ -260,7 +261,7 @@ async fn follow(
 }
 
 /// Returns the manager's current address and its number of unfinished tasks.
-async fn ask_manager(args: &WorkQueueFactoryArgs) -> Result<(SocketAddr, u64), CommandError> {
+async fn query_manager(args: &WorkQueueFactoryArgs) -> Result<(SocketAddr, u64), CommandError> {
     let mut location = args.manager.location(None)?;
     // Try without a catalog first, because a local manager needs none and an old launch script may
     // still name Work Queue's catalog.
@@ -289,7 +290,7 @@ fn parse_variable(text: &str) -> Result<(String, String), &'static str> {
 }
 
 /// Waits until the parent process closes the pipe on standard input.
-async fn input_ended() -> Result<(), CommandError> {
+async fn wait_for_stdin_eof() -> Result<(), CommandError> {
     let input = io::stdin().as_fd().try_clone_to_owned();
     let input = input.and_then(Receiver::from_owned_fd);
     let mut input = input.map_err(DaemonError::System)?;

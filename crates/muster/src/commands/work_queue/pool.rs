@@ -31,7 +31,7 @@ pub(super) struct FactoryPool {
     pub manager: SocketAddr,
     definition: Definition,
     dir: PoolDir,
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     /// Local workers exit when this lock is released, even if the factory was killed.
     lock: Option<File>,
     scratch: Scratch,
@@ -89,7 +89,7 @@ impl FactoryPool {
             "{:06x}",
             (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff
         );
-        let definition = adapt_to_host(
+        let definition = add_local_settings(
             definition(args, system.clone(), &id),
             args,
             scratch.path(),
@@ -98,7 +98,10 @@ impl FactoryPool {
         let dir = PoolDir::new(&parent.pools, &definition.name);
         dir.define(&definition)?;
         let is_over = Arc::new(AtomicBool::new(false));
-        let (lock, stop_flag) = (lock.transpose().map_err(to_file_error)?, Arc::clone(&is_over));
+        let (lock, stop_flag) = (
+            lock.transpose().map_err(to_file_error)?,
+            Arc::clone(&is_over),
+        );
         spawn_thread(move || {
             keep_pools(&parent, ClientLink::default(), || {
                 stop_flag.load(Ordering::Relaxed)
@@ -106,7 +109,7 @@ impl FactoryPool {
         });
         Ok(FactoryPool {
             lock,
-            is_over,
+            should_stop: is_over,
             manager,
             definition,
             dir,
@@ -121,7 +124,7 @@ impl FactoryPool {
         tasks: u64,
     ) -> Result<Option<String>, CommandError> {
         let new_definition = definition(args, self.definition.system.clone(), &self.definition.id);
-        let new_definition = adapt_to_host(new_definition, args, self.scratch.path(), tasks);
+        let new_definition = add_local_settings(new_definition, args, self.scratch.path(), tasks);
         if new_definition != self.definition {
             self.dir.define(&new_definition)?;
             self.definition = new_definition;
@@ -156,7 +159,7 @@ impl FactoryPool {
         while self.dir.exists() {
             thread::sleep(INTERVAL);
         }
-        self.is_over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         Ok(self
             .lock
             .iter()
@@ -166,7 +169,7 @@ impl FactoryPool {
 }
 
 /// Adds the settings that are specific to a local pool.
-fn adapt_to_host(
+fn add_local_settings(
     mut pool: Definition,
     args: &WorkQueueFactoryArgs,
     scratch: &Path,
@@ -178,7 +181,11 @@ fn adapt_to_host(
     if args.sizes.cores == 0 {
         pool.cores_milli = Some(muster_node::host::cores().saturating_mul(1_000));
     }
-    if let Some(tasks_per_worker) = args.sizes.tasks_per_worker.filter(|tasks_per_worker| *tasks_per_worker > 0) {
+    if let Some(tasks_per_worker) = args
+        .sizes
+        .tasks_per_worker
+        .filter(|tasks_per_worker| *tasks_per_worker > 0)
+    {
         let needed_workers = u32::try_from(tasks.div_ceil(tasks_per_worker)).unwrap_or(u32::MAX);
         pool.max_workers = needed_workers.clamp(pool.min_workers, pool.max_workers);
     }

@@ -61,7 +61,7 @@ pub fn status(args: &WorkQueueStatusArgs) -> Result<ExitCode, CommandError> {
     let mut managers = Vec::new();
     for location in locations(args)? {
         let name = location.name()?;
-        match ask(&location, Duration::from_secs(args.timeout)) {
+        match fetch_status(&location, Duration::from_secs(args.timeout)) {
             Ok(status) => managers.push((name, status)),
             Err(error) => eprintln!("work_queue_status: {}: {error}", escape_control(&name)),
         }
@@ -105,7 +105,7 @@ fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandE
     Ok(projects.into_iter().map(location_for).collect())
 }
 
-fn ask(location: &MasterLocation, timeout: Duration) -> Result<StatusReply, CommandError> {
+fn fetch_status(location: &MasterLocation, timeout: Duration) -> Result<StatusReply, CommandError> {
     runtime()?.block_on(async {
         let client = location.connect(timeout).await?;
         let status = client.status().await?;

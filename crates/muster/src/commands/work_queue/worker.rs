@@ -123,7 +123,10 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
     }
     let mut command = Command::new(env::current_exe().map_err(DaemonError::System)?);
     // Set `argv[0]`, because the name `work_queue_worker` would select this command again.
-    command.arg0("muster").arg("worker").args(parent(args));
+    command
+        .arg0("muster")
+        .arg("worker")
+        .args(manager_arguments(args));
     if let Some(keys) = args.manager.keys()? {
         command.args(["--keys", &keys]);
     }
@@ -178,7 +181,7 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Returns the arguments that tell the worker where to find its manager.
-fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
+fn manager_arguments(args: &WorkQueueWorkerArgs) -> Vec<String> {
     if let Some(address) = args.manager.address() {
         return vec![address.replace(';', ",")];
     }
@@ -190,7 +193,7 @@ fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
         .clone()
         .or_else(|| env::var("MUSTER_CATALOG").ok());
     if let Some(catalog) =
-        catalog.filter(|catalog| !catalog.is_empty() && !skip_foreign_catalog(catalog))
+        catalog.filter(|catalog| !catalog.is_empty() && !detect_work_queue_catalog(catalog))
     {
         let arguments = ["--catalog", &catalog, "--project", name];
         return arguments.map(str::to_owned).into();
@@ -205,7 +208,7 @@ fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
 
 /// Returns whether `address` is an original Work Queue catalog, and prints a warning if so, because
 /// Muster's masters do not register there. It is recognised by its HTTP `Server` header.
-fn skip_foreign_catalog(address: &str) -> bool {
+fn detect_work_queue_catalog(address: &str) -> bool {
     let probe = |address| {
         let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
         stream.set_read_timeout(Some(PROBE_TIMEOUT))?;

@@ -27,7 +27,9 @@ pub fn follow(name: &str, keys: PathBuf) -> ParentSource {
         while !sender.is_closed() {
             if let Ok(Ok(address)) = block_on(location.address()) {
                 let current = vec![Parent::at(address, &[Role::Master])];
-                sender.send_if_modified(|previous| std::mem::replace(previous, current.clone()) != current);
+                sender.send_if_modified(|previous| {
+                    std::mem::replace(previous, current.clone()) != current
+                });
             } else if !std::mem::replace(&mut has_printed_notice, true) {
                 eprintln!(
                     "muster: waiting for the manager {}",

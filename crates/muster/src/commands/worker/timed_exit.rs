@@ -78,8 +78,7 @@ fn children_of(pid: Pid) -> Vec<Pid> {
         threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
     let parse = |list: String| -> Vec<Pid> {
         let pids = list.split_ascii_whitespace();
-        pids
-            .filter_map(|text| Pid::from_raw(text.parse().ok()?))
+        pids.filter_map(|text| Pid::from_raw(text.parse().ok()?))
             .collect()
     };
     lists.flat_map(parse).collect()

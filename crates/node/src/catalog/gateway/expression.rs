@@ -36,7 +36,7 @@ impl Expression {
             rest: &tokens,
             nesting: 0,
         };
-        let parsed = parser.disjunction();
+        let parsed = parser.parse_disjunction();
         parsed.filter(|_| parser.rest.is_empty()).ok_or_else(|| {
             let bad_token = parser.rest.first().unwrap_or(&"the end");
             format!(
@@ -102,14 +102,14 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn disjunction(&mut self) -> Option<Expression> {
-        self.joined(["or", "||"], Expression::Or, |parser| {
-            parser.joined(["and", "&&"], Expression::And, Self::comparison)
+    fn parse_disjunction(&mut self) -> Option<Expression> {
+        self.parse_separated(["or", "||"], Expression::Or, |parser| {
+            parser.parse_separated(["and", "&&"], Expression::And, Self::parse_comparison)
         })
     }
 
     /// Parses one or more parts separated by `operators`.
-    fn joined(
+    fn parse_separated(
         &mut self,
         operators: [&str; 2],
         join: fn(Vec<Expression>) -> Expression,
@@ -131,14 +131,14 @@ impl Parser<'_> {
         }
     }
 
-    fn comparison(&mut self) -> Option<Expression> {
-        let left = self.operand()?;
+    fn parse_comparison(&mut self) -> Option<Expression> {
+        let left = self.parse_operand()?;
         let next = self.rest.first();
         let Some((_, comparison)) = COMPARISONS.iter().find(|(name, _)| Some(name) == next) else {
             return Some(left);
         };
         self.rest = &self.rest[1..];
-        let right = self.operand()?;
+        let right = self.parse_operand()?;
         Some(Expression::Comparison(
             left.into(),
             *comparison,
@@ -146,12 +146,12 @@ impl Parser<'_> {
         ))
     }
 
-    fn operand(&mut self) -> Option<Expression> {
+    fn parse_operand(&mut self) -> Option<Expression> {
         let (token, rest) = self.rest.split_first()?;
         let operand = if *token == "(" && self.nesting < NESTING_MAX {
             self.rest = rest;
             self.nesting += 1;
-            let inner = self.disjunction()?;
+            let inner = self.parse_disjunction()?;
             self.nesting -= 1;
             self.rest.first().filter(|next| **next == ")")?;
             inner
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_is_true_false_or_refused() {
+    fn valid_filters_evaluate_and_invalid_filters_are_rejected() {
         let record = serde_json::json!({"type": "wq_master", "project": "a \"b\"", "port": 9123, "load": 0.5});
         let record = record.as_object().expect("it is an object");
         let nest = |levels| "(".repeat(levels) + "true" + &")".repeat(levels);

@@ -22,7 +22,7 @@ async fn m6_a_failed_commit_frees_the_space_of_an_unfinished_compaction() {
         journal.commit().unwrap();
     }
     assert!(journal.maintain(), "a compaction begins");
-    while !journal.running.as_ref().unwrap().is_finished() {
+    while !journal.compaction_thread.as_ref().unwrap().is_finished() {
         thread::yield_now();
     }
     disk.fill();

@@ -11,7 +11,7 @@ use muster_proto::logs::task_record::TaskRecord;
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// Line positions in chunks, keyed by task id divided by `CHUNK_TASKS`.
-    ended: BTreeMap<u64, Box<[Line; CHUNK_TASKS]>>,
+    ended: BTreeMap<u64, Box<[LinePosition; CHUNK_TASKS]>>,
     /// Maps the first task of each submission to its last task and its Unix time in milliseconds.
     submits: BTreeMap<TaskId, (TaskId, u64)>,
     /// Maps each retried task to its new id.
@@ -20,7 +20,7 @@ pub(super) struct Index {
 
 /// A line's position in the file. Zero `bytes` means that there is no line.
 #[derive(Clone, Copy, Debug, Default)]
-struct Line {
+struct LinePosition {
     start: u32,
     bytes: u32,
 }
@@ -35,8 +35,8 @@ impl Index {
         );
         if let (Ok(start), Ok(bytes)) = position {
             let chunk = self.ended.entry(task.0 / CHUNK_TASKS as u64);
-            let chunk = chunk.or_insert_with(|| Box::new([Line::default(); CHUNK_TASKS]));
-            chunk[place_in_chunk(task)] = Line { start, bytes };
+            let chunk = chunk.or_insert_with(|| Box::new([LinePosition::default(); CHUNK_TASKS]));
+            chunk[index_in_chunk(task)] = LinePosition { start, bytes };
         }
     }
 
@@ -44,7 +44,7 @@ impl Index {
     pub(super) fn remove_from(&mut self, start: u64) {
         for line in self.ended.values_mut().flat_map(|chunk| chunk.iter_mut()) {
             if u64::from(line.start) >= start {
-                *line = Line::default();
+                *line = LinePosition::default();
             }
         }
     }
@@ -77,7 +77,7 @@ impl Index {
         // tasks one at a time.
         if let Some((_, (end, previous))) = self.submits.last_key_value()
             && end.0 + 1 == first.0
-            && at_ms.abs_diff(*previous) < MERGED_MS
+            && at_ms.abs_diff(*previous) < MERGE_WINDOW_MS
             && let Some(mut previous) = self.submits.last_entry()
         {
             previous.get_mut().0 = last;
@@ -107,7 +107,7 @@ impl Index {
         let is_possible = |ended_ms: &u64| {
             let submitted_ms = self.submitted_ms(record.task);
             submitted_ms.is_some_and(|submitted_ms| {
-                earliest(submitted_ms) <= ended_ms.saturating_add(MERGED_MS)
+                earliest(submitted_ms) <= ended_ms.saturating_add(MERGE_WINDOW_MS)
             })
         };
         record.run_ended_ms = record.run_ended_ms.filter(is_possible);
@@ -115,7 +115,7 @@ impl Index {
     }
 
     /// Fills in a record's submit time and retry id.
-    pub(super) fn complete(&self, record: TaskRecord) -> TaskRecord {
+    pub(super) fn fill_in_record(&self, record: TaskRecord) -> TaskRecord {
         TaskRecord {
             submitted_ms: self.submitted_ms(record.task),
             retried_as: self.retried.get(&record.task).copied(),
@@ -125,11 +125,11 @@ impl Index {
 }
 
 /// Consecutive submits within this time share one index entry.
-const MERGED_MS: u64 = 100;
+const MERGE_WINDOW_MS: u64 = 100;
 /// Line positions per chunk.
 const CHUNK_TASKS: usize = 256;
 
-fn place_in_chunk(task: TaskId) -> usize {
+fn index_in_chunk(task: TaskId) -> usize {
     (task.0 % CHUNK_TASKS as u64) as usize
 }
 
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_does_not_begin_before_its_submit() {
+    fn end_time_implying_a_start_before_submission_is_cleared() {
         let mut index = Index::default();
         index.add_submit(TaskId(1), 1, Some(50_000));
         let checked_end_time = |run_ended_ms| {
@@ -149,11 +149,14 @@ mod tests {
             index.without_impossible_end_time(record).run_ended_ms
         };
 
-        assert_eq!([checked_end_time(53_000), checked_end_time(51_000)], [Some(53_000), None]);
+        assert_eq!(
+            [checked_end_time(53_000), checked_end_time(51_000)],
+            [Some(53_000), None]
+        );
     }
 
     #[test]
-    fn lines_are_found_by_their_tasks_in_any_order() {
+    fn lookup_is_sorted_by_task_regardless_of_insertion_order() {
         let mut index = Index::default();
         for (start, task) in (0..).zip([700, 3, 255, 256, u64::MAX]) {
             index.add_ended(TaskId(task), &(start..start + 1));

@@ -28,12 +28,12 @@ impl EventLog {
             let text = text
                 .trim_end_matches('\n')
                 .replace(char::is_control, "\u{fffd}");
-            if lines.text.len() + text.len() > PART_BYTES_MAX && !lines.text.is_empty() {
+            if lines.text.len() + text.len() > CHUNK_BYTES_MAX && !lines.text.is_empty() {
                 lines.is_last = false;
                 break;
             }
             // Skip a line that is larger than a whole chunk. A master never writes one.
-            if text.len() <= PART_BYTES_MAX {
+            if text.len() <= CHUNK_BYTES_MAX {
                 lines.text.extend([&text, "\n"]);
             }
             lines.end = position_after(lines.end.offset, &line);
@@ -48,7 +48,7 @@ impl EventLog {
         if position.offset == 0 {
             return Ok(Some(position));
         }
-        let mut line = vec![0; PART_BYTES_MAX.min(position.line_bytes as usize)];
+        let mut line = vec![0; CHUNK_BYTES_MAX.min(position.line_bytes as usize)];
         if let Some(start) = position.offset.checked_sub(line.len() as u64)
             && position.offset <= self.bytes
             && self.file.read_exact_at(&mut line, start).is_ok()
@@ -84,4 +84,4 @@ fn position_after(start: u64, line: &[u8]) -> LogPosition {
 }
 
 /// Maximum total size of the lines in one response.
-const PART_BYTES_MAX: usize = 512 << 10;
+const CHUNK_BYTES_MAX: usize = 512 << 10;

@@ -140,7 +140,14 @@ fn run(
                     Ok(answer) => (answer, None),
                     Err(error) => (Answer::Unavailable, Some(error)),
                 };
-                reply(link, InspectReply { ask: request_id, answer }.into());
+                reply(
+                    link,
+                    InspectReply {
+                        ask: request_id,
+                        answer,
+                    }
+                    .into(),
+                );
                 error
             }
         };
@@ -157,7 +164,7 @@ fn answer(log: Option<&EventLog>, question: LogQuestion) -> io::Result<Answer> {
         (LogQuestion::Tasks(records), Some(log)) => {
             let complete = |record: TaskRecord| {
                 let logged = log.find(record.task, record.task)?.into_values().next();
-                Ok(logged.unwrap_or_else(|| log.complete(record)))
+                Ok(logged.unwrap_or_else(|| log.fill_in_record(record)))
             };
             let records = records.into_iter().map(complete);
             Answer::Tasks(to_lines(records.collect::<io::Result<Vec<_>>>()?))
@@ -180,9 +187,9 @@ fn answer(log: Option<&EventLog>, question: LogQuestion) -> io::Result<Answer> {
 
 impl EventLog {
     /// Adds the logged submit time and retry id to a record that comes from the master's state.
-    fn complete(&self, record: TaskRecord) -> TaskRecord {
+    fn fill_in_record(&self, record: TaskRecord) -> TaskRecord {
         let retried_as = record.retried_as;
-        let record = self.index.complete(record);
+        let record = self.index.fill_in_record(record);
         TaskRecord {
             retried_as: record.retried_as.or(retried_as),
             ..record
@@ -206,7 +213,7 @@ fn merge(
         merged.has_checkpoints = has_checkpoints;
     }
     tasks.extend(open.into_iter().map(|record| match log {
-        Some(log) => (record.task, log.complete(record)),
+        Some(log) => (record.task, log.fill_in_record(record)),
         None => (record.task, record),
     }));
     to_lines(tasks.into_values())

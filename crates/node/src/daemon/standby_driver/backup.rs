@@ -102,11 +102,13 @@ pub async fn write(
     path: &Path,
 ) -> Result<BackupContents, BackupError> {
     match fs::symlink_metadata(path) {
-        Ok(metadata) if !metadata.is_file() => return Err(BackupError::NotABackup(path.to_owned())),
+        Ok(metadata) if !metadata.is_file() => {
+            return Err(BackupError::NotABackup(path.to_owned()));
+        }
         Ok(metadata) if metadata.len() > 0 => drop(open(path)?),
         Ok(_) | Err(_) => {}
     }
-    let dir = parent_of(path);
+    let dir = parent_dir(path);
     let mut file = tempfile::Builder::new()
         .prefix(".muster-backup-")
         .tempfile_in(dir)
@@ -273,7 +275,7 @@ fn needed_files(state: &DurableState) -> BTreeSet<Digest> {
     needed
 }
 
-fn parent_of(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     path.parent()
         .filter(|dir| !dir.as_os_str().is_empty())
         .unwrap_or(Path::new("."))

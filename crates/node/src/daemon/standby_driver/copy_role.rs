@@ -30,11 +30,11 @@ pub(in crate::daemon) enum CopyRole {
 #[derive(Debug)]
 pub(in crate::daemon) struct RoleFile {
     dir: PathBuf,
-    stored: Stored,
+    stored: RoleFileContents,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Stored {
+struct RoleFileContents {
     role: CopyRole,
     /// Fingerprint of the journal directory's inode. It distinguishes a mirror from a copy of that
     /// mirror.
@@ -52,8 +52,8 @@ impl RoleFile {
     pub fn load(dir: &Path) -> Result<RoleFile, DaemonError> {
         let path = dir.join(FILE_NAME);
         let result = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        let mut stored: Stored = match result {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Stored::default(),
+        let mut stored: RoleFileContents = match result {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => RoleFileContents::default(),
             result => result.map_err(|source| DaemonError::State { path, source })?,
         };
         let location = state::journal_location(dir).unwrap_or_default();
@@ -85,7 +85,7 @@ impl RoleFile {
 
     /// Changes the role durably.
     pub fn set(&mut self, role: CopyRole) -> io::Result<()> {
-        self.store(Stored {
+        self.store(RoleFileContents {
             role,
             ..self.stored
         })
@@ -98,7 +98,7 @@ impl RoleFile {
 
     /// Records whether this start uses `--take-over`.
     pub fn set_took_over(&mut self, took_over: bool) -> io::Result<()> {
-        self.store(Stored {
+        self.store(RoleFileContents {
             took_over,
             ..self.stored.clone()
         })
@@ -107,14 +107,14 @@ impl RoleFile {
     /// Records that a snapshot is about to replace the journal. This gives the directory a new
     /// `CopyId`.
     pub fn begin_snapshot(&mut self) -> io::Result<()> {
-        self.store(Stored {
+        self.store(RoleFileContents {
             role: CopyRole::Mirror(None),
             nonce: state::random_number(),
             ..self.stored
         })
     }
 
-    fn store(&mut self, new: Stored) -> io::Result<()> {
+    fn store(&mut self, new: RoleFileContents) -> io::Result<()> {
         if new != self.stored {
             state::write_durably(&self.dir, FILE_NAME, &(serde_json::to_string(&new)? + "\n"))?;
             self.stored = new;

@@ -85,7 +85,9 @@ impl Follower {
     pub async fn run(self) {
         let (mut addresses, mut logged_error) = (Vec::new(), String::new());
         for round in 0.. {
-            if let Ok(registered) = find_project(&self.catalog, &self.project, CATALOG_TIMEOUT).await {
+            if let Ok(registered) =
+                find_project(&self.catalog, &self.project, CATALOG_TIMEOUT).await
+            {
                 addresses = registered;
                 let own_addresses = resolve(&self.own_addresses.current()).await;
                 addresses.retain(|address| !own_addresses.contains(address));
@@ -119,7 +121,7 @@ impl Follower {
         // Check reachability before mirroring starts, so that the catalog never lists an
         // unreachable standby.
         if !self.is_reachable.load(Ordering::Relaxed) {
-            self.check_reach(address).await;
+            self.check_reachability(address).await;
         }
         let mut dir = Arc::clone(&self.dir).lock_owned().await;
         let (master, position) = blocking(move || Ok((dir.master(), dir.position()?))).await?;
@@ -146,7 +148,7 @@ impl Follower {
             result = self.read_signals(&mut recv_stream) => result,
             result = send_progress(&mut send_stream, progress_receiver) => result,
             result = self.receive_items(&link, start, progress) => result,
-            () = self.keep_checking_reach(address) => Ok(()),
+            () = self.poll_reachability(address) => Ok(()),
             () = link.close_when_revoked() => Ok(()),
         };
         link.close(CloseCode::Done);
@@ -154,7 +156,7 @@ impl Follower {
     }
 
     /// Asks the primary to test whether it can connect to this process, and records the result.
-    async fn check_reach(&self, primary: SocketAddr) {
+    async fn check_reachability(&self, primary: SocketAddr) {
         let request = CopyRequest::CheckReach {
             host: host_name(),
             addresses: self.own_addresses.current(),
@@ -170,10 +172,10 @@ impl Follower {
         }
     }
 
-    async fn keep_checking_reach(&self, primary: SocketAddr) {
+    async fn poll_reachability(&self, primary: SocketAddr) {
         loop {
-            sleep(REACH_INTERVAL).await;
-            self.check_reach(primary).await;
+            sleep(REACHABILITY_INTERVAL).await;
+            self.check_reachability(primary).await;
         }
     }
 
@@ -206,7 +208,8 @@ impl Follower {
             Ok((dir, progress, stored_digests))
         });
         let (mut dir, progress, stored_digests) = prepared.await?;
-        let (mut send_stream, mut recv_stream) = link.open().await.map_err(|_| MirrorError::Ended)?;
+        let (mut send_stream, mut recv_stream) =
+            link.open().await.map_err(|_| MirrorError::Ended)?;
         let mut list = (stored_digests.len() as u64).to_le_bytes().to_vec();
         list.extend(stored_digests.into_iter().flat_map(|digest| digest.0));
         stream::write(&mut send_stream, &list).await?;
@@ -246,4 +249,4 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// snapshot.
 const DISK_PAUSE: Duration = Duration::from_secs(5);
 /// How often reachability is rechecked, in case firewall rules change.
-const REACH_INTERVAL: Duration = Duration::from_secs(5);
+const REACHABILITY_INTERVAL: Duration = Duration::from_secs(5);

@@ -80,7 +80,9 @@ impl<R: Read> ItemReader<R> {
         let item = copies::decode(&bytes).ok_or_else(|| malformed("an item is malformed"))?;
         let payload = self.read_framed(RECORD_BYTES_MAX as usize)?;
         match (&item, &mut self.hasher) {
-            (CopyItem::End(checksum), Some(hasher)) if *hasher.finalize().as_bytes() != checksum.0 => {
+            (CopyItem::End(checksum), Some(hasher))
+                if *hasher.finalize().as_bytes() != checksum.0 =>
+            {
                 return Err(malformed("the checksum does not match"));
             }
             (_, Some(hasher)) => {

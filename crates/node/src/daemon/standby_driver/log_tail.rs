@@ -54,7 +54,9 @@ impl LogTail {
             .as_ref()
             .map(|(file, _)| file.metadata())
             .transpose()?;
-        if open_metadata.map(|metadata| metadata.ino()) == fs::metadata(&self.path).ok().map(|metadata| metadata.ino()) {
+        if open_metadata.map(|metadata| metadata.ino())
+            == fs::metadata(&self.path).ok().map(|metadata| metadata.ino())
+        {
             return self.send_lines(last, items);
         }
         self.send_whole(last, items)?;

@@ -20,7 +20,7 @@ pub(super) struct MirrorDir {
     writer: StateWriter,
     role: RoleFile,
     /// The master id and epoch in the journal, or `None` if the journal is empty.
-    held: Option<(MasterId, Epoch)>,
+    journal_identity: Option<(MasterId, Epoch)>,
     /// Whether this process has verified the stored files, which a power cut may have damaged.
     is_verified: bool,
 }
@@ -32,7 +32,7 @@ impl MirrorDir {
         Ok(MirrorDir {
             writer,
             role: RoleFile::load(dir)?,
-            held,
+            journal_identity: held,
             is_verified: false,
         })
     }
@@ -47,13 +47,13 @@ impl MirrorDir {
 
     /// Returns the master whose state this directory holds.
     pub fn master(&self) -> Option<MasterId> {
-        self.held.map(|(master, _)| master)
+        self.journal_identity.map(|(master, _)| master)
     }
 
     /// Describes the local copy of the state. Returns `None` if there is no copy from which this
     /// process could become the primary.
     pub fn copy(&self) -> Option<(MasterId, LocalCopy)> {
-        let (master, epoch) = self.held?;
+        let (master, epoch) = self.journal_identity?;
         let mirror = match self.role.role() {
             CopyRole::Replaced(_) => return None,
             CopyRole::Mirror(mirror) => *mirror,
@@ -86,7 +86,7 @@ impl MirrorDir {
         should_continue: impl Fn() -> bool,
     ) -> io::Result<Vec<Digest>> {
         self.writer.reset();
-        if let Some((master, epoch)) = self.held {
+        if let Some((master, epoch)) = self.journal_identity {
             if master != start.master || epoch > start.epoch {
                 return Err(io::Error::other(
                     "the standby's state directory is newer than the primary's, so it is not \
@@ -95,7 +95,7 @@ impl MirrorDir {
             }
             let is_mirror = matches!(self.role.role(), CopyRole::Mirror(_));
             if epoch < start.copy_epoch || epoch == start.epoch && !is_mirror {
-                self.set_aside(epoch)?;
+                self.archive_state(epoch)?;
             }
         }
         let mut digests = Vec::new();
@@ -132,7 +132,7 @@ impl MirrorDir {
         loop {
             let (item, payload) = items.next()?;
             let is_snapshot = matches!(item, CopyItem::SnapshotEnd(_));
-            let is_large = matches!(item, CopyItem::File { bytes, .. } if bytes > LARGE_BYTES);
+            let is_large = matches!(item, CopyItem::File { bytes, .. } if bytes > LARGE_FILE_BYTES);
             if is_snapshot {
                 self.role.begin_snapshot()?;
             } else if matches!(item, CopyItem::Record(_)) && !self.is_mirror(start) {
@@ -143,7 +143,7 @@ impl MirrorDir {
             self.writer.apply(item, payload, &mut items, &count_item)?;
             count_item();
             if is_snapshot {
-                self.held = Some((start.master, start.epoch));
+                self.journal_identity = Some((start.master, start.epoch));
                 self.role.set(CopyRole::Mirror(Some(start.mirror)))?;
                 self.copy().into_iter().for_each(&on_snapshot);
             }
@@ -186,14 +186,14 @@ impl MirrorDir {
     }
 
     /// Moves the current state to a subdirectory, because it may hold data that the primary lacks.
-    fn set_aside(&mut self, epoch: Epoch) -> io::Result<()> {
+    fn archive_state(&mut self, epoch: Epoch) -> io::Result<()> {
         let dir = self.writer.dir.clone();
         let old_state_dir = tempfile::Builder::new()
             .prefix(&format!("replaced-{}-", epoch.0))
             .tempdir_in(&dir)?
             .keep();
         self.role.begin_snapshot()?;
-        self.held = None;
+        self.journal_identity = None;
         for name in [
             state::JOURNAL_DIR,
             crate::daemon::STORE_DIR,
@@ -229,4 +229,4 @@ impl MirrorDir {
 /// Maximum number of items received between two commits.
 const BATCH_ITEMS_MAX: u64 = 256;
 /// Pending records are committed before a file larger than this is received.
-const LARGE_BYTES: u64 = 1 << 20;
+const LARGE_FILE_BYTES: u64 = 1 << 20;

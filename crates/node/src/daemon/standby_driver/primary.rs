@@ -87,7 +87,7 @@ pub(super) enum Event {
         link: LinkId,
         host: String,
         position: Option<MirrorPosition>,
-        orders: mpsc::Sender<Order>,
+        orders: mpsc::Sender<LinkCommand>,
     },
     /// The project's owner asks for a hand-over to the standby. On failure the reason is sent back;
     /// on success the sender is dropped.
@@ -98,7 +98,7 @@ pub(super) enum Event {
 }
 
 /// A command for the task that serves a standby's link. Dropping the sender closes the link.
-pub(super) enum Order {
+pub(super) enum LinkCommand {
     /// Start mirroring: resume after the given record, or begin with a snapshot if there is none.
     Send(MirrorId, Option<Lsn>),
     Refuse(CopyRefusal),
@@ -324,7 +324,7 @@ struct PrimaryDriver {
     /// Never full, because the machine makes one call at a time.
     jobs: mpsc::Sender<Job>,
     /// For each standby link, its host and the channel to its task.
-    links: BTreeMap<LinkId, (String, mpsc::Sender<Order>)>,
+    links: BTreeMap<LinkId, (String, mpsc::Sender<LinkCommand>)>,
     hand_overs: Vec<oneshot::Sender<CopyRefusal>>,
     stops: Vec<oneshot::Sender<()>>,
     /// The standby may not take over before this time, because the owner is stopping the project.
@@ -439,7 +439,7 @@ impl PrimaryDriver {
         if let Some((backlog, confirmed)) = state.backlog.as_mut().zip(self.machine.confirmed()) {
             backlog.release(confirmed);
         }
-        self.report(now, state);
+        self.publish_standby_state(now, state);
     }
 
     fn perform(&mut self, output: PrimaryOutput, state: &mut FeedState) {
@@ -453,17 +453,20 @@ impl PrimaryDriver {
                     .links
                     .get(&link)
                     .map(|(host, _)| (host.clone(), StandbyState::Lost, Lsn(0)));
-                self.order(link, Order::Send(mirror, None));
+                self.send_link_command(link, LinkCommand::Send(mirror, None));
             }
-            PrimaryOutput::Resume(link, position) => {
-                self.order(link, Order::Send(position.mirror, Some(position.durable)))
+            PrimaryOutput::Resume(link, position) => self.send_link_command(
+                link,
+                LinkCommand::Send(position.mirror, Some(position.durable)),
+            ),
+            PrimaryOutput::Refuse(link, refusal) => {
+                self.send_link_command(link, LinkCommand::Refuse(refusal))
             }
-            PrimaryOutput::Refuse(link, refusal) => self.order(link, Order::Refuse(refusal)),
             PrimaryOutput::Close(link) => drop(self.links.remove(&link)),
             PrimaryOutput::End => state.backlog = None,
             PrimaryOutput::AskToTakeOver(link) => {
                 self.context.is_handing_over.store(true, Ordering::Relaxed);
-                self.order(link, Order::AskToTakeOver);
+                self.send_link_command(link, LinkCommand::AskToTakeOver);
             }
             PrimaryOutput::HandOverFailed(refusal) => {
                 self.context.is_handing_over.store(false, Ordering::Relaxed);
@@ -477,7 +480,7 @@ impl PrimaryDriver {
         }
     }
 
-    fn order(&self, link: LinkId, order: Order) {
+    fn send_link_command(&self, link: LinkId, order: LinkCommand) {
         if let Some((_, orders)) = self.links.get(&link) {
             // Ignore errors, because a closed link sends its own `Disconnected` event.
             orders.try_send(order).ok();
@@ -485,7 +488,7 @@ impl PrimaryDriver {
     }
 
     /// Publishes the standby's state, and logs its changes.
-    fn report(&mut self, now: Time, feed: &mut FeedState) {
+    fn publish_standby_state(&mut self, now: Time, feed: &mut FeedState) {
         let new_state = self.machine.standby_state().unwrap_or(StandbyState::Lost);
         if new_state != StandbyState::Blocking || now >= self.next_redirect {
             feed.redirects_users = new_state == StandbyState::Blocking;

@@ -23,7 +23,7 @@ use quinn::{RecvStream, SendStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::primary::{Event, Order, PrimaryContext};
+use super::primary::{Event, LinkCommand, PrimaryContext};
 use super::{HEARTBEAT_INTERVAL, pipe, sender, settings};
 use crate::catalog::addresses::resolve;
 use crate::copy_request::{read_message, write_message};
@@ -107,12 +107,14 @@ impl Connection {
                 self.check_standby(&host, master)
                     .await
                     .map_err(Failure::Refused)?;
-                return self.mirror(host, position, send_stream, recv_stream).await;
+                return self
+                    .serve_mirror(host, position, send_stream, recv_stream)
+                    .await;
             }
             (CopyRequest::CheckReach { host, addresses }, Role::Master)
                 if peer.name == self.context.project && is_name(&host) =>
             {
-                self.check_reach(host, &addresses).await
+                self.check_reachability(host, &addresses).await
             }
             (CopyRequest::ExcludedBySite, Role::Foreman) => {
                 let now = self.context.clock.now();
@@ -127,9 +129,9 @@ impl Connection {
             (CopyRequest::Identify, Role::Foreman) => {
                 return self.identify(send_stream, recv_stream).await;
             }
-            (CopyRequest::Backup, Role::User) => return self.backup(send_stream).await,
+            (CopyRequest::Backup, Role::User) => return self.serve_backup(send_stream).await,
             (CopyRequest::Backup, Role::Submitter) if self.context.feed.is_deputy(&self.link) => {
-                return self.backup(send_stream).await;
+                return self.serve_backup(send_stream).await;
             }
             (CopyRequest::AddDeputy(key), Role::User) => {
                 self.change_settings(move |settings| add_key(&mut settings.deputies, key))
@@ -182,11 +184,11 @@ impl Connection {
         Ok(())
     }
 
-    async fn backup(&self, send_stream: &mut SendStream) -> Result<(), Failure> {
+    async fn serve_backup(&self, send_stream: &mut SendStream) -> Result<(), Failure> {
         write_message(send_stream, &Reply::Accepted).await?;
         let (context, _guard) = (
             Arc::clone(&self.context),
-            KeptFiles::new(&self.context.feed),
+            DeletionGuard::new(&self.context.feed),
         );
         let (output, send) = pipe::to_stream(send_stream);
         let (read_result, send_result) = tokio::join!(
@@ -236,7 +238,11 @@ impl Connection {
 
     /// Tests whether a standby is reachable by connecting to it, as sites and users would after a
     /// take-over. Records the result.
-    async fn check_reach(&self, host: String, addresses: &[String]) -> Result<Reply, CopyRefusal> {
+    async fn check_reachability(
+        &self,
+        host: String,
+        addresses: &[String],
+    ) -> Result<Reply, CopyRefusal> {
         self.check_standby(&host, None).await?;
         let addresses = resolve(addresses).await;
         let ((sender, mut answers), mut probes) = (mpsc::channel(1), Tasks::new());
@@ -314,12 +320,12 @@ impl Connection {
         let key = self.link.member_key().ok_or(CopyRefusal::NotOwner)?;
         if !self.is_listed() && !self.has_authority_key(key).await {
             let now = self.context.clock.now();
-            let previous_refusal = self
-                .context
-                .feed
-                .lock()
-                .refused
-                .replace((now, host.to_owned(), key));
+            let previous_refusal =
+                self.context
+                    .feed
+                    .lock()
+                    .refused
+                    .replace((now, host.to_owned(), key));
             if previous_refusal.is_none_or(|(.., refused)| refused != key) {
                 tracing::warn!(%host, "a host may not be the standby; to allow it: muster master allow-standby {key}");
             }
@@ -356,10 +362,11 @@ impl Connection {
                 .is_ok_and(|members| members.iter().all(|member| member.key != key)),
             Ok(Keys::Joined(_)) | Err(_) => false,
         };
-        self.link.host_key().is_none() && key_files::pool().run(is_not_invited).await.unwrap_or(false)
+        self.link.host_key().is_none()
+            && key_files::pool().run(is_not_invited).await.unwrap_or(false)
     }
 
-    async fn mirror(
+    async fn serve_mirror(
         &self,
         host: String,
         position: Option<MirrorPosition>,
@@ -379,9 +386,9 @@ impl Connection {
             .await
             .ok();
         let (mirror, resume_after) = match order_receiver.recv().await {
-            Some(Order::Send(mirror, resume_after)) => (mirror, resume_after),
-            Some(Order::Refuse(refusal)) => return Err(Failure::Refused(refusal)),
-            Some(Order::AskToTakeOver) | None => {
+            Some(LinkCommand::Send(mirror, resume_after)) => (mirror, resume_after),
+            Some(LinkCommand::Refuse(refusal)) => return Err(Failure::Refused(refusal)),
+            Some(LinkCommand::AskToTakeOver) | None => {
                 return Err(Failure::Refused(CopyRefusal::NotRecorded));
             }
         };
@@ -414,7 +421,7 @@ impl Connection {
     async fn send_signals(
         &self,
         send_stream: &mut SendStream,
-        mut orders: mpsc::Receiver<Order>,
+        mut orders: mpsc::Receiver<LinkCommand>,
     ) -> Result<(), TransferError> {
         // Raise the priority, so that signals do not queue behind a large file.
         send_stream.set_priority(1).ok();
@@ -422,8 +429,10 @@ impl Connection {
         while self.is_listed() || !was_listed {
             let signal = match timeout(HEARTBEAT_INTERVAL, orders.recv()).await {
                 Ok(None) => break,
-                Ok(Some(Order::AskToTakeOver)) => Signal::TakeOver,
-                Ok(Some(Order::Send(..) | Order::Refuse(_))) | Err(_) => Signal::Heartbeat,
+                Ok(Some(LinkCommand::AskToTakeOver)) => Signal::TakeOver,
+                Ok(Some(LinkCommand::Send(..) | LinkCommand::Refuse(_))) | Err(_) => {
+                    Signal::Heartbeat
+                }
             };
             write_message(send_stream, &signal).await?;
         }
@@ -474,16 +483,16 @@ fn add_key(keys: &mut Vec<Digest>, key: Digest) {
 }
 
 /// A guard that prevents the master from deleting files while a backup runs.
-struct KeptFiles<'a>(&'a MirrorFeed);
+struct DeletionGuard<'a>(&'a MirrorFeed);
 
-impl KeptFiles<'_> {
-    fn new(feed: &MirrorFeed) -> KeptFiles<'_> {
+impl DeletionGuard<'_> {
+    fn new(feed: &MirrorFeed) -> DeletionGuard<'_> {
         feed.lock().backups += 1;
-        KeptFiles(feed)
+        DeletionGuard(feed)
     }
 }
 
-impl Drop for KeptFiles<'_> {
+impl Drop for DeletionGuard<'_> {
     fn drop(&mut self) {
         self.0.change(|state| state.backups -= 1);
     }

@@ -69,7 +69,10 @@ impl Sender<'_> {
 
     /// Sends the store, the event log and the journal. Returns the number of the last record, and
     /// the digests of the files that the peer now has.
-    fn send_snapshot(&mut self, peer_digests: BTreeSet<Digest>) -> io::Result<(Lsn, BTreeSet<Digest>)> {
+    fn send_snapshot(
+        &mut self,
+        peer_digests: BTreeSet<Digest>,
+    ) -> io::Result<(Lsn, BTreeSet<Digest>)> {
         let (records, last) = self.read_journal()?;
         self.send_settings()?;
         // It is safe to skip files that were deleted after the journal was read, because a later

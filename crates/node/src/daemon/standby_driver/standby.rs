@@ -42,7 +42,7 @@ pub(in crate::daemon) async fn run_standby(
         open_acceptor(common, &credentials, &RELATIONS, None)?.map(|acceptor| acceptor.listener);
     let address = listener.as_ref().map(Listener::local_address);
     let (catalog, own_addresses) = discovery::open(discovery, &credentials, address).await;
-    process.report(
+    process.mark_ready(
         report_ready(common, &credentials, listener.as_ref())?,
         address,
     );
@@ -117,7 +117,7 @@ async fn drive(
             Some(answer) = answer_receiver.recv() => StandbyInput::Catalog(answer),
             () = sleep(pause) => StandbyInput::Tick,
         };
-        if clock.now().since(wait_start) > SLEEP_MIN {
+        if clock.now().since(wait_start) > SUSPEND_THRESHOLD {
             machine.handle(clock.now(), StandbyInput::WokeUp, &mut outputs);
         }
         machine.handle(clock.now(), input, &mut outputs);
@@ -149,4 +149,4 @@ async fn refuse_links(listener: Option<&mut Listener>) {
 
 const EVENTS_MAX: usize = 16;
 /// If one wait for input takes longer than this, the process must have been suspended.
-const SLEEP_MIN: Span = Span::secs(10);
+const SUSPEND_THRESHOLD: Span = Span::secs(10);

@@ -97,13 +97,13 @@ impl StateWriter {
             },
             CopyItem::LogEnd => self.commit().and_then(|_| self.replace_log()),
             CopyItem::SnapshotRecord => {
-                check_record(&payload)?;
+                decode_record(&payload)?;
                 self.snapshot.push(payload);
                 Ok(())
             }
             CopyItem::SnapshotEnd(last) => self.install_snapshot(last),
             CopyItem::Record(lsn) if lsn.0 == self.last.0 + 1 => {
-                self.unsynced.extend(check_record(&payload)?.files());
+                self.unsynced.extend(decode_record(&payload)?.files());
                 self.journal.append(&payload);
                 self.last = lsn;
                 Ok(())
@@ -174,7 +174,7 @@ impl StateWriter {
 
 /// Decodes a record. A record that fails here must not be stored, because this release could not
 /// start from it.
-fn check_record(bytes: &[u8]) -> io::Result<MasterEvent> {
+fn decode_record(bytes: &[u8]) -> io::Result<MasterEvent> {
     MasterEvent::decode(bytes).map_err(io::Error::other)
 }
 

@@ -28,13 +28,13 @@ impl Draw {
     fn link(&mut self) -> LinkStatus {
         LinkStatus {
             peer: Peer {
-                role: self.of(&Role::ALL),
+                role: self.pick(&Role::ALL),
                 site: self.name(),
                 name: self.name(),
             },
             is_below: self.number().is_multiple_of(2),
-            slots: self.small(),
-            leased: self.small(),
+            slots: self.any_u32(),
+            leased: self.any_u32(),
             sent_bytes: self.number(),
             received_bytes: self.number(),
             rtt_us: self.number(),
@@ -58,32 +58,32 @@ impl Draw {
     }
 
     fn ranges(&mut self) -> Vec<(TaskId, TaskId)> {
-        self.many(100, |draw| (draw.task(), draw.task()))
+        self.list_of(100, |draw| (draw.task(), draw.task()))
     }
 
     fn attempts(&mut self) -> Vec<(TaskId, AttemptNo)> {
-        self.many(1_000, |draw| (draw.task(), draw.attempt_no()))
+        self.list_of(1_000, |draw| (draw.task(), draw.attempt_no()))
     }
 
     fn offer(&mut self) -> Offer {
-        let mut shapes = self.many(256, |draw| {
-            (draw.resources(), draw.small() % WORKERS_PER_SHAPE_MAX + 1)
+        let mut shapes = self.list_of(256, |draw| {
+            (draw.resources(), draw.any_u32() % WORKERS_PER_SHAPE_MAX + 1)
         });
         shapes.sort_unstable();
         shapes.dedup_by_key(|(shape, _)| *shape);
         Offer {
             host: self.text(255),
             shapes,
-            processor_level: (self.small() % 5) as u8,
+            processor_level: (self.any_u32() % 5) as u8,
             capabilities: muster_proto::Capabilities::ALL,
-            featured: self.many(4, |draw| FeaturedWorker {
-                features: draw.many(4, Self::name).into_iter().collect(),
+            featured: self.list_of(4, |draw| FeaturedWorker {
+                features: draw.list_of(4, Self::name).into_iter().collect(),
                 shape: draw.resources(),
                 counted: draw.counted(),
             }),
-            sites: self.many(4, Self::name),
-            protection: vec![(Protection::Namespace, self.small())],
-            counted: self.many(4, |draw| {
+            sites: self.list_of(4, Self::name),
+            protection: vec![(Protection::Namespace, self.any_u32())],
+            counted: self.list_of(4, |draw| {
                 (
                     CountedWorker {
                         shape: draw.resources(),
@@ -100,7 +100,7 @@ impl Draw {
     }
 
     fn assigned(&mut self) -> Assigned {
-        let template = TemplateId(self.small());
+        let template = TemplateId(self.any_u32());
         Assigned {
             task: self.task(),
             attempt_no: self.attempt_no(),
@@ -110,15 +110,19 @@ impl Draw {
     }
 
     fn submitted(&mut self) -> Submitted {
-        let refusal = self.of(&[
+        let refusal = self.pick(&[
             SubmitRefusal::NoSpace,
             SubmitRefusal::Leaving,
             SubmitRefusal::MissingFile,
         ]);
-        let accepted = (self.task(), self.small());
+        let accepted = (self.task(), self.any_u32());
         Submitted {
             sequence: self.number(),
-            result: if self.flag() { Ok(accepted) } else { Err(refusal) },
+            result: if self.flag() {
+                Ok(accepted)
+            } else {
+                Err(refusal)
+            },
         }
     }
 
@@ -145,7 +149,7 @@ impl Draw {
             _ => Ok(OutputChunk {
                 attempt_no: self.attempt_no(),
                 at: self.number(),
-                bytes: self.many(1_000, |draw| draw.below(256) as u8),
+                bytes: self.list_of(1_000, |draw| draw.below(256) as u8),
             }),
         };
         let ask = self.number();
@@ -168,22 +172,22 @@ impl Draw {
             people: thin_vec::ThinVec::new(),
             activity: None,
             standby: None,
-            epoch: self.small(),
+            epoch: self.any_u32(),
             rss_bytes: self.number(),
             tasks: Box::new(tasks),
-            losses: self.many(7, |draw| (draw.text(20), draw.number())),
-            links: self.many(200, Self::link),
-            notes: self.many(4, |draw| Sentence::Text(draw.text(200))),
-            pool_notes: self.many(4, Self::name).into(),
+            losses: self.list_of(7, |draw| (draw.text(20), draw.number())),
+            links: self.list_of(200, Self::link),
+            notes: self.list_of(4, |draw| Sentence::Text(draw.text(200))),
+            pool_notes: self.list_of(4, Self::name).into(),
             cache: Box::new(self.cache()),
-            sites: self.many(50, Self::site),
+            sites: self.list_of(50, Self::site),
 
             failed: self.number(),
             pools: Vec::new().into(),
             master: MasterId(self.number()),
             owner: Some(self.name().into()),
             certificates_left: Some(muster_proto::Span(self.number())),
-            protection: [(Protection::Landlock, self.small())].into(),
+            protection: [(Protection::Landlock, self.any_u32())].into(),
         }
     }
 
@@ -200,16 +204,16 @@ impl Draw {
             evicted: self.number(),
             evicted_bytes: self.number(),
             spoiled: self.number(),
-            busiest: self.many(8, Self::file_use),
+            busiest: self.list_of(8, Self::file_statistics),
         }
     }
 
-    fn file_use(&mut self) -> FileStatistics {
+    fn file_statistics(&mut self) -> FileStatistics {
         FileStatistics {
             digest: self.digest(),
             bytes: self.number(),
-            wanted: self.small(),
-            fetches: self.small(),
+            wanted: self.any_u32(),
+            fetches: self.any_u32(),
         }
     }
 
@@ -228,8 +232,8 @@ impl Draw {
     }
 
     fn hello(&mut self) -> Hello {
-        let oldest = self.small() as u16;
-        let newest = oldest.max(self.small() as u16);
+        let oldest = self.any_u32() as u16;
+        let newest = oldest.max(self.any_u32() as u16);
         let release = self.text(64);
         Hello {
             oldest,
@@ -240,7 +244,7 @@ impl Draw {
 
     fn inventory(&mut self) -> Inventory {
         Inventory {
-            held: self.many(500, Self::held),
+            held: self.list_of(500, Self::held),
             last: self.flag(),
             settled: self.flag(),
             ..Default::default()
@@ -252,7 +256,7 @@ impl Draw {
             session: self.number(),
             sequence: self.number(),
             template: Arc::new(self.template()),
-            tasks: self.many(20, |draw| TaskBody {
+            tasks: self.list_of(20, |draw| TaskBody {
                 progress: None,
                 direct_inputs: muster_proto::task::ThinVec::new(),
                 ..draw.body()
@@ -266,11 +270,11 @@ impl Draw {
             scarce: Vec::new(),
             usage_elsewhere: Vec::new(),
             master,
-            epoch: Epoch(self.small()),
-            templates: self.many(4, |draw| {
-                (TemplateId(draw.small()), Arc::new(draw.template()))
+            epoch: Epoch(self.any_u32()),
+            templates: self.list_of(4, |draw| {
+                (TemplateId(draw.any_u32()), Arc::new(draw.template()))
             }),
-            tasks: self.many(20, Self::assigned),
+            tasks: self.list_of(20, Self::assigned),
         }
     }
 
@@ -285,25 +289,25 @@ impl Draw {
 
     fn retain_files(&mut self, master: MasterId) -> RetainFiles {
         let retentions = [Retention::Kept, Retention::Freed];
-        let files = self.many(500, |draw| (draw.digest(), draw.of(&retentions)));
+        let files = self.list_of(500, |draw| (draw.digest(), draw.pick(&retentions)));
         RetainFiles { master, files }
     }
 
     /// Returns a valid frame of a random kind.
     pub fn frame(&mut self) -> Frame {
-        let kind = self.of(FrameKind::ALL);
+        let kind = self.pick(FrameKind::ALL);
         self.frame_of(kind)
     }
 
     fn retry_tasks(&mut self) -> RetryTasks {
         RetryTasks {
-            tasks: self.many(500, |draw| (draw.task(), draw.some(Self::task))),
+            tasks: self.list_of(500, |draw| (draw.task(), draw.optional(Self::task))),
         }
     }
 
     fn retried(&mut self) -> Retried {
         Retried {
-            tasks: self.many(500, |draw| (draw.task(), draw.task())),
+            tasks: self.list_of(500, |draw| (draw.task(), draw.task())),
         }
     }
 
@@ -311,7 +315,7 @@ impl Draw {
         Drains {
             master,
             change: DrainChange::Add,
-            windows: self.many(20, |draw| DrainWindow {
+            windows: self.list_of(20, |draw| DrainWindow {
                 name: "node7".to_owned(),
                 begins_ms: draw.number(),
                 ends_ms: draw.number(),
@@ -321,22 +325,22 @@ impl Draw {
 
     fn demand(&mut self) -> Demand {
         Demand {
-            tasks: self.many(20, |draw| WaitingTasks {
+            tasks: self.list_of(20, |draw| WaitingTasks {
                 resources: draw.resources(),
                 span: Span(draw.number()),
                 count: draw.number(),
                 counted: draw.counted(),
                 is_estimate: draw.flag(),
-                submitter: draw.some(Self::name),
+                submitter: draw.optional(Self::name),
                 place: draw.number(),
                 ..WaitingTasks::default()
             }),
-            drained: self.many(20, |_| "node7".to_owned()),
-            samples: self.many(4, |draw| {
+            drained: self.list_of(20, |_| "node7".to_owned()),
+            samples: self.list_of(4, |draw| {
                 let limits = WorkerLimits {
                     shape: draw.resources(),
                     counted: draw.counted(),
-                    time: draw.some(|draw| Span(draw.number())),
+                    time: draw.optional(|draw| Span(draw.number())),
                     ..WorkerLimits::default()
                 };
                 (draw.name(), limits)
@@ -346,29 +350,29 @@ impl Draw {
 
     fn delivered(&mut self) -> Delivered {
         Delivered {
-            tasks: self.many(1_000, Self::task),
+            tasks: self.list_of(1_000, Self::task),
         }
     }
 
     fn explain_reply(&mut self) -> ExplainReply {
-        let lines = self.many(100, |draw| Sentence::Text(draw.text(200)));
+        let lines = self.list_of(100, |draw| Sentence::Text(draw.text(200)));
         ExplainReply { lines }
     }
 
     fn retire_templates(&mut self, master: MasterId) -> RetireTemplates {
-        let templates = self.many(500, |draw| TemplateId(draw.small()));
+        let templates = self.list_of(500, |draw| TemplateId(draw.any_u32()));
         RetireTemplates { master, templates }
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn frame_of(&mut self, kind: FrameKind) -> Frame {
-        let (master, number, workers) = (MasterId(self.number()), self.number(), self.small());
+        let (master, number, workers) = (MasterId(self.number()), self.number(), self.any_u32());
         match kind {
             FrameKind::Hello => self.hello().into(),
             FrameKind::Offer => self.offer().into(),
             FrameKind::Assign => self.assign(master).into(),
             FrameKind::Reports => {
-                let reports = self.many(20, Self::report);
+                let reports = self.list_of(20, Self::report);
                 Reports { master, reports }.into()
             }
             FrameKind::Ack
@@ -386,9 +390,9 @@ impl Draw {
             FrameKind::Watch
             | FrameKind::CancelTasks
             | FrameKind::StopTasks
-            | FrameKind::CancelWaiting => frame_about_ranges(kind, self.ranges()),
+            | FrameKind::CancelWaiting => frame_with_ranges(kind, self.ranges()),
             FrameKind::Outcomes => Outcomes {
-                outcomes: self.many(20, Self::outcome),
+                outcomes: self.list_of(20, Self::outcome),
                 open: self.number(),
             }
             .into(),
@@ -447,13 +451,13 @@ impl Draw {
             | FrameKind::CatalogCancel
             | FrameKind::CatalogResponse
             | FrameKind::ReplicaHello
-            | FrameKind::RaftMessage => self.of(&samples(kind)),
+            | FrameKind::RaftMessage => self.pick(&samples(kind)),
         }
     }
 }
 
 /// Builds a frame whose payload is only a list of task ranges.
-fn frame_about_ranges(kind: FrameKind, ranges: Vec<(TaskId, TaskId)>) -> Frame {
+fn frame_with_ranges(kind: FrameKind, ranges: Vec<(TaskId, TaskId)>) -> Frame {
     if kind == FrameKind::CancelTasks {
         CancelTasks { ranges }.into()
     } else if kind == FrameKind::StopTasks {

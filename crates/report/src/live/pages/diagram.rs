@@ -54,7 +54,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
             has_warning(Subject::Project(project.name.clone())),
         );
         elements.push(node(corner, &lines, warned));
-        elements.push(rectangle(&hue(row), corner, 6.0, BOX_HEIGHT_PX));
+        elements.push(rectangle(&color_classes(row), corner, 6.0, BOX_HEIGHT_PX));
     }
     for (name, corner) in &corners {
         let (site, warned) = (
@@ -67,7 +67,8 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     let bottom = corners
         .values()
         .fold(project_corner(rows - 1).1, |low, corner| low.max(corner.1));
-    let is_truncated = federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
+    let is_truncated =
+        federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
     let truncation_note = if is_truncated {
         " Projects and sites that do not fit are in the tables below."
     } else {
@@ -134,9 +135,15 @@ fn edges<'a>(
         for project_share in &federation.sites[name].shares {
             let (from, start, class) = match corners.get(project_share.parent_site) {
                 Some(parent) => (project_share.parent_site, *parent, "below".to_owned()),
-                None if project_share.parent_site.is_empty() && project_share.project < BOXES_MAX => {
+                None if project_share.parent_site.is_empty()
+                    && project_share.project < BOXES_MAX =>
+                {
                     let project = federation.projects[project_share.project].name.as_str();
-                    (project, project_corner(project_share.project), hue(project_share.project))
+                    (
+                        project,
+                        project_corner(project_share.project),
+                        color_classes(project_share.project),
+                    )
                 }
                 None => continue,
             };
@@ -181,11 +188,15 @@ fn site_node(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
     let track = rectangle("track", (left, top), width, 10.0);
     let end = left + width;
     let parts = site.shares.iter().map(|project_share| {
-        let part_width = (width * share(project_share.load.cores_milli as f64, summary.cores_milli as f64))
-            .min(end - left);
+        let part_width = (width
+            * share(
+                project_share.load.cores_milli as f64,
+                summary.cores_milli as f64,
+            ))
+        .min(end - left);
         left += part_width;
         rectangle(
-            &hue(project_share.project),
+            &color_classes(project_share.project),
             (left - part_width, top),
             part_width,
             10.0,
@@ -271,7 +282,7 @@ fn rectangle(class: &str, (x, y): Corner, width: f64, height: f64) -> Markup {
 }
 
 /// Returns the CSS classes for a project's colour.
-fn hue(project: usize) -> String {
+fn color_classes(project: usize) -> String {
     format!("hue s{}", project % 6)
 }
 

@@ -118,7 +118,10 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
         ];
         let active_shares = site.shares.iter().filter(|share| share.load.running > 0);
         for project_share in active_shares.clone() {
-            let (row, project) = (table.rows.len(), &federation.projects[project_share.project].name);
+            let (row, project) = (
+                table.rows.len(),
+                &federation.projects[project_share.project].name,
+            );
             let used = percent(share(
                 project_share.load.cores_milli as f64,
                 summary.cores_milli as f64,

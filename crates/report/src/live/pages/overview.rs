@@ -5,10 +5,10 @@ use muster_proto::text::explanation_text::describe_named_loss;
 
 use super::sites::{links, site_table};
 use super::submits::submits;
-use super::{address, alert, choice, link, value_of};
+use super::{address, alert, link, nav_link, value_of};
 use crate::amounts::{about, count, number};
-use crate::history::tables::cut;
-use crate::live::{FORGOTTEN, LiveProject, stream, tables};
+use crate::history::tables::truncate_cell;
+use crate::live::{LiveProject, UNKNOWN_OUTCOME_LABEL, stream, tables};
 use crate::markup::{Markup, all, tag, text};
 use crate::outcome::describe_group;
 use crate::page::section;
@@ -23,13 +23,13 @@ pub fn overview(project: &LiveProject, query: &str) -> Markup {
         .chain(pools.iter().map(Table::html));
     all([
         phases(project),
-        figures(project),
+        key_numbers(project),
         tag("div").holding(project.warnings().map(|note| alert(&note.with_remedy()))),
         submits(project),
         all(tables::people(&project.overview.status).map(|table| section("People", [table.html()]))),
         over_time(project, &value_of(query, "window").unwrap_or_default()),
         failures(project),
-        reasons(project),
+        wait_reasons_section(project),
         section("Sites", sites.chain([links(project, LINKS_SHOWN_MAX)])),
         losses(project),
     ])
@@ -54,7 +54,7 @@ fn phases(project: &LiveProject) -> Markup {
     let forgotten = (phases.forgotten > 0).then(|| {
         headline(
             "forgotten",
-            FORGOTTEN,
+            UNKNOWN_OUTCOME_LABEL,
             link("./tasks", &count(phases.forgotten)),
         )
     });
@@ -64,7 +64,7 @@ fn phases(project: &LiveProject) -> Markup {
 }
 
 /// Renders the worker count, core usage, task rate and estimated time remaining.
-fn figures(project: &LiveProject) -> Markup {
+fn key_numbers(project: &LiveProject) -> Markup {
     let (mut workers, mut cores, mut used) = (0_u64, 0_u64, 0_u64);
     for site in project.sites() {
         workers = workers.saturating_add(site.workers);
@@ -104,8 +104,9 @@ fn over_time(project: &LiveProject, window: &str) -> Markup {
             [tag("p").text("No task has been submitted yet.")],
         );
     };
-    let choices = WINDOWS
-        .map(|(name, label, _)| choice(&address("", &[("window", name)]), label, name == *window));
+    let choices = WINDOWS.map(|(name, label, _)| {
+        nav_link(&address("", &[("window", name)]), label, name == *window)
+    });
     let choices = tag("nav").with("aria-label", "Time shown").holding(choices);
     section("History", [choices, figure.draw("live").html()])
 }
@@ -116,11 +117,11 @@ fn failures(project: &LiveProject) -> Markup {
     for (row, (tasks, first)) in project.failures.iter().enumerate() {
         let id = first.task.0.to_string();
         table.push([
-            cut(&describe_group(first, *tasks)),
+            truncate_cell(&describe_group(first, *tasks)),
             count(*tasks),
             id.clone(),
-            cut(&first.shown_command().join(" ")),
-            cut(&first.error_message()),
+            truncate_cell(&first.shown_command().join(" ")),
+            truncate_cell(&first.error_message()),
         ]);
         table.link(
             row,
@@ -157,7 +158,7 @@ fn failures(project: &LiveProject) -> Markup {
 }
 
 /// Renders the table of reasons why open tasks are not running.
-fn reasons(project: &LiveProject) -> Markup {
+fn wait_reasons_section(project: &LiveProject) -> Markup {
     let mut table = Table::new("Open tasks that are not running", ["phase", "tasks", "why"]);
     for (row, reason) in tables::wait_reasons(project).into_iter().enumerate() {
         table.push([

@@ -130,7 +130,8 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
         ]);
     }
     let omitted = links.len().saturating_sub(rows_max);
-    let omitted = (omitted > 0).then(|| tag("p").text(format!("and {} more", count(omitted as u64))));
+    let omitted =
+        (omitted > 0).then(|| tag("p").text(format!("and {} more", count(omitted as u64))));
     if !links.is_empty() {
         all([table.html()].into_iter().chain(omitted))
     } else if project.sites().is_empty() {

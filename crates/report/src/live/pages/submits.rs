@@ -6,7 +6,7 @@ use muster_proto::wire::SubmitProgress;
 
 use super::{address, link};
 use crate::amounts::{count, percent, seconds, share};
-use crate::history::tables::cut;
+use crate::history::tables::truncate_cell;
 use crate::live::LiveProject;
 use crate::live::tables::{describe_end, tasks_of};
 use crate::markup::{Markup, tag};
@@ -44,7 +44,10 @@ fn item(project: &LiveProject, submit: &SubmitProgress) -> Option<Markup> {
         .commands
         .get(first)
         .filter(|command| !command.is_empty());
-    let command = command.map_or_else(|| format!("tasks from {id} on"), |command| cut(command));
+    let command = command.map_or_else(
+        || format!("tasks from {id} on"),
+        |command| truncate_cell(command),
+    );
     let age_s = project.overview.at_ms.saturating_sub(submit.at_ms) / 1_000;
     let origin = format!("{}, {} ago", submit.person, seconds(age_s as f64));
     let title = [link(&list_url(""), &command), tag("span").text(origin)];
@@ -64,13 +67,13 @@ fn item(project: &LiveProject, submit: &SubmitProgress) -> Option<Markup> {
         .text(describe_end(project, submit));
     Some(tag("li").holding([
         tag("p").with("class", "title").holding(title),
-        bar(submit),
+        progress_bar(submit),
         tag("p").holding(counts.chain(retried).chain([end])),
     ]))
 }
 
 /// Draws the share of each outcome. A resubmitted task counts once.
-fn bar(submit: &SubmitProgress) -> Markup {
+fn progress_bar(submit: &SubmitProgress) -> Markup {
     let total = tasks_of(submit) as f64;
     let failed = submit.failed.saturating_sub(submit.retried);
     let parts = [

@@ -32,7 +32,7 @@ pub fn task(record: Option<&TaskRecord>, output: &LiveOutput, history: &[String]
                 &format!("Task {}", record.task.0),
                 [
                     preformatted(&record.shown_command().join(" ")),
-                    facts(record).html(),
+                    details_table(record).html(),
                 ],
             ),
             all(streams.map(|(heading, text)| section(heading, [preformatted(text)]))),
@@ -52,7 +52,7 @@ fn preformatted(text: &str) -> Markup {
     tag("pre").with("tabindex", "0").text(text)
 }
 
-fn facts(record: &TaskRecord) -> Table {
+fn details_table(record: &TaskRecord) -> Table {
     let has_ended = [Phase::Done, Phase::Failed].contains(&record.phase());
     let rows = [
         ("phase", Some(record.phase().label().to_owned())),

@@ -5,7 +5,7 @@ use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
 use muster_proto::text::quantity::counted;
 
-use super::{address, alert, choice, link, search_form, value_of};
+use super::{address, alert, link, nav_link, search_form, value_of};
 use crate::history::{History, tables};
 use crate::live::tables::{place_of, run_time_of};
 use crate::markup::{Markup, all, tag, text};
@@ -134,7 +134,7 @@ impl TaskChoice {
             } else {
                 kind.name()
             };
-            choice(&other.address(1), label, kind == self.kind)
+            nav_link(&other.address(1), label, kind == self.kind)
         });
         let fields = self.fields();
         let preserved: Vec<(&str, &str)> = fields[..6]
@@ -197,21 +197,21 @@ pub fn tasks(
             place_of(record),
             run_time_of(record),
             record.attempts.to_string(),
-            tables::cut(&record.shown_command().join(" ")),
+            tables::truncate_cell(&record.shown_command().join(" ")),
         ]);
     }
     let next_link = next.map(|next| tag("p").holding([link(&choice.address(next), "next tasks")]));
     all([
         choice.controls(),
         all(notes.iter().map(|note| alert(note))),
-        failures_alike(choice, records),
+        failure_summary(choice, records),
         table.html(),
         next_link.unwrap_or_default(),
     ])
 }
 
 /// Groups the failures on this page by message.
-fn failures_alike(choice: &TaskChoice, records: &[TaskRecord]) -> Markup {
+fn failure_summary(choice: &TaskChoice, records: &[TaskRecord]) -> Markup {
     if choice.kind != TaskKind::In(Phase::Failed) || records.is_empty() {
         return Markup::default();
     }

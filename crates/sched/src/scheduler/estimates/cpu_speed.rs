@@ -19,7 +19,7 @@ pub(in crate::scheduler) struct CpuSpeed {
     slowdown: i64,
     /// How long the site has been skipped since its last comparison, and the end of the last
     /// counted period.
-    held: (Span, Time),
+    skipped_for: (Span, Time),
     /// The number of queued tasks when the site was last skipped.
     queued: u64,
     /// The cores and GPUs of each kind of worker that the site has had.
@@ -45,11 +45,12 @@ impl CpuSpeed {
         // Subtract the other site's apparent slowdown, because every site seems slow while tasks
         // are getting longer.
         let slowdown = relative.mean - other_mean.max(0);
-        let standard_error =
-            (relative.variance.max(reference.variance).max(0) / relative.count.min(reference.count)).isqrt();
+        let standard_error = (relative.variance.max(reference.variance).max(0)
+            / relative.count.min(reference.count))
+        .isqrt();
         let is_significant = relative.count > 1 && slowdown > DOUBLING / 3 + 3 * standard_error;
         self.slowdown = if is_significant { slowdown } else { 0 };
-        self.held.0 = Span::ZERO;
+        self.skipped_for.0 = Span::ZERO;
     }
 
     /// Records that the site is skipped until `until`, for a task that would take `turnaround`
@@ -57,8 +58,8 @@ impl CpuSpeed {
     /// are reset so that the site is tried again. The reset waits for a new batch of tasks, because
     /// a slow task does most harm at the end of a batch.
     pub fn hold(&mut self, now: Time, until: Time, turnaround: Span, queued: u64) {
-        let (total, counted_until) = self.held;
-        self.held = (
+        let (total, counted_until) = self.skipped_for;
+        self.skipped_for = (
             total + until.since(now.max(counted_until)),
             until.max(counted_until),
         );
@@ -66,7 +67,7 @@ impl CpuSpeed {
         let is_new_batch = queued >= 2 * std::mem::replace(&mut self.queued, queued).max(1)
             || now > counted_until + turnaround;
         if is_new_batch && self.slowdown > 0 && total.0 / turnarounds > turnaround.0 {
-            self.forget();
+            self.reset_measurements();
         }
     }
 
@@ -74,12 +75,12 @@ impl CpuSpeed {
     pub fn note_workers(&mut self, shapes: &[(Resources, u32)]) {
         for (shape, _) in shapes {
             if self.worker_kinds.insert((shape.cores_milli, shape.gpus)) {
-                self.forget();
+                self.reset_measurements();
             }
         }
     }
 
-    fn forget(&mut self) {
+    fn reset_measurements(&mut self) {
         (self.relative, self.slowdown) = (LogMean::default(), 0);
     }
 }
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_from_two_runs_expires_with_the_first_batch_after_an_idle_turnaround() {
+    fn slowdown_expires_at_the_next_batch_after_one_skipped_turnaround() {
         let mut speed = slow_site();
         assert_eq!((speed.slowdown(0), speed.slowdown(2)), (0, 3 * DOUBLING));
         let at = |second| Time(0) + Span::secs(second);
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_kind_of_worker_ends_a_verdict() {
+    fn only_a_new_kind_of_worker_resets_the_slowdown() {
         let mut speed = slow_site();
         for (cores, is_slow) in [(2, true), (16, false)] {
             speed.note_workers(&[(Resources::cores(cores), 5)]);

@@ -77,14 +77,16 @@ impl LinkRate {
             .saturating_add(self.pending_bytes)
             .max(file_bytes);
         let lower_bound = Span(scale(unfinished_time.0, bytes, unfinished_bytes));
-        self.usual_time(bytes, file_bytes).max(lower_bound).min(TIME_MAX)
+        self.time_at_measured_rate(bytes, file_bytes)
+            .max(lower_bound)
+            .min(TIME_MAX)
     }
 
     /// Estimates the time until all pending transfers have ended. If they are already late, assumes
     /// that they need as much time again as they have taken so far.
     pub fn remaining(&self, now: Time, file_bytes: u64) -> Span {
         let expected = self
-            .usual_time(self.pending_bytes, file_bytes)
+            .time_at_measured_rate(self.pending_bytes, file_bytes)
             .min(TIME_MAX);
         let (allowed, spent) = (expected + Span(expected.0 / 4), self.busy_time(now));
         if spent < allowed {
@@ -94,11 +96,11 @@ impl LinkRate {
         }
     }
 
-    fn usual_time(&self, bytes: u64, file_bytes: u64) -> Span {
+    fn time_at_measured_rate(&self, bytes: u64, file_bytes: u64) -> Span {
         let (sample_bytes, time) = if self.is_measured_for(file_bytes) {
             self.finished
         } else {
-            UNMEASURED
+            DEFAULT_RATE
         };
         Span(scale(time.0, bytes, sample_bytes))
     }
@@ -119,6 +121,6 @@ pub(in crate::scheduler) fn scale(value: u64, numerator: u64, denominator: u64) 
 }
 
 /// The rate that is assumed until a link is measured: 1 Gbit/s.
-const UNMEASURED: (u64, Span) = (125_000_000, Span::secs(1));
+const DEFAULT_RATE: (u64, Span) = (125_000_000, Span::secs(1));
 /// Limits estimates to a year, so that their sums cannot overflow.
 const TIME_MAX: Span = Span::secs(365 * 86_400);

@@ -26,7 +26,8 @@ impl LogMean {
 pub(super) fn log_of(value: u64) -> i64 {
     let value = u128::from(value.max(1));
     let integer_part = value.ilog2();
-    i64::from(integer_part) * DOUBLING + ((value * DOUBLING as u128) >> integer_part) as i64 - DOUBLING
+    i64::from(integer_part) * DOUBLING + ((value * DOUBLING as u128) >> integer_part) as i64
+        - DOUBLING
 }
 
 /// Converts a logarithm to a ratio in percent, clamped to between 100 and 6400.

@@ -41,31 +41,31 @@ fn assert_caught(mutant: CatalogMutant) {
 }
 
 #[test]
-fn a_replica_that_answers_reads_because_it_believes_it_leads_is_caught() {
+fn detects_read_without_quorum() {
     assert_caught(CatalogMutant::LeaseRead);
 }
 
 #[test]
-fn a_snapshot_that_forgets_the_membership_is_caught() {
+fn detects_snapshot_with_stale_membership() {
     assert_caught(CatalogMutant::ForgetMembership);
 }
 
 #[test]
-fn an_acknowledgement_before_the_disk_has_it_is_caught() {
+fn detects_ack_before_fsync() {
     assert_caught(CatalogMutant::AckBeforeSync);
 }
 
 #[test]
-fn c4_a_wiped_replica_that_votes_as_its_old_self_is_caught() {
+fn c4_detects_wiped_replica_reusing_its_node_id() {
     assert_caught(CatalogMutant::VoteAfterWipe);
 }
 
 #[test]
-fn a_replica_that_founds_a_catalog_of_its_own_after_losing_its_disk_is_caught() {
+fn detects_wiped_replica_bootstrapping_a_new_catalog() {
     assert_caught(CatalogMutant::FoundAfterWipe);
 }
 
 #[test]
-fn c11_a_follower_that_only_refers_to_the_leader_is_caught() {
+fn c11_detects_follower_that_redirects_instead_of_forwarding() {
     assert_caught(CatalogMutant::ReferToLeader);
 }

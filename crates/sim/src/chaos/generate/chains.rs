@@ -26,7 +26,11 @@ impl TopologyBuilder {
     ) -> Vec<UserAction> {
         let typical_run_us = *rng.pick(&[20_000, 500_000, 4_000_000, 20_000_000, 60_000_000]);
         let (chains, steps) = (rng.between(1, 4), *rng.pick(&[2, 3, 5, 8]));
-        let steps = if typical_run_us < 1_000_000 { 5 * steps } else { steps };
+        let steps = if typical_run_us < 1_000_000 {
+            5 * steps
+        } else {
+            steps
+        };
         let failure_permille = *rng.pick(&[0, 0, 0, 50]);
         let mut template = self.draw_steered_step(rng, context, typical_run_us);
         let mut submits = Vec::new();
@@ -36,8 +40,9 @@ impl TopologyBuilder {
             }
             let mut tasks = Vec::new();
             for chain in 0..chains {
-                self.tasks_made += 1;
-                let run_time_us = rng.between(typical_run_us / 10, typical_run_us - typical_run_us / 10);
+                self.tasks_generated += 1;
+                let run_time_us =
+                    rng.between(typical_run_us / 10, typical_run_us - typical_run_us / 10);
                 let mut task = self.draw_steered_program(rng, &template, run_time_us);
                 task.failure_permille = failure_permille;
                 if rng.permille(self.focus.prefer(&[Feature::LeaseAhead], 300, 900)) {
@@ -46,8 +51,8 @@ impl TopologyBuilder {
                 self.total_work += work_max(&template, &task);
                 self.longest_run = self.longest_run.max(Span(run_time_us));
                 let previous_step = context.earlier.last().filter(|_| step > 0);
-                let dependencies =
-                    previous_step.map(|previous| draw_links(rng, &template, previous, chain));
+                let dependencies = previous_step
+                    .map(|previous| draw_step_dependencies(rng, &template, previous, chain));
                 tasks.push(draw_body(
                     rng,
                     &template,
@@ -66,9 +71,14 @@ impl TopologyBuilder {
         submits
     }
 
-    fn draw_steered_step(&self, rng: &mut Rng, context: &SubmitContext, typical_run_us: u64) -> Template {
+    fn draw_steered_step(
+        &self,
+        rng: &mut Rng,
+        context: &SubmitContext,
+        typical_run_us: u64,
+    ) -> Template {
         self.focus.redraw(template_favours, || {
-            draw_step(rng, context, self.tasks_made, typical_run_us)
+            draw_step(rng, context, self.tasks_generated, typical_run_us)
         })
     }
 }
@@ -92,7 +102,7 @@ fn draw_step(rng: &mut Rng, context: &SubmitContext, number: u64, typical_run_us
 
 /// Generates a task's dependencies on `previous_step`: its own chain's task, and sometimes other
 /// tasks.
-fn draw_links(
+fn draw_step_dependencies(
     rng: &mut Rng,
     template: &Template,
     previous_step: &EarlierSubmit,

@@ -77,8 +77,8 @@ impl TopologyBuilder {
             ..Template::default()
         };
         let tasks = (0..(slots * CONTENTION_TIME.0 / run_time_us).max(1)).map(|_| {
-            self.tasks_made += 1;
-            let task = ChaosTask::plain(self.tasks_made, run_time_us);
+            self.tasks_generated += 1;
+            let task = ChaosTask::plain(self.tasks_generated, run_time_us);
             self.total_work += Span(2 * run_time_us);
             TaskBody {
                 argv: task.to_argv().unwrap_or_default(),

@@ -91,7 +91,7 @@ impl TopologyBuilder {
                 retries: *rng.pick(&[0, 0, 1]),
                 ..Policy::default()
             },
-            category: format!("c{}", self.tasks_made),
+            category: format!("c{}", self.tasks_generated),
             excluded: Vec::from_iter(excluded),
             ..Template::default()
         };
@@ -101,10 +101,13 @@ impl TopologyBuilder {
         let tasks = (0..rng.between(1, profile.tasks_max)).map(|_| {
             let is_long = rng.permille(long_permille);
             let run_max_us = if is_long { 500_000_000 } else { typical_us };
-            self.tasks_made += 1;
+            self.tasks_generated += 1;
             let task = ChaosTask {
                 quirk,
-                ..ChaosTask::plain(self.tasks_made, rng.between(run_max_us / 2, run_max_us))
+                ..ChaosTask::plain(
+                    self.tasks_generated,
+                    rng.between(run_max_us / 2, run_max_us),
+                )
             };
             // Allow for stragglers, which take ten times as long.
             self.total_work += Span(10 * run_max_us);

@@ -84,15 +84,15 @@ impl TopologyBuilder {
         });
         // Leave some submits unsteered, because some feature pairs need an ordinary submit as well.
         // For example, a batch job is retried only as the successor of another task.
-        let template_focus = if self.tasks_made % 4 == 3 {
+        let template_focus = if self.tasks_generated % 4 == 3 {
             Focus::default()
         } else {
             focus
         };
         let mut template = template_focus.redraw(template_favours, || {
-            draw_template(rng, context, self.tasks_made, typical_run_us)
+            draw_template(rng, context, self.tasks_generated, typical_run_us)
         });
-        let storage = draw_storage(self.tasks_made ^ typical_run_us, context, &template);
+        let storage = draw_storage(self.tasks_generated ^ typical_run_us, context, &template);
         template.side_effects |= storage.is_some();
         let count = rng.between(
             1,
@@ -109,7 +109,7 @@ impl TopologyBuilder {
             focus.prefer(DEPENDENCY_FEATURES, 900, *rng.pick(&[0, 200, 900, 900]));
         let mut tasks = Vec::new();
         for _ in 0..count {
-            self.tasks_made += 1;
+            self.tasks_generated += 1;
             let run_time_us = rng.between(typical_run_us / 10, typical_run_us + typical_run_us / 2);
             let mut task = self.draw_steered_program(rng, &template, run_time_us);
             task.failure_permille = failure_permille;
@@ -122,9 +122,9 @@ impl TopologyBuilder {
                 Vec::new()
             };
             let mut body = draw_body(rng, &template, &task, dependencies);
-            let place = storage
-                .as_ref()
-                .and_then(|storage| DataPlace::parse(&format!("{storage}/{}", self.tasks_made)));
+            let place = storage.as_ref().and_then(|storage| {
+                DataPlace::parse(&format!("{storage}/{}", self.tasks_generated))
+            });
             body.destinations.extend(place.map(|place| SiteDestination {
                 name: path(SITE_OUTPUT),
                 place,
@@ -143,13 +143,13 @@ impl TopologyBuilder {
         template: &Template,
         run_time_us: u64,
     ) -> ChaosTask {
-        let focus = if self.tasks_made.is_multiple_of(3) {
+        let focus = if self.tasks_generated.is_multiple_of(3) {
             self.focus
         } else {
             Focus::default()
         };
         focus.redraw(program_favours, || {
-            draw_program(rng, template, self.tasks_made, run_time_us)
+            draw_program(rng, template, self.tasks_generated, run_time_us)
         })
     }
 }

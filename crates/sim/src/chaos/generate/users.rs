@@ -90,7 +90,9 @@ impl TopologyBuilder {
         let foremen = children().filter(|child| child.peer.role == Role::Foreman);
         let sites: Vec<String> = foremen.map(|foreman| foreman.peer.site.clone()).collect();
         let workers_newest_first = self.actors_by_role.workers.iter().rev();
-        let last_worker = workers_newest_first.map(|(actor, _)| &self.actors[actor.0].peer).next();
+        let last_worker = workers_newest_first
+            .map(|(actor, _)| &self.actors[actor.0].peer)
+            .next();
         let excludable = last_worker.zip(worker).and_then(|(last_worker, worker)| {
             let site = (last_worker.site != worker.peer.site).then_some(&last_worker.site);
             let host = (last_worker.name != worker.peer.name).then_some(&last_worker.name);

@@ -30,7 +30,7 @@ fn updates_holds_and_budgets_change_no_result_under_faults() {
 #[test]
 fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
     for seed in 0..SEEDS {
-        let mut generated = campaign(seed, |template| {
+        let mut generated = generate_campaign(seed, |template| {
             template.policy.wall_max = Some(Span::secs(100))
         });
         let (hold_s, release_s) = (50 + seed, 90 + 9 * seed);
@@ -52,12 +52,12 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
                 is_resubmit: false,
                 lists_followers: false,
             };
-            script(&mut generated)
+            user_script(&mut generated)
                 .actions
                 .push((at(seconds), UserAction::Update(Box::new(request))));
         }
         let mut world = start(seed, &generated);
-        finish(&mut world);
+        run_to_completion(&mut world);
 
         let runs = &world.observer.0;
         assert_eq!(runs.len() as u64, TASKS, "seed {seed}");
@@ -83,7 +83,7 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
 fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
     let mut lost_runs = 0;
     for seed in 0..SEEDS {
-        let (generated, mut rng) = (campaign(seed, |_| {}), Rng::new(seed));
+        let (generated, mut rng) = (generate_campaign(seed, |_| {}), Rng::new(seed));
         let (mut world, roles) = (start(seed, &generated), &generated.actors_by_role);
         let (master, _) = roles.masters[0];
         for step in 1..12 {
@@ -102,7 +102,7 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
                 Some(Span::secs(rng.below(10))),
             );
         }
-        finish(&mut world);
+        run_to_completion(&mut world);
 
         let Some(RoleMachine::Master(master)) = world.state_machine(master) else {
             panic!("the master runs")
@@ -126,7 +126,7 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
 #[test]
 fn no_attempt_starts_beyond_a_budget_without_the_master_or_after_a_restart() {
     for seed in 0..SEEDS {
-        let mut generated = campaign(seed, |_| {});
+        let mut generated = generate_campaign(seed, |_| {});
         let (roles, limit) = (generated.actors_by_role.clone(), 150 + 5 * seed);
         let foreman = *roles.foremen.last().unwrap();
         let RoleConfig::Foreman { rules, .. } = &mut generated.actors[foreman.0].config else {
@@ -166,7 +166,7 @@ fn no_attempt_starts_beyond_a_budget_without_the_master_or_after_a_restart() {
 fn sites_apply_the_failure_limit_while_the_master_is_away() {
     let mut later_starts = 0;
     for seed in 0..SEEDS {
-        let generated = campaign(seed, |template| {
+        let generated = generate_campaign(seed, |template| {
             template.policy.wall_max = Some(Span::secs(19));
             template.failure_limit = Some(FailureLimit {
                 command: 1,
@@ -195,7 +195,7 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
             );
         }
         later_starts += runs.iter().filter(|run| run.spec.started > at(60)).count();
-        finish(&mut world);
+        run_to_completion(&mut world);
         assert!(
             BTreeSet::from_iter(world.observer.0.iter().map(|run| run.spec.attempt.key)).len()
                 < TASKS as usize,
@@ -243,7 +243,7 @@ impl Observer for Runs {
 
 /// Generates a world in which one user submits `TASKS` single-core tasks of a few minutes each, at
 /// 30 s. Each site keeps a reserve of tasks that it may start without the master.
-fn campaign(seed: u64, edit_template: impl Fn(&mut Template)) -> GeneratedWorld {
+fn generate_campaign(seed: u64, edit_template: impl Fn(&mut Template)) -> GeneratedWorld {
     let mut generated = generate_world(
         seed,
         &Profile {
@@ -259,7 +259,8 @@ fn campaign(seed: u64, edit_template: impl Fn(&mut Template)) -> GeneratedWorld 
             rules.reserve = Span::secs(3_600);
         }
     }
-    let (_, UserAction::Submit(template, tasks)) = &mut script(&mut generated).actions[0] else {
+    let (_, UserAction::Submit(template, tasks)) = &mut user_script(&mut generated).actions[0]
+    else {
         panic!("a submit")
     };
     let (template, mut rng) = (Arc::make_mut(template), Rng::new(seed));
@@ -274,7 +275,7 @@ fn campaign(seed: u64, edit_template: impl Fn(&mut Template)) -> GeneratedWorld 
     generated
 }
 
-fn script(generated: &mut GeneratedWorld) -> &mut Script {
+fn user_script(generated: &mut GeneratedWorld) -> &mut Script {
     let RoleConfig::User(script) = &mut generated.actors.last_mut().unwrap().config else {
         panic!("the user is the last actor")
     };
@@ -289,7 +290,7 @@ fn start(seed: u64, generated: &GeneratedWorld) -> World<RoleMachine, Runs> {
     world
 }
 
-fn finish(world: &mut World<RoleMachine, Runs>) {
+fn run_to_completion(world: &mut World<RoleMachine, Runs>) {
     while !world
         .actors()
         .all(|actor| world.state_machine(actor).is_some_and(RoleMachine::is_idle))

@@ -6,37 +6,37 @@ use crate::world::Mutant;
 
 #[test]
 fn acknowledging_before_it_is_durable_is_caught() {
-    caught(Mutant::AckBeforeDurable, 20, &["durable", "ledger"]);
+    assert_caught(Mutant::AckBeforeDurable, 20, &["durable", "ledger"]);
 }
 
 #[test]
 fn acknowledging_a_result_before_it_is_spooled_is_caught() {
-    caught(Mutant::AckBeforeSpooled, 20, &["durable"]);
+    assert_caught(Mutant::AckBeforeSpooled, 20, &["durable"]);
 }
 
 #[test]
 fn a_record_that_was_never_written_is_caught() {
-    caught(Mutant::DropRecord, 5, &["journal", "gate"]);
+    assert_caught(Mutant::DropRecord, 5, &["journal", "gate"]);
 }
 
 #[test]
 fn a_record_that_was_written_twice_is_caught() {
-    caught(Mutant::WriteTwice, 5, &["ledger", "journal", "durable"]);
+    assert_caught(Mutant::WriteTwice, 5, &["ledger", "journal", "durable"]);
 }
 
 #[test]
 fn reading_a_torn_record_is_caught() {
-    caught(Mutant::KeepTorn, 20, &["panic", "journal"]);
+    assert_caught(Mutant::KeepTorn, 20, &["panic", "journal"]);
 }
 
 #[test]
-fn skipping_the_fence_is_caught() {
-    caught(Mutant::IgnoreEpoch, 60, &["ledger"]);
+fn missing_epoch_check_is_caught() {
+    assert_caught(Mutant::IgnoreEpoch, 60, &["ledger"]);
 }
 
 #[test]
 fn forgetting_a_held_result_on_reconnect_is_caught() {
-    caught(
+    assert_caught(
         Mutant::LoseInventoryReports,
         20,
         &["nothing_left", "liveness"],
@@ -45,32 +45,32 @@ fn forgetting_a_held_result_on_reconnect_is_caught() {
 
 #[test]
 fn dropping_a_result_before_it_is_acknowledged_is_caught() {
-    caught(Mutant::DropReport, 20, &["liveness", "nothing_left"]);
+    assert_caught(Mutant::DropReport, 20, &["liveness", "nothing_left"]);
 }
 
 #[test]
 fn losing_a_redelivered_outcome_is_caught() {
-    caught(Mutant::LoseRedelivery, 20, &["liveness"]);
+    assert_caught(Mutant::LoseRedelivery, 20, &["liveness"]);
 }
 
 #[test]
-fn counting_a_late_result_for_the_attempt_under_way_is_caught() {
-    caught(Mutant::ConfuseAttempts, 40, &["ledger", "nothing_left"]);
+fn crediting_late_result_to_current_attempt_is_caught() {
+    assert_caught(Mutant::ConfuseAttempts, 40, &["ledger", "nothing_left"]);
 }
 
 #[test]
-fn ignoring_what_a_child_holds_when_it_is_back_is_caught() {
-    caught(Mutant::IgnoreInventory, 20, &["leases"]);
+fn ignoring_inventory_after_reconnect_is_caught() {
+    assert_caught(Mutant::IgnoreInventory, 20, &["leases"]);
 }
 
 #[test]
-fn giving_a_lost_child_no_grace_is_caught() {
-    caught(Mutant::SkipGrace, 400, &["leases"]);
+fn skipping_grace_period_is_caught() {
+    assert_caught(Mutant::SkipGrace, 400, &["leases"]);
 }
 
 #[test]
 fn ignoring_a_cancellation_is_caught() {
-    caught(
+    assert_caught(
         Mutant::IgnoreCancel,
         20,
         &["cancel", "cache", "nothing_left"],
@@ -78,109 +78,109 @@ fn ignoring_a_cancellation_is_caught() {
 }
 
 #[test]
-fn running_more_than_a_worker_has_is_caught() {
-    caught(Mutant::OfferTooMuch, 5, &["capacity"]);
+fn overcommitting_a_worker_is_caught() {
+    assert_caught(Mutant::OfferTooMuch, 5, &["capacity"]);
 }
 
 #[test]
 fn deleting_a_needed_file_is_caught() {
-    caught(Mutant::ForgetPinned, 5, &["cache", "staging"]);
+    assert_caught(Mutant::ForgetPinned, 5, &["cache", "staging"]);
 }
 
 #[test]
 fn treating_a_failed_fetch_as_stored_is_caught() {
-    caught(Mutant::UnverifiedFetch, 20, &["staging", "ledger"]);
+    assert_caught(Mutant::UnverifiedFetch, 20, &["staging", "ledger"]);
 }
 
 #[test]
 fn missing_idle_timeout_is_caught() {
-    caught(Mutant::NeverIdle, 20, &["liveness", "nothing_left"]);
+    assert_caught(Mutant::NeverIdle, 20, &["liveness", "nothing_left"]);
 }
 
 #[test]
 fn charging_tasks_for_a_host_that_cannot_run_them_is_caught() {
-    caught(Mutant::BlameForHost, 200, &["failures"]);
+    assert_caught(Mutant::BlameForHost, 200, &["failures"]);
 }
 
 #[test]
 fn charging_tasks_for_a_full_disk_is_caught() {
-    caught(Mutant::BlameForDisk, 100, &["ledger", "failures"]);
+    assert_caught(Mutant::BlameForDisk, 100, &["ledger", "failures"]);
 }
 
 #[test]
-fn two_processes_of_one_name_that_push_each_other_off_are_caught() {
+fn same_name_workers_evicting_each_other_is_caught() {
     let checkers = ["failures", "liveness", "nothing_left", "leases"];
-    caught(Mutant::PushOffNamesake, 200, &checkers);
+    assert_caught(Mutant::PushOffNamesake, 200, &checkers);
 }
 
 #[test]
 fn running_a_task_by_the_template_of_another_submit_is_caught() {
-    caught(Mutant::ReuseTemplateNumbers, 5, &["submitted"]);
+    assert_caught(Mutant::ReuseTemplateNumbers, 5, &["submitted"]);
 }
 
 #[test]
 fn m13_a_snapshot_without_the_other_outputs_is_caught() {
-    caught(Mutant::SaveOnlyState, 10, &["reference"]);
+    assert_caught(Mutant::SaveOnlyState, 10, &["reference"]);
 }
 
 #[test]
 fn m13_a_snapshot_without_standard_output_is_caught() {
-    caught(Mutant::SaveNoStdout, 10, &["reference"]);
+    assert_caught(Mutant::SaveNoStdout, 10, &["reference"]);
 }
 
 #[test]
-fn m13_deleted_inputs_that_come_back_is_caught() {
-    caught(Mutant::SaveNoDeletions, 10, &["reference"]);
+fn m13_restoring_deleted_inputs_is_caught() {
+    assert_caught(Mutant::SaveNoDeletions, 10, &["reference"]);
 }
 
 #[test]
-fn m13_taking_a_stopped_program_for_done_is_caught() {
-    caught(Mutant::StoppedIsDone, 10, &["reference"]);
+fn m13_treating_stopped_program_as_done_is_caught() {
+    assert_caught(Mutant::StoppedIsDone, 10, &["reference"]);
 }
 
 #[test]
 fn dropping_the_snapshot_of_a_stopped_run_is_caught() {
-    caught(Mutant::DropSnapshots, 10, &["progress"]);
+    assert_caught(Mutant::DropSnapshots, 10, &["progress"]);
 }
 
 #[test]
 fn resetting_the_count_of_retries_at_a_restart_is_caught() {
-    caught(Mutant::ForgetRetries, 60, &["ledger"]);
+    assert_caught(Mutant::ForgetRetries, 60, &["ledger"]);
 }
 
 #[test]
-fn a_local_file_that_wins_over_a_made_input_is_caught() {
-    caught(Mutant::LocalFileWins, 40, &["reference"]);
+fn local_file_shadowing_predecessor_output_is_caught() {
+    assert_caught(Mutant::LocalFileWins, 40, &["reference"]);
 }
 
 #[test]
-fn m14_sizing_a_second_try_by_a_worker_without_the_feature_is_caught() {
-    caught(Mutant::SizeByAnyWorker, 200, &["liveness"]);
+fn m14_sizing_retry_by_ineligible_worker_is_caught() {
+    assert_caught(Mutant::SizeByAnyWorker, 200, &["liveness"]);
 }
 
 #[test]
 fn spacing_leases_instead_of_starts_is_caught() {
-    caught(Mutant::PaceLeases, 20, &["limits"]);
+    assert_caught(Mutant::PaceLeases, 20, &["limits"]);
 }
 
 #[test]
 fn cancelling_the_run_that_is_furthest_along_is_caught() {
-    caught(Mutant::CancelReturningRun, 200, &["progress"]);
+    assert_caught(Mutant::CancelReturningRun, 200, &["progress"]);
 }
 
 #[test]
 fn x10_a_record_that_is_durable_before_its_files_is_caught() {
-    caught(Mutant::SkipFileSync, 20, &["failures", "ledger"]);
+    assert_caught(Mutant::SkipFileSync, 20, &["failures", "ledger"]);
 }
 
 #[test]
-fn an_output_that_is_not_in_its_storage_is_found() {
-    caught(Mutant::SkipRelay, 20, &["storage"]);
+fn output_missing_from_site_storage_is_caught() {
+    assert_caught(Mutant::SkipRelay, 20, &["storage"]);
 }
 
 #[test]
-fn x11_inputs_that_keep_results_out_are_caught() {
-    caught(Mutant::PinInputs, 40, &["liveness"]);
+fn x11_pinned_inputs_leaving_no_space_for_results_are_caught() {
+    assert_caught(Mutant::PinInputs, 40, &["liveness"]);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn x11_site_outputs_that_fill_a_site_are_caught() {
     };
     let has_smallest_disks =
         |seed: &u64| crate::chaos::describe_seed(*seed, &profile).starts_with("disks of 0 ");
-    caught_in(
+    assert_caught_in(
         &profile,
         Mutant::PinSiteOutputs,
         (0..1_000).filter(has_smallest_disks),
@@ -202,28 +202,33 @@ fn x11_site_outputs_that_fill_a_site_are_caught() {
 }
 
 #[test]
-fn s1_tasks_that_wait_unseen_at_a_site_are_caught() {
+fn s1_unreported_site_backlog_is_caught() {
     let sites = Profile::named("sites").expect("the profile");
-    caught_in(&sites, Mutant::HideBacklog, 0..100, &["idle_fit"]);
+    assert_caught_in(&sites, Mutant::HideBacklog, 0..100, &["idle_fit"]);
 }
 
 #[test]
 fn s2_charging_tasks_for_a_missing_program_is_caught() {
     let sites = Profile::named("sites").expect("the profile");
-    caught_in(&sites, Mutant::BlameForProgram, 0..50, &["host_faults"]);
+    assert_caught_in(&sites, Mutant::BlameForProgram, 0..50, &["host_faults"]);
 }
 
 #[test]
 fn beginning_work_on_a_stalled_disk_is_caught() {
-    caught(Mutant::IgnoreStall, 40, &["stalls"]);
+    assert_caught(Mutant::IgnoreStall, 40, &["stalls"]);
 }
 
 /// Asserts that one of `checkers` detects `mutant`, and that the same seed passes without it.
-fn caught(mutant: Mutant, seeds_max: u64, checkers: &[&str]) {
-    caught_in(&Profile::default(), mutant, 0..seeds_max, checkers);
+fn assert_caught(mutant: Mutant, seeds_max: u64, checkers: &[&str]) {
+    assert_caught_in(&Profile::default(), mutant, 0..seeds_max, checkers);
 }
 
-fn caught_in(profile: &Profile, mutant: Mutant, seeds: impl Iterator<Item = u64>, checkers: &[&str]) {
+fn assert_caught_in(
+    profile: &Profile,
+    mutant: Mutant,
+    seeds: impl Iterator<Item = u64>,
+    checkers: &[&str],
+) {
     let mutated = Profile {
         mutant: Some(mutant),
         ..*profile

@@ -89,7 +89,7 @@ struct OpenAttempt {
 
 /// An attempt that is still running.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RunUnderWay {
+pub(super) struct ActiveRun {
     pub since: Time,
     pub cores_milli: u32,
     /// The millicores of the run's slot. Exceeds `cores_milli` if memory requests leave some of the
@@ -103,7 +103,7 @@ pub(super) struct RunUnderWay {
 pub(super) struct AttemptMetrics {
     open: BTreeMap<MasterId, SeqMap<TaskId, OpenAttempt>>,
     /// The runs in progress, including runs whose attempt has since been replaced.
-    running: BTreeMap<(AttemptId, ActorId), RunUnderWay>,
+    running: BTreeMap<(AttemptId, ActorId), ActiveRun>,
     /// The tasks that failed because a dependency was not met.
     prevented: BTreeSet<TaskKey>,
     /// Unfinished tasks that were sent to a site's reserve, from which the site may start them
@@ -226,7 +226,9 @@ impl AttemptMetrics {
         match open.cause {
             // Prefer the observed cause of the worker's death, because a foreman only sees a lost
             // link.
-            Some(LossCause::Reported(Loss::LinkLost | Loss::Forgotten)) => death_cause.or(open.cause),
+            Some(LossCause::Reported(Loss::LinkLost | Loss::Forgotten)) => {
+                death_cause.or(open.cause)
+            }
             observed => observed.or(death_cause),
         }
         .unwrap_or(LossCause::LinkLost)
@@ -265,8 +267,8 @@ impl AttemptMetrics {
         }
     }
 
-    pub fn run_started(&mut self, actor: ActorId, attempt: AttemptId, run: RunUnderWay) {
-        let RunUnderWay {
+    pub fn run_started(&mut self, actor: ActorId, attempt: AttemptId, run: ActiveRun) {
+        let ActiveRun {
             since: now,
             cores_milli,
             groups,
@@ -462,7 +464,7 @@ impl AttemptMetrics {
         }
     }
 
-    fn add_core_time(&mut self, now: Time, run: RunUnderWay) {
+    fn add_core_time(&mut self, now: Time, run: ActiveRun) {
         let core_us = core_microseconds(run.cores_milli, now.since(run.since));
         self.run_core_us += core_us;
         self.slot_core_us += core_microseconds(run.slot_milli, now.since(run.since));

@@ -36,9 +36,9 @@ pub(super) type RunGroups = [u16; 4];
 #[derive(Debug)]
 pub(super) struct Groups {
     groups: Vec<Group>,
-    numbers: BTreeMap<(GroupKind, String), u16>,
+    index_by_name: BTreeMap<(GroupKind, String), u16>,
     /// The pool group and the site group of each scenario pool.
-    of_pool: Vec<[u16; 2]>,
+    pool_groups: Vec<[u16; 2]>,
 }
 
 #[derive(Debug)]
@@ -58,8 +58,8 @@ impl Groups {
     pub fn new(scenario: &Scenario) -> Self {
         let mut groups = Self {
             groups: Vec::new(),
-            numbers: BTreeMap::new(),
-            of_pool: Vec::new(),
+            index_by_name: BTreeMap::new(),
+            pool_groups: Vec::new(),
         };
         for pool in &scenario.pools {
             let site = pool.site.as_ref().unwrap_or(&pool.name);
@@ -67,7 +67,7 @@ impl Groups {
                 groups.number(GroupKind::Pool, &pool.name),
                 groups.number(GroupKind::Site, site),
             ];
-            groups.of_pool.push(pool_and_site);
+            groups.pool_groups.push(pool_and_site);
         }
         groups
     }
@@ -76,12 +76,12 @@ impl Groups {
     /// groups of a kind are merged into one named `others`.
     pub fn number(&mut self, kind: GroupKind, name: &str) -> u16 {
         let key = (kind, name.to_owned());
-        if let Some(index) = self.numbers.get(&key) {
+        if let Some(index) = self.index_by_name.get(&key) {
             return *index;
         }
         let is_full = self.groups.len() >= GROUPS_MAX;
         let name = if is_full { "others" } else { name };
-        if is_full && let Some(index) = self.numbers.get(&(kind, name.to_owned())) {
+        if is_full && let Some(index) = self.index_by_name.get(&(kind, name.to_owned())) {
             return *index;
         }
         let index = self.groups.len() as u16;
@@ -96,13 +96,13 @@ impl Groups {
             run_time_us: 0,
             waits: Quantiles::new(),
         });
-        self.numbers.insert((kind, name.to_owned()), index);
+        self.index_by_name.insert((kind, name.to_owned()), index);
         index
     }
 
     /// Returns the groups of a run, given its master group, category group and pool index.
     pub fn of_run(&self, master: u16, category: u16, pool: usize) -> RunGroups {
-        let [pool, site] = self.of_pool[pool];
+        let [pool, site] = self.pool_groups[pool];
         [master, category, pool, site]
     }
 
@@ -110,7 +110,7 @@ impl Groups {
         &self.groups[usize::from(index)].name
     }
 
-    fn each(&mut self, groups: RunGroups, mut update: impl FnMut(&mut Group)) {
+    fn update_groups(&mut self, groups: RunGroups, mut update: impl FnMut(&mut Group)) {
         for index in groups {
             update(&mut self.groups[usize::from(index)]);
         }
@@ -118,7 +118,7 @@ impl Groups {
 
     /// Counts the start of a run. For a task's first run, `waited` is the time since its submit.
     pub fn add_start(&mut self, groups: RunGroups, waited: Option<Span>) {
-        self.each(groups, |group| {
+        self.update_groups(groups, |group| {
             group.runs += 1;
             if let Some(waited) = waited {
                 group.waits.add(waited);
@@ -128,12 +128,12 @@ impl Groups {
 
     /// Counts the core time of a run, regardless of its result.
     pub fn add_core_time(&mut self, groups: RunGroups, core_us: u128) {
-        self.each(groups, |group| group.run_core_us += core_us);
+        self.update_groups(groups, |group| group.run_core_us += core_us);
     }
 
     /// Counts a successful result.
     pub fn add_result(&mut self, groups: RunGroups, wall: Span, core_us: u128) {
-        self.each(groups, |group| {
+        self.update_groups(groups, |group| {
             group.received += 1;
             group.busy_core_us += core_us;
             group.run_time_us += u128::from(wall.0);
@@ -142,13 +142,13 @@ impl Groups {
 
     /// Counts a task without a successful result.
     pub fn add_failure(&mut self, groups: RunGroups) {
-        self.each(groups, |group| group.failed += 1);
+        self.update_groups(groups, |group| group.failed += 1);
     }
 
     /// Returns the mean run time of a category's results in seconds, if it has any.
     pub fn mean_run_time_s(&self, category: &str) -> Option<f64> {
         let index = self
-            .numbers
+            .index_by_name
             .get(&(GroupKind::Category, category.to_owned()))?;
         let group = &self.groups[usize::from(*index)];
         (group.received > 0).then(|| group.run_time_us as f64 / 1e6 / group.received as f64)

@@ -26,7 +26,8 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         .since(attempts.first_submit.unwrap_or_default())
         .max(Span(1))
         .as_secs_f64();
-    let available_core_us = (metrics.present_core_us(world.now()) - metrics.early_core_us).max(1) as f64;
+    let available_core_us =
+        (metrics.present_core_us(world.now()) - metrics.early_core_us).max(1) as f64;
     let share = |busy_s: f64| (busy_s / seconds).clamp(0.0, 1.0);
     let load_of = |role: Role| {
         let hosts = metrics
@@ -52,7 +53,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         .map(|channel| (&*channel.0, world.channel_seconds(channel.1)));
     for (name, busy_s) in processors
         .chain(channels)
-        .chain(bounds_of_work(scenario, metrics))
+        .chain(makespan_lower_bounds(scenario, metrics))
     {
         let load = by_name.entry(name).or_default();
         *load = load.max(share(busy_s));
@@ -96,7 +97,7 @@ fn is_limiting(resource: &ResourceLoad) -> bool {
 
 /// Returns the lower bounds on the makespan that hold for any number of workers, in seconds, each
 /// with its reason.
-fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
+fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
     let attempts = &metrics.attempts;
     let (mut last_submit, mut limited_s) = (Span::ZERO, 0.0_f64);
     let (mut linked, mut stages) = (Vec::new(), BTreeMap::<&String, f64>::new());

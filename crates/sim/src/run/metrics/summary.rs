@@ -29,7 +29,11 @@ pub(in crate::run) fn make_report(
     submitted: u64,
 ) -> RunReport {
     let cost = masters_cost(&world);
-    let (inputs, events, now) = (all_inputs(&world), world.event_count(), world.now());
+    let (inputs, events, now) = (
+        total_inputs_handled(&world),
+        world.event_count(),
+        world.now(),
+    );
     world.observer.attempts.count_running(now);
     let scaling = super::scaling::measure(scenario, &world);
     let mut metrics = world.into_observer();
@@ -60,7 +64,11 @@ pub(in crate::run) fn make_report(
         losses: losses(&metrics),
         core_days,
         busy_cpu_days: core_days.busy,
-        goodput: if running_days > 0.0 { core_days.busy / running_days } else { 0.0 },
+        goodput: if running_days > 0.0 {
+            core_days.busy / running_days
+        } else {
+            0.0
+        },
         makespan_s: attempts.latest_outcome.since(first_submit).as_secs_f64(),
         scaling,
         done: done_times(&metrics),
@@ -108,7 +116,7 @@ fn masters_cost(world: &World<RoleMachine, RunMetrics>) -> (u64, u64) {
         .fold((0, 0), |sum, cost| (sum.0 + cost.0, sum.1 + cost.1))
 }
 
-fn all_inputs(world: &World<RoleMachine, RunMetrics>) -> u64 {
+fn total_inputs_handled(world: &World<RoleMachine, RunMetrics>) -> u64 {
     world
         .actors()
         .map(|actor| world.machine_cost(actor).0)

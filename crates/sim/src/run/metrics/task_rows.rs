@@ -66,7 +66,7 @@ impl TaskRows {
             if let Some((first, submit)) = self.by_first_task.range(..=key).next_back()
                 && first.master == key.master
             {
-                submit.describe(scenario, (key.task.0 - first.task.0) as usize, &mut row);
+                submit.fill_row(scenario, (key.task.0 - first.task.0) as usize, &mut row);
             }
             row
         };
@@ -75,7 +75,7 @@ impl TaskRows {
 }
 
 impl SubmittedRows {
-    fn describe(&self, scenario: &Scenario, index: usize, row: &mut TaskRow) {
+    fn fill_row(&self, scenario: &Scenario, index: usize, row: &mut TaskRow) {
         let template = &*self.template;
         row.master.clone_from(&self.master_name);
         row.category = text_cell(template.category.clone());

@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 use muster_proto::rng::Rng;
 
-use super::play;
+use super::simulate;
 use crate::run::RunReport;
 
 #[test]
@@ -31,7 +31,7 @@ fn f8_seeded_absences_cost_few_slots_and_little_duplicate_work() {
             workers: (0..rng.between(2, 4)).map(|_| rng.between(1, 3)).collect(),
             run_minutes: rng.between(10, 45),
             spread_percent: rng.between(0, 50),
-            has_colleague: rng.permille(500),
+            has_second_submitter: rng.permille(500),
             crashes: rng.permille(500),
             work_keys: rng.pick::<&str>(&[
                 "own_input = '50MB'",
@@ -44,7 +44,7 @@ fn f8_seeded_absences_cost_few_slots_and_little_duplicate_work() {
 }
 
 #[test]
-fn f8_a_site_whose_jobs_are_still_queued_gets_a_reserve_and_releases_its_jobs_after_it() {
+fn f8_site_with_queued_jobs_runs_its_reserve_then_releases_them() {
     let campaign = Campaign {
         workers: vec![2],
         run_minutes: 10,
@@ -70,7 +70,7 @@ struct Campaign {
     workers: Vec<u64>,
     run_minutes: u64,
     spread_percent: u64,
-    has_colleague: bool,
+    has_second_submitter: bool,
     /// Whether the master crashes instead of being suspended. A foreman then also restarts during
     /// the outage.
     crashes: bool,
@@ -125,7 +125,7 @@ impl Campaign {
                  max_workers = {workers},queue = '5min',walltime = '4h',"
             ).unwrap();
         }
-        let people = &["", "submitter = 'colleague'"][..=usize::from(self.has_colleague)];
+        let people = &["", "submitter = 'colleague'"][..=usize::from(self.has_second_submitter)];
         let tasks =
             4 * self.workers.iter().sum::<u64>() * 23 * 60 / self.run_minutes / people.len() as u64;
         let (mean, keys) = (self.run_minutes * 60, self.work_keys);
@@ -133,7 +133,7 @@ impl Campaign {
         for person in people {
             write!(text, "[[work]],category = 'c',tasks = {tasks},run.lognormal.mean = '{mean}s',run.lognormal.sd = '{deviation}s',{keys},{person},").unwrap();
         }
-        play(&(text + events).replace(',', "\n"), self.seed)
+        simulate(&(text + events).replace(',', "\n"), self.seed)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::play_changed;
+use super::simulate_with_overrides;
 use crate::validation::mean_ends_s;
 
 macro_rules! recorded {
@@ -31,7 +31,10 @@ const RUNS: [(&str, &str, &str); 10] = recorded!(
 
 #[test]
 fn simulated_times_are_within_a_tenth_of_the_measured_times() {
-    let errors = Vec::from_iter(RUNS.iter().flat_map(|(name, ..)| errors_of(name, "")));
+    let errors = Vec::from_iter(
+        RUNS.iter()
+            .flat_map(|(name, ..)| prediction_errors(name, "")),
+    );
     assert!(errors.is_empty(), "{errors:#?}");
 }
 
@@ -45,15 +48,18 @@ fn the_comparison_rejects_a_wrong_model() {
         ("sized-pool", "size_jobs=false"),
         ("link", "bandwidth=1Gbit/s"),
     ] {
-        assert!(!errors_of(name, change).is_empty(), "{name} with {change}");
+        assert!(
+            !prediction_errors(name, change).is_empty(),
+            "{name} with {change}"
+        );
     }
 }
 
 /// Simulates a run, and describes each time that differs from the real time by more than 10 %.
-fn errors_of(name: &str, overrides: &str) -> Vec<String> {
+fn prediction_errors(name: &str, overrides: &str) -> Vec<String> {
     let (_, scenario, results) = RUNS.iter().find(|run| run.0 == name).unwrap();
     let real: Value = serde_json::from_str(results).unwrap();
-    let report = play_changed(scenario, overrides);
+    let report = simulate_with_overrides(scenario, overrides);
     assert_eq!(real["results"], report.received, "{name}");
     let ends = mean_ends_s(
         report

@@ -24,7 +24,7 @@ run = { uniform = { low = "1s", high = "3s" } }
 "#;
 
 #[test]
-fn the_scarcest_resource_gives_the_throughput_and_is_named() {
+fn bottleneck_limits_throughput_and_is_reported() {
     for (overrides, expected_per_s, bottleneck) in [
         ("", 24.0, "slots"),
         ("costs.task=400ms", 2.5, "processor"),
@@ -44,7 +44,7 @@ fn the_scarcest_resource_gives_the_throughput_and_is_named() {
         ),
         ("jobs=6", 3.0, "jobs"),
     ] {
-        let report = play_changed(CAMPUS, overrides).scaling;
+        let report = simulate_with_overrides(CAMPUS, overrides).scaling;
         assert!(
             report.bottleneck.contains(bottleneck)
                 && (report.throughput_per_s / expected_per_s - 1.0).abs() < 0.1,
@@ -55,8 +55,9 @@ fn the_scarcest_resource_gives_the_throughput_and_is_named() {
 
 #[test]
 fn foremen_relieve_the_master_and_keep_the_slots_busy() {
-    let [flat, with_foreman] =
-        [0, 1].map(|count| play_changed(CAMPUS, &format!("costs=measured site.s.count={count}")));
+    let [flat, with_foreman] = [0, 1].map(|count| {
+        simulate_with_overrides(CAMPUS, &format!("costs=measured site.s.count={count}"))
+    });
     assert!(
         with_foreman.top.messages * 2 < flat.top.messages,
         "{:?} {:?}",
@@ -73,23 +74,24 @@ fn foremen_relieve_the_master_and_keep_the_slots_busy() {
 }
 
 #[test]
-fn the_total_of_workers_holds_for_any_number_of_foremen() {
+fn total_workers_is_independent_of_foreman_count() {
     for count in [0, 1, 5, 7] {
-        let report = play_changed(CAMPUS, &format!("site.s.count={count} tasks_per_worker=4"));
+        let report =
+            simulate_with_overrides(CAMPUS, &format!("site.s.count={count} tasks_per_worker=4"));
         assert_eq!((report.workers, report.received), (48, 192));
     }
 }
 
 #[test]
 fn without_costs_processors_are_free() {
-    let report = play_changed(CAMPUS, "costs=none").scaling;
+    let report = simulate_with_overrides(CAMPUS, "costs=none").scaling;
     assert_eq!((report.has_costs, report.master_load), (false, 0.0));
 }
 
 #[test]
-fn the_latency_of_a_master_counts_above_a_foreman() {
+fn master_latency_applies_to_foreman_links() {
     let [near, far] = ["1ms", "500ms"].map(|latency| {
-        play_changed(
+        simulate_with_overrides(
             CAMPUS,
             &format!("site.s.count=1 tasks_per_worker=1 master.m.link.latency={latency}"),
         )
@@ -98,28 +100,30 @@ fn the_latency_of_a_master_counts_above_a_foreman() {
 }
 
 #[test]
-fn inputs_come_in_order_so_that_outputs_leave_meanwhile() {
+fn input_and_output_transfers_overlap() {
     let overrides = "site.s.count=1 site.s.link.bandwidth=100kB/s tasks_per_worker=2 own_input=190kB output=190kB";
     assert_near(
-        play_changed(CAMPUS, overrides).scaling.throughput_per_s,
+        simulate_with_overrides(CAMPUS, overrides)
+            .scaling
+            .throughput_per_s,
         0.5,
         0.05,
     );
 }
 
 #[test]
-fn the_total_includes_the_workers_that_events_add() {
+fn total_workers_includes_workers_added_by_events() {
     let text = format!("{CAMPUS}[[event]]\nat = '11s'\ndo = 'add'\npool = 'p'\nworkers = 3");
     for total in [1, 2, 9] {
         assert_eq!(
-            play_changed(&text, &format!("total_workers={total}")).workers,
+            simulate_with_overrides(&text, &format!("total_workers={total}")).workers,
             total
         );
     }
 }
 
 #[test]
-fn a_bare_key_changes_no_published_figure() {
+fn unqualified_override_does_not_match_published_figures() {
     let set = [("workers".to_owned(), "2".to_owned())];
     assert!(Scenario::load(CAMPUS, &set, &mut |_| Err(String::new())).is_err());
 }

@@ -35,7 +35,7 @@ fn link(report: &RunReport, upper: &str, lower: &str) -> LinkReport {
 
 #[test]
 fn a_shared_file_crosses_to_each_site_once() {
-    let report = play(SITES, 3);
+    let report = simulate(SITES, 3);
     assert!(report.is_complete);
     let output_bytes = 80 * 2_000_000;
     let campus = link(&report, "m", "campus");
@@ -89,7 +89,7 @@ fn foreman_forwards_a_file_while_it_arrives() {
         .replace("at_once = 4", "at_once = 1")
         .replace("tasks = 80", "tasks = 2")
         .replace("own_input = \"1MB\"\n", "");
-    let report = play(&text, 3);
+    let report = simulate(&text, 3);
     assert!(report.is_complete);
     // Expect 10 s to transfer the input through the foreman, plus 30 s of work.
     assert!(
@@ -115,7 +115,7 @@ fn broadcast_time_barely_grows_with_worker_count() {
                 "machines = 4\nat_once = 4",
                 &format!("machines = {workers}\nat_once = {workers}"),
             );
-        let report = play(&text, 3);
+        let report = simulate(&text, 3);
         assert!(report.is_complete);
         assert_eq!(link(&report, "campus", "p").files_down, 2 * 100_000_000);
         assert_attempts_add_up(&report);
@@ -139,7 +139,7 @@ fn sites_share_the_link_of_their_master() {
         )
         .replace("tasks = 80", "tasks = 2")
         .replace("at_once = 4", "at_once = 1");
-    let report = play(&text, 3);
+    let report = simulate(&text, 3);
     // Each site could fetch its file in 15 s, but the master sends only 15 MB/s in total.
     assert!(
         (50.0..51.0).contains(&report.makespan_s),
@@ -149,7 +149,7 @@ fn sites_share_the_link_of_their_master() {
 }
 
 #[test]
-fn a_lossy_link_of_a_campus_without_a_foreman_is_slower_and_its_workers_share_files() {
+fn direct_workers_share_files_and_are_slowed_by_packet_loss() {
     let makespan = |loss: f64| {
         let campus =
             format!("link = {{ latency = \"20ms\", bandwidth = \"10MB/s\", loss = {loss} }}\n");
@@ -160,7 +160,7 @@ fn a_lossy_link_of_a_campus_without_a_foreman_is_slower_and_its_workers_share_fi
             .replace("tasks = 10", "tasks = 16\nshared_inputs = [\"100MB\"]")
             + &pool("here")
             + &pool("there");
-        let report = play(&text, 1);
+        let report = simulate(&text, 1);
         let sent = ["here", "there"].map(|pool| link(&report, "m", pool).files_down);
         // Two workers of each campus fetch the shared file from the master, and the others from
         // their peers.
@@ -174,7 +174,7 @@ fn a_lossy_link_of_a_campus_without_a_foreman_is_slower_and_its_workers_share_fi
 
 /// Runs twenty groups of fifty tasks on twenty workers. Each group shares a different input.
 #[test]
-fn workers_stay_with_the_files_that_they_have() {
+fn tasks_are_placed_on_workers_that_cache_their_files() {
     let copies = |site: &str, workers: u32| {
         let mut text = format!("about = \"Groups.\"\n[[master]]\nname = \"m\"\n{site}");
         for _ in 0..20 {
@@ -187,7 +187,7 @@ fn workers_stay_with_the_files_that_they_have() {
         if !site.is_empty() {
             text += "site = \"s\"\n";
         }
-        let report = play(&text, 1);
+        let report = simulate(&text, 1);
         assert!(report.is_complete);
         report.files.iter().map(|file| file.to_workers).sum::<u64>()
     };

@@ -10,12 +10,12 @@ use std::ops::Range;
 
 use self::list_scheduler::{Order, schedule};
 use self::workload::{INPUT_MB, RUN_MAX_S, Workload};
-use super::{assert_near, play_changed};
+use super::{assert_near, simulate_with_overrides};
 use crate::run::RunReport;
 use crate::scenario::Scenario;
 
 /// Describes each way in which the end times of tasks are much worse than the list scheduler's.
-fn delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
+fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     let reference = schedule(workload, Order::Shared);
     let mut delays = Vec::new();
     let mut compare = |metric: String, percent: u64, measure: &dyn Fn(&[Vec<u64>]) -> u64| {
@@ -38,7 +38,7 @@ fn delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
 }
 
 /// Describes each way in which a run has needlessly moved tasks or files, or started batch jobs.
-fn waste(workload: &Workload, report: &RunReport) -> Vec<String> {
+fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
     // Allow extra assignments for dependent tasks. They are leased to a site in advance, and
     // returned if it has no slot for them or a higher-priority task is waiting.
     let submits = workload.submits.iter();
@@ -86,7 +86,7 @@ fn assert_good_schedules(generate: fn(u64) -> Workload, seeds: Range<u64>) {
     for seed in seeds {
         let workload = generate(seed);
         let mut ends = vec![Vec::new(); workload.submits.len()];
-        let report = play_changed(&workload.to_toml(), "");
+        let report = simulate_with_overrides(&workload.to_toml(), "");
         for task in &report.tasks {
             assert_eq!(task.outcome, "done", "seed {seed}");
             let number: usize = task.category["submit".len()..].parse().unwrap();
@@ -96,9 +96,9 @@ fn assert_good_schedules(generate: fn(u64) -> Workload, seeds: Range<u64>) {
             assert_eq!(ends.len(), submit.run_s.len(), "seed {seed}");
         }
         failures.extend(
-            delays(&workload, &ends)
+            find_delays(&workload, &ends)
                 .iter()
-                .chain(&waste(&workload, &report))
+                .chain(&find_waste(&workload, &report))
                 .map(|delay| format!("seed {seed}, {delay}")),
         );
     }
@@ -127,8 +127,9 @@ fn many_seeds_of_tasks_of_many_sizes_run_efficiently_on_unequal_sites() {
 
 #[test]
 fn the_comparison_rejects_first_come_first_served() {
-    let is_rejected =
-        |workload: &Workload| !delays(workload, &schedule(workload, Order::FirstCome)).is_empty();
+    let is_rejected = |workload: &Workload| {
+        !find_delays(workload, &schedule(workload, Order::FirstCome)).is_empty()
+    };
     assert!((0..6).map(Workload::generate).filter(is_rejected).count() >= 5);
 }
 
@@ -139,7 +140,7 @@ const ONE_WORKER: &str = "[[master]]\nname = 'm'\n\
 #[test]
 fn gpus_limit_the_tasks_that_run_at_once() {
     assert_near(
-        play_changed(&format!("{ONE_WORKER}gpus = 1"), "").makespan_s,
+        simulate_with_overrides(&format!("{ONE_WORKER}gpus = 1"), "").makespan_s,
         4.0 * 3_600.0,
         0.01,
     );
@@ -149,14 +150,14 @@ fn gpus_limit_the_tasks_that_run_at_once() {
 
 #[test]
 fn a_task_fails_at_its_time_limit() {
-    let report = play_changed(ONE_WORKER, "time_limit=10min");
+    let report = simulate_with_overrides(ONE_WORKER, "time_limit=10min");
     assert_eq!((report.received, report.tasks.len()), (0, 8));
     assert_near(report.tasks[0].ended_s, 600.0, 0.01);
 }
 
 #[test]
 fn a_worker_starts_no_task_that_would_outlast_its_job() {
-    let report = play_changed(
+    let report = simulate_with_overrides(
         ONE_WORKER,
         "tasks=24 time_limit=61min walltime=90min stays=1d",
     );
@@ -177,7 +178,7 @@ fn a_time_limit_that_no_job_offers_is_reported() {
 }
 
 #[test]
-fn a_table_sets_gpus_and_time_limits_only_in_columns_with_the_prefix() {
+fn gpu_and_time_limit_columns_need_task_prefix() {
     let read = |table: &str| {
         let scenario =
             Scenario::parse(&format!("{ONE_WORKER}[[work]]\nlist = '''\n{table}'''")).unwrap();
@@ -200,7 +201,7 @@ fn a_dependency_between_two_people_is_refused() {
 }
 
 /// Simulates one site. Each pool and each work table is given as comma-separated TOML keys.
-fn play_at_site(pools: &[&str], work: &[&str]) -> RunReport {
+fn simulate_one_site(pools: &[&str], work: &[&str]) -> RunReport {
     let mut text = "[[master]]\nname = 'm'\n[[site]]\nname = 's'\n".to_owned();
     for (number, keys) in pools.iter().enumerate() {
         text += &format!("[[pool]],name = 'p{number}',site = 's',machines = 100,{keys},");
@@ -208,7 +209,7 @@ fn play_at_site(pools: &[&str], work: &[&str]) -> RunReport {
     for (number, keys) in work.iter().enumerate() {
         text += &format!("[[work]],category = 'c{number}',{keys},");
     }
-    play_changed(&text.replace(',', "\n"), "")
+    simulate_with_overrides(&text.replace(',', "\n"), "")
 }
 
 /// Returns the minute in which the last task of a category ends.
@@ -219,7 +220,7 @@ fn last_minute(report: &RunReport, category: &str) -> u64 {
 
 #[test]
 fn a_wide_task_that_fits_only_scarce_workers_keeps_its_priority() {
-    let report = play_at_site(
+    let report = simulate_one_site(
         &[
             "at_once = 1,cores = 4,memory = '64GB'",
             "at_once = 4,cores = 2",
@@ -234,7 +235,7 @@ fn a_wide_task_that_fits_only_scarce_workers_keeps_its_priority() {
 
 #[test]
 fn a_foreman_starts_no_narrow_task_between_wide_tasks_of_a_higher_priority() {
-    let report = play_at_site(
+    let report = simulate_one_site(
         &["at_once = 2,cores = 8"],
         &[
             "tasks = 200,run = '10min'",
@@ -246,7 +247,7 @@ fn a_foreman_starts_no_narrow_task_between_wide_tasks_of_a_higher_priority() {
 
 #[test]
 fn unmeasured_short_tasks_use_a_worker_that_is_reserved_for_hours() {
-    let report = play_at_site(
+    let report = simulate_one_site(
         &["at_once = 1,cores = 8"],
         &[
             "tasks = 1,run = '20h'",
@@ -260,7 +261,7 @@ fn unmeasured_short_tasks_use_a_worker_that_is_reserved_for_hours() {
 
 #[test]
 fn a_pool_does_not_grow_for_tasks_that_end_before_new_jobs_would_start() {
-    let report = play_at_site(
+    let report = simulate_one_site(
         &["max_workers = 100,cores = 8,queue = '2min'"],
         &["tasks = 1000,run = '5s'"],
     );
@@ -272,8 +273,8 @@ fn a_pool_does_not_grow_for_tasks_that_end_before_new_jobs_would_start() {
 }
 
 #[test]
-fn a_task_that_needs_a_fresh_worker_gets_it_and_the_replacement_fails_no_other_task() {
-    let report = play_at_site(
+fn replacing_a_worker_for_a_long_task_fails_no_other_task() {
+    let report = simulate_one_site(
         &["max_workers = 2,cores = 4,walltime = '1h',queue = '5min'"],
         &[
             "tasks = 200,run = '7min'",
@@ -293,8 +294,8 @@ fn s4_a_site_with_a_slow_uplink_gets_only_as_many_tasks_as_it_uploads() {
     let far = "[[site]]\nname = 'far'\nlink = { latency = '100ms', bandwidth = '10Mbit/s' }\n\
                [[pool]]\nname = 'q'\nsite = 'far'\nmachines = 8\nat_once = 8\n";
 
-    let alone = last_minute(&play_changed(near, ""), "c");
-    let together = last_minute(&play_changed(&format!("{near}{far}"), ""), "c");
+    let alone = last_minute(&simulate_with_overrides(near, ""), "c");
+    let together = last_minute(&simulate_with_overrides(&format!("{near}{far}"), ""), "c");
 
     assert!(
         10 * together < 11 * alone,

@@ -6,17 +6,21 @@ use crate::scenario::shipped;
 const HOUR: f64 = 3_600.0;
 
 /// Returns the number that precedes `unit` in the results stated in `text`.
-fn stated(text: &str, unit: &str) -> f64 {
+fn stated_result(text: &str, unit: &str) -> f64 {
     let (_, results) = text.split_once("# Results:").unwrap();
     let (before, _) = results.split_once(unit).unwrap();
     before.split_whitespace().last().unwrap().parse().unwrap()
 }
 
 #[test]
-fn campuses() {
-    let text = shipped("campuses").unwrap();
-    let report = play_changed(text, "");
-    assert_near(report.makespan_s, stated(text, "days") * 24.0 * HOUR, 0.1);
+fn campuses_matches_description() {
+    let text = shipped("campuses_matches_description").unwrap();
+    let report = simulate_with_overrides(text, "");
+    assert_near(
+        report.makespan_s,
+        stated_result(text, "days") * 24.0 * HOUR,
+        0.1,
+    );
     for master in ["chemistry", "physics", "biology"] {
         let ends = report
             .tasks
@@ -30,8 +34,8 @@ fn campuses() {
 }
 
 #[test]
-fn cluster_pools() {
-    let report = play_changed(shipped("cluster-pools").unwrap(), "");
+fn cluster_pools_matches_description() {
+    let report = simulate_with_overrides(shipped("cluster-pools").unwrap(), "");
     assert!(report.is_complete && report.pool_times.len() == 2);
     assert!(
         report
@@ -42,7 +46,7 @@ fn cluster_pools() {
 }
 
 #[test]
-fn flat_vs_hierarchy() {
+fn flat_vs_hierarchy_matches_description() {
     let text = shipped("flat-vs-hierarchy").unwrap();
     let copies = |report: &RunReport| {
         let sent: u64 = report
@@ -55,42 +59,50 @@ fn flat_vs_hierarchy() {
     };
     let flat = "site.foreman.count=0 pool.node.site=none machines=512 at_once=512";
     for (overrides, expected) in [(flat, 1..=4), ("", 8..=8)] {
-        let report = play_changed(text, overrides);
-        assert_near(report.makespan_s, stated(text, "minutes") * 60.0, 0.02);
+        let report = simulate_with_overrides(text, overrides);
+        assert_near(
+            report.makespan_s,
+            stated_result(text, "minutes") * 60.0,
+            0.02,
+        );
         assert!(report.scaling.bottleneck.contains("slots"));
         assert!(expected.contains(&copies(&report)), "{}", copies(&report));
     }
-    let report = play_changed(text, &format!("{flat} tasks=8000 peer_transfers=false"));
-    assert_eq!(copies(&report) as f64, stated(text, "copies"));
+    let report = simulate_with_overrides(text, &format!("{flat} tasks=8000 peer_transfers=false"));
+    assert_eq!(copies(&report) as f64, stated_result(text, "copies"));
 }
 
 #[test]
-fn a_tenth_of_folding_wide() {
+fn scaled_down_folding_wide_matches_description() {
     let text = shipped("folding-wide").unwrap();
-    let report = play_changed(text, "tasks=12214 machines=500 at_once=500");
+    let report = simulate_with_overrides(text, "tasks=12214 machines=500 at_once=500");
     assert_near(
         report.assigned as f64 / 12_214.0,
-        stated(text, "assignments"),
+        stated_result(text, "assignments"),
         0.1,
     );
-    assert_near(report.done.p95_s, stated(text, "days") * 24.0 * HOUR, 0.1);
+    assert_near(
+        report.done.p95_s,
+        stated_result(text, "days") * 24.0 * HOUR,
+        0.1,
+    );
     assert!(report.makespan_s > report.done.p95_s + 48.0 * HOUR);
 }
 
 #[test]
-fn one_site_of_million() {
+fn scaled_down_million_matches_description() {
     let text = shipped("million").unwrap();
-    let report = play_changed(text, "count=1 tasks=10000");
-    assert_near(report.done.p95_s, stated(text, "hours") * HOUR, 0.05);
+    let report = simulate_with_overrides(text, "count=1 tasks=10000");
+    assert_near(report.done.p95_s, stated_result(text, "hours") * HOUR, 0.05);
     assert_eq!(report.assigned, report.received);
 }
 
 #[test]
-fn replica_exchange() {
+fn replica_exchange_matches_description() {
     let text = shipped("replica-exchange").unwrap();
-    let report = play_changed(text, "");
-    assert_near(report.makespan_s, stated(text, "hours") * HOUR, 0.1);
-    assert!(report.goodput > 1.0 - stated(text, "%") / 100.0);
+    let report = simulate_with_overrides(text, "");
+    assert_near(report.makespan_s, stated_result(text, "hours") * HOUR, 0.1);
+    assert!(report.goodput > 1.0 - stated_result(text, "%") / 100.0);
     for (hours, expected) in [
         (0.9, 100.0),
         (1.9, 250.0),

@@ -2,7 +2,7 @@
 
 use super::*;
 
-pub(super) fn play_with(text: &str, files: &[(&str, &str)]) -> RunReport {
+pub(super) fn simulate_with_files(text: &str, files: &[(&str, &str)]) -> RunReport {
     let mut read = |name: &str| {
         let found = files.iter().find(|(file_name, _)| *file_name == name);
         let text = found.map(|(_, text)| (*text).to_owned());
@@ -32,7 +32,7 @@ cores = 4
 fn each_job_of_a_list_runs_once_at_its_time() {
     let jobs = "submit,run_time,cores,category,input,output\n0,60,1,a,,\n100,30,4,b,5MB,1MB\n100,90,1,a,,\n";
     let text = format!("{LISTED}machines = 1\nat_once = 1\n");
-    let report = play_with(&text, &[("jobs.csv", jobs)]);
+    let report = simulate_with_files(&text, &[("jobs.csv", jobs)]);
     assert!(report.is_complete);
     let rows = report.tasks.iter().map(|task| {
         let started = task.started_s.expect("it ran");
@@ -62,11 +62,11 @@ fn each_job_of_a_list_runs_once_at_its_time() {
 }
 
 #[test]
-fn hosts_have_workers_while_they_are_free() {
+fn workers_run_only_while_their_host_is_available() {
     let jobs = "run\n100\n100\n100\n";
     let hosts = "host,from,to\na,0,150\na,300,1000\nb,50,170\n";
     let text = format!("{LISTED}hosts = \"hosts.csv\"\n").replace("cores = 4", "cores = 1");
-    let report = play_with(&text, &[("jobs.csv", jobs), ("hosts.csv", hosts)]);
+    let report = simulate_with_files(&text, &[("jobs.csv", jobs), ("hosts.csv", hosts)]);
     assert!(report.is_complete);
     // One task runs on `a` until 100 s, and one on `b` until 150 s. The third starts on `a` at 100
     // s and on `b` at 150 s, is evicted both times, and finishes at 400 s.
@@ -97,7 +97,7 @@ fn a_pool_sizes_its_jobs_only_if_the_scenario_asks_for_it() {
     let run_pool = |size_jobs: bool| {
         let keys =
             format!("machines = 2\nmax_workers = 2\nmemory = '16GB'\nsize_jobs = {size_jobs}");
-        play_with(&format!("{LISTED}{keys}"), &[("jobs.csv", &jobs)])
+        simulate_with_files(&format!("{LISTED}{keys}"), &[("jobs.csv", &jobs)])
     };
 
     let (whole, sized) = (run_pool(false), run_pool(true));
@@ -114,7 +114,7 @@ fn a_suspended_master_gets_no_results_and_continues_when_it_wakes_up() {
          [[event]]\nat = '90min'\ndo = 'suspend'\nname = 'm'\nlasts = '8h'\n"
     );
 
-    let report = play_with(&text, &[("jobs.csv", "run_time,cores\n1h,4\n1h,4\n1h,4\n")]);
+    let report = simulate_with_files(&text, &[("jobs.csv", "run_time,cores\n1h,4\n1h,4\n1h,4\n")]);
 
     let ends = report
         .tasks

@@ -1,7 +1,7 @@
 //! Scheduling tests with slow sites, mixed task sizes and contested resources. They check fair
 //! service order (guarantee S3), and that a slow site does not hold up other work (guarantee S4).
 
-use super::play_changed;
+use super::simulate_with_overrides;
 use crate::run::RunReport;
 
 #[test]
@@ -12,25 +12,25 @@ fn s4_a_slow_site_delays_neither_a_later_batch_nor_a_speculative_batch() {
     ] {
         let batch = format!("tasks = 64,run = '10min',{keys}");
         let sites = site("near", "1Gbit/s", "at_once = 2") + &slow;
-        let report = play(&sites, &[&batch, &format!("{batch},at = '10h'")]);
+        let report = simulate_submits(&sites, &[&batch, &format!("{batch},at = '10h'")]);
         // The near site alone would need four rounds of 10 minutes per batch.
         assert!(
             minutes(&report, "c0") > 90,
             "the first batch meets the slow site"
         );
         assert!(minutes(&report, "c1") < 50, "{keys}");
-        let report = play(&sites, &[&format!("{batch},speculate = 2")]);
+        let report = simulate_submits(&sites, &[&format!("{batch},speculate = 2")]);
         assert!(minutes(&report, "c0") < 56, "{keys}");
     }
 }
 
 #[test]
-fn a_site_that_has_only_got_the_long_tasks_is_not_left_idle() {
+fn site_that_ran_long_tasks_is_not_mistaken_for_slow() {
     let sites = ["a", "b"]
         .map(|name| site(name, "1Gbit/s", "at_once = 1"))
         .concat();
     let uneven = "cores = 4,at = '1min',list = ''',run_time,60,60,720,720,60,60,60,60,'''";
-    let report = play(
+    let report = simulate_submits(
         &sites,
         &[uneven, "cores = 4,tasks = 16,run = '3min',at = '1h'"],
     );
@@ -41,7 +41,7 @@ fn a_site_that_has_only_got_the_long_tasks_is_not_left_idle() {
 fn s4_an_empty_pool_starts_workers_for_tasks_behind_a_slow_link() {
     let sites = site("near", "1Gbit/s", "max_workers = 4,queue = '1min'")
         + &site("far", "1Mbit/s", "at_once = 4");
-    let report = play(
+    let report = simulate_submits(
         &sites,
         &["tasks = 32,run = '10min',shared_inputs = ['10GB']"],
     );
@@ -50,8 +50,8 @@ fn s4_an_empty_pool_starts_workers_for_tasks_behind_a_slow_link() {
 }
 
 #[test]
-fn s3_gpus_that_nobody_else_wants_cost_no_cores() {
-    let report = play(
+fn s3_uncontended_gpus_do_not_reduce_core_share() {
+    let report = simulate_submits(
         &site("s", "1Gbit/s", "at_once = 2,gpus = 1"),
         &[
             "tasks = 2,run = '10h',gpus = 1,submitter = 'second'",
@@ -63,9 +63,9 @@ fn s3_gpus_that_nobody_else_wants_cost_no_cores() {
 }
 
 #[test]
-fn s3_a_person_whose_tasks_fit_one_site_gets_the_share_of_the_whole_project() {
+fn s3_share_is_project_wide_even_if_tasks_fit_one_site() {
     let narrow = site("narrow", "1Gbit/s", "at_once = 8").replace("cores = 8", "cores = 2");
-    let report = play(
+    let report = simulate_submits(
         &(site("wide", "1Gbit/s", "at_once = 1") + &narrow),
         &[
             "tasks = 500,run = '10min'",
@@ -78,7 +78,7 @@ fn s3_a_person_whose_tasks_fit_one_site_gets_the_share_of_the_whole_project() {
 #[test]
 fn a_table_with_rising_memory_needs_few_batch_jobs() {
     let rows = String::from_iter((20..52).map(|row| format!("60;{row}0MiB\n")));
-    let report = play(
+    let report = simulate_submits(
         &site(
             "s",
             "1Gbit/s",
@@ -91,7 +91,7 @@ fn a_table_with_rising_memory_needs_few_batch_jobs() {
 
 #[test]
 fn a_later_batch_waits_in_the_batch_queue_only_once() {
-    let report = play(
+    let report = simulate_submits(
         &site("s", "1Gbit/s", "max_workers = 8,queue = '20min'"),
         &[
             "tasks = 64,run = '30min'",
@@ -114,12 +114,12 @@ fn site(name: &str, bandwidth: &str, pool_keys: &str) -> String {
 
 /// Simulates the submits, with categories `c0`, `c1` and so on. In the arguments, a comma stands
 /// for a newline and a semicolon for a CSV comma.
-fn play(sites: &str, submits: &[&str]) -> RunReport {
+fn simulate_submits(sites: &str, submits: &[&str]) -> RunReport {
     let mut text = format!("[[master]],name = 'm',{sites}");
     for (number, keys) in submits.iter().enumerate() {
         text += &format!("[[work]],category = 'c{number}',{keys},");
     }
-    let report = play_changed(&text.replace(',', "\n").replace(';', ","), "");
+    let report = simulate_with_overrides(&text.replace(',', "\n").replace(';', ","), "");
     assert_eq!(report.received, report.submitted);
     report
 }

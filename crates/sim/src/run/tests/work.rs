@@ -29,10 +29,14 @@ at = "10s"
 type Step = (u64, Vec<u64>);
 
 fn as_table(steps: &[Step], column: &str) -> String {
-    let rows = steps.iter().enumerate().map(|(n, (seconds, predecessors))| {
-        let predecessors = Vec::from_iter(predecessors.iter().map(|task| format!("n{task}"))).join(" ");
-        format!("n{n},{seconds},{predecessors},n{n}=1kB\n")
-    });
+    let rows = steps
+        .iter()
+        .enumerate()
+        .map(|(n, (seconds, predecessors))| {
+            let predecessors =
+                Vec::from_iter(predecessors.iter().map(|task| format!("n{task}"))).join(" ");
+            format!("n{n},{seconds},{predecessors},n{n}=1kB\n")
+        });
     format!("id,run_time,{column},outputs\n") + &rows.rev().collect::<String>()
 }
 
@@ -51,7 +55,7 @@ fn as_wfformat(steps: &[Step]) -> String {
 }
 
 #[test]
-fn a_graph_takes_its_longest_chain_on_many_workers_and_its_sum_on_one() {
+fn graph_makespan_is_critical_path_or_serial_time() {
     for seed in 0..12 {
         let (mut rng, mut steps, mut ends) = (Rng::new(seed), Vec::new(), Vec::<u64>::new());
         for n in 0..20 {
@@ -78,7 +82,8 @@ fn a_graph_takes_its_longest_chain_on_many_workers_and_its_sum_on_one() {
             as_wfformat(&steps),
         ] {
             for (workers, expected_s) in [("40", chain), ("1", sum)] {
-                let report = traces::play_with(&text.replace("40", workers), &[("graph", &list)]);
+                let report =
+                    traces::simulate_with_files(&text.replace("40", workers), &[("graph", &list)]);
                 assert_eq!(report.received, 20, "{list}");
                 assert_near(report.makespan_s, expected_s as f64, 0.01);
             }
@@ -101,7 +106,7 @@ fn a_graph_with_a_cycle_or_an_unknown_task_is_refused() {
 #[test]
 fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
     let run_rows = |rows: &str| {
-        traces::play_with(
+        traces::simulate_with_files(
             &format!("{SITES}list = '''\nsubmit,run_time,inputs,outputs\n{rows}'''"),
             &[],
         )
@@ -112,10 +117,10 @@ fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
 }
 
 #[test]
-fn work_waits_for_the_work_that_it_names() {
+fn after_key_waits_for_named_category() {
     let text = format!("{SITES}[[work]]\ncategory = 'd'\nafter = 'c'");
     assert_near(
-        play_changed(&text, "tasks=3 run=1h").makespan_s,
+        simulate_with_overrides(&text, "tasks=3 run=1h").makespan_s,
         7_200.0,
         0.01,
     );
@@ -124,9 +129,9 @@ fn work_waits_for_the_work_that_it_names() {
 #[test]
 fn only_checkpoints_finish_tasks_that_outlast_their_workers() {
     let long = "tasks=4 run=5h total_workers=4 walltime=2h stays=9d span=1d";
-    assert_eq!(play_changed(SITES, long).received, 0);
+    assert_eq!(simulate_with_overrides(SITES, long).received, 0);
     for checkpoint_keys in ["checkpoint_every=7min", "checkpoint=1MB notice=5min"] {
-        let report = play_changed(SITES, &format!("{long} {checkpoint_keys}"));
+        let report = simulate_with_overrides(SITES, &format!("{long} {checkpoint_keys}"));
         assert_eq!(report.received, 4, "{checkpoint_keys}");
         assert_near(report.done.p99_s, 5.2 * 3_600.0, 0.05);
         assert_attempts_add_up(&report);
@@ -136,8 +141,8 @@ fn only_checkpoints_finish_tasks_that_outlast_their_workers() {
 #[test]
 fn speculation_replaces_runs_that_hang() {
     let hanging = "tasks=200 run=1min hangs=0.03 span=1h";
-    assert!(!play_changed(SITES, hanging).is_complete);
-    assert!(play_changed(SITES, &format!("{hanging} speculate=3")).is_complete);
+    assert!(!simulate_with_overrides(SITES, hanging).is_complete);
+    assert!(simulate_with_overrides(SITES, &format!("{hanging} speculate=3")).is_complete);
 }
 
 fn received_at(report: &RunReport, site: &str) -> u64 {
@@ -163,7 +168,10 @@ fn a_preference_or_a_policy_chooses_the_site() {
     let text = format!("{SITES}tasks = 15\nrun = '1min'\n[[site]]\nname = 't'\n[[pool]]\nname = 'q'\nsite = 't'\ntotal_workers = 20").replace("count = 2", "");
     for site in ["s", "t"] {
         assert_eq!(
-            received_at(&play_changed(&text, &format!("prefer=['{site}']")), site),
+            received_at(
+                &simulate_with_overrides(&text, &format!("prefer=['{site}']")),
+                site
+            ),
             15
         );
         let options = RunOptions {

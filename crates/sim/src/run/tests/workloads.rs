@@ -3,15 +3,15 @@
 
 use muster_proto::rng::Rng;
 
-use super::traces::play_with;
+use super::traces::simulate_with_files;
 use super::*;
 
 #[test]
-fn tasks_core_time_bytes_and_order_equal_those_of_the_table() {
+fn simulated_tasks_match_the_job_list() {
     for (seed, count) in (0..).zip([1, 7, 40, 40, 40, 40, 90, 300]) {
         let rows = draw_rows(seed, count);
 
-        let report = play_with(SCENARIO, &[("jobs.csv", &to_table(&rows))]);
+        let report = simulate_with_files(SCENARIO, &[("jobs.csv", &to_table(&rows))]);
 
         assert_eq!(
             (report.submitted, report.received),
@@ -51,7 +51,7 @@ fn tasks_core_time_bytes_and_order_equal_those_of_the_table() {
 fn a_row_that_waits_for_a_later_row_is_submitted_right_after_it() {
     let table = "id,run_time,after,fails\na,1,c,\nb,1,,\nc,1,,1\nd,1,,\n";
 
-    let mut tasks = play_with(SCENARIO, &[("jobs.csv", table)]).tasks;
+    let mut tasks = simulate_with_files(SCENARIO, &[("jobs.csv", table)]).tasks;
 
     tasks.sort_unstable_by_key(|task| task.task);
     assert_eq!(
@@ -73,14 +73,14 @@ fn people_who_take_turns_to_submit_get_all_their_results() {
         String::from_iter(rows)
     );
 
-    let report = play_with(SCENARIO, &[("jobs.csv", &table)]);
+    let report = simulate_with_files(SCENARIO, &[("jobs.csv", &table)]);
 
     assert_eq!((report.received, report.tasks.len()), (900, 900));
 }
 
 #[test]
 fn a_job_after_a_pause_of_months_still_runs() {
-    let report = play_with(SCENARIO, &[("jobs.csv", "submit,run_time\n0,1\n70d,1\n")]);
+    let report = simulate_with_files(SCENARIO, &[("jobs.csv", "submit,run_time\n0,1\n70d,1\n")]);
     assert_eq!(report.received, 2);
 }
 

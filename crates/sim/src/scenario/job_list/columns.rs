@@ -102,7 +102,8 @@ pub(super) fn split_unquoted<'a>(
     text.lines().map(move |line| {
         let joined;
         let mut cells = Vec::from_iter(line.split(separator));
-        if let (Some(first), surplus @ 1..) = (free_text_column, cells.len().saturating_sub(width)) {
+        if let (Some(first), surplus @ 1..) = (free_text_column, cells.len().saturating_sub(width))
+        {
             joined = cells[first..=first + surplus].join(separator);
             cells.splice(first..=first + surplus, [joined.as_str()]);
         }

@@ -157,11 +157,11 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
 fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, InvalidJobs> {
     let mut files = BTreeMap::new();
     for input in tasks.iter().flat_map(|task| &task.inputs) {
-        mention(&mut files, input).readers += 1;
+        register_file(&mut files, input).readers += 1;
     }
     for (number, task) in tasks.iter().enumerate() {
         for (index, output) in task.outputs.iter().chain(&task.site_outputs).enumerate() {
-            let file = mention(&mut files, output);
+            let file = register_file(&mut files, output);
             file.stays = index >= task.outputs.len();
             if file
                 .writer
@@ -176,7 +176,7 @@ fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, Inva
     Ok(files)
 }
 
-fn mention<'a, 'f>(
+fn register_file<'a, 'f>(
     files: &'f mut BTreeMap<&'a str, LinkedFile>,
     named: &'a NamedFile,
 ) -> &'f mut LinkedFile {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::columns::{Header, Row};
-use super::table::{BYTES_IN, BYTES_OUT, Columns, SECONDS};
+use super::table::{Columns, INPUT_MEANING, OUTPUT_MEANING, RUN_TIME_MEANING};
 use super::{FoundJobs, InvalidJobs, JobKind};
 
 /// Returns whether `text` is an unmodified job log: tab-separated and unquoted.
@@ -29,11 +29,13 @@ pub(super) fn read(
     defaults: &JobKind,
 ) -> Result<FoundJobs, InvalidJobs> {
     columns.id = header.take(&["Seq"], "identifier and order");
-    columns.run_time = header.take(&["JobRuntime"], SECONDS);
-    columns.input = columns.input.or_else(|| header.take(&["Send"], BYTES_IN));
+    columns.run_time = header.take(&["JobRuntime"], RUN_TIME_MEANING);
+    columns.input = columns
+        .input
+        .or_else(|| header.take(&["Send"], INPUT_MEANING));
     columns.output = columns
         .output
-        .or_else(|| header.take(&["Receive"], BYTES_OUT));
+        .or_else(|| header.take(&["Receive"], OUTPUT_MEANING));
     let command = header.take(&["Command"], "recognises repeated tasks");
     let exit_status = header.find(&["Exitval"]);
     let (mut parsed, mut latest) = (FoundJobs::default(), BTreeMap::new());

@@ -8,7 +8,7 @@ use muster_proto::text::quantity::parse_memory;
 
 use super::cells::{parse_instant, parse_span, span_of};
 use super::columns::{Column, Header, Row};
-use super::table::{Columns, SECONDS, parse_cores, parse_gpus};
+use super::table::{Columns, RUN_TIME_MEANING, parse_cores, parse_gpus};
 use super::{FoundJob, FoundJobs, InvalidJobs, JobKind};
 
 /// Whether a text is the unchanged output of `sacct -P`, which has no quotes.
@@ -75,7 +75,11 @@ struct SlurmColumns {
 }
 
 impl SlurmColumns {
-    fn of(header: &mut Header, mut plain: Columns, defaults: &JobKind) -> Result<Self, InvalidJobs> {
+    fn of(
+        header: &mut Header,
+        mut plain: Columns,
+        defaults: &JobKind,
+    ) -> Result<Self, InvalidJobs> {
         // Claims the first of `names` that exists, but only if `is_needed`.
         let mut take = |is_needed: bool, names: &[&str], meaning| {
             let names = if is_needed { names } else { &[] };
@@ -85,7 +89,7 @@ impl SlurmColumns {
         plain.id = plain.id.or(job_id);
         plain.run_time = plain
             .run_time
-            .or_else(|| take(true, &["ElapsedRaw"], SECONDS));
+            .or_else(|| take(true, &["ElapsedRaw"], RUN_TIME_MEANING));
         plain.cores = plain
             .cores
             .or_else(|| take(true, &["AllocCPUS", "ReqCPUS"], "cores"));

@@ -39,9 +39,9 @@ const CATEGORY: [&str; 4] = ["category", "kind", "program", "name"];
 const INPUT: [&str; 3] = ["input", "input_bytes", "own_input"];
 const OUTPUT: [&str; 2] = ["output", "output_bytes"];
 
-pub(super) const SECONDS: &str = "run time, seconds or with a unit or [D-]HH:MM:SS";
-pub(super) const BYTES_IN: &str = "input size, bytes or with a unit";
-pub(super) const BYTES_OUT: &str = "output size, bytes or with a unit";
+pub(super) const RUN_TIME_MEANING: &str = "run time, seconds or with a unit or [D-]HH:MM:SS";
+pub(super) const INPUT_MEANING: &str = "input size, bytes or with a unit";
+pub(super) const OUTPUT_MEANING: &str = "output size, bytes or with a unit";
 
 const WRITTEN_HEADER: &str = "category,cores,memory,task_priority,submit,run_time,fails,id,after,\
     inputs,outputs,site_outputs,task_gpus,task_time_limit,task_submitter\n";
@@ -189,13 +189,13 @@ impl Columns {
     fn of(header: &mut Header) -> Columns {
         Columns {
             id: header.take(&["id"], "identifier"),
-            run_time: header.take(&RUN_TIME, SECONDS),
+            run_time: header.take(&RUN_TIME, RUN_TIME_MEANING),
             submit: header.take(&SUBMIT, "submission time, seconds or with a unit or a date"),
             cores: header.take(&CORES, "cores"),
             memory: header.take(&MEMORY, "memory, bytes or with a unit"),
             category: header.take(&CATEGORY, "category"),
-            input: header.take(&INPUT, BYTES_IN),
-            output: header.take(&OUTPUT, BYTES_OUT),
+            input: header.take(&INPUT, INPUT_MEANING),
+            output: header.take(&OUTPUT, OUTPUT_MEANING),
             priority: header.take(&["task_priority"], "priority"),
             fails: header.take(&["fails"], "1 if the task fails"),
             // Require the `task_` prefix, because other systems export columns with the bare names,
@@ -231,8 +231,8 @@ impl Columns {
                 id: row.text(self.id).to_owned(),
                 at: at.unwrap_or_default(),
                 run_time: run_time.unwrap_or_default(),
-                input_bytes: row.value(self.input, SIZE, parse_bytes)?,
-                output_bytes: row.value(self.output, SIZE, parse_bytes)?,
+                input_bytes: row.value(self.input, EXPECTED_SIZE, parse_bytes)?,
+                output_bytes: row.value(self.output, EXPECTED_SIZE, parse_bytes)?,
                 is_untimed,
                 fails: row.value(self.fails, "0 or 1", |text| text.parse::<u32>().ok())? > Some(0),
                 ..ListedTask::default()
@@ -244,7 +244,7 @@ impl Columns {
     fn kind(&self, row: &Row, defaults: &JobKind) -> Result<JobKind, InvalidJobs> {
         let cores = row.value(self.cores, "a number of cores", parse_cores)?;
         let gpus = row.value(self.gpus, "a number of GPUs", parse_gpus)?;
-        let memory = row.value(self.memory, SIZE, parse_bytes)?;
+        let memory = row.value(self.memory, EXPECTED_SIZE, parse_bytes)?;
         let time_limit = row.value(
             self.time_limit,
             "a time, in seconds or with a unit,",
@@ -262,7 +262,9 @@ impl Columns {
             cores: cores.unwrap_or(defaults.cores),
             gpus: gpus.unwrap_or(defaults.gpus),
             memory_bytes: memory.unwrap_or(defaults.memory_bytes),
-            time_limit: time_limit.or(defaults.time_limit).filter(|limit| limit.0 > 0),
+            time_limit: time_limit
+                .or(defaults.time_limit)
+                .filter(|limit| limit.0 > 0),
             priority: priority.unwrap_or(0),
             submitter: submitter
                 .or_else(|| defaults.submitter.clone())
@@ -322,4 +324,4 @@ fn parse_count(text: &str) -> Option<u32> {
     text.strip_suffix(".0").unwrap_or(text).parse().ok()
 }
 
-const SIZE: &str = "a size, in bytes or with a unit,";
+const EXPECTED_SIZE: &str = "a size, in bytes or with a unit,";

@@ -1,6 +1,8 @@
+//! Tests for reading job lists for scenarios.
+
 use super::*;
 
-fn usual() -> JobKind {
+fn default_kind() -> JobKind {
     JobKind {
         priority: 0,
         category: "jobs".to_owned(),
@@ -12,7 +14,7 @@ fn usual() -> JobKind {
 /// Parses a job list and formats each job as `ID CATEGORY CORES MEMORY: SUBMIT+RUN`, followed by
 /// its other settings.
 fn list(text: &str) -> Vec<String> {
-    let list = read("t", text, &usual()).expect("a list");
+    let list = read("t", text, &default_kind()).expect("a list");
     let describe = |job: &ListedTask| {
         let kind = &list.kinds[job.kind];
         let (at, run) = (job.at.as_secs_f64(), job.run_time.as_secs_f64());
@@ -34,7 +36,7 @@ fn list(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_table_has_the_columns_that_its_heading_names() {
+fn columns_are_matched_by_header_name() {
     assert_eq!(
         list("run\n60\n1.5\n"),
         ["1 jobs 1 0: 0+60", "2 jobs 1 0: 0+1.5"]
@@ -59,7 +61,7 @@ c, 40, 30, 8, 2000000000, dock it, ,
 
 #[test]
 fn errors_name_the_column_or_the_row() {
-    let error_for = |text: &str| read("t", text, &usual()).unwrap_err().to_string();
+    let error_for = |text: &str| read("t", text, &default_kind()).unwrap_err().to_string();
     assert_eq!(error_for(""), "has no jobs with a run time");
     assert_eq!(error_for("run\n"), "has no jobs with a run time");
     assert_eq!(
@@ -135,7 +137,7 @@ JobID|JobName|User|Submit|Start|Elapsed|AllocCPUS|ReqMem|Timelimit|AllocTRES|Sta
         list(&format!("\u{feff}{}", text.replace('\n', "|\r\n"))),
         expected
     );
-    let description = read("t", text, &usual()).unwrap().description;
+    let description = read("t", text, &default_kind()).unwrap().description;
     assert!(
         description[0].contains("AllocCPUS (cores)"),
         "{description:?}"
@@ -154,7 +156,7 @@ fn accounting_records_may_have_other_columns() {
     ] {
         assert_eq!(list(text), ["1 jobs 4 0: 0+90 limit=120"]);
     }
-    let error = |text| read("t", text, &usual()).unwrap_err();
+    let error = |text| read("t", text, &default_kind()).unwrap_err();
     assert_eq!(error("JobID|AllocCPUS\n1|4\n"), InvalidJobs::NoElapsed);
     assert_eq!(
         error("JobName|Elapsed\na|1\nbatch|1\n"),
@@ -198,12 +200,12 @@ fn counts_may_have_the_decimal_point_that_pandas_writes() {
         list("run,cores,task_gpus\n60,4.0,2.0\n"),
         ["1 jobs 4 0: 0+60 gpus=2"]
     );
-    assert!(read("t", "run,cores\n60,4.5\n", &usual()).is_err());
+    assert!(read("t", "run,cores\n60,4.5\n", &default_kind()).is_err());
 }
 
 #[test]
-fn ignored_gpus_and_users_come_with_the_headings_that_are_read() {
-    let list = read("t", "runtime,user,gpus\n600,first,4\n", &usual()).unwrap();
+fn ignored_columns_suggest_the_task_prefix() {
+    let list = read("t", "runtime,user,gpus\n600,first,4\n", &default_kind()).unwrap();
     assert_eq!(list.description[1], "t: columns ignored: user, gpus");
     assert!(list.description[2].contains("task_gpus, task_submitter"));
 }
@@ -212,7 +214,7 @@ fn ignored_gpus_and_users_come_with_the_headings_that_are_read() {
 fn settings_that_the_rows_override_or_lack_are_reported() {
     let wide = JobKind {
         cores: 2,
-        ..usual()
+        ..default_kind()
     };
     let last_line = |text| read("t", text, &wide).unwrap().description.pop().unwrap();
     assert_eq!(
@@ -225,7 +227,7 @@ fn settings_that_the_rows_override_or_lack_are_reported() {
 #[test]
 fn a_job_on_several_nodes_is_divided_only_if_it_fits_no_worker() {
     let text = "JobID|Elapsed|AllocTRES\n1|1:00|cpu=13,mem=8G,node=2\n2|1:00|cpu=4,mem=1G,node=2\n";
-    let mut list = read("t", text, &usual()).unwrap();
+    let mut list = read("t", text, &default_kind()).unwrap();
     list.split_by_node(&|kind| kind.cores <= 8);
     let tasks = list.jobs.iter().map(|job| {
         let kind = &list.kinds[job.kind];
@@ -239,8 +241,8 @@ fn a_job_on_several_nodes_is_divided_only_if_it_fits_no_worker() {
 }
 
 #[test]
-fn likely_mistakes_are_named() {
-    let describe = |text| read("t", text, &usual()).map(|list| list.description.concat());
+fn likely_mistakes_are_reported() {
+    let describe = |text| read("t", text, &default_kind()).map(|list| list.description.concat());
     assert_eq!(
         describe("JobID  Elapsed\n------ -------\n1  1:00\n"),
         Err(InvalidJobs::AlignedSacct)

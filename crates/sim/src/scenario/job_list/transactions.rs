@@ -24,7 +24,7 @@ pub(super) fn is_log(text: &str) -> bool {
 
 /// The state of one task, accumulated from its log lines.
 #[derive(Debug, Default)]
-struct Progress {
+struct LoggedTask {
     submitted: Option<u64>,
     category: String,
     started: Option<u64>,
@@ -37,7 +37,7 @@ struct Progress {
 
 /// Returns the finished tasks, each with the run time of its last attempt.
 pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<FoundJob> {
-    let mut tasks: BTreeMap<u64, Progress> = BTreeMap::new();
+    let mut tasks: BTreeMap<u64, LoggedTask> = BTreeMap::new();
     for line in text.lines() {
         let mut fields = line.splitn(7, ' ');
         let time = fields.next().and_then(|field| field.parse().ok());
@@ -55,7 +55,7 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<FoundJob> {
         .collect()
 }
 
-impl Progress {
+impl LoggedTask {
     fn advance(&mut self, time: u64, state: &str, rest: &str) {
         match state {
             "WAITING" => {
@@ -79,22 +79,22 @@ impl Progress {
     }
 
     fn read_resources(&mut self, rest: &str) {
-        for resources in objects(rest) {
+        for resources in json_objects(rest) {
             let cores = amount(&resources, "cores").filter(|cores| *cores > 0.0);
             self.cores = cores.map(|cores| cores.ceil() as u32).or(self.cores);
             let memory = amount(&resources, "memory").filter(|memory| *memory > 0.0);
-            self.memory_bytes = memory.map(megabytes).or(self.memory_bytes);
+            self.memory_bytes = memory.map(megabytes_to_bytes).or(self.memory_bytes);
         }
     }
 
     fn read_files(&mut self, rest: &str) {
-        for measured in objects(rest) {
+        for measured in json_objects(rest) {
             for (bytes, key) in self
                 .files
                 .iter_mut()
                 .zip(["wq_input_size", "wq_output_size"])
             {
-                *bytes = amount(&measured, key).map_or(*bytes, megabytes);
+                *bytes = amount(&measured, key).map_or(*bytes, megabytes_to_bytes);
             }
         }
     }
@@ -124,7 +124,7 @@ impl Progress {
 }
 
 /// Parses the JSON objects at the end of a line.
-fn objects(rest: &str) -> impl Iterator<Item = Value> {
+fn json_objects(rest: &str) -> impl Iterator<Item = Value> {
     let json = rest.find('{').map_or("", |at| &rest[at..]);
     let values = serde_json::Deserializer::from_str(json).into_iter::<Value>();
     values.map_while(Result::ok)
@@ -136,6 +136,6 @@ fn amount(object: &Value, key: &str) -> Option<f64> {
     value.as_f64().or_else(|| value.get(0)?.as_f64())
 }
 
-fn megabytes(amount: f64) -> u64 {
+fn megabytes_to_bytes(amount: f64) -> u64 {
     (amount * 1e6) as u64
 }

@@ -132,7 +132,9 @@ impl<'d> TableReader<'_, 'd> {
     ) -> Result<Dist, InvalidScenario> {
         let contents = self.reader.read_file(file);
         let trace = match &contents {
-            Ok(text) => MeasuredTimes::read(text, column.as_deref()).map_err(|cause| cause.to_string()),
+            Ok(text) => {
+                MeasuredTimes::read(text, column.as_deref()).map_err(|cause| cause.to_string())
+            }
             Err(cause) => Err(format!("cannot be read: {cause}")),
         };
         trace.map(Dist::Measured).map_err(|cause| {

@@ -22,16 +22,20 @@ fn each_error_has_its_message() {
             }
             [set, message] => {
                 let set = set.strip_prefix("set ").and_then(|set| set.split_once('='));
-                (SMALL.to_owned(), owned(&[set.expect(block)]), message)
+                (
+                    SMALL.to_owned(),
+                    to_overrides(&[set.expect(block)]),
+                    message,
+                )
             }
             _ => panic!("{block}"),
         };
-        let error = Scenario::load(&text, &set, &mut files).expect_err(block);
+        let error = Scenario::load(&text, &set, &mut read_fixture_file).expect_err(block);
         assert_eq!(format!("! {error}"), message, "for {block}");
     }
 }
 
-fn files(name: &str) -> Result<String, String> {
+fn read_fixture_file(name: &str) -> Result<String, String> {
     match name {
         "words.csv" => Ok("seconds\n60\nsoon\n".to_owned()),
         "wide.csv" => Ok("job,runtime\n1,60\n2,90\n".to_owned()),

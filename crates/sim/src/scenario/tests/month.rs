@@ -27,7 +27,7 @@ fn model_reproduces_the_published_figures() {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Due {
+enum ModelEvent {
     Request,
     Begin { pilot: usize },
     Evict { pilot: usize },
@@ -47,15 +47,15 @@ struct Month<'s> {
     work: &'s WorkSpec,
     seed: u64,
     now: Time,
-    agenda: BinaryHeap<Reverse<(Time, Due)>>,
+    event_queue: BinaryHeap<Reverse<(Time, ModelEvent)>>,
     rng: Rng,
     machines: u64,
     pilots: Vec<Pilot>,
     /// Tasks to run again. The most recently lost task is assigned first, as a master does.
-    again: Vec<u64>,
-    fresh: u64,
+    retry_stack: Vec<u64>,
+    last_new_task: u64,
     assigned: u64,
-    used: BTreeSet<u64>,
+    machines_used: BTreeSet<u64>,
     minutes: Vec<f64>,
 }
 
@@ -67,27 +67,27 @@ impl<'s> Month<'s> {
             work: &scenario.work[0],
             seed,
             now: Time(0),
-            agenda: BinaryHeap::new(),
+            event_queue: BinaryHeap::new(),
             rng: Rng::new(seed),
             machines: 0,
             pilots: Vec::new(),
-            again: Vec::new(),
-            fresh: 0,
+            retry_stack: Vec::new(),
+            last_new_task: 0,
             assigned: 0,
-            used: BTreeSet::new(),
+            machines_used: BTreeSet::new(),
             minutes: Vec::new(),
         };
         let is_free = |_: &u32| !month.rng.permille((pool.unused_share * 1e3) as u64);
         month.machines = (0..pool.machines).filter(is_free).count() as u64;
         (0..pool.initial_workers).for_each(|_| month.request());
-        month.later(Span::ZERO, Due::Request);
+        month.schedule_in(Span::ZERO, ModelEvent::Request);
         let end = Time(0) + scenario.span.unwrap().0;
-        while let Some(Reverse((at, event))) = month.agenda.pop() {
+        while let Some(Reverse((at, event))) = month.event_queue.pop() {
             if at > end {
                 break;
             }
             month.now = at;
-            month.happen(event);
+            month.handle_event(event);
         }
         month
     }
@@ -103,13 +103,13 @@ impl<'s> Month<'s> {
             ("mean_minutes", mean),
             ("sd_minutes", (squares.sum::<f64>() / count).sqrt()),
             ("workers", workers.count() as f64),
-            ("machines", self.used.len() as f64),
+            ("machines", self.machines_used.len() as f64),
         ]
     }
 
-    fn happen(&mut self, event: Due) {
+    fn handle_event(&mut self, event: ModelEvent) {
         match event {
-            Due::Request => {
+            ModelEvent::Request => {
                 if self.now > Time(0) {
                     self.request();
                 }
@@ -119,38 +119,38 @@ impl<'s> Month<'s> {
                     .as_ref()
                     .unwrap()
                     .draw(&mut self.rng);
-                self.later(interval, Due::Request);
+                self.schedule_in(interval, ModelEvent::Request);
             }
-            Due::Begin { pilot } => {
-                self.used.insert(self.rng.below(self.machines));
+            ModelEvent::Begin { pilot } => {
+                self.machines_used.insert(self.rng.below(self.machines));
                 let time_to_eviction = self.pool.eviction.as_ref().unwrap().draw(&mut self.rng);
-                self.later(time_to_eviction, Due::Evict { pilot });
+                self.schedule_in(time_to_eviction, ModelEvent::Evict { pilot });
                 self.assign(pilot);
             }
-            Due::Evict { pilot } => {
+            ModelEvent::Evict { pilot } => {
                 self.pilots[pilot].runs += 1;
                 if let Some((task, _)) = self.pilots[pilot].task.take() {
-                    self.later(NOTICED, Due::Missed { task });
+                    self.schedule_in(LOSS_DETECTION_TIME, ModelEvent::Missed { task });
                 }
                 if self.pilots[pilot].until > self.now {
                     self.wait(pilot);
                 }
             }
-            Due::Done { pilot, run } if self.pilots[pilot].runs == run => {
+            ModelEvent::Done { pilot, run } if self.pilots[pilot].runs == run => {
                 let (task, since) = self.pilots[pilot].task.take().unwrap();
                 if self
                     .rng
                     .permille((self.work.failure_probability * 1e3) as u64)
                 {
-                    self.again.push(task)
+                    self.retry_stack.push(task)
                 } else {
                     self.minutes
                         .push(self.now.since(since).as_secs_f64() / 60.0)
                 }
                 self.assign(pilot);
             }
-            Due::Done { .. } => {}
-            Due::Missed { task } => self.again.push(task),
+            ModelEvent::Done { .. } => {}
+            ModelEvent::Missed { task } => self.retry_stack.push(task),
         }
     }
 
@@ -166,13 +166,13 @@ impl<'s> Month<'s> {
 
     fn wait(&mut self, pilot: usize) {
         let queue = self.pool.queue_wait.as_ref().unwrap().draw(&mut self.rng);
-        self.later(queue, Due::Begin { pilot });
+        self.schedule_in(queue, ModelEvent::Begin { pilot });
     }
 
     fn assign(&mut self, pilot: usize) {
-        let task = self.again.pop().unwrap_or_else(|| {
-            self.fresh += 1;
-            self.fresh
+        let task = self.retry_stack.pop().unwrap_or_else(|| {
+            self.last_new_task += 1;
+            self.last_new_task
         });
         assert!(task <= self.work.tasks, "there is more than can be done");
         self.assigned += 1;
@@ -180,13 +180,16 @@ impl<'s> Month<'s> {
         self.pilots[pilot].task = Some((task, self.now));
         let mut rng = Rng::new(mix(mix(task) ^ self.seed));
         let run = self.pilots[pilot].runs;
-        self.later(self.work.run_time.draw(&mut rng), Due::Done { pilot, run });
+        self.schedule_in(
+            self.work.run_time.draw(&mut rng),
+            ModelEvent::Done { pilot, run },
+        );
     }
 
-    fn later(&mut self, after: Span, event: Due) {
-        self.agenda.push(Reverse((self.now + after, event)));
+    fn schedule_in(&mut self, after: Span, event: ModelEvent) {
+        self.event_queue.push(Reverse((self.now + after, event)));
     }
 }
 
 /// An upper bound on the time until the master notices a vanished worker.
-const NOTICED: Span = Span::secs(35);
+const LOSS_DETECTION_TIME: Span = Span::secs(35);

@@ -1,9 +1,11 @@
+//! Tests for how simulated transfers share bandwidth.
+
 use muster_proto::rng::Rng;
 
 use super::*;
 
 /// A planned transfer: its start time in microseconds, its size in bytes and its path.
-type Planned = (u64, u64, Path);
+type PlannedTransfer = (u64, u64, Path);
 
 fn path(channels: &[ChannelId]) -> Path {
     Path {
@@ -13,7 +15,7 @@ fn path(channels: &[ChannelId]) -> Path {
 }
 
 /// Runs the transfers to completion and returns their end times in microseconds.
-fn ends(bandwidth: &mut Bandwidth, planned: &[Planned]) -> Vec<u64> {
+fn ends(bandwidth: &mut Bandwidth, planned: &[PlannedTransfer]) -> Vec<u64> {
     let mut ends = vec![0; planned.len()];
     let (mut started, mut remaining) = (0, planned.len());
     let mut now = Time(0);
@@ -42,7 +44,7 @@ fn a_channel_is_shared_evenly_by_its_transfers() {
         let mut bandwidth = Bandwidth::default();
         let channel = bandwidth.add_channel(1_000_000);
         let planned = transfers.iter();
-        let planned: Vec<Planned> = planned
+        let planned: Vec<PlannedTransfer> = planned
             .map(|(at, bytes)| (*at, *bytes, path(&[channel])))
             .collect();
         ends(&mut bandwidth, &planned)
@@ -67,7 +69,7 @@ fn ten_fast_sites_share_the_link_of_their_master() {
     let master = bandwidth.add_channel(125_000_000);
     let sites: Vec<ChannelId> = (0..10).map(|_| bandwidth.add_channel(62_500_000)).collect();
     let transfer_to = |site: &ChannelId| (0, 1_000_000_000, path(&[master, *site]));
-    let planned: Vec<Planned> = sites.iter().map(transfer_to).collect();
+    let planned: Vec<PlannedTransfer> = sites.iter().map(transfer_to).collect();
     assert_eq!(ends(&mut bandwidth, &planned), [80_000_000; 10]);
 }
 
@@ -147,7 +149,7 @@ fn rates_are_max_min_fair() {
 fn check_fairness(bandwidth: &Bandwidth) {
     let rate = |path: &ActivePath| path.rate as f64 / BYTE_PARTS as f64;
     let active = || {
-        let all = bandwidth.numbers.values();
+        let all = bandwidth.path_indices.values();
         all.map(|number| &bandwidth.paths[*number])
     };
     let crossing =

@@ -30,9 +30,11 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
         let (mut store, mut stored, mut durable) =
             (open(dir.path()), BTreeMap::new(), BTreeSet::new());
         for step in 0..80 {
-            let files = Vec::from_iter((0..=random_below(4)).map(|_| file(random_below(24))));
+            let files =
+                Vec::from_iter((0..=random_below(4)).map(|_| sample_file(random_below(24))));
             let digests = BTreeSet::from_iter(files.iter().map(|(digest, _)| *digest));
-            let plan = [Plan::Once, Plan::From][usize::from(random_below(2))](random_below(16).into());
+            let plan =
+                [Plan::Once, Plan::From][usize::from(random_below(2))](random_below(16).into());
             let errno = [Errno::IO, Errno::NOSPC][usize::from(random_below(2))];
             match random_below(9) {
                 0..3 if fault::with(plan, errno, || store.store_all(&files))
@@ -86,7 +88,7 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
 }
 
 #[test]
-fn x5_damage_to_any_byte_costs_only_its_entry() {
+fn x5_corrupt_byte_loses_only_its_own_entry() {
     let dir = tempfile::tempdir().unwrap();
     let files = [b"one", b"two", b"six"].map(|contents| (digest_of(contents), contents.to_vec()));
     open(dir.path()).store_all(&files).unwrap();
@@ -112,7 +114,7 @@ fn x5_damage_to_any_byte_costs_only_its_entry() {
 fn batch_costs_one_write_and_one_sync() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    store.store_all(&[file(1)]).unwrap();
+    store.store_all(&[sample_file(1)]).unwrap();
     let files = Vec::from_iter((0..100).map(|number| (digest_of(&[number]), vec![number])));
     let add = || {
         store.store_all(&files).unwrap();
@@ -129,8 +131,8 @@ fn batch_costs_one_write_and_one_sync() {
 #[test]
 fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, digests) = (open(dir.path()), BTreeSet::from([file(1).0]));
-    store.store_all(&[file(1)]).unwrap();
+    let (store, digests) = (open(dir.path()), BTreeSet::from([sample_file(1).0]));
+    store.store_all(&[sample_file(1)]).unwrap();
 
     assert!(
         fault::with(Plan::Once(0), Errno::IO, || store.make_durable(&digests))
@@ -142,19 +144,19 @@ fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
 
     fs::remove_file(segment_path(dir.path(), 2)).unwrap();
     store.compact(CompactionNeed::Periodic).unwrap();
-    assert!(open(dir.path()).has_intact(file(1).0));
+    assert!(open(dir.path()).has_intact(sample_file(1).0));
 }
 
 #[test]
 fn slot_finds_an_input_that_compactions_have_moved() {
     let dir = tempfile::tempdir().unwrap();
     let (worker, slot) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
-    worker.store_all(&[1, 2, 3].map(file)).unwrap();
-    let (digest, contents) = file(2);
+    worker.store_all(&[1, 2, 3].map(sample_file)).unwrap();
+    let (digest, contents) = sample_file(2);
     slot.begin_attempt(&[(digest, worker.locate(digest).unwrap())], 0);
 
     for other in [1, 3] {
-        worker.remove(file(other).0).unwrap();
+        worker.remove(sample_file(other).0).unwrap();
         assert!(worker.compact(CompactionNeed::Urgent).unwrap());
     }
 
@@ -162,13 +164,13 @@ fn slot_finds_an_input_that_compactions_have_moved() {
 }
 
 #[test]
-fn owner_finds_a_small_file_that_a_released_command_has_written() {
+fn owner_finds_small_file_written_by_older_client() {
     let dir = tempfile::tempdir().unwrap();
     let (master, command) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
-    let digest = file(1).0;
+    let digest = sample_file(1).0;
 
     master.expect_separate(digest);
-    command.store_all(&[file(1)]).unwrap();
+    command.store_all(&[sample_file(1)]).unwrap();
 
     assert!(master.may_have(digest) && master.has_intact(digest));
     assert_eq!(segment_bytes(dir.path()), 0);
@@ -183,7 +185,7 @@ fn open(dir: &Path) -> ContentStore {
         .unwrap()
 }
 
-fn file(number: u8) -> (Digest, Vec<u8>) {
+fn sample_file(number: u8) -> (Digest, Vec<u8>) {
     let contents = vec![number; usize::from(number).pow(3) * 5];
     (digest_of(&contents), contents)
 }

@@ -22,13 +22,13 @@ type Case = (&'static str, fn(&World, &Path));
 #[test]
 fn a_store_changes_nothing_but_its_own_files() {
     let cases: Vec<Case> = [
-        objects(),
-        placements(),
-        partials(),
-        proofs(),
-        drafts(),
-        directories(),
-        adoptions(),
+        object_cases(),
+        checkout_cases(),
+        partial_file_cases(),
+        proof_cases(),
+        temp_file_cases(),
+        directory_cases(),
+        adopt_cases(),
     ]
     .concat();
     for (case, run_case) in &cases {
@@ -43,19 +43,21 @@ fn a_store_changes_nothing_but_its_own_files() {
     assert_listed("store", cases.iter().map(|(case, _)| *case));
 }
 
-fn objects() -> Vec<Case> {
+fn object_cases() -> Vec<Case> {
     vec![
         ("store/object-is-a-link", |world, protected| {
-            no_object(world, |path| {
+            assert_planted_object_is_ignored(world, |path| {
                 symlink(protected.join("precious"), path).unwrap()
             });
         }),
         ("store/object-is-a-dangling-link", |world, _| {
-            no_object(world, |path| symlink("nowhere", path).unwrap());
+            assert_planted_object_is_ignored(world, |path| symlink("nowhere", path).unwrap());
         }),
-        ("store/object-is-a-pipe", |world, _| no_object(world, pipe)),
+        ("store/object-is-a-pipe", |world, _| {
+            assert_planted_object_is_ignored(world, create_fifo)
+        }),
         ("store/object-is-a-socket", |world, _| {
-            no_object(world, |path| {
+            assert_planted_object_is_ignored(world, |path| {
                 // Bind through a short path, because socket paths have a length limit.
                 let dir = crate::dirfd::DirFd::open(path.parent().unwrap()).unwrap();
                 drop(UnixListener::bind(dir.path().join("s")).unwrap());
@@ -63,13 +65,13 @@ fn objects() -> Vec<Case> {
             });
         }),
         ("store/object-is-a-device", |world, _| {
-            no_object(world, device)
+            assert_planted_object_is_ignored(world, create_device)
         }),
         ("store/object-is-a-directory", |world, protected| {
-            let (digest, path) = absent(world);
+            let (digest, path) = prepare_object_path(world);
             fs::create_dir(&path).unwrap();
             symlink(protected, path.join("link")).unwrap();
-            is_absent(world, digest);
+            assert_absent(world, digest);
             assert!(matches!(
                 world.store.remove(digest),
                 Err(ContentError::Disk(_))
@@ -84,10 +86,10 @@ fn objects() -> Vec<Case> {
     ]
 }
 
-fn placements() -> Vec<Case> {
+fn checkout_cases() -> Vec<Case> {
     vec![
         ("store/object-is-another-file", |world, protected| {
-            let (digest, path) = absent(world);
+            let (digest, path) = prepare_object_path(world);
             fs::hard_link(protected.join("precious"), &path).unwrap();
             let target = world.dir.path().join("placed");
             let refused = world
@@ -128,7 +130,7 @@ fn placements() -> Vec<Case> {
     ]
 }
 
-fn partials() -> Vec<Case> {
+fn partial_file_cases() -> Vec<Case> {
     vec![
         ("store/partial-is-a-link", |world, protected| {
             assert_partial_is_replaced(world, |path| {
@@ -144,10 +146,10 @@ fn partials() -> Vec<Case> {
             });
         }),
         ("store/partial-is-a-pipe", |world, _| {
-            assert_partial_is_replaced(world, pipe)
+            assert_partial_is_replaced(world, create_fifo)
         }),
         ("store/partial-is-a-device", |world, _| {
-            assert_partial_is_replaced(world, device)
+            assert_partial_is_replaced(world, create_device)
         }),
         ("store/partial-is-a-directory", |world, protected| {
             let tree = tree();
@@ -166,13 +168,21 @@ fn partials() -> Vec<Case> {
                 let partials = world.store.partial_dir();
                 symlink(
                     protected.join("precious"),
-                    partials.join(of(b"1").to_string()),
+                    partials.join(digest_of(b"1").to_string()),
                 )
                 .unwrap();
-                symlink(protected.join("pipe"), partials.join(of(b"2").to_string())).unwrap();
-                symlink(protected, partials.join(of(b"3").to_string())).unwrap();
-                pipe(&partials.join(of(b"4").to_string()));
-                fs::hard_link(protected.join("twin"), partials.join(of(b"5").to_string())).unwrap();
+                symlink(
+                    protected.join("pipe"),
+                    partials.join(digest_of(b"2").to_string()),
+                )
+                .unwrap();
+                symlink(protected, partials.join(digest_of(b"3").to_string())).unwrap();
+                create_fifo(&partials.join(digest_of(b"4").to_string()));
+                fs::hard_link(
+                    protected.join("twin"),
+                    partials.join(digest_of(b"5").to_string()),
+                )
+                .unwrap();
                 assert_eq!(world.store.remove_old_partials(Duration::ZERO).unwrap(), 5);
                 assert_eq!(fs::read_dir(partials).unwrap().count(), 0);
             },
@@ -190,17 +200,21 @@ fn partials() -> Vec<Case> {
     ]
 }
 
-fn proofs() -> Vec<Case> {
+fn proof_cases() -> Vec<Case> {
     vec![
         ("store/proof-is-a-link", |world, protected| {
-            proved(world, |path| {
+            assert_proof_is_recomputed(world, |path| {
                 symlink(protected.join("precious"), path).unwrap()
             });
         }),
-        ("store/proof-is-a-pipe", |world, _| proved(world, pipe)),
-        ("store/proof-is-a-device", |world, _| proved(world, device)),
+        ("store/proof-is-a-pipe", |world, _| {
+            assert_proof_is_recomputed(world, create_fifo)
+        }),
+        ("store/proof-is-a-device", |world, _| {
+            assert_proof_is_recomputed(world, create_device)
+        }),
         ("store/proof-lies", |world, _| {
-            let tree = whole(world);
+            let tree = store_large_file(world);
             world
                 .store
                 .open_parts(tree.digest, &[0..tree.groups()])
@@ -216,14 +230,14 @@ fn proofs() -> Vec<Case> {
     ]
 }
 
-fn drafts() -> Vec<Case> {
+fn temp_file_cases() -> Vec<Case> {
     vec![
         ("store/drafts-are-links-and-pipes", |world, protected| {
             let drafts = world.store.temp_dir();
             symlink(protected.join("precious"), drafts.join("a")).unwrap();
             symlink(protected, drafts.join("b")).unwrap();
             symlink(protected.join("pipe"), drafts.join("c")).unwrap();
-            pipe(&drafts.join("d"));
+            create_fifo(&drafts.join("d"));
             fs::write(drafts.join("e"), "left").unwrap();
             assert_eq!(world.store.remove_leftovers().unwrap(), 1);
             assert!(!drafts.join("e").exists());
@@ -235,7 +249,7 @@ fn drafts() -> Vec<Case> {
     ]
 }
 
-fn directories() -> Vec<Case> {
+fn directory_cases() -> Vec<Case> {
     vec![
         (
             "store/directories-are-links-at-the-start",
@@ -269,7 +283,7 @@ fn directories() -> Vec<Case> {
             assert!(world.store.remove_old_partials(Duration::ZERO).is_err());
         }),
         ("store/objects-become-a-link", |world, protected| {
-            let digest = of(CONTENTS);
+            let digest = digest_of(CONTENTS);
             let path = world.store.path(digest);
             symlink(protected.join("objects/0"), path.parent().unwrap()).unwrap();
             let mut writer = world.store.writer(8).unwrap();
@@ -282,10 +296,10 @@ fn directories() -> Vec<Case> {
                 world.store.remove(digest),
                 Err(ContentError::Disk(_))
             ));
-            world.no_temp_files_left();
+            world.assert_no_temp_files();
         }),
         ("store/proofs-become-a-link", |world, protected| {
-            let tree = whole(world);
+            let tree = store_large_file(world);
             replace_by_link(
                 &world.store.root().join("proofs"),
                 &protected.join("objects"),
@@ -300,19 +314,21 @@ fn directories() -> Vec<Case> {
     ]
 }
 
-fn adoptions() -> Vec<Case> {
+fn adopt_cases() -> Vec<Case> {
     vec![
         ("store/adopted-link", |world, protected| {
-            not_adopted(world, |path| {
+            assert_not_adopted(world, |path| {
                 symlink(protected.join("precious"), path).unwrap()
             });
         }),
-        ("store/adopted-pipe", |world, _| not_adopted(world, pipe)),
+        ("store/adopted-pipe", |world, _| {
+            assert_not_adopted(world, create_fifo)
+        }),
         ("store/adopted-device", |world, _| {
-            not_adopted(world, device)
+            assert_not_adopted(world, create_device)
         }),
         ("store/adopted-directory", |world, protected| {
-            not_adopted(world, |path| {
+            assert_not_adopted(world, |path| {
                 fs::create_dir(path).unwrap();
                 symlink(protected, path.join("link")).unwrap();
             });
@@ -349,10 +365,10 @@ fn adoptions() -> Vec<Case> {
 
 /// Plants something other than a regular file at an object's path. Checks that the object counts as
 /// absent and can be stored again.
-fn no_object(world: &World, plant: impl Fn(&Path)) {
-    let (digest, path) = absent(world);
+fn assert_planted_object_is_ignored(world: &World, plant: impl Fn(&Path)) {
+    let (digest, path) = prepare_object_path(world);
     plant(&path);
-    is_absent(world, digest);
+    assert_absent(world, digest);
     assert!(
         !world.store.verify(digest).unwrap(),
         "what has the name goes"
@@ -363,9 +379,9 @@ fn no_object(world: &World, plant: impl Fn(&Path)) {
     assert!(world.store.verify(digest).unwrap());
 }
 
-fn is_absent(world: &World, digest: Digest) {
+fn assert_absent(world: &World, digest: Digest) {
     assert_eq!(world.store.contains(digest), None);
-    assert_eq!(world.listed(), []);
+    assert_eq!(world.list_objects(), []);
     let absent = |error| matches!(error, ContentError::Absent { .. });
     assert!(absent(world.store.open_object(digest).unwrap_err()));
     assert!(absent(world.store.open_parts(digest, &[0..1]).unwrap_err()));
@@ -384,7 +400,7 @@ fn is_absent(world: &World, digest: Digest) {
 /// Plants entries at a partial file's paths. Checks that the transfer replaces them and succeeds.
 fn assert_partial_is_replaced(world: &World, plant: impl Fn(&Path)) {
     let source = World::new();
-    let tree = whole(&source);
+    let tree = store_large_file(&source);
     let path = world.store.partial_dir().join(tree.digest.to_string());
     plant(&path);
     plant(&path.with_extension("pairs"));
@@ -402,8 +418,8 @@ fn transfer(source: &World, target: &World, tree: HashTree) -> Result<(), Conten
 }
 
 /// Plants an entry at the path of an object's proof file. Checks that the proof is recomputed.
-fn proved(world: &World, plant: impl Fn(&Path)) {
-    let tree = whole(world);
+fn assert_proof_is_recomputed(world: &World, plant: impl Fn(&Path)) {
+    let tree = store_large_file(world);
     let path = world.store.proof_path(tree.digest);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     plant(&path);
@@ -412,7 +428,7 @@ fn proved(world: &World, plant: impl Fn(&Path)) {
     assert!(path.symlink_metadata().unwrap().is_file());
 }
 
-fn not_adopted(world: &World, plant: impl Fn(&Path)) {
+fn assert_not_adopted(world: &World, plant: impl Fn(&Path)) {
     let path = world.dir.path().join("output");
     plant(&path);
     let result = world.store.adopt(&path);
@@ -421,37 +437,37 @@ fn not_adopted(world: &World, plant: impl Fn(&Path)) {
         "{result:?}"
     );
     assert!(path.symlink_metadata().is_ok(), "it stays where it was");
-    assert_eq!(world.listed(), []);
+    assert_eq!(world.list_objects(), []);
 }
 
 /// Returns the digest and path that `CONTENTS` would have in the store, and creates the parent
 /// directory.
-fn absent(world: &World) -> (Digest, PathBuf) {
-    let digest = of(CONTENTS);
+fn prepare_object_path(world: &World) -> (Digest, PathBuf) {
+    let digest = digest_of(CONTENTS);
     let path = world.store.path(digest);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     (digest, path)
 }
 
 /// Stores a file that is large enough to be transferred in several parts.
-fn whole(world: &World) -> HashTree {
+fn store_large_file(world: &World) -> HashTree {
     let (digest, bytes) = world.put(&vec![7; 100_000]);
     HashTree { digest, bytes }
 }
 
 fn tree() -> HashTree {
     HashTree {
-        digest: of(&[7; 100_000]),
+        digest: digest_of(&[7; 100_000]),
         bytes: 100_000,
     }
 }
 
-fn pipe(path: &Path) {
+fn create_fifo(path: &Path) {
     rustix::fs::mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR).unwrap();
 }
 
 /// Creates a device node equivalent to `/dev/zero`.
-fn device(path: &Path) {
+fn create_device(path: &Path) {
     let zero = rustix::fs::makedev(1, 5);
     rustix::fs::mknodat(CWD, path, FileType::CharacterDevice, Mode::RUSR, zero).unwrap();
 }

@@ -27,11 +27,11 @@ const LENGTHS: [usize; 9] = [
 ];
 
 #[test]
-fn parts_of_any_length_arrive_in_any_order_and_make_the_whole() {
+fn out_of_order_parts_complete_files_of_any_length() {
     for length in LENGTHS {
         let (source, target) = (World::new(), World::new());
         let bytes = pattern(length);
-        let tree = source.keep(&bytes);
+        let tree = source.store_bytes(&bytes);
         let partial = Arc::new(target.store.open_partial(tree).unwrap());
         let reserved_bytes = || target.store.reserved_bytes.load(Ordering::Relaxed);
         assert_eq!(reserved_bytes(), tree.bytes, "there is room for all of it");
@@ -39,8 +39,8 @@ fn parts_of_any_length_arrive_in_any_order_and_make_the_whole() {
         let boundaries = [groups, groups * 2 / 3, groups / 3, 0];
         for bounds in boundaries.windows(2).filter(|bounds| bounds[1] < bounds[0]) {
             let ranges = [bounds[1]..bounds[0]];
-            let encoded = source.sent(tree, &ranges);
-            take(&partial, &ranges, &encoded).unwrap();
+            let encoded = source.encode_parts(tree, &ranges);
+            receive(&partial, &ranges, &encoded).unwrap();
         }
         assert_eq!(partial.missing(), []);
         assert_eq!(reserved_bytes(), 0, "others may have the room");
@@ -49,9 +49,12 @@ fn parts_of_any_length_arrive_in_any_order_and_make_the_whole() {
         assert!(target.store.verify(tree.digest).unwrap());
         // The hash pairs were received too, so the contents can be served at once.
         let all_groups = [0..groups];
-        assert_eq!(target.sent(tree, &all_groups), source.sent(tree, &all_groups));
+        assert_eq!(
+            target.encode_parts(tree, &all_groups),
+            source.encode_parts(tree, &all_groups)
+        );
         assert!(target.store.remove(tree.digest).unwrap());
-        assert_eq!(target.files(), 0, "length {length}");
+        assert_eq!(target.count_files(), 0, "length {length}");
     }
 }
 
@@ -60,7 +63,7 @@ fn separately_received_data_and_proofs_complete_the_file() {
     for length in LENGTHS {
         let (source, target) = (World::new(), World::new());
         let bytes = pattern(length);
-        let tree = source.keep(&bytes);
+        let tree = source.store_bytes(&bytes);
         let partial = Arc::new(target.store.open_partial(tree).unwrap());
         let mut rest = &bytes[..];
         for groups in [0..tree.groups() / 3, tree.groups() / 3..tree.groups()] {
@@ -76,8 +79,11 @@ fn separately_received_data_and_proofs_complete_the_file() {
                 encoded.extend(stream);
                 rest = &rest[consumed..];
             }
-            assert_eq!(encoded, source.sent(tree, std::slice::from_ref(&groups)));
-            take(&partial, &[groups], &encoded).unwrap();
+            assert_eq!(
+                encoded,
+                source.encode_parts(tree, std::slice::from_ref(&groups))
+            );
+            receive(&partial, &[groups], &encoded).unwrap();
         }
         assert_eq!(rest, []);
         target.store.publish(&partial).unwrap();
@@ -89,22 +95,22 @@ fn separately_received_data_and_proofs_complete_the_file() {
 fn contents_whose_proofs_are_missing_are_refused() {
     let (source, target) = (World::new(), World::new());
     let bytes = pattern(3 * GROUP_BYTES as usize);
-    let tree = source.keep(&bytes);
+    let tree = source.store_bytes(&bytes);
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let (encoded, _) = ProofInterleaver::new(tree, &(0..3), Vec::new()).add(&bytes);
-    let error = take(&partial, &[0..3], &encoded).unwrap_err();
+    let error = receive(&partial, &[0..3], &encoded).unwrap_err();
     assert!(matches!(error, ContentError::NotProved { .. }));
 }
 
 #[test]
 fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
     let (source, target) = (World::new(), World::new());
-    let tree = source.keep(&pattern(40 * GROUP_BYTES as usize));
+    let tree = source.store_bytes(&pattern(40 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
-    let mut encoded = source.sent(tree, &[0..40]);
+    let mut encoded = source.encode_parts(tree, &[0..40]);
     let middle = encoded.len() / 2;
     encoded[middle] ^= 1;
-    let error = take(&partial, &[0..40], &encoded).unwrap_err();
+    let error = receive(&partial, &[0..40], &encoded).unwrap_err();
     assert!(matches!(error, ContentError::NotProved { .. }));
     let missing = partial.missing();
     assert!(
@@ -117,7 +123,7 @@ fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
     for invalid_stream in [vec![], vec![0; 5_000], encoded[..700].to_vec()] {
         let world = World::new();
         let partial = Arc::new(world.store.open_partial(tree).unwrap());
-        take(&partial, &[0..40], &invalid_stream).unwrap_err();
+        receive(&partial, &[0..40], &invalid_stream).unwrap_err();
         assert_eq!(partial.missing(), [0..40]);
     }
 }
@@ -126,7 +132,7 @@ fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
 fn interrupted_transfer_resumes_with_the_missing_groups() {
     let (source, target) = (World::new(), World::new());
     let bytes = pattern(100 * GROUP_BYTES as usize + 9);
-    let tree = source.keep(&bytes);
+    let tree = source.store_bytes(&bytes);
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let second = target.store.open_partial(tree);
     assert!(
@@ -135,8 +141,8 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
     );
     for range in [10..20, 50..101] {
         let ranges = [range];
-        let encoded = source.sent(tree, &ranges);
-        take(&partial, &ranges, &encoded).unwrap();
+        let encoded = source.encode_parts(tree, &ranges);
+        receive(&partial, &ranges, &encoded).unwrap();
     }
     // Damage a group that was already written, so that it has to be sent again.
     let offset = 60 * GROUP_BYTES + 5;
@@ -151,27 +157,27 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let missing = partial.missing();
     assert_eq!(missing, [0..10, 20..50, 60..61]);
-    let encoded = source.sent(tree, &missing);
+    let encoded = source.encode_parts(tree, &missing);
     assert!(
         encoded.len() < 42 * GROUP_BYTES as usize,
         "nothing is sent again"
     );
-    take(&partial, &missing, &encoded).unwrap();
+    receive(&partial, &missing, &encoded).unwrap();
     target.store.publish(&partial).unwrap();
     assert_eq!(fs::read(target.store.path(tree.digest)).unwrap(), bytes);
 }
 
 #[test]
-fn partial_contents_of_another_length_are_replaced_and_old_ones_removed() {
+fn partial_file_is_replaced_on_length_mismatch_and_removed_when_old() {
     let (source, target) = (World::new(), World::new());
-    let tree = source.keep(&pattern(10 * GROUP_BYTES as usize));
+    let tree = source.store_bytes(&pattern(10 * GROUP_BYTES as usize));
     let wrong_length = HashTree { bytes: 5, ..tree };
     drop(target.store.open_partial(wrong_length).unwrap());
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     assert_eq!(partial.missing(), [0..10]);
     drop(partial);
     target.store.remove_partial(tree.digest).unwrap();
-    assert_eq!(target.files(), 0);
+    assert_eq!(target.count_files(), 0);
     target.store.remove_partial(tree.digest).unwrap();
 
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -182,31 +188,31 @@ fn partial_contents_of_another_length_are_replaced_and_old_ones_removed() {
     );
     drop(partial);
     assert_eq!(target.store.remove_old_partials(Duration::ZERO).unwrap(), 1);
-    assert_eq!(target.files(), 0);
+    assert_eq!(target.count_files(), 0);
 }
 
 #[test]
 fn partial_contents_are_served_before_the_rest_arrives() {
     let (source, target) = (World::new(), World::new());
-    let tree = source.keep(&pattern(64 * GROUP_BYTES as usize));
+    let tree = source.store_bytes(&pattern(64 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let mut reader = PartsReader::partial(Arc::clone(&partial), &[0..64]);
     assert_eq!(reader.read(1 << 20).unwrap(), [], "nothing is here");
     let mut served = Vec::new();
     for range in [0..30, 40..64, 30..40] {
         let ranges = [range];
-        let encoded = source.sent(tree, &ranges);
-        take(&partial, &ranges, &encoded).unwrap();
+        let encoded = source.encode_parts(tree, &ranges);
+        receive(&partial, &ranges, &encoded).unwrap();
         served.extend(reader.read(4 << 20).unwrap());
     }
     assert!(reader.is_done());
-    assert_eq!(served, source.sent(tree, &[0..64]));
+    assert_eq!(served, source.encode_parts(tree, &[0..64]));
 }
 
 #[test]
 fn corrupt_contents_are_found_at_the_first_request_for_parts() {
     let world = World::new();
-    let tree = world.keep(&pattern(5 * GROUP_BYTES as usize));
+    let tree = world.store_bytes(&pattern(5 * GROUP_BYTES as usize));
     let path = world.store.path(tree.digest);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
     let mut file = OpenOptions::new().write(true).open(&path).unwrap();
@@ -220,7 +226,7 @@ fn corrupt_contents_are_found_at_the_first_request_for_parts() {
 }
 
 /// Writes a stream in pieces of uneven size, as a network would deliver it.
-fn take(
+fn receive(
     partial: &Arc<Partial>,
     ranges: &[std::ops::Range<u64>],
     encoded: &[u8],
@@ -245,14 +251,14 @@ fn pattern(length: usize) -> Vec<u8> {
 }
 
 impl World {
-    fn keep(&self, bytes: &[u8]) -> HashTree {
+    fn store_bytes(&self, bytes: &[u8]) -> HashTree {
         let mut writer = self.store.writer(u64::MAX).unwrap();
         writer.write_all(bytes).unwrap();
         let (digest, bytes) = writer.finish(None).unwrap();
         HashTree { digest, bytes }
     }
 
-    fn sent(&self, tree: HashTree, ranges: &[std::ops::Range<u64>]) -> Vec<u8> {
+    fn encode_parts(&self, tree: HashTree, ranges: &[std::ops::Range<u64>]) -> Vec<u8> {
         let mut reader = self.store.open_parts(tree.digest, ranges).unwrap();
         let mut encoded = Vec::new();
         while !reader.is_done() {
@@ -262,7 +268,7 @@ impl World {
     }
 
     /// Counts the files in all subdirectories of the store.
-    fn files(&self) -> usize {
+    fn count_files(&self) -> usize {
         let root = fs::read_dir(&self.store.root).unwrap();
         let parts = root.map(|entry| entry.unwrap().path());
         let mut dirs: Vec<PathBuf> = parts.filter(|part| part.is_dir()).collect();

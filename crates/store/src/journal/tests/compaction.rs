@@ -7,16 +7,16 @@ use super::*;
 #[test]
 fn rewrite_replaces_records_and_continues_numbering() {
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = filled(dir.path(), &["old one", "old two", "old three"]);
+    let mut journal = journal_with_records(dir.path(), &["old one", "old two", "old three"]);
     journal.append(b"pending, committed first");
-    assert_eq!(journal.rewrite(owned(&["x", "y"])).unwrap(), Lsn(6));
+    assert_eq!(journal.rewrite(to_payloads(&["x", "y"])).unwrap(), Lsn(6));
     assert_eq!(journal.durable(), Lsn(6));
     journal.append(b"z");
     journal.commit().unwrap();
     drop(journal);
-    assert_eq!(replayed(dir.path()), ["5 x", "6 y", "7 z"]);
+    assert_eq!(replay_records(dir.path()), ["5 x", "6 y", "7 z"]);
     assert_eq!(
-        image(dir.path()).len(),
+        read_all_files(dir.path()).len(),
         2,
         "the old segments are gone: {:?}",
         list_files(dir.path())
@@ -26,15 +26,15 @@ fn rewrite_replaces_records_and_continues_numbering() {
 #[test]
 fn a_journal_may_become_empty_or_fill_many_segments() {
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = filled(dir.path(), &["a", "b"]);
-    assert_eq!(journal.rewrite(owned(&[])).unwrap(), Lsn(2));
+    let mut journal = journal_with_records(dir.path(), &["a", "b"]);
+    assert_eq!(journal.rewrite(to_payloads(&[])).unwrap(), Lsn(2));
     assert_eq!(journal.live_bytes(), 0);
     drop(journal);
-    assert_eq!(replayed(dir.path()), [""; 0]);
+    assert_eq!(replay_records(dir.path()), [""; 0]);
     let (mut journal, recovery) = open(dir.path());
     assert_eq!(recovery.last, Lsn(2), "numbers are not used again");
     let many = vec!["a record that takes its share of a segment"; 30];
-    assert_eq!(journal.rewrite(owned(&many)).unwrap(), Lsn(32));
+    assert_eq!(journal.rewrite(to_payloads(&many)).unwrap(), Lsn(32));
     let bytes = journal.live_bytes();
     drop(journal);
     let report = verify(dir.path()).unwrap();
@@ -45,24 +45,28 @@ fn a_journal_may_become_empty_or_fill_many_segments() {
 #[test]
 fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = filled(dir.path(), &OLD);
-    let (_, steps) = fault::with(NEVER, Errno::IO, || journal.rewrite(owned(&NEW)).unwrap());
+    let mut journal = journal_with_records(dir.path(), &OLD);
+    let (_, steps) = fault::with(NO_FAULTS, Errno::IO, || {
+        journal.rewrite(to_payloads(&NEW)).unwrap()
+    });
     let mut old_and_new_counts = [0; 2];
     for step in 0..=steps {
         let dir = tempfile::tempdir().unwrap();
-        let mut journal = filled(dir.path(), &OLD);
-        let (result, _) = fault::with(Plan::From(step), Errno::IO, || journal.rewrite(owned(&NEW)));
+        let mut journal = journal_with_records(dir.path(), &OLD);
+        let (result, _) = fault::with(Plan::From(step), Errno::IO, || {
+            journal.rewrite(to_payloads(&NEW))
+        });
         drop(journal);
         assert_eq!(
             result.is_err(),
-            step + REMOVALS < steps,
+            step + CLEANUP_STEPS < steps,
             "only the removal of leftovers may fail unnoticed"
         );
-        let records = replayed(dir.path());
-        if records == numbered(&NEW, 5) {
+        let records = replay_records(dir.path());
+        if records == with_numbers(&NEW, 5) {
             old_and_new_counts[1] += 1;
         } else {
-            old_and_new_counts[0] += usize::from(records == numbered(&OLD, 1));
+            old_and_new_counts[0] += usize::from(records == with_numbers(&OLD, 1));
         }
         assert_eq!(
             old_and_new_counts[0] + old_and_new_counts[1],
@@ -73,58 +77,80 @@ fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
         journal.append(b"life goes on");
         journal.commit().unwrap();
         drop(journal);
-        assert_eq!(replayed(dir.path()).len(), records.len() + 1);
+        assert_eq!(replay_records(dir.path()).len(), records.len() + 1);
     }
-    assert!(old_and_new_counts[0] > 5 && old_and_new_counts[1] > 1, "{old_and_new_counts:?}");
+    assert!(
+        old_and_new_counts[0] > 5 && old_and_new_counts[1] > 1,
+        "{old_and_new_counts:?}"
+    );
 }
 
 #[test]
-fn a_compaction_that_fails_at_any_step_leaves_a_journal_that_works() {
+fn journal_stays_usable_after_failed_rewrite() {
     for step in 0.. {
         let dir = tempfile::tempdir().unwrap();
-        let mut journal = filled(dir.path(), &OLD);
+        let mut journal = journal_with_records(dir.path(), &OLD);
         let (result, steps) = fault::with(Plan::Once(step), Errno::NOSPC, || {
-            journal.rewrite(owned(&NEW))
+            journal.rewrite(to_payloads(&NEW))
         });
         if step >= steps {
             break;
         }
         journal.append(b"after the failure");
         let last = journal.commit().unwrap();
-        let old = || [numbered(&OLD, 1), numbered(&["after the failure"], last.0)].concat();
-        let new = || [numbered(&NEW, 5), numbered(&["after the failure"], last.0)].concat();
-        let copy = copy_of(dir.path());
-        let records = replayed(copy.path());
+        let old = || {
+            [
+                with_numbers(&OLD, 1),
+                with_numbers(&["after the failure"], last.0),
+            ]
+            .concat()
+        };
+        let new = || {
+            [
+                with_numbers(&NEW, 5),
+                with_numbers(&["after the failure"], last.0),
+            ]
+            .concat()
+        };
+        let copy = copy_journal(dir.path());
+        let records = replay_records(copy.path());
         assert!(
             records == new() || (result.is_err() && records == old()),
             "step {step}: {records:?}"
         );
-        assert_eq!(journal.rewrite(owned(&["again"])).unwrap().0, last.0 + 1);
+        assert_eq!(
+            journal.rewrite(to_payloads(&["again"])).unwrap().0,
+            last.0 + 1
+        );
         drop(journal);
-        assert_eq!(replayed(dir.path()), [format!("{} again", last.0 + 1)]);
+        assert_eq!(
+            replay_records(dir.path()),
+            [format!("{} again", last.0 + 1)]
+        );
     }
 }
 
 #[test]
 fn records_that_are_appended_during_a_compaction_keep_their_numbers() {
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = filled(dir.path(), &OLD);
+    let mut journal = journal_with_records(dir.path(), &OLD);
     let compaction = journal.begin_compaction().unwrap();
     append_all(&mut journal, &["five", "six"]);
     journal.commit().unwrap();
     journal.append(b"seven");
     let mut read_records = Vec::new();
-    let collect_record = |record: &[u8]| read_records.push(String::from_utf8_lossy(record).into_owned());
+    let collect_record =
+        |record: &[u8]| read_records.push(String::from_utf8_lossy(record).into_owned());
     compaction.read(collect_record).unwrap();
     assert_eq!(read_records, OLD, "later records are none of its business");
-    let compacted = compaction.write(owned(&["all four"]).collect());
+    let compacted = compaction.write(to_payloads(&["all four"]).collect());
     journal.finish_compaction(compacted).unwrap();
     journal.append(b"eight");
     journal.commit().unwrap();
     let bytes = journal.live_bytes();
     drop(journal);
     assert_eq!(
-        replayed(dir.path()),
+        replay_records(dir.path()),
         ["4 all four", "5 five", "6 six", "7 seven", "8 eight"]
     );
     assert_eq!(verify(dir.path()).unwrap().bytes, bytes);
@@ -137,20 +163,20 @@ fn a_compaction_in_the_background_that_fails_at_any_step_loses_nothing() {
         let mut old_and_new_counts = [0; 2];
         for step in 0.. {
             let dir = tempfile::tempdir().unwrap();
-            let mut journal = filled(dir.path(), &OLD);
+            let mut journal = journal_with_records(dir.path(), &OLD);
             let compaction = journal.begin_compaction().unwrap();
             append_all(&mut journal, &concurrent_records);
             journal.commit().unwrap();
             let (result, steps) = fault::with(plan(step), Errno::NOSPC, || {
-                let compacted = compaction.write(owned(&NEW).collect());
+                let compacted = compaction.write(to_payloads(&NEW).collect());
                 journal.finish_compaction(compacted)
             });
             if step >= steps {
                 break;
             }
-            let old = [numbered(&OLD, 1), numbered(&concurrent_records, 5)].concat();
-            let new = [numbered(&NEW, 2), numbered(&concurrent_records, 5)].concat();
-            let records = replayed(copy_of(dir.path()).path());
+            let old = [with_numbers(&OLD, 1), with_numbers(&concurrent_records, 5)].concat();
+            let new = [with_numbers(&NEW, 2), with_numbers(&concurrent_records, 5)].concat();
+            let records = replay_records(copy_journal(dir.path()).path());
             assert!(
                 records == new || (result.is_err() && records == old),
                 "step {step}: {records:?}"
@@ -159,32 +185,35 @@ fn a_compaction_in_the_background_that_fails_at_any_step_loses_nothing() {
             journal.append(b"afterwards");
             journal.commit().unwrap();
             drop(journal);
-            assert_eq!(replayed(dir.path()).last().unwrap(), "6 afterwards");
+            assert_eq!(replay_records(dir.path()).last().unwrap(), "6 afterwards");
         }
-        assert!(old_and_new_counts[0] > 5 && old_and_new_counts[1] > 0, "{old_and_new_counts:?}");
+        assert!(
+            old_and_new_counts[0] > 5 && old_and_new_counts[1] > 0,
+            "{old_and_new_counts:?}"
+        );
     }
 }
 
 #[test]
 fn open_removes_stale_segments_and_temporary_files() {
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = filled(dir.path(), &OLD);
-    journal.rewrite(owned(&NEW)).unwrap();
+    let mut journal = journal_with_records(dir.path(), &OLD);
+    journal.rewrite(to_payloads(&NEW)).unwrap();
     drop(journal);
-    let files_before = image(dir.path());
+    let files_before = read_all_files(dir.path());
     for (generation, number) in [(1, 1), (1, 7), (3, 1), (2, 99)] {
         std::fs::write(segment_path(dir.path(), generation, number), "left over").unwrap();
     }
     std::fs::write(dir.path().join("manifest.tmp"), "half").unwrap();
-    assert_eq!(replayed(dir.path()), numbered(&NEW, 5));
-    assert_eq!(files_before, image(dir.path()));
+    assert_eq!(replay_records(dir.path()), with_numbers(&NEW, 5));
+    assert_eq!(files_before, read_all_files(dir.path()));
 }
 
 #[test]
-fn a_compacted_journal_cut_short_is_refused_and_not_torn() {
+fn truncated_compacted_journal_is_reported_as_damaged() {
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = filled(dir.path(), &OLD);
-    journal.rewrite(owned(&["x", "y"])).unwrap();
+    let mut journal = journal_with_records(dir.path(), &OLD);
+    journal.rewrite(to_payloads(&["x", "y"])).unwrap();
     drop(journal);
     let file = last_segment(dir.path());
     let segment = std::fs::read(&file).unwrap();
@@ -209,13 +238,13 @@ const NEW: [&str; 3] = [
 ];
 /// The number of final system calls that only remove old segments. Their failure does not fail the
 /// compaction.
-const REMOVALS: u32 = 1;
+const CLEANUP_STEPS: u32 = 1;
 
-fn owned(records: &[&str]) -> impl Iterator<Item = Vec<u8>> {
+fn to_payloads(records: &[&str]) -> impl Iterator<Item = Vec<u8>> {
     records.iter().map(|record| record.as_bytes().to_vec())
 }
 
-fn numbered(records: &[&str], first: u64) -> Vec<String> {
+fn with_numbers(records: &[&str], first: u64) -> Vec<String> {
     (first..)
         .zip(records)
         .map(|(lsn, record)| format!("{lsn} {record}"))

@@ -8,23 +8,34 @@ use super::super::format::{FRAME_HEADER_BYTES, FileKind, Frame, segment_path};
 use super::*;
 
 #[test]
-fn a_last_frame_torn_at_any_byte_is_cut_and_told() {
+fn torn_last_frame_is_truncated_and_reported() {
     let source = tempfile::tempdir().unwrap();
-    drop(filled(source.path(), &["first", "second", "the last one"]));
-    let segment = trimmed(&last_segment(source.path()));
+    drop(journal_with_records(
+        source.path(),
+        &["first", "second", "the last one"],
+    ));
+    let segment = read_trimmed(&last_segment(source.path()));
     let frame_bytes = FRAME_HEADER_BYTES + "the last one".len();
     let at = segment.len() - frame_bytes;
     for kept_bytes in 0..frame_bytes {
         for zeros in [0, 1, 5_000] {
-            let dir = copy_of(source.path());
+            let dir = copy_journal(source.path());
             let file = last_segment(dir.path());
-            fs::write(&file, [&segment[..at + kept_bytes], &vec![0; zeros]].concat()).unwrap();
+            fs::write(
+                &file,
+                [&segment[..at + kept_bytes], &vec![0; zeros]].concat(),
+            )
+            .unwrap();
             let torn = (kept_bytes > 0).then(|| Torn {
                 file: file.clone(),
                 at: at as u64,
-                bytes: written(&segment, at, kept_bytes),
+                bytes: length_without_trailing_zeros(&segment, at, kept_bytes),
             });
-            assert_eq!(verify(dir.path()).unwrap().torn, torn, "{kept_bytes} bytes kept");
+            assert_eq!(
+                verify(dir.path()).unwrap().torn,
+                torn,
+                "{kept_bytes} bytes kept"
+            );
             let (mut journal, recovery) = open(dir.path());
             assert_eq!(
                 recovery,
@@ -38,7 +49,7 @@ fn a_last_frame_torn_at_any_byte_is_cut_and_told() {
             journal.commit().unwrap();
             drop(journal);
             assert_eq!(
-                replayed(dir.path()),
+                replay_records(dir.path()),
                 ["1 first", "2 second", "3 after the crash"]
             );
         }
@@ -46,9 +57,9 @@ fn a_last_frame_torn_at_any_byte_is_cut_and_told() {
 }
 
 #[test]
-fn a_flipped_byte_anywhere_is_refused_or_is_the_torn_last_frame() {
+fn flipped_byte_fails_open_unless_in_last_frame() {
     let source = tempfile::tempdir().unwrap();
-    let mut journal = filled(
+    let mut journal = journal_with_records(
         source.path(),
         &["one", "two", "three, which is so long that segments follow"],
     );
@@ -63,11 +74,11 @@ fn a_flipped_byte_anywhere_is_refused_or_is_the_torn_last_frame() {
     journal.commit().unwrap();
     drop(journal);
     assert!(verify(source.path()).unwrap().segments >= 2);
-    let all_records = replayed(source.path());
+    let all_records = replay_records(source.path());
     let last = last_segment(source.path());
-    let files = image(source.path());
+    let files = read_all_files(source.path());
     for (file, bytes) in &files {
-        let used_bytes = trimmed(file).len();
+        let used_bytes = read_trimmed(file).len();
         let last_frame_at = if *file == last {
             used_bytes - FRAME_HEADER_BYTES - "six of it".len()
         } else {
@@ -86,21 +97,21 @@ fn a_flipped_byte_anywhere_is_refused_or_is_the_torn_last_frame() {
                         "{context}: room that no record uses"
                     );
                 } else if at < last_frame_at {
-                    let error = refused(source.path());
+                    let error = expect_open_error(source.path());
                     assert!(
-                        !matches!(
-                            error,
-                            JournalError::Disk(_) | JournalError::Missing { .. }
-                        ),
+                        !matches!(error, JournalError::Disk(_) | JournalError::Missing { .. }),
                         "{context}"
                     );
                 } else {
                     let intact_count = if at < used_bytes { 5 } else { 6 };
-                    let copy = copy_of(source.path());
+                    let copy = copy_journal(source.path());
                     let (_, recovery) = open(copy.path());
                     assert_eq!(recovery.records, intact_count, "{context}");
                     assert!(recovery.torn.is_some(), "{context}");
-                    assert_eq!(replayed(copy.path()), all_records[..intact_count as usize]);
+                    assert_eq!(
+                        replay_records(copy.path()),
+                        all_records[..intact_count as usize]
+                    );
                 }
             }
         }
@@ -123,7 +134,7 @@ fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
     }
     drop(journal);
     for sector in 0..batch_offsets[1] / 512 + 3 {
-        let dir = copy_of(source.path());
+        let dir = copy_journal(source.path());
         let file = fs::OpenOptions::new()
             .write(true)
             .open(last_segment(dir.path()))
@@ -132,14 +143,18 @@ fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
         // preserves data that was already durable.
         let (from, end) = (sector * 512, sector * 512 + 512);
         let from = if from < batch_offsets[1] {
-            from.max(if end > batch_offsets[1] { batch_offsets[1] } else { 0 })
+            from.max(if end > batch_offsets[1] {
+                batch_offsets[1]
+            } else {
+                0
+            })
         } else {
             from
         };
         file.write_all_at(&vec![0; (end - from) as usize], from)
             .unwrap();
         if end <= batch_offsets[1] {
-            let error = refused(dir.path());
+            let error = expect_open_error(dir.path());
             assert!(
                 matches!(
                     error,
@@ -153,7 +168,7 @@ fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
                 (100..=200).contains(&recovery.records),
                 "sector {sector}: {recovery:?}"
             );
-            assert_eq!(replayed(dir.path()).len() as u64, recovery.records);
+            assert_eq!(replay_records(dir.path()).len() as u64, recovery.records);
         }
     }
 }
@@ -185,13 +200,13 @@ fn truncated_bytes_do_not_reappear_behind_later_records() {
     journal.commit().unwrap();
     drop(journal);
     assert_eq!(verify(dir.path()).unwrap().torn, None);
-    assert_eq!(replayed(dir.path()), [format!("1 {next}")]);
+    assert_eq!(replay_records(dir.path()), [format!("1 {next}")]);
 }
 
 #[test]
-fn a_payload_cannot_pass_for_a_frame() {
+fn forged_frame_in_payload_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
-    drop(filled(dir.path(), &["first"]));
+    drop(journal_with_records(dir.path(), &["first"]));
     let salt = open(dir.path()).0.header.salt;
     let mut forged = Vec::new();
     encode_frame(
@@ -206,7 +221,7 @@ fn a_payload_cannot_pass_for_a_frame() {
     journal.commit().unwrap();
     drop(journal);
     let file = last_segment(dir.path());
-    let mut bytes = trimmed(&file);
+    let mut bytes = read_trimmed(&file);
     *bytes.last_mut().unwrap() ^= 1;
     bytes[FILE_HEADER_BYTES + FRAME_HEADER_BYTES + "first".len() + 4] ^= 1;
     fs::write(&file, bytes).unwrap();
@@ -217,53 +232,65 @@ fn a_payload_cannot_pass_for_a_frame() {
 }
 
 #[test]
-fn a_file_that_is_gone_or_not_in_its_place_is_refused() {
+fn missing_or_misplaced_file_fails_open() {
     let source = tempfile::tempdir().unwrap();
-    drop(filled(
+    drop(journal_with_records(
         source.path(),
         &["a record of some length, so that segments are full soon"; 12],
     ));
     let segments = verify(source.path()).unwrap().segments;
     assert!(segments >= 3);
     for number in 1..=segments {
-        let dir = copy_of(source.path());
+        let dir = copy_journal(source.path());
         fs::remove_file(segment_path(dir.path(), 1, number)).unwrap();
-        assert!(matches!(refused(dir.path()), JournalError::Missing { .. }));
+        assert!(matches!(
+            expect_open_error(dir.path()),
+            JournalError::Missing { .. }
+        ));
     }
-    let dir = copy_of(source.path());
+    let dir = copy_journal(source.path());
     fs::remove_file(manifest_path(dir.path())).unwrap();
-    assert!(matches!(refused(dir.path()), JournalError::Missing { .. }));
+    assert!(matches!(
+        expect_open_error(dir.path()),
+        JournalError::Missing { .. }
+    ));
 
-    let dir = copy_of(source.path());
+    let dir = copy_journal(source.path());
     fs::copy(
         segment_path(dir.path(), 1, 1),
         segment_path(dir.path(), 1, 2),
     )
     .unwrap();
-    assert!(matches!(refused(dir.path()), JournalError::Foreign { .. }));
+    assert!(matches!(
+        expect_open_error(dir.path()),
+        JournalError::Foreign { .. }
+    ));
 
-    let (dir, other) = (copy_of(source.path()), tempfile::tempdir().unwrap());
-    drop(filled(other.path(), &["another journal"]));
+    let (dir, other) = (copy_journal(source.path()), tempfile::tempdir().unwrap());
+    drop(journal_with_records(other.path(), &["another journal"]));
     fs::copy(
         segment_path(other.path(), 1, 1),
         segment_path(dir.path(), 1, 1),
     )
     .unwrap();
-    assert!(matches!(refused(dir.path()), JournalError::Foreign { .. }));
+    assert!(matches!(
+        expect_open_error(dir.path()),
+        JournalError::Foreign { .. }
+    ));
 }
 
 #[test]
-fn a_segment_cut_short_before_the_last_one_is_a_gap_or_damage() {
+fn truncated_earlier_segment_fails_open() {
     let source = tempfile::tempdir().unwrap();
-    drop(filled(
+    drop(journal_with_records(
         source.path(),
         &["a record of some length, so that segments are full soon"; 6],
     ));
-    let segment = trimmed(&segment_path(source.path(), 1, 1));
+    let segment = read_trimmed(&segment_path(source.path(), 1, 1));
     for bytes in FILE_HEADER_BYTES..segment.len() {
-        let dir = copy_of(source.path());
+        let dir = copy_journal(source.path());
         fs::write(segment_path(dir.path(), 1, 1), &segment[..bytes]).unwrap();
-        let error = refused(dir.path());
+        let error = expect_open_error(dir.path());
         assert!(
             matches!(
                 error,
@@ -275,32 +302,32 @@ fn a_segment_cut_short_before_the_last_one_is_a_gap_or_damage() {
 }
 
 #[test]
-fn a_later_version_is_refused_as_such() {
+fn newer_format_version_is_reported() {
     let dir = tempfile::tempdir().unwrap();
-    drop(filled(dir.path(), &["a"]));
+    drop(journal_with_records(dir.path(), &["a"]));
     for file in [manifest_path(dir.path()), last_segment(dir.path())] {
         let original = fs::read(&file).unwrap();
         let mut newer_version = original.clone();
         newer_version[8] = 3;
         fs::write(&file, newer_version).unwrap();
         assert!(matches!(
-            refused(dir.path()),
+            expect_open_error(dir.path()),
             JournalError::Newer { version: 3, .. }
         ));
         fs::write(&file, original).unwrap();
     }
-    assert_eq!(replayed(dir.path()), ["1 a"]);
+    assert_eq!(replay_records(dir.path()), ["1 a"]);
 }
 
 #[test]
 fn an_impossible_length_is_refused_without_allocating() {
     let dir = tempfile::tempdir().unwrap();
-    drop(filled(dir.path(), &["a", "b"]));
+    drop(journal_with_records(dir.path(), &["a", "b"]));
     let file = last_segment(dir.path());
     let mut bytes = fs::read(&file).unwrap();
     bytes[FILE_HEADER_BYTES..FILE_HEADER_BYTES + 4].fill(0xff);
     fs::write(&file, bytes).unwrap();
-    let error = refused(dir.path());
+    let error = expect_open_error(dir.path());
     assert!(
         matches!(error, JournalError::Corrupt { at, lsn: Lsn(1), .. } if at == FILE_HEADER_BYTES as u64),
         "{error}"
@@ -317,7 +344,9 @@ fn headers_do_not_decode_from_too_few_bytes() {
     };
     let bytes = header.encode(FileKind::Segment);
     for kept_bytes in 0..FILE_HEADER_BYTES {
-        assert!(FileHeader::decode(FileKind::Segment, Path::new("s"), &bytes[..kept_bytes]).is_err());
+        assert!(
+            FileHeader::decode(FileKind::Segment, Path::new("s"), &bytes[..kept_bytes]).is_err()
+        );
     }
     assert_eq!(
         Frame::decode(&[0; FRAME_HEADER_BYTES]).bytes(),
@@ -327,11 +356,11 @@ fn headers_do_not_decode_from_too_few_bytes() {
 
 /// Returns the error from opening a damaged journal. Checks that `verify` returns the same error,
 /// and that no file changes.
-fn refused(dir: &Path) -> JournalError {
-    let before = image(dir);
-    let error = Journal::open(dir, SMALL, |_, _| {}).expect_err("damage was accepted");
+fn expect_open_error(dir: &Path) -> JournalError {
+    let before = read_all_files(dir);
+    let error = Journal::open(dir, SMALL_SEGMENTS, |_, _| {}).expect_err("damage was accepted");
     assert!(
-        before == image(dir),
+        before == read_all_files(dir),
         "a refusal changed the disk: {error}"
     );
     assert_eq!(verify(dir).unwrap_err().to_string(), error.to_string());
@@ -346,7 +375,7 @@ fn refused(dir: &Path) -> JournalError {
 
 /// Returns the length of `whole[at..at + kept]` without trailing zeros, which do not count as
 /// written.
-fn written(segment: &[u8], at: usize, kept_bytes: usize) -> u64 {
+fn length_without_trailing_zeros(segment: &[u8], at: usize, kept_bytes: usize) -> u64 {
     segment[at..at + kept_bytes]
         .iter()
         .rposition(|byte| *byte != 0)
@@ -354,7 +383,7 @@ fn written(segment: &[u8], at: usize, kept_bytes: usize) -> u64 {
 }
 
 /// Reads a segment without its preallocated space. No record in these tests ends with a zero byte.
-fn trimmed(file: &Path) -> Vec<u8> {
+fn read_trimmed(file: &Path) -> Vec<u8> {
     let mut bytes = fs::read(file).unwrap();
     bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1);
     bytes

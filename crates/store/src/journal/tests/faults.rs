@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn a_commit_that_fails_at_any_step_acknowledges_nothing_and_succeeds_later_exactly_once() {
+fn failed_commit_can_be_retried_without_loss_or_duplicates() {
     for (errno, is_full) in [
         (Errno::NOSPC, true),
         (Errno::DQUOT, true),
@@ -13,7 +13,7 @@ fn a_commit_that_fails_at_any_step_acknowledges_nothing_and_succeeds_later_exact
     ] {
         for step in 0.. {
             let dir = tempfile::tempdir().unwrap();
-            let mut journal = filled(dir.path(), &["a", "b"]);
+            let mut journal = journal_with_records(dir.path(), &["a", "b"]);
             append_all(
                 &mut journal,
                 &[
@@ -36,7 +36,7 @@ fn a_commit_that_fails_at_any_step_acknowledges_nothing_and_succeeds_later_exact
             assert_eq!(journal.append(b"g"), Lsn(8));
             assert_eq!(journal.commit().unwrap(), Lsn(8));
             drop(journal);
-            let records = replayed(dir.path());
+            let records = replay_records(dir.path());
             assert_eq!(
                 (records.len(), &records[5][..3], &records[7][..]),
                 (8, "6 e", "8 g")
@@ -46,7 +46,7 @@ fn a_commit_that_fails_at_any_step_acknowledges_nothing_and_succeeds_later_exact
 }
 
 #[test]
-fn a_half_written_tail_is_passed_over_when_the_next_segment_holds_its_records() {
+fn partial_batch_is_skipped_when_rewritten_in_next_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = Journal::open(dir.path(), Limits::default(), |_, _| {}).unwrap();
     journal.append(b"acknowledged");
@@ -65,7 +65,7 @@ fn a_half_written_tail_is_passed_over_when_the_next_segment_holds_its_records() 
     );
     drop(journal);
     assert_eq!(
-        replayed(dir.path()),
+        replay_records(dir.path()),
         ["1 acknowledged", "2 half", "3 written", "4 then whole"]
     );
 }
@@ -73,7 +73,7 @@ fn a_half_written_tail_is_passed_over_when_the_next_segment_holds_its_records() 
 #[test]
 fn repeated_failures_leave_no_files_behind() {
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = filled(dir.path(), &["a"]);
+    let mut journal = journal_with_records(dir.path(), &["a"]);
     journal.append(b"b");
     for _ in 0..50 {
         for step in 0..9 {
@@ -83,9 +83,13 @@ fn repeated_failures_leave_no_files_behind() {
         }
     }
     journal.commit().unwrap();
-    assert!(image(dir.path()).len() <= 4, "{:?}", list_files(dir.path()));
+    assert!(
+        read_all_files(dir.path()).len() <= 4,
+        "{:?}",
+        list_files(dir.path())
+    );
     drop(journal);
-    assert_eq!(replayed(dir.path()), ["1 a", "2 b"]);
+    assert_eq!(replay_records(dir.path()), ["1 a", "2 b"]);
 }
 
 #[test]
@@ -101,7 +105,7 @@ fn a_crash_at_any_step_loses_nothing_that_was_acknowledged() {
             Plan::From(step),
             Errno::IO,
             || -> Result<(), JournalError> {
-                let (mut journal, _) = Journal::open(&path, SMALL, |_, _| {})?;
+                let (mut journal, _) = Journal::open(&path, SMALL_SEGMENTS, |_, _| {})?;
                 for pair in texts.chunks(2) {
                     pair.iter()
                         .for_each(|text| _ = journal.append(text.as_bytes()));
@@ -112,7 +116,7 @@ fn a_crash_at_any_step_loses_nothing_that_was_acknowledged() {
         );
         // Crash again during recovery, which must not lose anything either.
         fault::with(Plan::From(step % 4), Errno::IO, || {
-            _ = Journal::open(&path, SMALL, |_, _| {})
+            _ = Journal::open(&path, SMALL_SEGMENTS, |_, _| {})
         });
         let (_, recovery) = open(&path);
         assert!(
@@ -124,7 +128,7 @@ fn a_crash_at_any_step_loses_nothing_that_was_acknowledged() {
             .zip(1..=recovery.records)
             .map(|(text, lsn)| format!("{lsn} {text}"))
             .collect();
-        assert_eq!(replayed(&path), expected);
+        assert_eq!(replay_records(&path), expected);
         if step >= steps {
             assert_eq!(acknowledged, 12);
             break;

@@ -115,7 +115,8 @@ impl RateModel {
             let delivered = bytes_in(self.rate(), self.rtt_min);
             let is_window_used = self.window < 4 * delivered.max(self.round.acked_bytes);
             let is_queue_short = rtt < self.rtt_min + 3 * self.queue_time();
-            self.window = delivered.max(self.window + ack.bytes * u64::from(is_window_used && is_queue_short));
+            self.window = delivered
+                .max(self.window + ack.bytes * u64::from(is_window_used && is_queue_short));
         }
         if ack.sent >= self.round.begins && now > self.round.begins {
             self.end_round(now);
@@ -138,7 +139,7 @@ impl RateModel {
             self.ceiling = self.window() * 4 / 5;
             self.ceiling_step = (self.ceiling / 32).max(self.packet_bytes / 4);
             (self.excess_loss, self.reduced_at) = (0, now);
-            self.cruise(CRUISE_ROUNDS);
+            self.enter_cruise(CRUISE_ROUNDS);
         }
     }
 
@@ -175,32 +176,32 @@ impl RateModel {
                 };
             }
             Phase::Startup { .. } if !is_network_limited => {}
-            Phase::Startup { flat_rounds: 2, .. } => self.cruise(CRUISE_ROUNDS),
+            Phase::Startup { flat_rounds: 2, .. } => self.enter_cruise(CRUISE_ROUNDS),
             Phase::Startup {
                 ref mut flat_rounds,
                 ..
             } => *flat_rounds += 1,
-            Phase::Cruise { rounds_left: 1 } => self.probe(),
-            Phase::Cruise { rounds_left } => self.cruise(rounds_left - 1),
+            Phase::Cruise { rounds_left: 1 } => self.enter_probe(),
+            Phase::Cruise { rounds_left } => self.enter_cruise(rounds_left - 1),
             Phase::Probe {
                 is_second: ref mut is_second @ false,
                 ..
             } => *is_second = true,
             Phase::Probe { former_rate, .. } if rate > former_rate + former_rate / 8 => {
-                self.probe()
+                self.enter_probe()
             }
-            Phase::Probe { .. } => self.cruise(CRUISE_ROUNDS),
+            Phase::Probe { .. } => self.enter_cruise(CRUISE_ROUNDS),
         }
     }
 
-    fn cruise(&mut self, rounds_left: u8) {
+    fn enter_cruise(&mut self, rounds_left: u8) {
         self.phase = Phase::Cruise { rounds_left };
         self.window = bytes_in(self.rate(), self.target_rtt()) + self.window_min();
     }
 
     /// Starts probing for a higher rate. The window allows for the queueing delay caused by other
     /// senders, so that they do not starve this sender.
-    fn probe(&mut self) {
+    fn enter_probe(&mut self) {
         let (former_rate, is_second) = (self.rate(), false);
         self.phase = Phase::Probe {
             former_rate,

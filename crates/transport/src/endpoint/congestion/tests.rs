@@ -76,7 +76,7 @@ struct Bottleneck {
 }
 
 #[derive(Debug)]
-struct Seen {
+struct RunStats {
     /// Each sender's share of the link capacity in the second half of the run.
     shares: Vec<f64>,
     /// The fraction of packets dropped because the queue was full.
@@ -89,25 +89,25 @@ struct Sender {
     model: RateModel,
     in_flight: VecDeque<Packet>,
     /// When quinn's pacer would release the next packet.
-    paced_us: u64,
+    next_send_us: u64,
     rtt_us: u64,
     delivered: u64,
 }
 
 struct Packet {
     sent_us: u64,
-    known_us: u64,
+    feedback_at_us: u64,
     is_lost: bool,
 }
 
 impl Bottleneck {
     /// Simulates `senders` senders that start three seconds apart.
-    fn run(&self, senders: u64) -> Seen {
+    fn run(&self, senders: u64) -> RunStats {
         let (rtt_us, packet_us) = (self.rtt_ms * 1_000, PACKET_BYTES * 8 / self.mbit);
         let mut senders = Vec::from_iter((0..senders).map(|number| Sender {
             model: RateModel::new(PACKET_BYTES as u16, 0),
             in_flight: VecDeque::new(),
-            paced_us: number * 3_000_000,
+            next_send_us: number * 3_000_000,
             rtt_us,
             delivered: 0,
         }));
@@ -117,8 +117,8 @@ impl Bottleneck {
             let (count, first) = (senders.len(), rng.below(6) as usize);
             for index in first..first + count {
                 let sender = &mut senders[index % count];
-                sender.hear(now);
-                while sender.take_turn(now) {
+                sender.process_feedback(now);
+                while sender.try_send(now) {
                     link_free_us = now.max(link_free_us);
                     let is_dropped = link_free_us - now > self.queue_ms * 1_000;
                     sent += 1;
@@ -130,14 +130,14 @@ impl Bottleneck {
                     }
                     sender.in_flight.push_back(Packet {
                         sent_us: now,
-                        known_us: link_free_us.max(receiver_awake_us) + rtt_us,
+                        feedback_at_us: link_free_us.max(receiver_awake_us) + rtt_us,
                         is_lost: is_dropped || rng.below(1_000) < self.lost_permille,
                     });
                 }
             }
         }
         let share = |sender: &Sender| (2 * sender.delivered * packet_us) as f64 / RUN_US as f64;
-        Seen {
+        RunStats {
             shares: senders.iter().map(share).collect(),
             dropped: dropped as f64 / sent as f64,
             queue_ms: waited_us / sent / 1_000,
@@ -146,11 +146,11 @@ impl Bottleneck {
 }
 
 impl Sender {
-    fn hear(&mut self, now_us: u64) {
+    fn process_feedback(&mut self, now_us: u64) {
         let due = self
             .in_flight
             .iter()
-            .take_while(|packet| packet.known_us <= now_us)
+            .take_while(|packet| packet.feedback_at_us <= now_us)
             .count();
         for packet in self.in_flight.drain(..due) {
             let [now, sent] = [now_us, packet.sent_us].map(Duration::from_micros);
@@ -171,12 +171,12 @@ impl Sender {
         }
     }
 
-    fn take_turn(&mut self, now_us: u64) -> bool {
+    fn try_send(&mut self, now_us: u64) -> bool {
         let packets = self.model.window() / PACKET_BYTES;
-        let may_send = (self.in_flight.len() as u64) < packets && self.paced_us <= now_us;
+        let may_send = (self.in_flight.len() as u64) < packets && self.next_send_us <= now_us;
         if may_send {
             let interval = self.rtt_us * 4 / 5 / packets;
-            self.paced_us = self.paced_us.max(now_us.saturating_sub(2_000)) + interval;
+            self.next_send_us = self.next_send_us.max(now_us.saturating_sub(2_000)) + interval;
         }
         may_send
     }

@@ -13,13 +13,13 @@ pub enum Decimals {
 }
 
 /// Formats a number like C's `%e`, with an exponent of at least two digits.
-pub(super) fn with_exponent(number: f64, precision: usize) -> String {
+pub(super) fn format_scientific(number: f64, precision: usize) -> String {
     let (digits, exponent) = split_exponent(number, precision);
     format!("{digits}e{exponent:+03}")
 }
 
 /// Formats a number like C's `%g`, with `significant` significant digits.
-pub(super) fn general(number: f64, significant: usize) -> String {
+pub(super) fn format_general(number: f64, significant: usize) -> String {
     let precision = significant.max(1) - 1;
     let (digits, exponent) = split_exponent(number, precision);
     let trim_zeros = |digits: &str| {
@@ -48,10 +48,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_the_digits_that_makeflow_writes() {
+    fn formatting_matches_makeflow() {
         let numbers = [1.0, 0.1 * 3.0, 1e-5, 0.0001, 1e15, 1e16, -1.0 / 3.0, 0.0];
         let expected = "1 0.3 1e-05 0.0001 1000000000000000 1e+16 -0.3333333333333333 0";
-        assert_eq!(numbers.map(|number| general(number, 16)).join(" "), expected);
-        assert_eq!(general(1_234_567.0, 6), "1.23457e+06");
+        assert_eq!(
+            numbers.map(|number| format_general(number, 16)).join(" "),
+            expected
+        );
+        assert_eq!(format_general(1_234_567.0, 6), "1.23457e+06");
     }
 }

@@ -9,13 +9,13 @@ use super::parse::{Expression, Item};
 use super::value::{SLOT_BYTES, Value};
 
 /// A lower bound on the number of items and bytes that a comprehension produces.
-pub(super) struct LeastSize {
+pub(super) struct MinSize {
     pub items: u64,
     pub bytes: u64,
 }
 
 /// Estimates an item's minimum size from the loops whose lengths are known before evaluation.
-pub(super) fn least_size(item: &Item, variables: &BTreeMap<Rc<str>, Value>) -> LeastSize {
+pub(super) fn least_size(item: &Item, variables: &BTreeMap<Rc<str>, Value>) -> MinSize {
     Estimator {
         variables,
         shadowed: Vec::new(),
@@ -30,7 +30,7 @@ struct Estimator<'a> {
 }
 
 impl<'a> Estimator<'a> {
-    fn least_size(&mut self, item: &'a Item) -> LeastSize {
+    fn least_size(&mut self, item: &'a Item) -> MinSize {
         let outer_count = self.shadowed.len();
         let mut items = 1_u64;
         for clause in &item.loops {
@@ -48,7 +48,7 @@ impl<'a> Estimator<'a> {
                 .fold(bytes, u64::saturating_add);
         }
         self.shadowed.truncate(outer_count);
-        LeastSize {
+        MinSize {
             items,
             bytes: bytes.saturating_mul(items),
         }

@@ -4,7 +4,7 @@
 
 use std::rc::Rc;
 
-use super::decimals::{general, with_exponent};
+use super::decimals::{format_general, format_scientific};
 use super::value::{Value, append_text, kind_of, text_of};
 use super::{Decimals, Evaluator, Expression, Usage};
 use crate::makeflow::SyntaxError;
@@ -47,7 +47,7 @@ impl Evaluator<'_> {
             ("fetch", [Value::String(file)]) => return self.fetch(offset, file),
             _ => call_string_function(name, &values, self.decimals)
                 .or_else(|| call_collection_function(name, &values, self.decimals))
-                .unwrap_or_else(|| Err(mismatch(name, &values).into())),
+                .unwrap_or_else(|| Err(describe_invalid_call(name, &values).into())),
         };
         let result = self.count_result(offset, result)?;
         // Count the deep size, because the result's items may be newly allocated too.
@@ -116,7 +116,7 @@ impl Evaluator<'_> {
                 ..self.usage
             },
         };
-        let value = inner.document();
+        let value = inner.evaluate_document();
         self.usage = inner.usage;
         value.map_err(|error| {
             let (line, problem) = (error.line, Problem::from(error));
@@ -158,7 +158,7 @@ impl Evaluator<'_> {
 }
 
 /// Returns the error message for an unknown function or wrong argument types.
-fn mismatch(name: &str, values: &[Value]) -> String {
+fn describe_invalid_call(name: &str, values: &[Value]) -> String {
     let kinds: Vec<&str> = values.iter().map(kind_of).collect();
     if FUNCTIONS.contains(&name) {
         format!("{name} cannot take {}", kinds.join(", "))
@@ -338,7 +338,10 @@ fn format(pattern: &str, values: &[Value], decimals: Decimals) -> Result<Value, 
         let value = values
             .next()
             .ok_or("the format has more conversions than arguments")?;
-        append_text(&mut text, &one(options, letter, value, decimals)?)?;
+        append_text(
+            &mut text,
+            &format_conversion(options, letter, value, decimals)?,
+        )?;
         rest = &after[length + 1..];
     }
     match values.next() {
@@ -347,7 +350,12 @@ fn format(pattern: &str, values: &[Value], decimals: Decimals) -> Result<Value, 
     }
 }
 
-fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result<String, Problem> {
+fn format_conversion(
+    options: &str,
+    letter: &str,
+    value: &Value,
+    decimals: Decimals,
+) -> Result<String, Problem> {
     let (width, precision) = options.split_once('.').unwrap_or((options, ""));
     let number = |text: &str| match text {
         "" => Ok(0),
@@ -380,10 +388,10 @@ fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result
             None => format!("{:.0}", float()?.trunc()),
         },
         "f" | "F" => format!("{:.*}", precision.unwrap_or(6), float()?),
-        "e" | "E" => with_exponent(float()?, precision.unwrap_or(6)).replace('e', letter),
+        "e" | "E" => format_scientific(float()?, precision.unwrap_or(6)).replace('e', letter),
         "g" | "G" if decimals == Decimals::AsJson => float()?.to_string(),
-        "g" => general(float()?, precision.unwrap_or(6)),
-        "G" => general(float()?, precision.unwrap_or(6)).to_uppercase(),
+        "g" => format_general(float()?, precision.unwrap_or(6)),
+        "G" => format_general(float()?, precision.unwrap_or(6)).to_uppercase(),
         _ => return Err(format!("unknown conversion %{letter}").into()),
     };
     let padding = width.saturating_sub(text.chars().count());

@@ -9,7 +9,7 @@ use super::value::{Value, append_text, kind_of, text_of};
 use crate::makeflow::error::Problem;
 use crate::makeflow::limits::JX_ITEMS;
 
-fn number(value: f64) -> Result<Value, Problem> {
+fn finite_number(value: f64) -> Result<Value, Problem> {
     let number = Number::from_f64(value);
     number
         .map(Value::Number)
@@ -24,7 +24,7 @@ pub(super) fn unary(operator: &str, operand: &Value) -> Result<Value, Problem> {
                 .checked_neg()
                 .map(Value::from)
                 .ok_or_else(|| "the result is too large".into()),
-            None => number(-n.as_f64().unwrap_or_default()),
+            None => finite_number(-n.as_f64().unwrap_or_default()),
         },
         ("+", Value::Number(_) | Value::String(_)) => Ok(operand.clone()),
         _ => Err(format!("{operator} cannot take {}", kind_of(operand)).into()),
@@ -91,7 +91,7 @@ fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, Pr
         left.as_f64().unwrap_or_default(),
         right.as_f64().unwrap_or_default(),
     );
-    number(match operator {
+    finite_number(match operator {
         "+" => left + right,
         "-" => left - right,
         "*" => left * right,
@@ -120,7 +120,7 @@ fn equals(left: &Value, right: &Value) -> bool {
 }
 
 /// Resolves an index. A negative index counts from the end.
-fn place(index: &Value, length: usize) -> Option<i64> {
+fn resolve_index(index: &Value, length: usize) -> Option<i64> {
     let index = index.as_i64()?;
     let length = i64::try_from(length).ok()?;
     Some(if index < 0 { index + length } else { index })
@@ -129,7 +129,8 @@ fn place(index: &Value, length: usize) -> Option<i64> {
 pub(super) fn index(container: &Value, index: &Value) -> Result<Value, Problem> {
     let element = match (container, index) {
         (Value::Array(list), Value::Number(_)) => {
-            let position = place(index, list.len()).and_then(|position| usize::try_from(position).ok());
+            let position = resolve_index(index, list.len())
+                .and_then(|position| usize::try_from(position).ok());
             position.and_then(|position| list.get(position))
         }
         (Value::Object(fields), Value::String(name)) => fields.field(name),
@@ -150,7 +151,7 @@ pub(super) fn slice(container: &Value, bounds: &[Option<Value>; 2]) -> Result<Va
     let mut ends = [0, list.len()];
     for (end, bound) in ends.iter_mut().zip(bounds) {
         if let Some(bound) = bound {
-            let position = place(bound, list.len());
+            let position = resolve_index(bound, list.len());
             let position = position.ok_or_else(|| {
                 format!(
                     "the bound of a slice must be an integer, not {}",

@@ -73,7 +73,7 @@ pub(super) fn parse(text: &str) -> Result<Expression, SyntaxError> {
         deepest: 0,
     };
     let expression = parser.expression()?;
-    parser.skip();
+    parser.skip_trivia();
     if parser.at == text.len() {
         Ok(expression)
     } else {
@@ -110,7 +110,7 @@ impl Parser<'_> {
     }
 
     /// Skips whitespace and comments.
-    fn skip(&mut self) {
+    fn skip_trivia(&mut self) {
         loop {
             let rest = self.rest();
             self.at += rest.len() - rest.trim_start().len();
@@ -123,12 +123,13 @@ impl Parser<'_> {
 
     /// Consumes `token` if it comes next, and returns whether it did.
     fn take(&mut self, token: &str) -> bool {
-        self.skip();
+        self.skip_trivia();
         let rest = self.rest();
         let is_word = token.starts_with(|c: char| c.is_ascii_alphabetic());
         let after_token = rest.get(token.len()..).unwrap_or_default();
         let continues_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        let is_next = rest.starts_with(token) && !(is_word && after_token.starts_with(continues_word));
+        let is_next =
+            rest.starts_with(token) && !(is_word && after_token.starts_with(continues_word));
         if is_next {
             self.at += token.len();
         }
@@ -154,14 +155,14 @@ impl Parser<'_> {
     }
 
     /// Records that the syntax tree reaches `depth`, and fails if that exceeds the limit.
-    fn reach(&mut self, depth: usize) -> Result<(), SyntaxError> {
+    fn check_depth(&mut self, depth: usize) -> Result<(), SyntaxError> {
         self.deepest = self.deepest.max(depth);
         JX_DEPTH.check(depth).map_err(|message| self.error(message))
     }
 
     fn expression(&mut self) -> Result<Expression, SyntaxError> {
         self.depth += 1;
-        self.reach(self.depth)?;
+        self.check_depth(self.depth)?;
         let expression = self.binary(0);
         self.depth -= 1;
         expression
@@ -171,11 +172,11 @@ impl Parser<'_> {
         let Some(operators) = LEVELS.get(level) else {
             return self.unary();
         };
-        self.skip();
+        self.skip_trivia();
         let offset = self.at;
         if level == COMPARISON && self.take("not") {
             self.depth += 1;
-            self.reach(self.depth)?;
+            self.check_depth(self.depth)?;
             let operand = self.binary(level)?;
             self.depth -= 1;
             return Ok(Expression::Unary(offset, "not", Box::new(operand)));
@@ -183,7 +184,7 @@ impl Parser<'_> {
         let first = self.binary(level + 1)?;
         let mut operations = Vec::new();
         loop {
-            self.skip();
+            self.skip_trivia();
             let offset = self.at;
             let Some(operator) = operators
                 .iter()
@@ -205,12 +206,12 @@ impl Parser<'_> {
     }
 
     fn unary(&mut self) -> Result<Expression, SyntaxError> {
-        self.skip();
+        self.skip_trivia();
         let offset = self.at;
         for (token, sign) in [("-", "-"), ("+", "+"), ("!", "not")] {
             if self.take(token) {
                 self.depth += 1;
-                self.reach(self.depth)?;
+                self.check_depth(self.depth)?;
                 let operand = self.unary()?;
                 self.depth -= 1;
                 return Ok(Expression::Unary(offset, sign, Box::new(operand)));
@@ -219,10 +220,10 @@ impl Parser<'_> {
         let outer_deepest = std::mem::replace(&mut self.deepest, self.depth);
         let mut base = self.primary()?;
         loop {
-            self.skip();
+            self.skip_trivia();
             let offset = self.at;
             if self.take("[") {
-                base = self.lookup(offset, base)?;
+                base = self.index_or_slice(offset, base)?;
             } else if self.rest().starts_with('.') {
                 self.at += 1;
                 // `a.f(b)` is shorthand for `f(a, b)`.
@@ -235,11 +236,15 @@ impl Parser<'_> {
                 self.deepest = self.deepest.max(outer_deepest);
                 return Ok(base);
             }
-            self.reach(self.deepest + 1)?;
+            self.check_depth(self.deepest + 1)?;
         }
     }
 
-    fn lookup(&mut self, offset: usize, base: Expression) -> Result<Expression, SyntaxError> {
+    fn index_or_slice(
+        &mut self,
+        offset: usize,
+        base: Expression,
+    ) -> Result<Expression, SyntaxError> {
         let mut bounds = [None, None];
         if !self.take(":") {
             let first = self.expression()?;
@@ -257,7 +262,7 @@ impl Parser<'_> {
     }
 
     fn name(&mut self) -> Result<String, SyntaxError> {
-        self.skip();
+        self.skip_trivia();
         let rest = self.rest();
         let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
         let length = rest.find(|c| !is_name(c)).unwrap_or(rest.len());
@@ -282,7 +287,7 @@ impl Parser<'_> {
     }
 
     fn primary(&mut self) -> Result<Expression, SyntaxError> {
-        self.skip();
+        self.skip_trivia();
         let offset = self.at;
         match self.rest().chars().next() {
             Some('(') => {
@@ -298,7 +303,7 @@ impl Parser<'_> {
                 self.at += 1;
                 self.object()
             }
-            Some('"') => self.text_value(),
+            Some('"') => self.string_literal(),
             Some(c) if c.is_ascii_digit() || c == '.' => self.number(),
             Some(c) if c.is_ascii_alphabetic() || c == '_' => {
                 let name = self.name()?;
@@ -336,7 +341,7 @@ impl Parser<'_> {
     fn loops(&mut self) -> Result<Vec<Loop>, SyntaxError> {
         let mut loops = Vec::new();
         loop {
-            self.skip();
+            self.skip_trivia();
             let offset = self.at;
             if !self.take("for") {
                 return Ok(loops);
@@ -371,7 +376,7 @@ impl Parser<'_> {
         Ok(Expression::Object(fields))
     }
 
-    fn text_value(&mut self) -> Result<Expression, SyntaxError> {
+    fn string_literal(&mut self) -> Result<Expression, SyntaxError> {
         let bytes = self.rest().as_bytes();
         let mut end = 1;
         while bytes.get(end).is_some_and(|byte| *byte != b'"') {

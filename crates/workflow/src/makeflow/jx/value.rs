@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use serde_json::{Number, Value as Json};
 
-use super::decimals::{Decimals, general};
+use super::decimals::{Decimals, format_general};
 use crate::makeflow::error::Problem;
 use crate::makeflow::limits::TEXT_BYTES;
 
@@ -228,7 +228,7 @@ pub(super) fn text_of(value: &Value, decimals: Decimals) -> Result<Cow<'_, str>,
     if let (Value::Number(number), Decimals::AsMakeflow) = (value, decimals)
         && let Some(number) = number.as_f64().filter(|_| number.is_f64())
     {
-        return Ok(general(number, 16).into());
+        return Ok(format_general(number, 16).into());
     }
     if let Value::String(text) = value {
         return Ok(Cow::Borrowed(text));

@@ -20,13 +20,13 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::super::server::{NetworkNamespace, ObservedProcess};
 use super::super::work_queue;
-use super::Taken;
+use super::Measurement;
 use super::load::{FileLoad, input, output};
 use crate::clock::Stopwatch;
 
 /// Which system to run, and in which topology.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Tree {
+pub enum Topology {
     /// Work Queue, with all workers connected to the manager.
     Direct,
     /// Work Queue, with one foreman per site.
@@ -38,7 +38,7 @@ pub enum Tree {
 /// Installs Work Queue if it is missing and this user is root.
 pub fn prepare_work_queue() -> Result<()> {
     work_queue::prepare()?;
-    let makeflow_dir = folder_of("makeflow")?;
+    let makeflow_dir = find_in_path("makeflow")?;
     ensure!(
         !makeflow_dir.join("vine_worker").is_file(),
         "{} is before Debian's makeflow in the path, and belongs behind it",
@@ -62,18 +62,18 @@ pub fn prepare_task_vine() -> Result<()> {
 
 /// Returns the directory in which TaskVine is installed.
 fn vine_folder() -> Result<PathBuf> {
-    folder_of("vine_worker")
+    find_in_path("vine_worker")
 }
 
 /// Returns the first directory in `PATH` that contains `program`.
-fn folder_of(program: &str) -> Result<PathBuf> {
+fn find_in_path(program: &str) -> Result<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path)
         .find(|folder| folder.join(program).is_file())
         .with_context(|| format!("there is no {program} in the path"))
 }
 
-impl Tree {
+impl Topology {
     /// Returns the duration of the first rule in seconds. A foreman reports its workers' resources
     /// to the manager only every 5 s, so the rule lasts a little more than two such intervals.
     fn startup_delay_s(self) -> u64 {
@@ -84,7 +84,7 @@ impl Tree {
     }
 
     /// Returns the path of the manager's statistics log.
-    fn log(self) -> &'static str {
+    fn log_path(self) -> &'static str {
         match self {
             Self::Direct | Self::Foremen => "flow.mf.wqlog",
             Self::TaskVine => "vine-run-info/most-recent/vine-logs/performance",
@@ -93,36 +93,40 @@ impl Tree {
 }
 
 /// Times the workload from the moment all workers have connected until makeflow has every output.
-pub fn measure(load: &FileLoad, folder: &Path, topology: Tree) -> Result<Taken> {
+pub fn measure(load: &FileLoad, folder: &Path, topology: Topology) -> Result<Measurement> {
     let work = folder.join("work");
-    fs::write(work.join("flow.mf"), rules(load, topology.startup_delay_s()))?;
+    fs::write(
+        work.join("flow.mf"),
+        makeflow_rules(load, topology.startup_delay_s()),
+    )?;
     let namespace = NetworkNamespace::new()?;
-    let mut manager = namespace.start(&work, &words(&manager(topology)?))?;
-    let port = manager.after("listening for workers on port ")?;
+    let mut manager = namespace.start(&work, &as_strs(&manager_command(topology)?))?;
+    let port = manager.wait_for_output("listening for workers on port ")?;
     let (foreman_processes, ports) = match topology {
-        Tree::Direct | Tree::TaskVine => (Vec::new(), vec![port]),
-        Tree::Foremen => foremen(&namespace, load, folder, &port)?,
+        Topology::Direct | Topology::TaskVine => (Vec::new(), vec![port]),
+        Topology::Foremen => start_foremen(&namespace, load, folder, &port)?,
     };
     let mut workers: Vec<ObservedProcess> = Vec::new();
     for number in 0..load.sites * load.workers {
         let home = folder.join(format!("worker.{number}"));
         fs::create_dir(&home)?;
         let port = &ports[(number / load.workers) as usize % ports.len()];
-        workers.push(namespace.start(&home, &words(&worker(topology, port)?))?);
+        workers.push(namespace.start(&home, &as_strs(&worker_command(topology, port)?))?);
     }
     let mut pending_workers = workers.iter_mut();
-    pending_workers.try_for_each(|worker| worker.after("connected to manager").map(drop))?;
-    manager.after("job 1 completed")?;
+    pending_workers
+        .try_for_each(|worker| worker.wait_for_output("connected to manager").map(drop))?;
+    manager.wait_for_output("job 1 completed")?;
     let stopwatch = Stopwatch::start();
     manager.finish().context("makeflow")?;
     let seconds = stopwatch.elapsed().as_secs_f64();
     drop((workers, foreman_processes));
-    let log = fs::read_to_string(work.join(topology.log()));
+    let log = fs::read_to_string(work.join(topology.log_path()));
     let sent = bytes_sent(&log.context("the manager has left no log")?)?;
     let required_bytes = load.sites * load.shared_bytes + load.tasks * load.own_bytes;
-    Ok(Taken {
+    Ok(Measurement {
         seconds,
-        sent: Some(sent as f64 / required_bytes as f64),
+        sent_ratio: Some(sent as f64 / required_bytes as f64),
     })
 }
 
@@ -138,7 +142,7 @@ fn bytes_sent(log: &str) -> Result<u64> {
 }
 
 /// Starts a foreman for each site, and returns the foremen and their ports.
-fn foremen(
+fn start_foremen(
     namespace: &NetworkNamespace,
     load: &FileLoad,
     folder: &Path,
@@ -156,20 +160,20 @@ fn foremen(
     Ok((foremen, ports))
 }
 
-fn manager(topology: Tree) -> Result<Vec<String>> {
+fn manager_command(topology: Topology) -> Result<Vec<String>> {
     let (makeflow, kind) = match topology {
-        Tree::Direct | Tree::Foremen => ("makeflow".to_owned(), "wq"),
-        Tree::TaskVine => (vine_program("makeflow")?, "vine"),
+        Topology::Direct | Topology::Foremen => ("makeflow".to_owned(), "wq"),
+        Topology::TaskVine => (vine_program("makeflow")?, "vine"),
     };
     Ok([&makeflow, "-T", kind, "-p", "0", "flow.mf"]
         .map(str::to_owned)
         .into())
 }
 
-fn worker(topology: Tree, port: &str) -> Result<Vec<String>> {
+fn worker_command(topology: Topology, port: &str) -> Result<Vec<String>> {
     let worker = match topology {
-        Tree::Direct | Tree::Foremen => "work_queue_worker".to_owned(),
-        Tree::TaskVine => vine_program("vine_worker")?,
+        Topology::Direct | Topology::Foremen => "work_queue_worker".to_owned(),
+        Topology::TaskVine => vine_program("vine_worker")?,
     };
     let options = [
         "--cores",
@@ -191,11 +195,11 @@ fn vine_program(program: &str) -> Result<String> {
     Ok(vine_folder()?.join(program).display().to_string())
 }
 
-fn words(owned: &[String]) -> Vec<&str> {
+fn as_strs(owned: &[String]) -> Vec<&str> {
     owned.iter().map(String::as_str).collect()
 }
 
-fn rules(load: &FileLoad, startup_delay_s: u64) -> String {
+fn makeflow_rules(load: &FileLoad, startup_delay_s: u64) -> String {
     let mut text =
         format!("CORES=1\nMEMORY=10\nDISK=10\nready:\n\tsleep {startup_delay_s} && echo > ready\n");
     for task in 1..=load.tasks {
@@ -212,14 +216,14 @@ fn rules(load: &FileLoad, startup_delay_s: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::load::tests::small;
+    use super::super::load::tests::small_workload;
     use super::*;
 
     #[test]
-    fn every_task_waits_for_the_first_rule_and_reads_the_shared_file_and_its_own() {
-        let mut load = small("rules");
+    fn task_rules_depend_on_ready_rule_and_both_inputs() {
+        let mut load = small_workload("rules");
         load.tasks = 1;
-        let rules = rules(&load, 7);
+        let rules = makeflow_rules(&load, 7);
         let (head, rest) = rules.split_once("ready:").unwrap();
         assert_eq!(head, "CORES=1\nMEMORY=10\nDISK=10\n");
         assert_eq!(

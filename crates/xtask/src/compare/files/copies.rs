@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 
 use super::super::{in_parallel, run_program};
 use super::load::{FileLoad, input, output};
-use super::{Taken, fresh};
+use super::{Measurement, recreate_dir};
 use crate::clock::Stopwatch;
 
 /// The tool that copies a file.
@@ -42,40 +42,43 @@ struct Hierarchy<'a> {
 }
 
 /// Runs the workload with one concurrent copy per core.
-pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Taken> {
+pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Measurement> {
     let hierarchy = Hierarchy { load, folder, tool };
     let workers = load.sites * load.workers;
     for worker in 0..workers {
-        fresh(&hierarchy.worker(worker))?;
+        recreate_dir(&hierarchy.worker_dir(worker))?;
     }
     for site in 0..load.sites {
-        fresh(&hierarchy.site(site))?;
+        recreate_dir(&hierarchy.site_dir(site))?;
     }
-    fresh(&hierarchy.master())?;
+    recreate_dir(&hierarchy.master_dir())?;
     let stopwatch = Stopwatch::start();
     let shared = Path::new(FileLoad::SHARED);
     let work = folder.join("work");
     in_parallel(cores(), load.sites, |site| {
-        tool.copy(&work.join(shared), &hierarchy.site(site).join(shared))
+        tool.copy(&work.join(shared), &hierarchy.site_dir(site).join(shared))
     })?;
     in_parallel(cores(), workers, |worker| {
-        let site = hierarchy.site(worker / load.workers);
-        tool.copy(&site.join(shared), &hierarchy.worker(worker).join(shared))
+        let site = hierarchy.site_dir(worker / load.workers);
+        tool.copy(
+            &site.join(shared),
+            &hierarchy.worker_dir(worker).join(shared),
+        )
     })?;
     in_parallel(cores(), load.tasks, |task| {
-        hierarchy.run(task % workers, task + 1)
+        hierarchy.run_task(task % workers, task + 1)
     })?;
-    Ok(Taken {
+    Ok(Measurement {
         seconds: stopwatch.elapsed().as_secs_f64(),
-        sent: None,
+        sent_ratio: None,
     })
 }
 
 impl Hierarchy<'_> {
     /// Copies a task's input to `worker`, runs the task, and copies its output back.
-    fn run(&self, worker: u64, task: u64) -> Result<()> {
-        let worker_folder = self.worker(worker);
-        let site = self.site(worker / self.load.workers);
+    fn run_task(&self, worker: u64, task: u64) -> Result<()> {
+        let worker_folder = self.worker_dir(worker);
+        let site = self.site_dir(worker / self.load.workers);
         let sandbox = worker_folder.join(format!("box.{task}"));
         let work = self.folder.join("work");
         fs::create_dir(&sandbox)?;
@@ -87,7 +90,7 @@ impl Hierarchy<'_> {
         let mut shell = Command::new("sh");
         shell.args(["-c", &self.load.command(&task.to_string())]);
         run_program(shell.current_dir(&sandbox))?;
-        let master = self.master();
+        let master = self.master_dir();
         let return_path = [&sandbox, &worker_folder, &site, &master, &work];
         self.copy_through(&output(task), return_path)?;
         Ok(fs::remove_dir_all(&sandbox)?)
@@ -100,15 +103,15 @@ impl Hierarchy<'_> {
             .try_for_each(|pair| self.tool.copy(&pair[0].join(name), &pair[1].join(name)))
     }
 
-    fn master(&self) -> PathBuf {
+    fn master_dir(&self) -> PathBuf {
         self.folder.join("master")
     }
 
-    fn site(&self, site: u64) -> PathBuf {
+    fn site_dir(&self, site: u64) -> PathBuf {
         self.folder.join(format!("site.{site}"))
     }
 
-    fn worker(&self, worker: u64) -> PathBuf {
+    fn worker_dir(&self, worker: u64) -> PathBuf {
         self.folder.join(format!("worker.{worker}"))
     }
 }
@@ -120,18 +123,18 @@ pub fn cores() -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::super::load::tests::small;
+    use super::super::load::tests::small_workload;
     use super::*;
 
     #[test]
     fn both_copy_tools_deliver_every_output() {
-        let load = small("copies");
-        load.make().unwrap();
+        let load = small_workload("copies");
+        load.create_inputs().unwrap();
         for (name, tool) in [("program", Tool::Program), ("call", Tool::Call)] {
             let folder = load.scratch.join(name);
             let work = folder.join("work");
             fs::create_dir_all(&work).unwrap();
-            load.lay(&work).unwrap();
+            load.link_inputs(&work).unwrap();
             measure(&load, &folder, tool).unwrap();
             load.check(&work).unwrap();
             assert!(folder.join("site.1/out.2").exists(), "over its site");

@@ -10,9 +10,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::super::output_of;
-use super::super::server::{Process, until};
-use super::Taken;
+use super::super::capture_stdout;
+use super::super::server::{Process, wait_until};
+use super::Measurement;
 use super::load::FileLoad;
 use crate::clock::Stopwatch;
 
@@ -25,7 +25,7 @@ struct Federation<'a> {
 }
 
 /// Runs the workload on a new federation.
-pub fn measure(load: &FileLoad, folder: &Path) -> Result<Taken> {
+pub fn measure(load: &FileLoad, folder: &Path) -> Result<Measurement> {
     let federation = Federation::start(load, folder)?;
     let before = federation.sent()?;
     let stopwatch = Stopwatch::start();
@@ -37,9 +37,9 @@ pub fn measure(load: &FileLoad, folder: &Path) -> Result<Taken> {
         let sent = sent - before.get(&site).copied().unwrap_or(0);
         sent as f64 / (load.shared_bytes + tasks * load.own_bytes) as f64
     };
-    Ok(Taken {
+    Ok(Measurement {
         seconds,
-        sent: after.into_iter().map(sent_ratio).reduce(f64::max),
+        sent_ratio: after.into_iter().map(sent_ratio).reduce(f64::max),
     })
 }
 
@@ -52,21 +52,23 @@ impl<'a> Federation<'a> {
             processes: Vec::new(),
             master: String::new(),
         };
-        federation.master = federation.listener("master", &["master", "--project", "compare"])?;
+        federation.master =
+            federation.start_listener("master", &["master", "--project", "compare"])?;
         let master = federation.master.clone();
         for site in 0..load.sites {
             let site = format!("site.{site}");
             let args = ["foreman", "--site", &site, "--parent", &master];
-            let foreman = federation.listener(&site, &args)?;
+            let foreman = federation.start_listener(&site, &args)?;
             for worker in 0..load.workers {
                 let args = ["worker", &foreman, "--site", &site, "--cores", "1"];
-                let mut command = federation.daemon(&format!("{site}.worker.{worker}"), &args)?;
+                let mut command =
+                    federation.daemon_command(&format!("{site}.worker.{worker}"), &args)?;
                 federation.processes.push(Process::start(&mut command)?);
             }
         }
         let workers = load.sites * load.workers;
-        until("all workers come", READY, || {
-            federation.alive()?;
+        wait_until("all workers come", READY_TIMEOUT, || {
+            federation.check_alive()?;
             let status = federation.status()?;
             let sites = status["sites"].as_array().map_or(&[][..], Vec::as_slice);
             let slots = sites.iter().filter_map(|site| site["slots"].as_u64());
@@ -76,15 +78,15 @@ impl<'a> Federation<'a> {
     }
 
     /// Starts a master or foreman, and returns its listening address.
-    fn listener(&mut self, name: &str, args: &[&str]) -> Result<String> {
+    fn start_listener(&mut self, name: &str, args: &[&str]) -> Result<String> {
         let file = self.folder.join(format!("{name}.port"));
-        let mut command = self.daemon(name, args)?;
+        let mut command = self.daemon_command(name, args)?;
         command
             .args(["--listen", "127.0.0.1:0", "--port-file"])
             .arg(&file);
         self.processes.push(Process::start(&mut command)?);
-        let port = until("a port is known", READY, || {
-            self.alive()?;
+        let port = wait_until("a port is known", READY_TIMEOUT, || {
+            self.check_alive()?;
             let text = fs::read_to_string(&file).unwrap_or_default();
             Ok(text.trim().parse::<u16>().ok())
         })?;
@@ -92,9 +94,9 @@ impl<'a> Federation<'a> {
     }
 
     /// Returns the command for a daemon that exits when this process does.
-    fn daemon(&self, name: &str, args: &[&str]) -> Result<Command> {
+    fn daemon_command(&self, name: &str, args: &[&str]) -> Result<Command> {
         let log = fs::File::create(self.folder.join(format!("{name}.log")))?;
-        let mut command = self.muster(args);
+        let mut command = self.muster_command(args);
         command
             .arg("--state-dir")
             .arg(self.folder.join(name))
@@ -104,7 +106,7 @@ impl<'a> Federation<'a> {
         Ok(command)
     }
 
-    fn muster(&self, args: &[&str]) -> Command {
+    fn muster_command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.load.muster);
         command
             .args(args)
@@ -117,20 +119,20 @@ impl<'a> Federation<'a> {
         command
     }
 
-    fn alive(&mut self) -> Result<()> {
-        self.processes.iter_mut().try_for_each(Process::lives)
+    fn check_alive(&mut self) -> Result<()> {
+        self.processes.iter_mut().try_for_each(Process::check_alive)
     }
 
     /// Runs all tasks, and returns how many ran at each site. Each task prints its site's name.
     fn run(&self) -> Result<BTreeMap<String, u64>> {
         let script = format!("{}; echo $MUSTER_SITE", self.load.command("{}"));
         let task_range = format!("1-{}", self.load.tasks);
-        let mut command = self.muster(&["run", "--quiet", "--master", &self.master]);
+        let mut command = self.muster_command(&["run", "--quiet", "--master", &self.master]);
         command
             .args(["--array", &task_range, "--input", FileLoad::SHARED])
             .args(["--input", "in.{}", "--output", "out.{}"])
             .args(["--", "sh", "-c", &script]);
-        let stdout = output_of(&mut command)?;
+        let stdout = capture_stdout(&mut command)?;
         let mut sites = BTreeMap::new();
         for site in stdout.lines() {
             *sites.entry(site.to_owned()).or_default() += 1;
@@ -148,7 +150,12 @@ impl<'a> Federation<'a> {
     }
 
     fn status(&self) -> Result<Value> {
-        let stdout = output_of(&mut self.muster(&["status", "--json", "--master", &self.master]))?;
+        let stdout = capture_stdout(&mut self.muster_command(&[
+            "status",
+            "--json",
+            "--master",
+            &self.master,
+        ]))?;
         serde_json::from_str(stdout.trim()).context("muster status printed no JSON")
     }
 }
@@ -156,7 +163,7 @@ impl<'a> Federation<'a> {
 impl Drop for Federation<'_> {
     fn drop(&mut self) {
         // Signal all processes before waiting for any, so that they shut down in parallel.
-        self.processes.iter().rev().for_each(Process::dismiss);
+        self.processes.iter().rev().for_each(Process::terminate);
     }
 }
 
@@ -178,7 +185,7 @@ fn sent(status: &Value) -> Result<BTreeMap<String, u64>> {
 }
 
 /// How long to wait for the federation to become ready.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

@@ -26,18 +26,19 @@ impl FileLoad {
     pub const SHARED: &str = "shared.bin";
 
     /// Writes the inputs, which are random so that they cannot be compressed.
-    pub fn make(&self) -> Result<()> {
-        let folder = self.inputs();
+    pub fn create_inputs(&self) -> Result<()> {
+        let folder = self.inputs_dir();
         fs::create_dir_all(&folder)?;
-        fill(&folder.join(Self::SHARED), self.shared_bytes)?;
-        (1..=self.tasks).try_for_each(|task| fill(&folder.join(input(task)), self.own_bytes))
+        write_random_file(&folder.join(Self::SHARED), self.shared_bytes)?;
+        (1..=self.tasks)
+            .try_for_each(|task| write_random_file(&folder.join(input(task)), self.own_bytes))
     }
 
     /// Links the inputs into `work`.
-    pub fn lay(&self, work: &Path) -> Result<()> {
+    pub fn link_inputs(&self, work: &Path) -> Result<()> {
         let names = (1..=self.tasks).map(input).chain([Self::SHARED.to_owned()]);
         for name in names {
-            fs::hard_link(self.inputs().join(&name), work.join(&name))?;
+            fs::hard_link(self.inputs_dir().join(&name), work.join(&name))?;
         }
         Ok(())
     }
@@ -52,11 +53,11 @@ impl FileLoad {
     /// Checks that `work` contains the correct output for every task.
     pub fn check(&self, work: &Path) -> Result<()> {
         let half = self.own_bytes / 2;
-        let mut expected = end(&self.inputs().join(Self::SHARED), half)?;
+        let mut expected = read_tail(&self.inputs_dir().join(Self::SHARED), half)?;
         let shared_length = expected.len();
         for task in 1..=self.tasks {
             expected.truncate(shared_length);
-            expected.extend(end(&self.inputs().join(input(task)), half)?);
+            expected.extend(read_tail(&self.inputs_dir().join(input(task)), half)?);
             let path = work.join(output(task));
             let actual = fs::read(&path);
             let actual = actual.with_context(|| format!("task {task} has no output"))?;
@@ -65,7 +66,7 @@ impl FileLoad {
         Ok(())
     }
 
-    fn inputs(&self) -> PathBuf {
+    fn inputs_dir(&self) -> PathBuf {
         self.scratch.join("inputs")
     }
 }
@@ -81,7 +82,7 @@ pub fn output(task: u64) -> String {
 }
 
 /// Returns the last bytes of a file.
-fn end(path: &Path, bytes: u64) -> Result<Vec<u8>> {
+fn read_tail(path: &Path, bytes: u64) -> Result<Vec<u8>> {
     let mut file = fs::File::open(path)?;
     let size = file.metadata()?.len();
     file.seek(SeekFrom::Start(size.saturating_sub(bytes)))?;
@@ -91,7 +92,7 @@ fn end(path: &Path, bytes: u64) -> Result<Vec<u8>> {
 }
 
 /// Writes a file of random bytes.
-fn fill(path: &Path, bytes: u64) -> Result<()> {
+fn write_random_file(path: &Path, bytes: u64) -> Result<()> {
     let mut file =
         fs::File::create_new(path).with_context(|| format!("{} cannot be made", path.display()))?;
     let random = fs::File::open("/dev/urandom")?;
@@ -106,7 +107,7 @@ pub mod tests {
     use super::*;
 
     /// Returns a workload of a few small files, in a directory named after `test`.
-    pub fn small(test: &str) -> FileLoad {
+    pub fn small_workload(test: &str) -> FileLoad {
         let name = format!("xtask-{test}-{}", std::process::id());
         let scratch = std::env::temp_dir().join(name);
         let _ = fs::remove_dir_all(&scratch);
@@ -123,11 +124,11 @@ pub mod tests {
 
     #[test]
     fn check_accepts_only_correct_outputs() {
-        let load = small("load");
-        load.make().unwrap();
+        let load = small_workload("load");
+        load.create_inputs().unwrap();
         let work = load.scratch.join("work");
         fs::create_dir_all(&work).unwrap();
-        load.lay(&work).unwrap();
+        load.link_inputs(&work).unwrap();
         assert!(load.check(&work).is_err(), "there is no output yet");
         for task in 1..=load.tasks {
             let script = load.command(&task.to_string());

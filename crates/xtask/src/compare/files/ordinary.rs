@@ -13,12 +13,12 @@ use anyhow::{Context as _, Result};
 
 use crate::runner::unprivileged::NOBODY;
 
-/// The environment variable through which [`again`] passes the `muster` binary's path.
-const BINARY: &str = "MUSTER_COMPARED_BINARY";
+/// The environment variable through which [`rerun_unprivileged`] passes the `muster` binary's path.
+const BINARY_VARIABLE: &str = "MUSTER_COMPARED_BINARY";
 
-/// Returns the `muster` binary's path if this process was started by [`again`].
+/// Returns the `muster` binary's path if this process was started by [`rerun_unprivileged`].
 pub fn binary() -> Option<PathBuf> {
-    env::var_os(BINARY).map(PathBuf::from)
+    env::var_os(BINARY_VARIABLE).map(PathBuf::from)
 }
 
 /// Returns whether this process runs as root.
@@ -28,11 +28,11 @@ pub fn is_root() -> io::Result<bool> {
 
 /// Gives `folder` to the user `nobody`, and reruns the current command as that user. Returns
 /// whether it succeeded.
-pub fn again(muster: &Path, folder: &Path) -> Result<bool> {
+pub fn rerun_unprivileged(muster: &Path, folder: &Path) -> Result<bool> {
     chown(folder, Some(NOBODY), Some(NOBODY))?;
     let status = Command::new(env::current_exe()?)
         .args(env::args_os().skip(1))
-        .env(BINARY, muster)
+        .env(BINARY_VARIABLE, muster)
         .env("HOME", folder)
         .env("TMPDIR", folder)
         // `makeflow` needs a writable working directory.
@@ -48,7 +48,7 @@ pub fn again(muster: &Path, folder: &Path) -> Result<bool> {
 ///
 /// This keeps one run from slowing down the next: without a journal, ext4 skips recently freed
 /// inodes, which makes creating files near them slower.
-pub fn spread(folder: &Path) {
+pub fn spread_subdirectories(folder: &Path) {
     let args = [OsStr::new("+T"), folder.as_os_str()];
     // Ignore errors, because other file systems neither support nor need the flag.
     let _ = Command::new("chattr").args(args).output();

@@ -28,19 +28,29 @@ pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
         .iter()
         .find(|entry| entry.contender == Contender::Cp);
     for entry in entries {
-        let median_time = seconds(entry);
-        let ratio_to_cp = cp.map_or_else(|| "-".to_owned(), |cp| format!("{:.2}", median_time / seconds(cp)));
-        let sent: Vec<f64> = entry.turns.iter().filter_map(|round| round.sent).collect();
+        let median_time = median_seconds(entry);
+        let ratio_to_cp = cp.map_or_else(
+            || "-".to_owned(),
+            |cp| format!("{:.2}", median_time / median_seconds(cp)),
+        );
+        let sent: Vec<f64> = entry
+            .rounds
+            .iter()
+            .filter_map(|round| round.sent_ratio)
+            .collect();
         let sent = match sent.as_slice() {
             [] => "-".to_owned(),
             sent => format!("{:.4}", median(sent)),
         };
         let name = entry.contender.name();
-        let failure_note = match (entry.failed, entry.turns.len()) {
+        let failure_note = match (entry.failed, entry.rounds.len()) {
             (false, _) => String::new(),
             (true, rounds) => format!("  failed after {rounds}"),
         };
-        let _ = writeln!(text, "{name:<22} {median_time:>8.2} {ratio_to_cp:>7} {sent:>12}{failure_note}");
+        let _ = writeln!(
+            text,
+            "{name:<22} {median_time:>8.2} {ratio_to_cp:>7} {sent:>12}{failure_note}"
+        );
     }
     let _ = write!(
         text,
@@ -69,36 +79,39 @@ pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
     text
 }
 
-fn seconds(entry: &Entry) -> f64 {
-    let seconds: Vec<f64> = entry.turns.iter().map(|round| round.seconds).collect();
+fn median_seconds(entry: &Entry) -> f64 {
+    let seconds: Vec<f64> = entry.rounds.iter().map(|round| round.seconds).collect();
     median(&seconds)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Taken;
-    use super::super::load::tests::small;
+    use super::super::Measurement;
+    use super::super::load::tests::small_workload;
     use super::*;
 
     #[test]
     fn table_shows_time_relative_to_cp_and_bytes_sent() {
         let turns = |seconds: [f64; 3], sent: Option<f64>| {
-            let measurement = |seconds| Taken { seconds, sent };
+            let measurement = |seconds| Measurement {
+                seconds,
+                sent_ratio: sent,
+            };
             seconds.into_iter().map(measurement).collect()
         };
         let entries = [
             Entry {
                 contender: Contender::Cp,
-                turns: turns([2.0, 9.0, 1.0], None),
+                rounds: turns([2.0, 9.0, 1.0], None),
                 failed: false,
             },
             Entry {
                 contender: Contender::Muster,
-                turns: turns([2.5, 2.4, 2.6], Some(1.01)),
+                rounds: turns([2.5, 2.4, 2.6], Some(1.01)),
                 failed: false,
             },
         ];
-        let text = format_table(&small("table"), &entries);
+        let text = format_table(&small_workload("table"), &entries);
         let mut lines = text
             .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>());

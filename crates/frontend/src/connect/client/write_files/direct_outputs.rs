@@ -47,7 +47,7 @@ impl DownloadDir {
             temp_name,
             is_renamed: false.into(),
             is_flushed: false,
-            is_kept: false,
+            keep_on_drop: false,
             name,
             contents: WrittenContents::Moved(file.digest()),
             origin: Some(source.to_owned()),

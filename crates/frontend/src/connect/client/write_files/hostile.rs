@@ -27,8 +27,8 @@ enum Expected {
 }
 
 #[test]
-fn a_result_is_placed_under_its_own_name_or_not_at_all() {
-    let cases: Vec<Case> = [links(), others(), ways()].concat();
+fn hostile_entries_cannot_redirect_a_result_into_protected_files() {
+    let cases: Vec<Case> = [link_cases(), special_file_cases(), parent_directory_cases()].concat();
     for &(case, set_up, name, expected) in &cases {
         if case.ends_with("device") && !require_root(case) {
             continue;
@@ -40,11 +40,15 @@ fn a_result_is_placed_under_its_own_name_or_not_at_all() {
         set_up(&results, protected.path());
         let paths_before = names(&results);
         let target = results.join(name);
-        match place(&results, name) {
+        match write_result_file(&results, name) {
             Ok(result) if expected == Expected::Followed => {
                 assert_eq!(result, WriteResult::Written, "{case}");
                 assert_eq!(names(&results), paths_before, "{case}: the link stays");
-                assert_eq!(fs::read(&target).expect("a file"), RESULT, "{case}");
+                assert_eq!(
+                    fs::read(&target).expect("a file"),
+                    RESULT_CONTENTS,
+                    "{case}"
+                );
             }
             Ok(result) => {
                 assert_eq!(
@@ -54,8 +58,16 @@ fn a_result_is_placed_under_its_own_name_or_not_at_all() {
                 );
                 let metadata = fs::symlink_metadata(&target).expect("a file");
                 assert!(metadata.is_file() && metadata.nlink() == 1, "{case}");
-                assert_eq!(metadata.mode() & 0o7022, 0, "{case}: no unexpected permission");
-                assert_eq!(fs::read(&target).expect("a file"), RESULT, "{case}");
+                assert_eq!(
+                    metadata.mode() & 0o7022,
+                    0,
+                    "{case}: no unexpected permission"
+                );
+                assert_eq!(
+                    fs::read(&target).expect("a file"),
+                    RESULT_CONTENTS,
+                    "{case}"
+                );
             }
             Err(error) => {
                 assert_eq!(expected, Expected::Refused, "{case}: {error}");
@@ -71,7 +83,7 @@ fn a_result_is_placed_under_its_own_name_or_not_at_all() {
     );
 }
 
-fn links() -> Vec<Case> {
+fn link_cases() -> Vec<Case> {
     vec![
         (
             "client/link-to-a-file",
@@ -111,7 +123,7 @@ fn links() -> Vec<Case> {
     ]
 }
 
-fn others() -> Vec<Case> {
+fn special_file_cases() -> Vec<Case> {
     vec![
         (
             "client/read-only-file",
@@ -163,7 +175,7 @@ fn others() -> Vec<Case> {
     ]
 }
 
-fn ways() -> Vec<Case> {
+fn parent_directory_cases() -> Vec<Case> {
     vec![
         (
             "client/way-through-a-link",
@@ -229,7 +241,7 @@ fn check_temp_files() {
         .expect("a temporary file");
     symlink("elsewhere", results.join("d/out")).expect("a link");
     file.write(b"forged").expect("written");
-    let write_result = file.finish(digest(RESULT)).expect("finished");
+    let write_result = file.finish(digest(RESULT_CONTENTS)).expect("finished");
     assert_eq!(write_result, WriteResult::DigestMismatch);
     assert!(
         results.join("d/out").is_symlink(),
@@ -240,41 +252,44 @@ fn check_temp_files() {
     let mut file = root
         .create_file(&result("d/out", true))
         .expect("a temporary file");
-    file.write(RESULT).expect("written");
+    file.write(RESULT_CONTENTS).expect("written");
     fs::rename(results.join("d"), results.join("e")).expect("renamed");
     symlink(protected.path(), results.join("d")).expect("a link");
     assert_eq!(
-        file.finish(digest(RESULT)).expect("finished"),
+        file.finish(digest(RESULT_CONTENTS)).expect("finished"),
         WriteResult::Written
     );
-    assert_eq!(fs::read(results.join("e/out")).expect("a file"), RESULT);
+    assert_eq!(
+        fs::read(results.join("e/out")).expect("a file"),
+        RESULT_CONTENTS
+    );
     protected.assert_untouched(TEMP_FILE_CASES[1]);
 
-    let files =
-        [false; 8].map(|is_executable| root.create_file(&result("out", is_executable)).expect("a file"));
+    let files = [false; 8].map(|is_executable| {
+        root.create_file(&result("out", is_executable))
+            .expect("a file")
+    });
     let mut names: Vec<&str> = files.iter().map(|file| file.temp_name.as_str()).collect();
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), 8);
     let pid = process::id().to_string();
     assert!(
-        names
-            .iter()
-            .all(|name| !name.contains(&format!("-{pid}-"))),
+        names.iter().all(|name| !name.contains(&format!("-{pid}-"))),
         "{names:?}"
     );
     protected.assert_untouched(TEMP_FILE_CASES[2]);
 }
 
-fn place(root: &Path, name: &str) -> io::Result<WriteResult> {
+fn write_result_file(root: &Path, name: &str) -> io::Result<WriteResult> {
     let mut file = DownloadDir::open(root, &Arc::default(), muster_store::Durability::Synced)?
         .create_file(&result(name, true))?;
-    file.write(RESULT)?;
-    file.finish(digest(RESULT))
+    file.write(RESULT_CONTENTS)?;
+    file.finish(digest(RESULT_CONTENTS))
 }
 
 fn result(name: &str, executable: bool) -> ResultFile {
-    let (digest, bytes) = (digest(RESULT), RESULT.len() as u64);
+    let (digest, bytes) = (digest(RESULT_CONTENTS), RESULT_CONTENTS.len() as u64);
     ResultFile::plain(&DownloadTarget {
         name: RelPath::new(name).expect("a name"),
         file: FileRef { digest, bytes },
@@ -300,4 +315,4 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-const RESULT: &[u8] = b"a result";
+const RESULT_CONTENTS: &[u8] = b"a result";

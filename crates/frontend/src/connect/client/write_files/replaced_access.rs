@@ -12,7 +12,7 @@ use super::TempFile;
 impl TempFile {
     /// Copies the group and ACL of the file that is being replaced. Returns a mode that grants no
     /// more access than that file did.
-    pub(super) fn keep_access(&self, existing: &Stat) -> u32 {
+    pub(super) fn preserve_access(&self, existing: &Stat) -> u32 {
         let mode = existing.st_mode & 0o777;
         if FileType::from_raw_mode(existing.st_mode) != FileType::RegularFile {
             return mode;
@@ -34,22 +34,26 @@ impl TempFile {
     /// Copies the access control list. Returns whether both files now have the same list.
     fn copy_acl(&self) -> bool {
         let dir = format!("/proc/self/fd/{}", self.dir.as_raw_fd());
-        let mut acl = [0_u8; LIST_BYTES_MAX];
-        match lgetxattr(Path::new(&dir).join(&self.name), LIST_NAME, &mut acl) {
-            Ok(length) => {
-                fsetxattr(&self.file, LIST_NAME, &acl[..length], XattrFlags::empty()).is_ok()
-            }
+        let mut acl = [0_u8; ACL_BYTES_MAX];
+        match lgetxattr(Path::new(&dir).join(&self.name), ACL_XATTR_NAME, &mut acl) {
+            Ok(length) => fsetxattr(
+                &self.file,
+                ACL_XATTR_NAME,
+                &acl[..length],
+                XattrFlags::empty(),
+            )
+            .is_ok(),
             Err(rustix::io::Errno::RANGE) => false,
             Err(_) => {
                 // The old file has no ACL, so remove any that the new file inherited from its
                 // directory.
-                fremovexattr(&self.file, LIST_NAME).ok();
+                fremovexattr(&self.file, ACL_XATTR_NAME).ok();
                 true
             }
         }
     }
 }
 
-const LIST_NAME: &str = "system.posix_acl_access";
+const ACL_XATTR_NAME: &str = "system.posix_acl_access";
 /// Size of the ACL buffer, enough for 500 entries.
-const LIST_BYTES_MAX: usize = 4_096;
+const ACL_BYTES_MAX: usize = 4_096;

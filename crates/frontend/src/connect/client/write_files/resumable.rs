@@ -23,7 +23,8 @@ impl DownloadDir {
             &blake3::keyed_hash(&file.digest().0, temp.name.as_encoded_bytes()).to_hex()[..16]
         );
         if try_lock(&temp.file)
-            && let Some(partial_file) = open_unused(&temp.dir, &name, file, temp.file.metadata()?.uid())
+            && let Some(partial_file) =
+                open_and_lock(&temp.dir, &name, file, temp.file.metadata()?.uid())
         {
             let mut hasher = Box::<blake3::Hasher>::default();
             temp.bytes = hasher.update_reader(&partial_file)?.count();
@@ -36,14 +37,14 @@ impl DownloadDir {
             std::mem::replace(&mut temp.temp_name, name),
             AtFlags::empty(),
         )?;
-        temp.is_kept = true;
+        temp.keep_on_drop = true;
         Ok(temp)
     }
 }
 
 /// Opens or creates the partial file, and locks it. Returns `None` if another command holds the
 /// lock, or the file is too long or not a regular file of `owner`.
-fn open_unused(dir: &File, name: &str, result: &ResultFile, owner: u32) -> Option<File> {
+fn open_and_lock(dir: &File, name: &str, result: &ResultFile, owner: u32) -> Option<File> {
     let mode = Mode::from_raw_mode(if result.target.executable {
         0o777
     } else {

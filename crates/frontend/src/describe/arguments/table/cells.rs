@@ -2,7 +2,7 @@
 
 use super::layout::Layout;
 use super::records::Record;
-use super::{Cells, TableDoubt};
+use super::{Cells, TableAmbiguity};
 
 /// The kind of a cell value, ordered from most to least likely to be a column name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,7 +52,7 @@ fn parse_number(text: &str) -> Option<f64> {
 }
 
 /// Returns whether `text` is an integer with one of `marks` as its thousands separator.
-fn has_thousands(text: &str, marks: &[char]) -> bool {
+fn has_thousands_separators(text: &str, marks: &[char]) -> bool {
     let groups: Vec<&str> = text.trim_start_matches(['-', '+']).split(marks).collect();
     let is_digits = |group: &&str| group.bytes().all(|byte| byte.is_ascii_digit());
     matches!(&groups[..], [first, rest @ ..]
@@ -66,7 +66,7 @@ fn has_thousands(text: &str, marks: &[char]) -> bool {
 /// Converts `1.250,75` to `1250.75` and `0,5` to `0.5`. Returns `None` if `text` is not a number.
 fn with_decimal_point(text: &str) -> Option<String> {
     let (integer_part, _) = text.split_once(',').unwrap_or((text, ""));
-    let plain = if has_thousands(integer_part, &THOUSANDS_MARKS) {
+    let plain = if has_thousands_separators(integer_part, &THOUSANDS_MARKS) {
         integer_part.replace(THOUSANDS_MARKS, "") + &text[integer_part.len()..]
     } else {
         text.to_owned()
@@ -81,7 +81,7 @@ fn with_decimal_point(text: &str) -> Option<String> {
 pub(super) fn convert_decimal_commas(
     layout: &mut Layout,
     cells: Cells,
-) -> Result<Option<TableDoubt>, TableDoubt> {
+) -> Result<Option<TableAmbiguity>, TableAmbiguity> {
     const REMEDY: &str = "--decimal-comma converts such numbers, and --verbatim keeps them";
     let separator = layout.separator.text().to_owned();
     let is_requested = cells == Cells::DecimalComma;
@@ -106,15 +106,16 @@ pub(super) fn convert_decimal_commas(
         }
         let may_have_thousands = |(_, text): &(u64, &str)| {
             let (integer_part, _) = text.split_once(',').unwrap_or((text, ""));
-            has_thousands(integer_part, &THOUSANDS_MARKS) || !is_certain && has_thousands(text, &[','])
+            has_thousands_separators(integer_part, &THOUSANDS_MARKS)
+                || !is_certain && has_thousands_separators(text, &[','])
         };
         if let Some((line, text)) = values().find(may_have_thousands).filter(|_| !is_requested) {
             let cause = format!("a comma or point in {text:?} may separate thousands");
-            return Err(TableDoubt::new(line, cause, REMEDY));
+            return Err(TableAmbiguity::new(line, cause, REMEDY));
         }
         if let Some((line, text)) = first.filter(|_| !is_certain && ambiguity.is_none()) {
             let cause = format!("{text:?} is taken as {}", text.replace(',', "."));
-            ambiguity = Some(TableDoubt::new(line, cause, REMEDY));
+            ambiguity = Some(TableAmbiguity::new(line, cause, REMEDY));
         }
         for field in layout
             .rows
@@ -129,7 +130,7 @@ pub(super) fn convert_decimal_commas(
 
 /// Finds a row that is probably not data: a section heading, a first row with units, or a last row
 /// with totals.
-pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
+pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
     const REMEDY: &str =
         "it runs as a task unless you remove it; --verbatim confirms that it is data";
     const TOTALS: [&str; 7] = [
@@ -142,7 +143,8 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
         "suma",
     ];
     let numeric_columns = |rows: &[Record]| {
-        let columns = (0..layout.width).filter(|column| column_kind(rows, *column) == ValueKind::Number);
+        let columns =
+            (0..layout.width).filter(|column| column_kind(rows, *column) == ValueKind::Number);
         Vec::from_iter(columns.filter(|_| rows.len() > 1))
     };
     let is_heading = |row: &&Record| {
@@ -151,7 +153,7 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
     };
     if let Some(row) = layout.rows.iter().find(is_heading) {
         let cause = "this row seems to begin another section of the file";
-        return Some(TableDoubt::new(row.line, cause, REMEDY));
+        return Some(TableAmbiguity::new(row.line, cause, REMEDY));
     }
     let (first, rows_below) = layout.rows.split_first()?;
     let numeric = numeric_columns(rows_below);
@@ -168,32 +170,41 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
         }
     };
     if !numeric.is_empty() && (0..layout.width).all(is_unit) {
-        return Some(TableDoubt::new(
+        return Some(TableAmbiguity::new(
             first.line,
             "this row seems to have units",
             REMEDY,
         ));
     }
     let (last, rows_above) = layout.rows.split_last()?;
-    let is_label =
-        |column| TOTALS.contains(&last.text(column).trim_end_matches(':').to_lowercase().as_str());
+    let is_label = |column| {
+        TOTALS.contains(
+            &last
+                .text(column)
+                .trim_end_matches(':')
+                .to_lowercase()
+                .as_str(),
+        )
+    };
     let is_sum = |column: &usize| {
         let sum: f64 = rows_above
             .iter()
             .filter_map(|row| parse_number(row.text(*column)))
             .sum();
-        parse_number(last.text(*column)).is_some_and(|total| (sum - total).abs() <= 1e-3 * sum.abs())
+        parse_number(last.text(*column))
+            .is_some_and(|total| (sum - total).abs() <= 1e-3 * sum.abs())
     };
-    let is_total = (0..layout.width).any(is_label) && numeric_columns(rows_above).iter().any(is_sum);
-    is_total.then(|| TableDoubt::new(last.line, "this row seems to have totals", REMEDY))
+    let is_total =
+        (0..layout.width).any(is_label) && numeric_columns(rows_above).iter().any(is_sum);
+    is_total.then(|| TableAmbiguity::new(last.line, "this row seems to have totals", REMEDY))
 }
 
 /// Finds the first value that a program would read differently than a person does. The value is not
 /// changed.
-pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
+pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableAmbiguity> {
     let problem = |text: &str| {
         let (integer_part, decimals) = text.split_once('.').unwrap_or((text, ""));
-        if has_thousands(integer_part, &[',']) && parse_number(decimals).is_some() {
+        if has_thousands_separators(integer_part, &[',']) && parse_number(decimals).is_some() {
             Some("has commas between thousands")
         } else if text.is_ascii() {
             None
@@ -204,7 +215,9 @@ pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
         } else {
             let is_full_width =
                 |character: char| ('０'..='９').contains(&character) || "．－".contains(character);
-            text.chars().all(is_full_width).then_some("has full-width digits")
+            text.chars()
+                .all(is_full_width)
+                .then_some("has full-width digits")
         }
     };
     layout.rows.iter().find_map(|row| {
@@ -213,7 +226,7 @@ pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
             .iter()
             .find_map(|field| Some((&field.text, problem(&field.text)?)))?;
         let cause = format!("{text:?} {problem}, and reaches the program as it is");
-        Some(TableDoubt::new(
+        Some(TableAmbiguity::new(
             row.line,
             cause,
             "add --verbatim if that is intended",

@@ -6,7 +6,7 @@
 
 use super::cells::{ValueKind, column_kind};
 use super::records::{Record, Separator, read_records};
-use super::{HeaderPlace, TableDoubt, TableOptions};
+use super::{HeaderPlace, TableAmbiguity, TableOptions};
 
 /// What a table is read for.
 #[derive(Clone, Copy)]
@@ -35,13 +35,17 @@ pub(super) fn find(
     text: &str,
     options: &TableOptions,
     purpose: Purpose<'_>,
-) -> Option<(Layout, Vec<TableDoubt>)> {
-    let (text, declared_separator) = strip_frame(text);
+) -> Option<(Layout, Vec<TableAmbiguity>)> {
+    let (text, declared_separator) = strip_sep_line_or_fences(text);
     let read = |separator| Layout::read(&text, separator, options.header, purpose);
-    let user_separator = options.separator.clone().map(|user_separator| match user_separator.text() {
-        " " | " +" | r"\s+" => Separator::Blanks,
-        _ => Separator::Given(user_separator),
-    });
+    let user_separator =
+        options
+            .separator
+            .clone()
+            .map(|user_separator| match user_separator.text() {
+                " " | " +" | r"\s+" => Separator::Blanks,
+                _ => Separator::Pattern(user_separator),
+            });
     let mut ambiguities = Vec::new();
     let mut layout = match user_separator.or(declared_separator) {
         Some(separator) => read(separator)?,
@@ -54,7 +58,12 @@ pub(super) fn find(
             let candidates = candidates
                 .filter(|layout| layout.width > 1 || layout.separator.text() == ",")
                 .collect();
-            choose(candidates, || read(Separator::Blanks), purpose, &mut ambiguities)?
+            choose(
+                candidates,
+                || read(Separator::Blanks),
+                purpose,
+                &mut ambiguities,
+            )?
         }
     };
     if options.header == HeaderPlace::Unknown {
@@ -72,7 +81,7 @@ fn choose(
     mut candidates: Vec<Layout>,
     read_blanks: impl FnOnce() -> Option<Layout>,
     purpose: Purpose<'_>,
-    ambiguities: &mut Vec<TableDoubt>,
+    ambiguities: &mut Vec<TableAmbiguity>,
 ) -> Option<Layout> {
     // The sort is stable, so ties go to the separator that was tried first.
     candidates.sort_by_key(|layout| std::cmp::Reverse(layout.rank()));
@@ -89,11 +98,12 @@ fn choose(
         }
     }
     // Do not warn about commas in a semicolon-separated table, where they are decimal marks.
-    let is_decimal = |runner_up: &Layout| best.separator.text() == ";" && runner_up.separator.text() == ",";
+    let is_decimal =
+        |runner_up: &Layout| best.separator.text() == ";" && runner_up.separator.text() == ",";
     if let Some(runner_up) = runner_up.filter(|runner_up| !is_decimal(runner_up)) {
         let [used, other] =
             [&best, &runner_up].map(|layout| layout.separator.text().replace('\t', r"\t"));
-        ambiguities.push(TableDoubt::new(
+        ambiguities.push(TableAmbiguity::new(
             best.first_line(),
             format!("both '{used}' and '{other}' could separate the fields, and '{used}' is used"),
             format!("choose with --colsep '{used}' or --colsep '{other}'"),
@@ -136,7 +146,7 @@ impl Layout {
             }
         };
         let titles = rows.drain(..title_count).collect();
-        let width = drop_empty_end(&mut rows)?;
+        let width = drop_empty_trailing_columns(&mut rows)?;
         let header = (header_place != HeaderPlace::Absent).then(|| rows.remove(0));
         Some(Layout {
             has_used_name: header
@@ -175,10 +185,10 @@ impl Layout {
             .map_or(1, |record| record.line)
     }
 
-    fn describe_titles(&self) -> Option<TableDoubt> {
+    fn describe_titles(&self) -> Option<TableAmbiguity> {
         let (first, header) = (self.titles.first()?, self.first_line());
         let title: String = first.text(0).chars().take(TITLE_CHARS_MAX).collect();
-        Some(TableDoubt::new(
+        Some(TableAmbiguity::new(
             first.line,
             format!("the title {title:?} is skipped, and the table begins on line {header}"),
             format!("add --header {header} if that is intended"),
@@ -186,14 +196,16 @@ impl Layout {
     }
 
     /// Treats the first row as data if its values have the same types as the rows below it.
-    fn decide_on_header(&mut self) -> Option<TableDoubt> {
+    fn decide_on_header(&mut self) -> Option<TableAmbiguity> {
         let first = self.header.as_ref()?;
-        let (line, votes) = (first.line, Votes::count(first, &self.rows));
+        let (line, votes) = (first.line, HeaderVotes::count(first, &self.rows));
         let is_all_numbers =
             (first.fields.iter()).all(|field| ValueKind::of(&field.text) == ValueKind::Number);
-        let matches_column = |index| ValueKind::of(first.text(index)) == column_kind(&self.rows, index);
-        let matches_all_columns = (0..self.width)
-            .all(|index| matches_column(index) && ValueKind::of(first.text(index)) > ValueKind::Word);
+        let matches_column =
+            |index| ValueKind::of(first.text(index)) == column_kind(&self.rows, index);
+        let matches_all_columns = (0..self.width).all(|index| {
+            matches_column(index) && ValueKind::of(first.text(index)) > ValueKind::Word
+        });
         let remedy = format!("choose with --header {line} or --header none");
         if votes.is_header() {
             return None;
@@ -201,25 +213,26 @@ impl Layout {
         if is_all_numbers || votes.for_header == 0 && votes.for_data > 0 {
             self.rows.splice(0..0, self.header.take());
             let cause = "this row looks like data, so it runs, and the table has no header";
-            return (!is_all_numbers && !matches_all_columns).then(|| TableDoubt::new(line, cause, remedy));
+            return (!is_all_numbers && !matches_all_columns)
+                .then(|| TableAmbiguity::new(line, cause, remedy));
         }
         let cause = "this row is taken as the header and does not run, but it could be data";
-        Some(TableDoubt::new(line, cause, remedy))
+        Some(TableAmbiguity::new(line, cause, remedy))
     }
 }
 
 /// Counts of the columns that suggest that a row is a header, or that it is data.
 #[derive(Default)]
-struct Votes {
+struct HeaderVotes {
     for_header: usize,
     for_data: usize,
     /// Whether the row has a number, or a substitute such as `NA`, above a numeric column.
     has_value: bool,
 }
 
-impl Votes {
-    fn count(row: &Record, below: &[Record]) -> Votes {
-        let mut votes = Votes::default();
+impl HeaderVotes {
+    fn count(row: &Record, below: &[Record]) -> HeaderVotes {
+        let mut votes = HeaderVotes::default();
         for index in 0..row.fields.len() {
             let (cell_kind, column) = (ValueKind::of(row.text(index)), column_kind(below, index));
             // Ignore an empty first cell, because the index column of an exported data frame has no
@@ -248,7 +261,8 @@ impl Votes {
 fn find_named_header(rows: &[Record], used_names: &[&str]) -> Option<usize> {
     let mut first_rows = rows.iter().take(TITLES_MAX);
     let index = first_rows.position(|row| has_any_name(row, used_names))?;
-    let is_title = |row: &Record| row.is_comment() || row.filled_count() < rows[index].filled_count();
+    let is_title =
+        |row: &Record| row.is_comment() || row.filled_count() < rows[index].filled_count();
     rows[..index].iter().all(is_title).then_some(index)
 }
 
@@ -277,13 +291,13 @@ fn count_titles(rows: &[Record]) -> usize {
     };
     let sparse = rows.iter().take(TITLES_MAX).take_while(is_sparse).count();
     match rows[sparse..].split_first() {
-        Some((header, below)) if Votes::count(header, below).is_header() => sparse,
+        Some((header, below)) if HeaderVotes::count(header, below).is_header() => sparse,
         Some(_) | None => comments,
     }
 }
 
 /// Removes trailing columns that are entirely empty. Returns the resulting width of the first row.
-fn drop_empty_end(rows: &mut [Record]) -> Option<usize> {
+fn drop_empty_trailing_columns(rows: &mut [Record]) -> Option<usize> {
     let first_width = rows.first()?.fields.len();
     let used_width = |row: &Record| {
         let last = (row.fields.iter()).rposition(|field| field.is_quoted || !field.text.is_empty());
@@ -298,7 +312,7 @@ fn drop_empty_end(rows: &mut [Record]) -> Option<usize> {
 
 /// Strips a leading `sep=;` line or the fences of a code block. Also returns the separator that
 /// `sep=` names.
-fn strip_frame(text: &str) -> (String, Option<Separator>) {
+fn strip_sep_line_or_fences(text: &str) -> (String, Option<Separator>) {
     let (first, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
     let mark = first.trim_matches([' ', '"']).to_ascii_lowercase();
     let declared = mark

@@ -25,7 +25,7 @@ pub(super) struct Field {
 /// The field separator of a table.
 #[derive(Clone, Debug)]
 pub(super) enum Separator {
-    Given(ColumnSeparator),
+    Pattern(ColumnSeparator),
     /// Any number of spaces and tabs. Leading and trailing blanks are ignored.
     Blanks,
 }
@@ -53,13 +53,13 @@ impl Record {
 
 impl Separator {
     pub(super) fn of(character: char) -> Separator {
-        Separator::Given(ColumnSeparator::literal(&character.to_string()))
+        Separator::Pattern(ColumnSeparator::literal(&character.to_string()))
     }
 
     /// Returns the separator as it is written for `--colsep`.
     pub(super) fn text(&self) -> &str {
         match self {
-            Separator::Given(separator) => separator.text(),
+            Separator::Pattern(separator) => separator.text(),
             Separator::Blanks => " ",
         }
     }
@@ -67,7 +67,7 @@ impl Separator {
     /// Returns the start and the end of the first separator in a part of a line.
     fn find(&self, line: &str) -> Option<(usize, usize)> {
         match self {
-            Separator::Given(separator) => separator.find(line),
+            Separator::Pattern(separator) => separator.find(line),
             Separator::Blanks => {
                 let start = line.find(BLANKS)?;
                 let rest = line[start..].trim_start_matches(BLANKS);
@@ -120,7 +120,9 @@ impl<'a> Reader<'a> {
                 Some(quoted) if unquoted.trim().is_empty() => quoted.nfc().collect(),
                 // Text follows the closing quote, as in `"a" or "b"`, so keep the quotes in the
                 // value.
-                Some(quoted) => format!("\"{quoted}\"{}", unquoted.trim_end()).nfc().collect(),
+                Some(quoted) => format!("\"{quoted}\"{}", unquoted.trim_end())
+                    .nfc()
+                    .collect(),
             };
             let is_quoted = quoted.is_some();
             fields.push(Field { text, is_quoted });

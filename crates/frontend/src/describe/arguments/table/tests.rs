@@ -1,3 +1,5 @@
+//! Tests for reading task arguments from CSV and TSV tables.
+
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use unicode_normalization::UnicodeNormalization;
@@ -6,7 +8,7 @@ use super::*;
 use crate::describe::arguments::ArgumentSources;
 
 #[test]
-fn plain_tables_keep_their_values_and_raise_no_doubt() {
+fn unambiguous_tables_are_read_without_warnings() {
     for (text, names, expected) in [
         ("a,b\n1,10\n2,20\n3,30\n", "a", "1 10|2 20|3 30"),
         ("1,10\n2,20\n3,30\n", "1 2", "1 10|2 20|3 30"),
@@ -60,7 +62,7 @@ fn plain_tables_keep_their_values_and_raise_no_doubt() {
 /// 3. The rows read by default, or `None` if reading fails.
 /// 4. The option that the warning or error must suggest.
 /// 5. The rows read with that option.
-type Doubt = (
+type AmbiguousCase = (
     &'static str,
     &'static str,
     Option<&'static str>,
@@ -68,7 +70,7 @@ type Doubt = (
     &'static str,
 );
 
-const DOUBTS: &[Doubt] = &[
+const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
     (
         "ctrl,NA\nd1,10\n",
         "1",
@@ -164,21 +166,25 @@ const DOUBTS: &[Doubt] = &[
 ];
 
 #[test]
-fn each_doubt_names_an_option_that_settles_it() {
-    for &(text, name, default_rows, option, rows_with_option) in DOUBTS {
+fn each_ambiguity_suggests_an_option_that_resolves_it() {
+    for &(text, name, default_rows, option, rows_with_option) in AMBIGUOUS_CASES {
         let message = match (rows(text, &TableOptions::default(), &[name]), default_rows) {
             (Ok((actual, warnings)), Some(default_rows)) if actual == default_rows => warnings,
             (Err(error), None) => error,
             (other, _) => panic!("{text:?}: {other:?}"),
         };
         assert!(message.contains(option), "{text:?}: {message}");
-        let actual = rows(text, &options_of(option), &[name]);
-        assert_eq!(actual, Ok((rows_with_option.to_owned(), String::new())), "{text:?}");
+        let actual = rows(text, &parse_option(option), &[name]);
+        assert_eq!(
+            actual,
+            Ok((rows_with_option.to_owned(), String::new())),
+            "{text:?}"
+        );
     }
 }
 
 #[test]
-fn texts_that_are_no_tables_are_refused() {
+fn malformed_tables_are_rejected() {
     for (text, expected) in [
         ("", "t is not a table"),
         ("a,b\n\"open", "t is not a table"),
@@ -230,7 +236,7 @@ proptest! {
     #[test]
     fn u1_a_table_with_commas_and_quoted_fields_gives_any_values_back(
         table in (1..5_usize).prop_flat_map(|width| {
-            prop::collection::vec(prop::collection::vec(value(), width), 1..6)
+            prop::collection::vec(prop::collection::vec(cell_strategy(), width), 1..6)
         }),
         ends_with_crlf: bool,
     ) {
@@ -257,13 +263,13 @@ proptest! {
     }
 }
 
-fn value() -> impl Strategy<Value = String> {
-    const KNOWN: [&str; 14] = [
+fn cell_strategy() -> impl Strategy<Value = String> {
+    const TRICKY_VALUES: [&str; 14] = [
         "", "NA", "Total", "12,000", "0,5", "1,250.75", "3", "c0", "```", "sep=;", "# x", "１２",
         "\u{ef41}", "e\u{301}",
     ];
     prop_oneof![
-        prop::sample::select(&KNOWN[..]).prop_map(str::to_owned),
+        prop::sample::select(&TRICKY_VALUES[..]).prop_map(str::to_owned),
         "[,;\t|\"' \r\n#0-3a\u{a0}]{0,6}",
         any::<String>(),
     ]
@@ -279,7 +285,7 @@ fn rows(text: &str, options: &TableOptions, names: &[&str]) -> Result<(String, S
     Ok((Vec::from_iter(rows).join("|"), warnings.join("\n")))
 }
 
-fn options_of(option: &str) -> TableOptions {
+fn parse_option(option: &str) -> TableOptions {
     let mut options = TableOptions::default();
     match option.split_once(' ').unwrap_or((option, "")) {
         ("--verbatim", _) => options.cells = Cells::Verbatim,

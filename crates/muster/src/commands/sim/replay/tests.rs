@@ -12,7 +12,7 @@ use muster_store::journal::{Journal, Limits};
 use super::*;
 
 #[test]
-fn the_statistics_are_those_of_the_journal() {
+fn statistics_match_the_journal() {
     let statistics = RunStatistics::of(&recorded_run());
     assert_eq!(
         (statistics.tasks, statistics.done, statistics.failed),
@@ -69,7 +69,11 @@ fn replay_applies_worker_and_policy_overrides() {
     };
     let without_retries = simulate_with("retries", "0");
     assert_eq!(without_retries.assigned, 5, "nothing is tried again");
-    assert!(without_retries.makespan_s < 9.0, "{}", without_retries.makespan_s);
+    assert!(
+        without_retries.makespan_s < 9.0,
+        "{}",
+        without_retries.makespan_s
+    );
     assert_eq!(simulate_with("algorithm", "worst").received, 4);
     let bad = simulate(
         &run,
@@ -80,7 +84,7 @@ fn replay_applies_worker_and_policy_overrides() {
 }
 
 #[test]
-fn a_journal_on_disk_is_read_and_others_are_refused() {
+fn only_master_journals_with_outcomes_are_replayable() {
     let dir = tempfile::tempdir().expect("a directory");
     let read = |name: &str, events: &[MasterEvent]| {
         let path = dir.path().join(name);
@@ -104,7 +108,7 @@ fn a_journal_on_disk_is_read_and_others_are_refused() {
 }
 
 #[test]
-fn all_algorithms_are_tried_unless_something_is_asked_for() {
+fn all_algorithms_are_simulated_by_default() {
     let args = |algorithm: &[&str], set: &[&str]| ReplayArgs {
         journal: PathBuf::new(),
         algorithm: algorithm.iter().map(|name| (*name).to_owned()).collect(),

@@ -57,10 +57,14 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
         while let Some(submit_index) = (0..submits.len())
             .filter(|submit_index| !ready[*submit_index].is_empty())
             .min_by_key(|submit_index| {
-                (order == Order::Shared).then(|| turn(workload, &submits[*submit_index], &cores))
+                (order == Order::Shared)
+                    .then(|| service_order_key(workload, &submits[*submit_index], &cores))
             })
         {
-            let (submit, task) = (&submits[submit_index], ready[submit_index].pop_front().unwrap());
+            let (submit, task) = (
+                &submits[submit_index],
+                ready[submit_index].pop_front().unwrap(),
+            );
             let size = submit.size_of(task);
             let suitable = unreserved
                 .iter()
@@ -90,7 +94,11 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
 }
 
 /// Returns a submit's sort key for `Order::Shared`, given the cores that each person is using.
-fn turn(workload: &Workload, submit: &Submit, cores: &[[u64; PEOPLE]]) -> impl Ord + use<> {
+fn service_order_key(
+    workload: &Workload,
+    submit: &Submit,
+    cores: &[[u64; PEOPLE]],
+) -> impl Ord + use<> {
     let fits_standard_worker = fits(submit.size, workload.clusters[0].size);
     let people = cores[submit.project];
     let weighted = 6 * people.iter().sum::<u64>() / workload.weights[submit.project];
@@ -114,11 +122,14 @@ fn ready_tasks(now: u64, submit: &Submit, ends: &[u64]) -> VecDeque<usize> {
 }
 
 fn fits(task: Size, available: Size) -> bool {
-    task.iter().zip(available).all(|(needed, free)| *needed <= free)
+    task.iter()
+        .zip(available)
+        .all(|(needed, free)| *needed <= free)
 }
 
 fn occupy(available: &mut Size, task: Size) {
-    available.iter_mut()
+    available
+        .iter_mut()
         .zip(task)
         .for_each(|(free, needed)| *free -= needed);
 }

@@ -18,7 +18,7 @@ pub(super) struct Submit {
     pub step_width: usize,
     has_time_limit: bool,
     /// The memory in megabytes and the time limit in seconds of each task, if the tasks differ.
-    own_requests: Vec<(u64, u64)>,
+    per_task_requests: Vec<(u64, u64)>,
     output_mb: u64,
 }
 
@@ -99,14 +99,14 @@ impl Workload {
             for run_s in &submit.run_s {
                 let memory = submit.size[1] + rng.below(12_000);
                 submit
-                    .own_requests
+                    .per_task_requests
                     .push((memory, run_s + rng.between(60, RUN_MAX_S)));
             }
             if rng.below(2) == 0 {
                 let mut sorted =
-                    Vec::from_iter(submit.own_requests.iter().map(|request| request.0));
+                    Vec::from_iter(submit.per_task_requests.iter().map(|request| request.0));
                 sorted.sort_unstable();
-                (submit.own_requests.iter_mut().zip(sorted))
+                (submit.per_task_requests.iter_mut().zip(sorted))
                     .for_each(|(request, memory)| request.0 = memory);
             }
         }
@@ -185,7 +185,7 @@ impl Submit {
                 .collect(),
             step_width: count.div_ceil(steps) as usize,
             has_time_limit: rng.below(2) == 0,
-            own_requests: Vec::new(),
+            per_task_requests: Vec::new(),
             output_mb: 0,
         }
     }
@@ -194,7 +194,7 @@ impl Submit {
         let [cores, memory, gpus] = self.size;
         [
             cores,
-            self.own_requests
+            self.per_task_requests
                 .get(task)
                 .map_or(memory, |request| request.0),
             gpus,
@@ -221,7 +221,7 @@ impl Submit {
             let after = task
                 .checked_sub(self.step_width)
                 .map(|predecessor| predecessor.to_string());
-            let task_request = self.own_requests.get(task).copied();
+            let task_request = self.per_task_requests.get(task).copied();
             let (memory, limit) = task_request.unwrap_or((*memory, RUN_MAX_S + 60));
             let limit = limit * u64::from(self.has_time_limit);
             text += &format!(
