@@ -43,6 +43,8 @@ struct Workload {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum System {
     Bare,
+    MusterSubmit,
+    MusterRun,
     Muster,
     MusterNull,
     WorkQueue,
@@ -52,8 +54,10 @@ enum System {
 }
 
 impl System {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::Bare,
+        Self::MusterSubmit,
+        Self::MusterRun,
         Self::Muster,
         Self::MusterNull,
         Self::WorkQueue,
@@ -65,7 +69,9 @@ impl System {
     fn name(self) -> &'static str {
         match self {
             Self::Bare => "bare posix_spawn loop",
-            Self::Muster => "Muster",
+            Self::MusterSubmit => "muster submit --wait",
+            Self::MusterRun => "muster run",
+            Self::Muster => "muster bench dispatch",
             Self::MusterNull => "Muster, no process",
             Self::WorkQueue => "Work Queue, direct",
             Self::WorkQueueForeman => "Work Queue, one foreman",
@@ -81,7 +87,9 @@ impl System {
     fn prepare(self) -> Result<()> {
         match self {
             Self::Bare => Ok(()),
-            Self::Muster | Self::MusterNull => muster::prepare(),
+            Self::MusterSubmit | Self::MusterRun | Self::Muster | Self::MusterNull => {
+                muster::prepare()
+            }
             Self::WorkQueue | Self::WorkQueueForeman => work_queue::prepare(),
             Self::HyperQueue => hyperqueue::prepare(),
             Self::TaskVine => taskvine::prepare(),
@@ -92,6 +100,8 @@ impl System {
     fn measure(self, workload: &Workload, program: &Path) -> Result<f64> {
         match self {
             Self::Bare => bare::measure(workload, program),
+            Self::MusterSubmit => muster::measure_submit(workload, program),
+            Self::MusterRun => muster::measure_run(workload, program),
             Self::Muster => muster::measure(workload, Some(program)),
             Self::MusterNull => muster::measure(workload, None),
             Self::WorkQueue => work_queue::measure(workload, program, work_queue::Chain::Direct),

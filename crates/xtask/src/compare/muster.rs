@@ -1,13 +1,17 @@
-//! Measures Muster's task throughput with `muster bench dispatch`.
+//! Measures the task rate of `muster submit`, `muster run` and `muster bench dispatch`.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
+use super::files::recreate_dir;
+use super::server::{Process, wait_until};
 use super::{Workload, capture_stdout, run_quietly};
 use crate::cargo;
+use crate::clock::Stopwatch;
 
 /// Builds the release binary.
 pub fn prepare() -> Result<()> {
@@ -18,6 +22,62 @@ pub fn prepare() -> Result<()> {
         "--package",
         "muster",
     ]))
+}
+
+/// Times `muster submit --wait` with a running master and one worker, the layout that the
+/// comparison also uses for HyperQueue.
+pub fn measure_submit(workload: &Workload, program: &Path) -> Result<f64> {
+    let home = workload.scratch.join("muster-submit");
+    recreate_dir(&home)?;
+    let start = |arguments: &str| {
+        Process::start(
+            command_in(&home, workload, arguments)
+                .stdout(Stdio::null())
+                .stderr(Stdio::null()),
+        )
+    };
+    let _master = start("master --project compare --listen 127.0.0.1:0 --port-file port")?;
+    let read_port = || Ok(std::fs::read_to_string(home.join("port")).ok());
+    let port = wait_until("the master starts", Duration::from_secs(30), read_port)?;
+    let _worker = start(&format!(
+        "worker 127.0.0.1:{} --cores {}",
+        port.trim(),
+        workload.workers
+    ))?;
+    let run_tasks = |count: u64| {
+        let arguments = format!("submit --wait --array 1-{count} --");
+        run_quietly(command_in(&home, workload, &arguments).arg(program))
+    };
+    // Run a few tasks first, so that the worker is connected before the clock starts.
+    run_tasks(workload.workers)?;
+    let watch = Stopwatch::start();
+    run_tasks(workload.tasks)?;
+    Ok(workload.tasks as f64 / watch.elapsed().as_secs_f64())
+}
+
+/// Times `muster run`, including the start and shutdown of its temporary daemons.
+pub fn measure_run(workload: &Workload, program: &Path) -> Result<f64> {
+    let home = workload.scratch.join("muster-run");
+    recreate_dir(&home)?;
+    let arguments = format!(
+        "run -j {} --array 1-{} --",
+        workload.workers, workload.tasks
+    );
+    let watch = Stopwatch::start();
+    run_quietly(command_in(&home, workload, &arguments).arg(program))?;
+    Ok(workload.tasks as f64 / watch.elapsed().as_secs_f64())
+}
+
+/// Returns a `muster` command that keeps its keys and state in `home`, away from the user's projects.
+fn command_in(home: &Path, workload: &Workload, arguments: &str) -> Command {
+    let mut command = Command::new(&workload.muster);
+    command
+        .args(arguments.split(' '))
+        .current_dir(home)
+        .env_clear()
+        .env("HOME", home)
+        .env("PATH", "/usr/bin:/bin");
+    command
 }
 
 /// Runs the benchmark and returns tasks per second. Without a `program`, it uses null tasks, which
