@@ -49,6 +49,7 @@ pub(super) fn binary(
     match (operator, left, right) {
         ("and", Value::Bool(_), Value::Bool(right)) => Ok((*right).into()),
         ("or", Value::Bool(_), Value::Bool(right)) => Ok((*right).into()),
+        ("and" | "or", ..) => mismatch(),
         ("<" | "<=" | ">" | ">=", ..) => match compare(left, right) {
             Some(order) => Ok(match operator {
                 "<" => order.is_lt(),
