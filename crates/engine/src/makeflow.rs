@@ -98,7 +98,7 @@ pub enum MakeflowError {
         message: String,
     },
     /// Missing source files, each with the first output of a rule that needs it.
-    #[error("{}", missing_text(.0))]
+    #[error("{}", describe_missing(.0))]
     Missing(Vec<(String, String)>),
     /// Another run has locked the log.
     #[error("the workflow is already running: another process has locked its log {0}")]

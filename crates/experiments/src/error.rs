@@ -13,7 +13,7 @@ pub enum SimError {
     /// The name matches neither a built-in scenario nor a file.
     #[error(
         "no scenario is called {name:?} and there is no such file; {}, and `muster sim list` shows all",
-        nearest(near)
+        format_suggestions(near)
     )]
     Unknown {
         name: String,

@@ -395,8 +395,8 @@ pub enum NoMaster {
     /// No master of this project runs on this host.
     #[error(
         "no master of project {} runs under your name on this host: start one with muster up {name} or muster master --project {name}, or pass --master ADDR:PORT or --catalog ADDR:PORT{}",
-        with_waiting_tasks(name),
-        other_projects(name)
+        describe_project(name),
+        other_projects_hint(name)
     )]
     NotRunning { name: String },
     /// The master runs on another host and accepts no connections from this one.
@@ -408,7 +408,7 @@ pub enum NoMaster {
     /// No project was given, and this host runs either no master or several.
     #[error(
         "no project is specified: pass --project NAME or --master ADDR:PORT{}",
-        known_projects(known)
+        known_projects_hint(known)
     )]
     Ambiguous {
         /// The projects of this host's masters.
@@ -418,7 +418,7 @@ pub enum NoMaster {
     #[error(
         "no project is specified, and no master answers in the federation that this host has joined: ask \
          the project's owner whether it is running, or pass --master ADDR:PORT{}",
-        stopped_projects()
+        stopped_projects_hint()
     )]
     NoneInFederation,
     /// The project is unknown to the catalog and to the masters in this host's invitation token.
