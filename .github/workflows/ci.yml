@@ -33,6 +33,8 @@ jobs:
           [ ! -e $setting ] || echo 0 > $setting
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
+      - run: .ci/run cargo xtask test --long
+        if: ${{ !cancelled() }}
       - run: cargo xtask compat 145ab5c7
         if: ${{ !cancelled() }}
 

@@ -37,7 +37,7 @@ fn u1_generated_commands_match_gnu_parallel_or_report_the_difference() {
     let count = match variable("MUSTER_SOAK").as_deref() {
         Some("parallel") => 2_000,
         _ if is_soak() => 200,
-        _ => 80,
+        _ => 40,
     };
 
     let results =

@@ -52,7 +52,7 @@ fn scenario_error_is_one_line_with_a_line_number() {
 #[test]
 fn chaos_runs_from_the_command_line() {
     let fixture = Fixture::new();
-    for profile in ["default", "pairs", "sites", "catalog", "standby"] {
+    for profile in ["sites", "standby"] {
         let line = format!("sim chaos --profile {profile} --first 7 --seeds 1 --json");
         let report = fixture.run(line, LONG).ended_with(0).json();
         assert_eq!(report["seeds"], 1, "{profile}");

@@ -213,7 +213,16 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
 
 #[test]
 fn unreliable_batch_system_causes_no_lost_or_duplicate_jobs() {
-    for seed in 1..=5 {
+    check_days(1..=1);
+}
+
+#[test]
+fn unreliable_batch_system_causes_no_lost_or_duplicate_jobs_in_more_seeds() {
+    check_days(2..=5);
+}
+
+fn check_days(seeds: std::ops::RangeInclusive<u64>) {
+    for seed in seeds {
         let (pool, batch) = simulate_day(seed);
         let remaining = batch.jobs.len();
         assert!(

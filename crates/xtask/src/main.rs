@@ -26,6 +26,7 @@ mod tidy;
 const USAGE: &str = "\
 usage: cargo xtask test            all tests except the slow ones
        cargo xtask test --slow     the slow tests, cargo doc and the book
+       cargo xtask test --long     further seeds and full-size simulations
        cargo xtask test CRATE      the tests of one crate
        cargo xtask lint            rustfmt, tidy, ruff, mypy and Clippy
        cargo xtask tidy            the project's own rules for dependencies, sources and documents

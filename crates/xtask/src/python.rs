@@ -53,7 +53,7 @@ pub const SUITES: [Suite; 4] = [
         name: "system",
         path: "tests",
         package: None,
-        processes: "2",
+        processes: "4",
     },
 ];
 

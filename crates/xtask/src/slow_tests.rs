@@ -1,7 +1,9 @@
-//! Divides the tests between `cargo xtask test` and `cargo xtask test --slow`.
+//! Divides the tests between `cargo xtask test` and its options `--slow` and `--long`.
 
 /// The slow tests: substrings of Rust test names, and pytest paths or node ids.
 const SLOW_TESTS: &str = include_str!("../../../.config/slow-tests.txt");
+/// The slow Rust tests that only `--long` runs.
+const LONG_TESTS: &str = include_str!("../../../.config/long-tests.txt");
 
 /// The tests that a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -9,30 +11,38 @@ pub enum TestSelection {
     All,
     /// The tests that are not listed as slow.
     Quick,
-    /// The tests that are listed as slow.
+    /// The tests that are listed as slow, but not as long.
     Slow,
+    Long,
 }
 
 impl TestSelection {
     /// Returns the filter arguments to append to `cargo test` or nextest.
     pub fn rust_arguments(self) -> Vec<&'static str> {
-        let slow = entries().filter(|entry| !entry.contains(".py"));
+        let slow = entries(SLOW_TESTS).filter(|entry| !entry.contains(".py"));
         match self {
             TestSelection::All => Vec::new(),
             TestSelection::Quick => ["--"]
                 .into_iter()
                 .chain(slow.flat_map(|name| ["--skip", name]))
                 .collect(),
-            TestSelection::Slow => ["--"].into_iter().chain(slow).collect(),
+            TestSelection::Slow => ["--"]
+                .into_iter()
+                .chain(slow)
+                .chain(entries(LONG_TESTS).flat_map(|name| ["--skip", name]))
+                .collect(),
+            TestSelection::Long => ["--"].into_iter().chain(entries(LONG_TESTS)).collect(),
         }
     }
 
     /// Returns pytest's arguments for the selected tests under `path`, or `None` if there are none.
     pub fn python_arguments(self, path: &str) -> Option<Vec<&str>> {
-        let slow = entries().filter(|entry| entry.contains(".py") && entry.starts_with(path));
+        let slow =
+            entries(SLOW_TESTS).filter(|entry| entry.contains(".py") && entry.starts_with(path));
         let arguments: Vec<&str> = match self {
             TestSelection::All => vec![path],
-            TestSelection::Quick if entries().any(|entry| entry == path) => Vec::new(),
+            TestSelection::Long => Vec::new(),
+            TestSelection::Quick if entries(SLOW_TESTS).any(|entry| entry == path) => Vec::new(),
             TestSelection::Quick => slow
                 .flat_map(|name| [exclusion_option(name), name])
                 .chain([path])
@@ -53,14 +63,24 @@ fn exclusion_option(name: &str) -> &'static str {
     }
 }
 
-fn entries() -> impl Iterator<Item = &'static str> {
-    let lines = SLOW_TESTS.lines().map(str::trim);
+fn entries(list: &'static str) -> impl Iterator<Item = &'static str> {
+    let lines = list.lines().map(str::trim);
     lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_tests_are_also_listed_as_slow() {
+        for long in entries(LONG_TESTS) {
+            assert!(
+                entries(SLOW_TESTS).any(|slow| long.contains(slow)),
+                "{long}"
+            );
+        }
+    }
 
     #[test]
     fn listed_tests_run_only_in_slow_selection() {
@@ -78,7 +98,7 @@ mod tests {
             arguments(TestSelection::Slow),
         );
 
-        for entry in entries() {
+        for entry in entries(SLOW_TESTS) {
             let occurrences = quick.windows(2).filter(|pair| pair[1] == entry);
             assert!(
                 occurrences

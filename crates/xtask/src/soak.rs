@@ -94,7 +94,7 @@ fn run_steps(
     seeds: u64,
     rounds: u64,
 ) -> Result<(), EarlyEnd> {
-    suite::build_binary(steps)?;
+    suite::run_long_tests(steps, runner)?;
     for (profile, divisor) in PROFILES {
         run_chaos(steps, profile, seeds / divisor)?;
     }

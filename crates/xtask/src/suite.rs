@@ -35,8 +35,9 @@ pub fn run(names: &[&str]) -> Result<ExitCode> {
     match names {
         [] => run_steps(run_quick_tests),
         ["--slow"] => run_steps(run_slow_tests),
+        ["--long"] => run_steps(run_long_tests),
         [name] => run_steps(|steps, runner| test_crate(steps, runner, name)),
-        _ => bail!("name one crate, or --slow, or nothing"),
+        _ => bail!("name one crate, --slow, --long, or nothing"),
     }
 }
 
@@ -165,6 +166,17 @@ fn run_slow_tests(steps: &mut StepRunner, runner: &Runner) -> Result<String, Ear
     let mut book = Command::new("mdbook");
     steps.check("mdbook", book.arg("build").current_dir(cargo::root()));
     Ok(format!("{summary}\n{simulations}"))
+}
+
+/// Runs the tests in `.config/long-tests.txt`.
+pub fn run_long_tests(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
+    let simulations = test_simulator(steps, runner, TestSelection::Long);
+    let simulations = steps.continue_after(simulations).unwrap_or_default();
+    build_binary(steps)?;
+    let mut arguments = vec!["--workspace", "--exclude", SIMULATOR];
+    arguments.extend(TestSelection::Long.rust_arguments());
+    let summary = run_tests(steps, &arguments, runner, Faults::Short)?;
+    Ok([summary, simulations].join("\n"))
 }
 
 fn test_workspace(

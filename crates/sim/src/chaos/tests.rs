@@ -16,7 +16,7 @@ const RARE_FEATURES: [Feature; 5] = [
     Feature::FastAbort,
 ];
 /// The number of seeds per profile. `cargo xtask soak` runs more.
-const SEEDS: u64 = 500;
+const SEEDS: u64 = 150;
 /// Maximum number of seeds to try before a feature pair counts as not covered.
 const SEEDS_PER_PAIR_MAX: usize = 100;
 
@@ -59,6 +59,14 @@ fn steered_seeds_reach_every_feature_and_pair() {
 #[test]
 fn many_seeds_with_all_faults_break_no_guarantee() {
     assert_seeds_pass(0..SEEDS, &Profile::default());
+}
+
+#[test]
+fn many_seeds_beyond_the_first_break_no_guarantee() {
+    for profile in ["default", "sites", "catalog", "standby"] {
+        assert_seeds_pass(SEEDS..500, &Profile::named(profile).unwrap());
+    }
+    assert_seeds_pass(SEEDS / 5..100, &Profile::named("away").unwrap());
 }
 
 #[test]
