@@ -62,6 +62,14 @@ fn jx_makes_a_rule_for_each_value() {
 }
 
 #[test]
+fn jx_refuses_logical_operators_on_numbers() {
+    for text in ["5 and 3", "5 or 3"] {
+        let result = jx::evaluate(text, &Variables::new(), &NoFiles, jx::Decimals::default());
+        assert!(result.is_err(), "{text}");
+    }
+}
+
+#[test]
 fn dependency_cycle_is_rejected() {
     let makeflow = parse_workflow("a: b\n\tcp b a\nb: a\n\tcp a b\n").expect("a workflow");
     assert!(Graph::of(&makeflow).is_err());
