@@ -286,11 +286,8 @@ impl<'a> SlotSupervisor<'a> {
         let start_result = software.and_then(|software| {
             let checkpoint_before = self.begin_checkpointed_attempt(run, self.sandbox.dir())?;
             let start_time = self.clock.now();
-            Ok((
-                self.start_program(run, software.as_ref())?,
-                start_time,
-                checkpoint_before,
-            ))
+            let pid = self.start_program(run, software.as_ref())?;
+            Ok((pid, start_time, checkpoint_before))
         });
         let mut finished = match start_result {
             Ok((pid, start_time, checkpoint_before)) => {
@@ -315,15 +312,7 @@ impl<'a> SlotSupervisor<'a> {
                         )?;
                         let mut finished = self.build_result(run, program, checkpoint_action)?;
                         if let PeriodicWork::Quota(quota) = &mut upkeep {
-                            if finished.reason == ExitReason::NoSpace {
-                                quota.find_exceeded_limit(&self.sandbox)?;
-                                // Include space that the task used for temporary files and has
-                                // freed again.
-                                let deleted_bytes =
-                                    self.space.filled_bytes().saturating_sub(quota.peak);
-                                finished.disk_bytes = finished.disk_bytes.max(deleted_bytes);
-                            }
-                            finished.disk_bytes += quota.peak;
+                            self.add_disk_usage(quota, &mut finished)?;
                         }
                         // Copy a failed task's sandbox now, before `clean_up` empties it.
                         if finished.has_failed() {
@@ -344,6 +333,23 @@ impl<'a> SlotSupervisor<'a> {
         };
         self.clean_up(&mut finished)?;
         Ok(Some(finished))
+    }
+
+    /// Adds the peak size of the sandbox to the result.
+    fn add_disk_usage(
+        &mut self,
+        quota: &mut DiskQuota,
+        finished: &mut FinishedRun,
+    ) -> io::Result<()> {
+        if finished.reason == ExitReason::NoSpace {
+            quota.find_exceeded_limit(&self.sandbox)?;
+            // Include space that the task used for temporary files and has
+            // freed again.
+            let deleted_bytes = self.space.filled_bytes().saturating_sub(quota.peak);
+            finished.disk_bytes = finished.disk_bytes.max(deleted_bytes);
+        }
+        finished.disk_bytes += quota.peak;
+        Ok(())
     }
 
     /// Makes the sandbox ready for the next run.
@@ -490,14 +496,12 @@ impl<'a> SlotSupervisor<'a> {
             .unwrap_or((Err(Signal::KILL.as_raw()), self.clock.now()));
         let oom_reason = program.watch.exceeded_memory(&self.group);
         let reason = program.stop.and_then(|stop| stop.reason).or(oom_reason);
-        let mut finished = FinishedRun::not_started(
-            run.run_id,
-            match (reason, code) {
-                (Some(reason), _) => reason,
-                (None, Ok(code)) => ExitReason::Exited(code),
-                (None, Err(signal)) => ExitReason::Signalled(signal),
-            },
-        );
+        let reason = match (reason, code) {
+            (Some(reason), _) => reason,
+            (None, Ok(code)) => ExitReason::Exited(code),
+            (None, Err(signal)) => ExitReason::Signalled(signal),
+        };
+        let mut finished = FinishedRun::not_started(run.run_id, reason);
         if matches!(
             finished.reason,
             ExitReason::Exited(_)

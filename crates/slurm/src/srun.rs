@@ -125,12 +125,8 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
             .ok()
             .and_then(|text| text.parse().ok())
             .filter(|_| files.is_none());
-        take_cores(
-            &dir,
-            cores.unwrap_or(0).max(allocation.job.cores()),
-            step.cores(),
-        )
-        .await?
+        let total_cores = cores.unwrap_or(0).max(allocation.job.cores());
+        take_cores(&dir, total_cores, step.cores()).await?
     } else {
         Vec::new()
     };

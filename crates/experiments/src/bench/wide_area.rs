@@ -27,7 +27,7 @@ use crate::{SimError, calibrate, real_run};
 #[derive(Args, Debug)]
 pub struct WideAreaArgs {
     /// Workload to measure; may be repeated [default: all]
-    #[arg(long, value_parser = PossibleValuesParser::new(WorkShape::ALL.map(WorkShape::name)).try_map(shape_named))]
+    #[arg(long, value_parser = PossibleValuesParser::new(WorkShape::ALL.map(WorkShape::name)).try_map(parse_shape))]
     shape: Vec<WorkShape>,
     /// Simulated one-way delay of packets in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(0..=1_000))]
@@ -90,17 +90,8 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         let mut times = Vec::new();
         for _ in 0..args.rounds {
             let dir = tempfile::tempdir_in(scratch.path()).map_err(SystemError)?;
-            times.push(
-                runtime
-                    .block_on(real_run::at_site(
-                        dir.path(),
-                        Some(link),
-                        shape.name(),
-                        &layers,
-                        &inputs,
-                    ))?
-                    .makespan_s,
-            );
+            let run = real_run::at_site(dir.path(), Some(link), shape.name(), &layers, &inputs);
+            times.push(runtime.block_on(run)?.makespan_s);
         }
         let (seconds, least_seconds) = (median(times), shape.least_time(link).as_secs_f64());
         let path = shape.name().to_owned();

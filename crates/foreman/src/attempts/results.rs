@@ -59,15 +59,8 @@ impl Foreman {
                 self.acknowledge_at_once(link, attempt, out);
                 continue;
             }
-            if let AttemptEnd::Ran(run_result) = &mut report.end
-                && self.requeue_on_host_fault(
-                    now,
-                    child,
-                    LeasedRun {
-                        attempt,
-                        ran: run_result,
-                    },
-                )
+            if let AttemptEnd::Ran(ran) = &mut report.end
+                && self.requeue_on_host_fault(now, child, LeasedRun { attempt, ran })
             {
                 // Flush the cancellation now, because the next tick may assign the same attempt
                 // again, to this child or to the child that ran its speculative copy.

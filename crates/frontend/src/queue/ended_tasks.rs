@@ -117,17 +117,7 @@ impl OutcomeReceiver {
                 files.error =
                     Some(self.note_unsaved(&results[0], fallback_dirs.get(&outcome.task)));
             }
-            // Detach the streams from the queue's directory, because the application may read them
-            // after it has been removed.
-            for stream in [&mut files.stdout, &mut files.stderr] {
-                if matches!(stream, StreamContents::File(_)) {
-                    let downloaded = std::mem::take(stream);
-                    match blocking(move || Ok(downloaded.into_spooled())).await {
-                        Ok(spooled) => *stream = spooled,
-                        Err(error) => files.error = Some(error.to_string()),
-                    }
-                }
-            }
+            detach_streams(&mut files).await;
             state.notes.add(record.number, outcome);
             let mut task = EndedTask::with_outcome(record, outcome, files);
             if let Some(producer) = client.find_diverged(outcome.task, &task.record.producers) {
@@ -284,4 +274,18 @@ fn site_layout(run_result: &RunResult) -> Vec<String> {
         .map(|program| program.name.to_string())
         .chain(archives.map(|archive| archive.file.reference()))
         .collect()
+}
+
+/// Detaches stdout and stderr from the queue's directory, because the application may read them
+/// after the directory has been removed.
+async fn detach_streams(files: &mut DownloadedFiles) {
+    for stream in [&mut files.stdout, &mut files.stderr] {
+        if matches!(stream, StreamContents::File(_)) {
+            let downloaded = std::mem::take(stream);
+            match blocking(move || Ok(downloaded.into_spooled())).await {
+                Ok(spooled) => *stream = spooled,
+                Err(error) => files.error = Some(error.to_string()),
+            }
+        }
+    }
 }

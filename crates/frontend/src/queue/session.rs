@@ -144,16 +144,14 @@ impl QueueSession<'_> {
                 match request {
                     QueueRequest::Submit(task) => position.unsent.unchecked.push_back(*task),
                     QueueRequest::BeginMap(call, reply) => {
-                        reply
-                            .send(call.begin(&self.client, self.master_name.clone()).await)
-                            .ok();
+                        let result = call.begin(&self.client, self.master_name.clone()).await;
+                        reply.send(result).ok();
                     }
                     QueueRequest::Cancel(numbers, reply) => {
                         self.submit(position, WhenFull::Wait).await?;
                         let unsent = self.cancel_unsent(position.unsent.remove(&numbers));
-                        reply
-                            .send(unsent + self.cancel(&numbers, &mut cancelled).await?)
-                            .ok();
+                        let sent = self.cancel(&numbers, &mut cancelled).await?;
+                        reply.send(unsent + sent).ok();
                     }
                     QueueRequest::Update(numbers, request, reply) => {
                         self.submit(position, WhenFull::Wait).await?;
@@ -170,9 +168,8 @@ impl QueueSession<'_> {
                         reply.send(self.client.find_data(place).await?).ok();
                     }
                     QueueRequest::CheckDestinations(destinations, reply) => {
-                        reply
-                            .send(self.client.check_destinations(&destinations).await)
-                            .ok();
+                        let result = self.client.check_destinations(&destinations).await;
+                        reply.send(result).ok();
                     }
                     QueueRequest::Status(reply) => {
                         self.submit(position, WhenFull::Wait).await?;

@@ -769,48 +769,4 @@ const WAITING_TASKS_POLLED: usize = 32;
 const WRITTEN_PARTS_MAX: usize = 256;
 
 #[cfg(test)]
-mod tests {
-    use std::iter;
-
-    use muster_proto::wire::OutputSource;
-
-    use super::*;
-    use crate::queue::OutputReceiver;
-
-    /// Returns a state with submitted tasks whose standard output is watched. Their numbers are their ids.
-    fn state_with_watched_tasks(count: u64) -> QueueState {
-        let state = QueueState::default();
-        for number in 1..=count {
-            state.lock().tasks.insert(number, OpenQueueTask::default());
-            let output = WatchedOutput {
-                source: OutputSource::Stdout,
-                receiver: OutputReceiver::Program,
-            };
-            state.watch_outputs(number, vec![output]);
-        }
-        let numbers: Vec<u64> = (1..=count).collect();
-        state.register(&numbers, &[(TaskId(1), TaskId(count))]);
-        state
-    }
-
-    #[test]
-    fn polling_covers_running_tasks_and_rotates_through_waiting_tasks() {
-        let state = state_with_watched_tasks(1_000);
-        let running = [1, 500];
-        let poll_after = |last_polled| -> Vec<u64> {
-            let tasks = state.watched_tasks(&running, last_polled);
-            tasks.iter().map(|task| task.number).collect()
-        };
-        let first = poll_after(0);
-        assert_eq!(first.len(), running.len() + 2 * WAITING_TASKS_POLLED);
-        let rounds = iter::successors(Some(first), |last| {
-            last.last().map(|last| poll_after(*last))
-        });
-        let rounds: Vec<Vec<u64>> = rounds.take(1_000 / WAITING_TASKS_POLLED + 1).collect();
-        assert!(rounds.iter().all(|turn| turn.starts_with(&[1, 500, 2, 3])));
-        let mut polled: Vec<u64> = rounds.concat();
-        polled.sort_unstable();
-        polled.dedup();
-        assert_eq!(polled, (1..=1_000).collect::<Vec<u64>>());
-    }
-}
+mod tests;

@@ -101,14 +101,8 @@ pub async fn download(
             let [stdout, stderr, archive_file] =
                 temporary_files(task, run_result).map(with_downloaded_path);
             if let Some((archive_file, path)) = archive_file {
-                streams = unpack(
-                    archive_file,
-                    path,
-                    places,
-                    destinations(task),
-                    client.durability(),
-                )
-                .await;
+                let durability = client.durability();
+                streams = unpack(archive_file, path, places, destinations(task), durability).await;
             }
             streams.stdout = stream_contents(&run_result.stdout, stdout.map(|(_, path)| path));
             streams.stderr = stream_contents(&run_result.stderr, stderr.map(|(_, path)| path));

@@ -309,15 +309,13 @@ impl ResultPlaces {
             name = name_with_task_suffix(&name, task);
             path.set_file_name(OsStr::from_bytes(&name));
         }
-        let previous = state.written.insert(
-            key(&name),
-            WrittenResult {
-                task,
-                digest,
-                source,
-                provenance: origin.provenance,
-            },
-        );
+        let result = WrittenResult {
+            task,
+            digest,
+            source,
+            provenance: origin.provenance,
+        };
+        let previous = state.written.insert(key(&name), result);
         if let Some(reason) = reason.filter(|_| previous.is_none()) {
             state.notes.apart.push(RenamedResult {
                 task,

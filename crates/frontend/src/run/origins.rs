@@ -139,10 +139,8 @@ impl Origins {
             .map(renamed_outputs)
             .unwrap_or_default();
         if let Some(submitter) = submitter {
-            let dir = local_path(&submitter.ensemble.fill(
-                &submitter.output_dir,
-                submitter.rows.row(task).unwrap_or_default(),
-            ));
+            let row = submitter.rows.row(task).unwrap_or_default();
+            let dir = local_path(&submitter.ensemble.fill(&submitter.output_dir, row));
             return Ok(Route {
                 dir,
                 origin,

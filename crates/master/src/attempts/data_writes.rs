@@ -234,12 +234,8 @@ impl Leases {
                     }
                 }
                 if files.iter().all(|file| matches!(file.step, Step::Ended(_))) {
-                    complete_result(
-                        state,
-                        *task,
-                        files,
-                        std::sync::Arc::make_mut(&mut result.ran),
-                    );
+                    let run_result = std::sync::Arc::make_mut(&mut result.ran);
+                    complete_result(state, *task, files, run_result);
                     ended.push(*task);
                 }
             }

@@ -175,17 +175,8 @@ impl Lineage {
             && !(self.makers.is_empty() && self.pending.is_empty())
             && !matches!(run_result.result, Err(Failure::InputMissing(_)));
         if tracks_reads {
-            for digest in template
-                .files()
-                .chain(body.files())
-                .map(|input| input.file.digest)
-            {
-                if self.sources.contains_key(&digest)
-                    || self.pending.contains(&digest)
-                    || self.is_only_passed_on(digest)
-                {
-                    self.readers.entry(digest).or_insert(outcome.task);
-                }
+            for input in template.files().chain(body.files()) {
+                self.add_reader(input.file.digest, outcome.task);
             }
         }
         // Outputs that went to the master, including symbolic links and empty directories, keep
@@ -238,6 +229,16 @@ impl Lineage {
                 .cloned(),
         );
         Some(changed)
+    }
+
+    /// Remembers the first task that reads a file, if the file could be recomputed later.
+    fn add_reader(&mut self, digest: Digest, task: TaskId) {
+        if self.sources.contains_key(&digest)
+            || self.pending.contains(&digest)
+            || self.is_only_passed_on(digest)
+        {
+            self.readers.entry(digest).or_insert(task);
+        }
     }
 
     /// Records a task as the producer of its kept outputs. `wanted` lists the outputs that it

@@ -150,12 +150,8 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     if args.run.is_none() {
         print_commands(&submits, &selected);
         let is_unselected = |task| !selected.contains(task);
-        runtime.block_on(report_overlaps(
-            &client,
-            download_exit,
-            is_unselected,
-            print_note,
-        ));
+        let report = report_overlaps(&client, download_exit, is_unselected, print_note);
+        runtime.block_on(report);
     }
     let command = RecordedCommands::new::<Run>(master, &name);
     let retry = Retry {

@@ -114,10 +114,7 @@ async fn maintain_link(
                 .add_catalog_addresses(&mut candidates, project, &context.credentials)
                 .await;
         }
-        let Some(address) = candidates
-            .get(address_index % candidates.len().max(1))
-            .copied()
-        else {
+        let Some(&address) = candidates.get(address_index % candidates.len().max(1)) else {
             return;
         };
         context.credentials.add_parent(address);

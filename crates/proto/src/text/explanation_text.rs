@@ -138,73 +138,71 @@ fn describe_wait(task: TaskId, wait: &Wait) -> String {
 impl Display for TaskEvent<Option<Peer>> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            TaskEvent::Submitted => f.write_str("submitted"),
-            TaskEvent::SubmittedAgain(new) => write!(f, "runs again as {new}"),
-            TaskEvent::Leased(attempt, child) => {
+            Self::Submitted => f.write_str("submitted"),
+            Self::SubmittedAgain(new) => write!(f, "runs again as {new}"),
+            Self::Leased(attempt, child) => {
                 write!(f, "attempt {attempt} assigned to {}", child_name(child))
             }
-            TaskEvent::LeasedAhead(attempt, child) => {
+            Self::LeasedAhead(attempt, child) => {
                 write!(f, "attempt {attempt} leased ahead to {}", child_name(child))
             }
-            TaskEvent::Discarded(attempt) => write!(
+            Self::Discarded(attempt) => write!(
                 f,
                 "attempt {attempt} discarded: it depended on a predecessor's attempt that was not accepted"
             ),
-            TaskEvent::SpeculativeRun(attempt, child) => write!(
+            Self::SpeculativeRun(attempt, child) => write!(
                 f,
                 "attempt {attempt} is slow, so a speculative copy runs at {}; the first result is accepted",
                 child_name(child)
             ),
-            TaskEvent::Adopted(attempt, child) => {
+            Self::Adopted(attempt, child) => {
                 write!(f, "attempt {attempt} continues at {}", child_name(child))
             }
-            TaskEvent::Lost(attempt, loss) => {
+            Self::Lost(attempt, loss) => {
                 write!(f, "attempt {attempt} lost: {}", describe_loss(*loss))
             }
-            TaskEvent::Returned(attempt) => write!(f, "attempt {attempt} returned before it began"),
-            TaskEvent::Retried(attempt) => {
+            Self::Returned(attempt) => write!(f, "attempt {attempt} returned before it began"),
+            Self::Retried(attempt) => {
                 write!(f, "attempt {attempt} failed; the task is tried again")
             }
-            TaskEvent::NeedsMore(attempt, resource) => write!(
+            Self::NeedsMore(attempt, resource) => write!(
                 f,
                 "attempt {attempt} exceeded its limit of {}; the next attempt gets more",
                 resource_name(*resource)
             ),
-            TaskEvent::NeedsProcessor(attempt, level) => write!(
+            Self::NeedsProcessor(attempt, level) => write!(
                 f,
                 "attempt {attempt} used a CPU instruction that {PROCESSOR}{level} lacks; the next attempt runs on a newer CPU"
             ),
-            TaskEvent::Interrupted(attempt) => write!(
+            Self::Interrupted(attempt) => write!(
                 f,
                 "attempt {attempt} was interrupted; the next attempt continues from its checkpoint"
             ),
-            TaskEvent::SavedNothing(attempt) => write!(
+            Self::SavedNothing(attempt) => write!(
                 f,
                 "attempt {attempt} was interrupted without a new checkpoint; the next attempt repeats its work"
             ),
-            TaskEvent::Overtaken(attempt) => write!(
+            Self::Overtaken(attempt) => write!(
                 f,
                 "attempt {attempt} has reconnected and has run longer than its replacement, which is cancelled"
             ),
-            TaskEvent::Arriving(attempt) => {
-                write!(f, "attempt {attempt} ended; receiving its files")
-            }
-            TaskEvent::Succeeded(wall) => write!(f, "ended: done in {wall}"),
-            TaskEvent::Ended(end) => write!(f, "ended: {end}"),
-            TaskEvent::Moved(attempt, child, failure) => write!(
+            Self::Arriving(attempt) => write!(f, "attempt {attempt} ended; receiving its files"),
+            Self::Succeeded(wall) => write!(f, "ended: done in {wall}"),
+            Self::Ended(end) => write!(f, "ended: {end}"),
+            Self::Moved(attempt, child, failure) => write!(
                 f,
                 "attempt {attempt} {} at {}, which may be at fault; the next attempt runs elsewhere",
                 describe_cause(failure),
                 child_name(child)
             ),
-            TaskEvent::JobEnded(attempt, job) => write!(
+            Self::JobEnded(attempt, job) => write!(
                 f,
                 "attempt {attempt} was cut short: {} after {}",
                 describe_job_end(job.cause),
                 job.time
             ),
-            TaskEvent::Cancelled => f.write_str("cancelled"),
-            TaskEvent::CancelRefused(name) => write!(
+            Self::Cancelled => f.write_str("cancelled"),
+            Self::CancelRefused(name) => write!(
                 f,
                 "{name} may not cancel the task, because another person has submitted it"
             ),

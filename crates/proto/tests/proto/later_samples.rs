@@ -19,7 +19,8 @@ use muster_proto::{
     AttemptNo, Capabilities, Epoch, Incarnation, MasterId, Resources, Span, TaskId,
 };
 
-use crate::samples::{body, demand, exhausted, path, ran, template_in_place};
+use crate::failure_samples::exhausted;
+use crate::samples::{body, demand, path, ran, template_in_place};
 
 /// Returns frames that use the fields added in schema 6.
 pub fn sixth_samples() -> Vec<Frame> {

@@ -6,6 +6,7 @@ mod catalog;
 mod counting;
 mod disk_samples;
 mod draw;
+mod failure_samples;
 mod golden;
 mod hostile;
 mod interruption_samples;

@@ -118,13 +118,8 @@ impl LinePlot {
             )));
             for point in points {
                 let bar = tag("path").with("class", format!("line {}", style::color_class(n)));
-                elements.push(
-                    bar.with(
-                        "d",
-                        style::path([to_pixels(point, -1.0), to_pixels(point, 1.0)]),
-                    )
-                    .empty(),
-                );
+                let interval = style::path([to_pixels(point, -1.0), to_pixels(point, 1.0)]);
+                elements.push(bar.with("d", interval).empty());
                 let (left, top) = to_pixels(point, 0.0);
                 elements.push(style::marker(n, left, top));
                 values.push([

@@ -85,10 +85,8 @@ impl Steps {
 
 /// Charts the whole history, or its last `window_ms`. Returns `None` if nothing has happened yet.
 pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
-    let (steps, samples) = (
-        Steps::of(project, window_ms, STEPS)?,
-        project.history.samples(),
-    );
+    let steps = Steps::of(project, window_ms, STEPS)?;
+    let samples = project.history.samples();
     let (unit_s, unit) = time_unit((steps.step_ms * STEPS as u64) as f64 / 1e3);
     let time = |step: usize| (steps.step_ms * step as u64) as f64 / 1e3 / unit_s;
     let by_site = steps.running(samples).into_iter().map(|(site, running)| {

@@ -43,11 +43,8 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
             .into_iter()
             .fold(task.task_uid, |sum, n| mix(sum ^ mix(n))),
     );
-    let slowness = if rng.below(STRAGGLER_ONE_IN) == 0 {
-        10
-    } else {
-        1
-    };
+    let is_straggler = rng.below(STRAGGLER_ONE_IN) == 0;
+    let slowness = if is_straggler { 10 } else { 1 };
     let step_time = Span((task.run_time_us * slowness / task.steps).max(1));
     let unsignalled = natural_exit(run, &task, resumed_steps, step_time, &mut rng);
     let exit = match first_signal(run).filter(|(at, _)| *at < unsignalled.wall) {

@@ -115,13 +115,8 @@ impl FeatureTracker {
                 Frame::Cancel(Cancel { master, attempts })
                 | Frame::Vacate(Vacate { master, attempts }) => {
                     for (task, attempt_no) in attempts {
-                        self.run_revoked(
-                            facts,
-                            rules,
-                            from,
-                            frame,
-                            AttemptId::new(*master, *task, *attempt_no),
-                        );
+                        let attempt = AttemptId::new(*master, *task, *attempt_no);
+                        self.run_revoked(facts, rules, from, frame, attempt);
                     }
                 }
                 Frame::Reports(reports) => self.losses_reported(facts, rules, from, reports),

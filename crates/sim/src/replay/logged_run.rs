@@ -400,6 +400,7 @@ impl LoggedRun {
             })
             .unwrap_or_default();
         let is_reaction = predecessors.iter().chain(step).any(is_recent);
+        let name_output = |file| named_file(Some(id), file);
         let names = TaskNames {
             id: id.to_string(),
             after: after.iter().chain(step).map(TaskId::to_string).collect(),
@@ -408,16 +409,8 @@ impl LoggedRun {
                 .iter()
                 .map(|file| named_file(writer_of(file), file))
                 .collect(),
-            outputs: work
-                .outputs
-                .iter()
-                .map(|file| named_file(Some(id), file))
-                .collect(),
-            site_outputs: work
-                .site_outputs
-                .iter()
-                .map(|file| named_file(Some(id), file))
-                .collect(),
+            outputs: work.outputs.iter().map(name_output).collect(),
+            site_outputs: work.site_outputs.iter().map(name_output).collect(),
         };
         let written = work.outputs.iter().chain(&work.site_outputs);
         for file in written.filter(|_| task.record.state == TaskState::Done) {

@@ -49,10 +49,8 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
             state,
             standby.unwrap_or_else(|| "no standby".to_owned()),
         ];
-        let (corner, warned) = (
-            project_corner(row),
-            has_warning(Subject::Project(project.name.clone())),
-        );
+        let corner = project_corner(row);
+        let warned = has_warning(Subject::Project(project.name.clone()));
         elements.push(node(corner, &lines, warned));
         elements.push(rectangle(&color_classes(row), corner, 6.0, BOX_HEIGHT_PX));
     }

@@ -29,11 +29,8 @@ pub(in crate::run) fn make_report(
     submitted: u64,
 ) -> RunReport {
     let cost = masters_cost(&world);
-    let (inputs, events, now) = (
-        total_inputs_handled(&world),
-        world.event_count(),
-        world.now(),
-    );
+    let inputs = total_inputs_handled(&world);
+    let (events, now) = (world.event_count(), world.now());
     world.observer.attempts.count_running(now);
     let scaling = super::scaling::measure(scenario, &world);
     let mut metrics = world.into_observer();
@@ -41,7 +38,7 @@ pub(in crate::run) fn make_report(
     let attempts = &metrics.attempts;
     let (links, (messages, bytes)) = metrics.traffic.reports();
     let core_days = core_days(&metrics, now);
-    let running_days = core_days.busy + core_days.lost;
+
     let (sum, squares) = attempts.run_time_sums;
     let spread = mean_and_sd(sum, squares, attempts.received);
     let first_submit = attempts.first_submit.unwrap_or_default();
@@ -64,11 +61,7 @@ pub(in crate::run) fn make_report(
         losses: losses(&metrics),
         core_days,
         busy_cpu_days: core_days.busy,
-        goodput: if running_days > 0.0 {
-            core_days.busy / running_days
-        } else {
-            0.0
-        },
+        goodput: goodput(core_days.busy, core_days.lost),
         makespan_s: attempts.latest_outcome.since(first_submit).as_secs_f64(),
         scaling,
         done: done_times(&metrics),
@@ -262,5 +255,15 @@ impl RunMetrics {
             })
             .sum();
         self.present_core_us + still_up
+    }
+}
+
+/// Returns the fraction of the running time that was not lost.
+fn goodput(busy_days: f64, lost_days: f64) -> f64 {
+    let running_days = busy_days + lost_days;
+    if running_days > 0.0 {
+        busy_days / running_days
+    } else {
+        0.0
     }
 }
