@@ -78,10 +78,7 @@ impl FunctionServer {
             link: ours,
             shared: Arc::clone(&run.shared),
             argv: run.argv.clone(),
-            software: run
-                .software
-                .as_ref()
-                .map(|saved_stdin| saved_stdin.file.digest),
+            software: run.software.as_ref().map(|software| software.file.digest),
             environment: [run.environment.clone(), run.user_environment.clone()],
             call_number: 0,
             unsent: Vec::new(),

@@ -82,8 +82,8 @@ mod tests {
         };
         let entries = [
             entry(System::Bare, "/bin/true", &[1000.0, 900.0, 5000.0]),
-            entry(System::Muster, "/bin/true", &[800.0, 700.0, 850.0]),
-            entry(System::Muster, "/x/null", &[2000.0, 2000.0, 2000.0]),
+            entry(System::MusterRun, "/bin/true", &[800.0, 700.0, 850.0]),
+            entry(System::MusterRun, "/x/null", &[2000.0, 2000.0, 2000.0]),
         ];
         let text = format_table(&workload, &entries);
         let lines: Vec<Vec<&str>> = text
@@ -91,11 +91,11 @@ mod tests {
             .map(|line| line.split_whitespace().collect())
             .collect();
         assert!(
-            lines.contains(&vec!["Muster", "true", "800", "0.800"]),
+            lines.contains(&vec!["muster", "run", "true", "800", "0.800"]),
             "{text}"
         );
         assert!(
-            lines.contains(&vec!["Muster", "null", "2000", "-"]),
+            lines.contains(&vec!["muster", "run", "null", "2000", "-"]),
             "{text}"
         );
     }
