@@ -78,7 +78,7 @@ impl Tag {
         Markup(format!("{}>{inside}</{}>\n", self.opening, self.name))
     }
 
-    /// Closes a `style` element. Its rules are part of the program and are not escaped.
+    /// Closes a `style` element with CSS `rules` as content. The CSS is static and is not escaped.
     pub fn rules(self, rules: &'static str) -> Markup {
         Markup(format!("{}>{rules}</{}>\n", self.opening, self.name))
     }

@@ -4,8 +4,10 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Failure;
 pub use muster_proto::text::failure_text::{describe_failure, describe_outcome};
 
-/// Describes why a group of tasks failed, given its first task. A cause that names a predecessor is
-/// marked as an example, because the other tasks may have different predecessors.
+/// Describes why a group of `tasks` tasks failed, using the failure of the group's first task.
+///
+/// If that failure names a dependency, the text starts with "for example", because the other tasks
+/// may have different dependencies.
 pub fn describe_group(first: &TaskRecord, tasks: u64) -> String {
     let reason = first
         .failure

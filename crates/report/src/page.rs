@@ -1,4 +1,4 @@
-//! A self-contained HTML page of figures and tables, without scripts or external resources.
+//! Building blocks for HTML pages: self-contained reports and the dashboard's live pages.
 
 use crate::markup::{Markup, all, tag, text};
 

@@ -1,11 +1,12 @@
-//! Aligns two genome reads by dynamic programming.
+//! Aligns two reads (sequenced DNA fragments) by dynamic programming. In the score matrix, column
+//! `i` is a position in the first read, and row `j` is a position in the second read.
 //!
 //! A match scores 2, and a mismatch or gap costs 1. Ties prefer the diagonal step, and then the
 //! step to the left.
 //!
-//! The results match those of the original SAND tools, except for [`Method::Parts`]. There, SAND
-//! wraps from the end of one row of the score matrix to the start of the next, which joins regions
-//! that are not adjacent. Muster does not.
+//! The results match the original SAND genome assembly tools, except for [`Method::Parts`]. With
+//! that method, SAND wraps from the end of one matrix row to the start of the next, and so joins
+//! regions that are not adjacent. Muster does not wrap.
 
 mod scalar;
 mod vector;
@@ -23,7 +24,7 @@ pub enum Method {
         /// The minimum overlap in bases.
         min: usize,
     },
-    /// Overlap alignment within a band around a shared k-mer.
+    /// Overlap alignment within a band around a k-mer (a run of k bases) that both reads contain.
     Band {
         /// The band's central diagonal: the k-mer's position in the first read minus its position
         /// in the second.

@@ -1,4 +1,5 @@
-//! Finds pairs of genome reads that may overlap, with the same results as the original SAND tools.
+//! Finds pairs of reads (sequenced DNA fragments) that may overlap. The results match the original
+//! SAND genome assembly tools.
 //!
 //! A k-mer, also called a piece, is a run of k bases. A minimizer is the smallest k-mer in a window
 //! of consecutive k-mers. Reads that overlap share minimizers. A k-mer and its reverse complement
@@ -84,8 +85,8 @@ impl Pieces {
         !pairs.fold(0, |complement, pair| complement << 2 | pair) & self.mask()
     }
 
-    /// Returns a k-mer's sort key. Every other base is inverted, so that homopolymers do not sort
-    /// first.
+    /// Returns a k-mer's sort key. Every other base is inverted, so that runs of a single base,
+    /// such as CCCC, do not sort first.
     fn sort_key(&self, kmer: u64) -> u64 {
         (kmer ^ ODD_BASES) & self.mask()
     }
@@ -208,7 +209,8 @@ pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candi
             }
         }
     }
-    // Reverse before the stable sort, so that of two entries for one pair the later comes first.
+    // A pair can be listed twice, once for each direction. Reversing before the stable sort puts
+    // the entry that was found later first.
     candidate_pairs.reverse();
     candidate_pairs.sort_by_key(|pair| (pair.first, pair.second));
     candidate_pairs
@@ -248,7 +250,7 @@ pub fn write_candidates(
     Ok(())
 }
 
-/// Selects every other base, for inversion in `Pieces::value`.
+/// A mask of every other base. `Pieces::sort_key` inverts these bases.
 const ODD_BASES: u64 = 0x3333_3333_3333_3333;
 
 #[cfg(test)]

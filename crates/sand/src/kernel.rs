@@ -1,8 +1,10 @@
-//! Aligns a list of candidate read pairs. One list is the unit of work that is sent to a worker.
+//! Aligns a list of pairs of reads (sequenced DNA fragments). One list is the unit of work that is
+//! sent to a worker.
 //!
 //! The list contains groups of reads in the packed format of the `reads` module. A group is one
-//! read, the reads to align it with, and a line `>>`. The metadata of each read after the first
-//! ends with the direction and positions of a shared k-mer, as written by [`crate::filter`].
+//! read, its partner reads, and a line `>>`. Each partner shares a k-mer (a run of k bases) with
+//! the first read. The partner's metadata ends with three numbers from [`crate::filter`]: the
+//! direction, and the k-mer's position in each of the two reads.
 
 use std::io::{BufRead, Write};
 

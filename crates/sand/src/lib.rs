@@ -1,5 +1,5 @@
-//! Finds overlaps between genome reads, with the same file formats and results as the SAND genome
-//! assembly tools.
+//! Finds overlaps between reads (sequenced DNA fragments), with the same file formats and results
+//! as the SAND genome assembly tools.
 //!
 //! [`reads`] packs reads, [`filter`] finds pairs that may overlap because they share k-mers (called
 //! pieces in the code), and [`align`] aligns the two reads of a pair. [`kernel`] aligns a list of

@@ -1,13 +1,14 @@
-//! Writes overlaps between genome reads in the Celera Assembler's formats, and in a human-readable
-//! format.
+//! Writes overlaps between reads (sequenced DNA fragments) in the Celera Assembler's formats, and
+//! in a human-readable format.
 
 use std::io::{self, Write};
 
 use crate::align::{Alignment, AlignmentStep, ScoreMatrix};
 use crate::reads::LETTERS;
 
-/// Returns Celera's a-hang and b-hang (how far one read extends past the other at the start and at
-/// the end), and whether one read contains the other.
+/// Returns `(a_hang, b_hang, is_contained)`. In Celera's terms, the a-hang is how far one read
+/// extends past the other at the start, and the b-hang is the same at the end. `is_contained` is
+/// true if one read lies entirely within the other.
 fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
     let ([first, second], [first_end, second_end]) = (alignment.starts, alignment.ends);
     let [first_rest, second_rest] =

@@ -26,7 +26,8 @@ pub struct ActivityTable {
     /// under its site.
     foreman: Option<Peer>,
     children: BTreeMap<LinkId, ChildActivity>,
-    /// For each link to a process that submits batch jobs: its site, and its paused worker pools.
+    /// The site name and the paused worker pools, keyed by the link of the process that manages the
+    /// pools.
     paused: BTreeMap<LinkId, (String, Vec<String>)>,
 }
 
@@ -270,7 +271,8 @@ impl ActivityTable {
         }
     }
 
-    /// Returns a site's summary, creating it with this process's site as its parent if necessary.
+    /// Returns a site's summary, and creates the summary if necessary. At a foreman, any other site
+    /// starts out as a child of the foreman's own site.
     fn entry<'a, 'b>(
         &self,
         sites: &'b mut BTreeMap<&'a str, SiteActivity>,
@@ -325,7 +327,8 @@ impl ChildActivity {
         }
     }
 
-    /// Estimates a child's activity by assuming that the leases that fit its slots are running.
+    /// Estimates the activity of a child that sends no reports. Assumes that the child runs as many
+    /// of its leased tasks as fit in its slots.
     fn estimate(&self, sched: &Scheduler) -> WorkerActivity {
         let running = sched.running_at(self.child).into_iter();
         let tasks = running.map(|key| ActiveTask {

@@ -6,9 +6,9 @@
 //! order as space becomes available.
 //!
 //! Both workers and foremen use this module. The disk's size does not tell how much fits, because
-//! other processes write to it too. The limit is therefore learned: when the disk fills up, it
-//! drops to the total size of the files that admitted tasks need ([`Admission::limit`]), and it
-//! rises with each file that is stored ([`Admission::raise_limit`]).
+//! other processes write to the disk too. The space limit is therefore learned. When the disk fills
+//! up, [`Admission::limit`] sets the limit to the total size of the files that admitted tasks need.
+//! [`Admission::raise_limit`] then raises the limit each time a file is stored.
 
 use std::collections::BTreeSet;
 

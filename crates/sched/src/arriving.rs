@@ -89,8 +89,8 @@ impl<K> Default for ResultFetches<K> {
 }
 
 impl<K: Ord + Copy> ResultFetches<K> {
-    /// Starts to fetch a file over `link`, unless the fetch is already in progress. If `result` is
-    /// given, it waits for the file.
+    /// Starts to fetch a file over `link`, unless the fetch is already in progress. `result` is the
+    /// result that needs the file, if any.
     pub fn start<E, C>(
         &mut self,
         link: LinkId,
@@ -185,8 +185,10 @@ impl<K: Ord + Copy> ResultFetches<K> {
     }
 
     /// Defers all results except the one with the fewest missing bytes, and returns the deferred
-    /// results. A lone stuck result is deferred too if others are waiting, because it may never
-    /// fit.
+    /// results.
+    ///
+    /// A result may be stuck even though it is the only one being fetched. That result may never
+    /// fit, so it is deferred too if other results are waiting for their turn.
     pub fn defer(&mut self) -> Vec<K> {
         let mut missing_bytes: BTreeMap<K, u64> = BTreeMap::new();
         for fetch in self.fetches.values() {

@@ -29,8 +29,8 @@ pub struct Assignment {
 }
 
 impl ChildRegistry {
-    /// Returns `child`'s identity if it is about to get its first task on this link, and the
-    /// journal does not yet list it as a lessee (a child that may hold leases).
+    /// Returns `child`'s identity if the journal must still record the child as a lessee, that is,
+    /// as a child that may hold leases. `is_recorded` looks a peer up in the journal.
     ///
     /// The caller must journal the lessee before sending the task, so that after a restart the
     /// parent waits for that child to report which tasks it holds.
@@ -39,8 +39,7 @@ impl ChildRegistry {
         child: ChildId,
         is_recorded: impl Fn(&Peer) -> bool,
     ) -> Option<Peer> {
-        // Skip the lookup if the child has templates, because it was recorded before the first one
-        // was sent.
+        // A child that has received templates has received tasks, so it is already recorded.
         if self.has_templates(child) {
             return None;
         }

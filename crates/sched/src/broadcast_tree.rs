@@ -13,9 +13,10 @@
 //! ```
 //!
 //! The tree has no cycles, and the last of a thousand workers is nine hops from the source. If a
-//! worker has left or is unreachable, the workers below it use their next ancestor instead. A new
-//! worker takes the number of a departed ancestor, because otherwise the top of the tree would
-//! empty out and all workers would download from the source.
+//! worker has left or is unreachable, the workers below it use their next ancestor instead.
+//!
+//! If one of a new worker's ancestors has left, the new worker takes that ancestor's place.
+//! Otherwise the top of the tree would empty out, and all workers would download from the source.
 //!
 //! This module only chooses the peers. The IO driver or the simulator performs the transfers.
 
@@ -149,7 +150,7 @@ mod tests {
     }
 
     fn address(number: usize) -> SocketAddr {
-        let port = u16::try_from(number + 1).expect("few workers");
+        let port = u16::try_from(number + 1).expect("the worker number fits in a port");
         SocketAddr::from(([192, 0, 2, 1], port))
     }
 
@@ -169,7 +170,7 @@ mod tests {
                 continue;
             };
             let other: usize = first.name[1..].parse().expect("a number");
-            assert!(other < number, "no worker waits for a later one");
+            assert!(other < number, "a worker downloads only from an earlier worker");
             assert_eq!(first.address, address(other));
             served[other] += 1;
             hops[number] = hops[other] + 1;
@@ -215,8 +216,8 @@ mod tests {
         };
         assert_eq!(peers_for(13, address(13), 99), "w5 w1");
         assert_eq!(peers_for(13, address(13), 5), "w1");
-        assert_eq!(peers_for(6, address(6), 99), "w0", "w2 serves none");
-        assert_eq!(peers_for(6, address(6), 0), "", "the source is left");
+        assert_eq!(peers_for(6, address(6), 99), "w0", "w2 has port 0");
+        assert_eq!(peers_for(6, address(6), 0), "", "no peer can serve w6");
         assert_eq!(peers_for(13, SocketAddr::from(([127, 0, 0, 1], 9)), 99), "");
     }
 

@@ -408,8 +408,10 @@ impl Cache {
         }
     }
 
-    /// Makes `link` the source of each file that has no source and is awaited by a task for which
-    /// `uses_link` is true. Returns the files that the caller must fetch.
+    /// Resumes fetching over a new `link`. Returns the files that the caller must fetch.
+    ///
+    /// Only files that currently have no source are considered. Such a file is fetched if
+    /// `uses_link` is true for one of the tasks that wait for it.
     pub fn reconnect(&mut self, link: LinkId, uses_link: impl Fn(TaskKey) -> bool) -> Vec<FileRef> {
         let mut to_fetch = Vec::new();
         for (digest, entry) in &mut self.files {
@@ -444,8 +446,8 @@ impl Cache {
         }
     }
 
-    /// Keeps a file until [`Cache::end_retention`], whether or not a task needs it. It does not count as needed when
-    /// space for inputs is planned.
+    /// Keeps a file until [`Cache::end_retention`], whether or not a task needs it. Retaining a
+    /// file does not add to `bytes_needed`.
     pub fn begin_retention(&mut self, file: FileRef) {
         let (count, _) = self.retentions.entry(file.digest).or_insert_with(|| {
             self.retained_bytes += file.bytes;
@@ -479,9 +481,11 @@ impl Cache {
         })
     }
 
-    /// Records that a stored file turned out to be missing or damaged. If the file is pinned and
-    /// `link` is set, returns its size, and the caller must fetch it again over `link`. Tasks that
-    /// request the file from now on wait for it.
+    /// Records that a stored file turned out to be missing or damaged. Tasks that request the file
+    /// from now on must wait.
+    ///
+    /// Returns the file's size if the caller must fetch it again, which is the case if the file is
+    /// pinned and `link` is set.
     pub fn mark_missing(&mut self, digest: Digest, link: Option<LinkId>) -> Option<u64> {
         let entry = self.files.get_mut(&digest)?;
         if !matches!(entry.state, FileState::Stored) {
@@ -696,13 +700,13 @@ impl Cache {
         assert_eq!(
             stored.map(|entry| entry.bytes).sum::<u64>(),
             self.stored.bytes,
-            "the bytes stored are those of the files"
+            "`stored.bytes` is the total size of the stored files"
         );
         let needed = self.files.values().filter(|entry| entry.pins > 0);
         assert_eq!(
             needed.map(|entry| entry.bytes).sum::<u64>(),
             self.bytes_needed,
-            "the bytes needed are those of pinned files"
+            "`bytes_needed` is the total size of the pinned files"
         );
         for (digest, entry) in &self.files {
             let is_idle = self.idle.contains(&(entry.last_used, *digest));
@@ -717,7 +721,7 @@ impl Cache {
             let entry = self.files.get(digest);
             entry.is_some_and(|entry| entry.last_used == *last_used)
         });
-        assert_eq!(idle.count(), self.idle.len(), "a file is idle once");
+        assert_eq!(idle.count(), self.idle.len(), "`idle` has no stale entries");
     }
 
     fn mark_idle(&mut self, digest: Digest) {

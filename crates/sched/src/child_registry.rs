@@ -52,11 +52,13 @@ struct KnownChild {
     link: LinkState,
     /// The child's highest CPU level, or 0 if unknown.
     processor_level: u8,
-    /// The child's workers that have features.
+    /// The child's workers that advertise features, which tasks can require.
     featured: Vec<FeaturedWorker>,
     /// The sites below the child.
     sites: Vec<String>,
+    /// How many of the child's workers use each mechanism to hide private keys from tasks.
     protection: ProtectionCounts,
+    /// Whether the child's disk is stalled.
     is_stalled: bool,
     /// Tasks that the child holds without occupying a slot: tasks leased ahead, and results that
     /// are still being fetched.
@@ -253,8 +255,8 @@ impl ChildRegistry {
         Protection::sum(self.linked().flat_map(|(_, child)| &child.protection))
     }
 
-    /// Returns the sites of connected foremen and of the foremen below them, each with the link
-    /// that leads there. The nearest come first.
+    /// Returns all sites below this process, each with the link that leads there. The sites of
+    /// directly connected foremen come first.
     pub fn sites(&self) -> impl Iterator<Item = (&String, LinkId)> {
         let foremen = || {
             self.linked()
@@ -310,9 +312,10 @@ impl ChildRegistry {
         }
     }
 
-    /// Records that a child's inventory has arrived, so the child may be given work. If the
-    /// inventory is `settled`, which means that the child will find no more attempts, returns the
-    /// tasks that the child was assumed to hold but did not list.
+    /// Records that a child's inventory has arrived, so the child may be given work.
+    ///
+    /// `settled` means that the inventory is complete. In that case, returns the lost tasks: the
+    /// tasks that were given to the child but are missing from its inventory.
     pub fn finish_inventory(
         &mut self,
         child: ChildId,
@@ -393,8 +396,8 @@ impl ChildRegistry {
         expired
     }
 
-    /// Expires only the tasks whose grace period has ended. Returns `None` if that is all of them.
-    /// The caller ends the expired leases.
+    /// Expires the tasks of `child` whose grace period has ended, while keeping its other tasks.
+    /// The caller ends the expired leases. Returns `None` if no task has any time left.
     fn expire_some_tasks(
         &mut self,
         now: Time,

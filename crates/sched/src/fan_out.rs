@@ -49,9 +49,9 @@ impl<T> Default for FanOut<T> {
 }
 
 impl<T> FanOut<T> {
-    /// Opens a request whose answer starts with `rows`. The caller sends the request to the
-    /// returned links, which are all `children` unless too many requests are open. The timeout
-    /// starts at `start`.
+    /// Opens a request whose answer starts with `rows`, and whose timeout runs from `start`.
+    /// Returns the links to which the caller must send the request. Children are left out if too
+    /// many requests are open.
     pub fn open(
         &mut self,
         start: Time,
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(recipients, [2, 3].map(LinkId));
         fan_out.add_reply(LinkId(2), [20]);
         assert_eq!(fan_out.take_finished(Time(0)), []);
-        let until = fan_out.deadline().expect("it waits").at;
+        let until = fan_out.deadline().expect("the request is still open").at;
         let replies = Replies {
             requester: REQUESTER,
             rows: vec![0, 20],

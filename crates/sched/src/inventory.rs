@@ -48,8 +48,7 @@ pub fn send_results<'a, E, C>(
     }
 }
 
-/// Sends a parent the attempts that are held for it, split into frames. The last frame is marked as
-/// final.
+/// Sends the inventory `held` to a parent, split into frames. The last frame is marked as final.
 ///
 /// `settled` is false while the list may be incomplete, because the sender's own children have not
 /// sent their inventories.

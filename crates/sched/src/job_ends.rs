@@ -1,5 +1,6 @@
-//! Determines why a worker's batch job ended, and reports that to the masters of its tasks. A
-//! master needs the reason to recognise a task that no job can finish (guarantee S2).
+//! Determines why a worker's batch job ended, and reports the reason to the masters whose tasks
+//! were interrupted. A master needs the reason to recognise a task that is too long or too large
+//! for any batch job (guarantee S2).
 //!
 //! If a worker reaches the time limit that it announced, the reason is already known. Otherwise the
 //! pool that submitted the job asks the batch system, and reports the reason seconds or minutes
@@ -23,7 +24,9 @@ pub struct JobEnds {
     present: BTreeMap<ChildId, (Time, u64)>,
     /// Pool workers that have left for a reason that is not known yet, oldest first.
     unexplained: VecDeque<DepartedWorker>,
+    /// The pools that may request more time or memory for their jobs.
     growable: Vec<GrowablePool>,
+    /// Reports that are ready to be sent to masters.
     explained: Vec<JobEnded>,
 }
 
@@ -90,8 +93,8 @@ impl JobEnds {
         }
         let running = sched.running_at(child).into_iter();
         let attempts = Vec::from_iter(running.filter_map(|key| Some((key.master, describe(key)?))));
-        // The job lasted at least as long as its longest attempt. That can exceed the worker's
-        // connection time if this process has restarted.
+        // The job lasted at least as long as its longest attempt. The time since the worker
+        // connected can be shorter, if this master or foreman has restarted meanwhile.
         let Some(longest) = attempts.iter().map(|(_, attempt)| attempt.run_time).max() else {
             return;
         };

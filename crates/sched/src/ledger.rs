@@ -33,7 +33,8 @@ impl Ledger {
         }
     }
 
-    /// Returns the account to which an attempt is charged.
+    /// Returns the account to which an attempt is charged. An account is the key under which usage
+    /// is summed.
     pub fn account_of(&self, entry: &SiteTask) -> UsageAccount {
         UsageAccount {
             site: entry.site.clone(),
@@ -56,8 +57,9 @@ impl Ledger {
         self.add(due, self.account_of(entry), entry.usage());
     }
 
-    /// Takes the `total` usage of a pool's batch jobs, and charges the increase once a minute or
-    /// when the total stops growing. Returns the increase if it was charged.
+    /// Records the `total` usage of a pool's batch jobs so far. The increase over earlier charges
+    /// is charged once a minute, or as soon as the total stops growing. Returns the increase if
+    /// this call charged it.
     pub fn add_jobs(
         &mut self,
         now: Time,

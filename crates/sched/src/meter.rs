@@ -1,8 +1,9 @@
 //! Measures how long each task attempt occupies a worker, for usage accounting.
 //!
 //! A result states its own run time. An attempt that is evicted, cancelled or lost has no result,
-//! so its time is derived from the worker's activity reports. If a worker disconnects, its attempts
-//! are charged up to that moment. If it reconnects, only the remaining time is charged.
+//! so its time is derived from the worker's activity reports. When a worker disconnects, its
+//! attempts are charged up to that moment. If the worker reconnects, the time that was already
+//! charged is not charged again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -164,7 +165,7 @@ impl Meter {
         entries
     }
 
-    /// Returns the running attempts, each with its time that has not been charged yet.
+    /// Returns the running attempts, each with its cost and its uncharged run time.
     pub fn running(&self, now: Time) -> impl Iterator<Item = (TaskKey, &RunCost, Span)> {
         let running = self
             .workers

@@ -40,7 +40,8 @@ pub struct Outbox {
     cancels: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
     stops: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
     vacated: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
-    /// Attempts with outdated options, by their new time limit.
+    /// Attempts whose task options have changed since the assignment, grouped by their new time
+    /// limit.
     revised: BTreeMap<(LinkId, MasterId), BTreeMap<Option<Span>, RevisedAttempts>>,
     speculated: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
     retired: BTreeMap<(LinkId, MasterId), Vec<TemplateId>>,
@@ -61,7 +62,8 @@ pub struct Gates {
 type RevisedAttempts = Vec<(TaskId, AttemptNo)>;
 
 impl Outbox {
-    /// Asks a child to return an attempt, or to extend its time limit if it is running.
+    /// Tells a child that a task's options have changed. The child returns the attempt if it has
+    /// not started. A running attempt gets its time limit extended instead.
     pub fn revise(&mut self, link: LinkId, attempt: AttemptId, time_limit: Option<Span>) {
         let by_limit = self.revised.entry((link, attempt.key.master)).or_default();
         by_limit

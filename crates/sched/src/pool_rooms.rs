@@ -1,7 +1,8 @@
 //! Tracks the spare capacity of the pools that are reachable over each link.
 //!
-//! A pool starts workers as batch jobs or over ssh. Its room is the number of workers that it can
-//! still start, and its notes explain why it starts none for some or all tasks.
+//! A pool starts workers as batch jobs or over ssh. A pool's "room" is the number of workers that
+//! it can still start. A "note" is a pool's explanation of why it starts no workers, either at all
+//! or for certain tasks.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ pub struct PoolCapacities {
 }
 
 impl PoolCapacities {
-    /// Notes how many workers the pools behind a link can still start.
+    /// Records how many workers the pools behind a link can still start.
     pub fn set_room(&mut self, link: LinkId, workers: u32) {
         self.rooms.insert(link, workers);
     }
@@ -36,8 +37,8 @@ impl PoolCapacities {
         }
     }
 
-    /// Returns the notes that apply to all tasks, or to tasks that no pool with spare capacity can
-    /// run.
+    /// Returns the notes that are worth reporting. A note about specific tasks is left out if
+    /// another pool has spare capacity and has not refused those tasks.
     pub fn notes(&self) -> Vec<PoolNote> {
         let has_no_alternative = |note: &&PoolNote| {
             note.tasks.iter().all(|tasks| {

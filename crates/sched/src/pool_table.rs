@@ -64,8 +64,11 @@ impl PoolTable {
         self.has_changed = true;
     }
 
-    /// Replaces the report from `link`. A pool at a site that is not below the reporting foreman is
-    /// attributed to that foreman's own site. Worker counts from a user are discarded.
+    /// Replaces the pool report from `link`.
+    ///
+    /// A foreman may only report on its own site and the sites below it. Any other site name is
+    /// replaced with the foreman's site. If the sender is not a child, its worker counts are set to
+    /// zero.
     pub fn set_reported(&mut self, link: LinkId, mut frame: Pools, children: &ChildRegistry) {
         let foreman = children
             .child_at(link)
@@ -91,7 +94,7 @@ impl PoolTable {
         let pool = self
             .pools
             .get_mut(&worker.pool)
-            .expect("each worker is counted");
+            .expect("every known worker's pool is in the table");
         pool.count -= 1;
         pool.slots -= u64::from(worker.slots);
         if let Some(count @ 2..) = pool.by_host.remove(&worker.host) {

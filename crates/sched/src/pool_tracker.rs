@@ -1,9 +1,9 @@
 //! Tracks the pools below a master or foreman, and tells them which tasks need workers (the
 //! demand).
 //!
-//! A pool starts workers as batch jobs or over ssh. Its room is the number of workers that it can
-//! still start. Retiring a worker stops new tasks from going to it, so that its job can be
-//! cancelled.
+//! A pool starts workers as batch jobs or over ssh. Its "room" is the number of workers that it can
+//! still start, and its "notes" explain why it starts none. A pool retires a worker in order to
+//! cancel the worker's batch job: a retired worker gets no new tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,9 +72,11 @@ impl PoolTracker {
     /// Returns the waiting tasks for which the pools behind a link may start workers.
     ///
     /// Every site is told about all tasks, so that a long batch queue at one site does not hold up
-    /// the work (guarantee S4). A link that does not belong to a child leads to this process's own
-    /// pools. Those pools get the tasks in scheduling order, along with descriptions of their
-    /// recent workers.
+    /// the work (guarantee S4).
+    ///
+    /// If `link` does not lead to a child, the request comes from this master's or foreman's own
+    /// pools. These pools get the tasks in scheduling order, and also descriptions of the workers
+    /// that they recently started.
     pub fn demand(
         &mut self,
         link: LinkId,
@@ -134,8 +136,10 @@ impl PoolTracker {
         }
     }
 
-    /// Registers a user link. This process's own pools also connect as users, with either the
-    /// owner's keys or the keys of a host at `site`. Only those peers may retire workers.
+    /// Registers a user link, and decides whether the peer may retire workers.
+    ///
+    /// A master's or foreman's own pools connect as users. They authenticate as the owner or as a
+    /// host at `site`, so only those two kinds of peer get the permission.
     pub fn connect_user(&mut self, link: LinkId, peer: &Peer, site: Option<&str>) {
         if peer.role == Role::User || Some(peer.site.as_str()) == site {
             self.add_operator(link);

@@ -27,8 +27,8 @@ pub struct RecallTimer {
     last_recall: BTreeSet<Placement>,
     /// The tasks from the recall before that, whose replies may still be in flight.
     previous_recall: BTreeSet<Placement>,
-    /// Tasks that were recalled because a larger task needs their worker, their inputs are slow to
-    /// arrive, or a parent wants them.
+    /// Tasks that were recalled outside the periodic search. This happens when a larger task needs
+    /// the worker, when inputs arrive too slowly, or when this foreman's parent recalls the task.
     other_recalls: BTreeSet<Placement>,
 }
 
@@ -102,8 +102,8 @@ impl RecallTimer {
         loss: Loss,
         sched: &Scheduler,
     ) -> bool {
-        // A child that is shutting down also returns tasks that had started. It withdraws its offer
-        // first, so the `is_open` check below excludes that case.
+        // A child that is shutting down also returns tasks that had started. Such a child first
+        // withdraws its resources, so the `is_open` check below is false for it.
         let returned = Placement { key, child };
         let was_recalled = [
             &mut self.last_recall,

@@ -14,13 +14,18 @@
 //! the children that `eligibility` allows. If the first task of a class fits nowhere, later classes
 //! may overtake it, except on the workers that are reserved for it (see `reservation`).
 //!
-//! A child's offer lists its workers by shape (cores, memory, disk and GPUs), and a task fits the
-//! child only if its request fits one of those shapes. The free slots of all children are filled
-//! first. Children then prefetch tasks, so that they are not idle for a round trip. A child
-//! prefetches at most `limits::PREFETCH_MAX` of work by measured run times, nothing while run times
-//! are unknown, and never more than an even share of the queue. A site gets extra tasks to cover
-//! its overhead, such as staging. While a class waits for a slot, later classes do not prefetch on
-//! the children that could run it.
+//! A child's offer lists its workers by shape (cores, memory, disk and GPUs). A task fits the child
+//! only if the task's request fits one of those shapes.
+//!
+//! The free slots of all children are filled first. Children then prefetch tasks, so that they are
+//! not idle for a round trip. Prefetching follows these rules:
+//!
+//! - Nothing is prefetched until run times have been measured.
+//! - A child prefetches at most `limits::PREFETCH_MAX` of work, and at most an even share of the
+//!   queue.
+//! - A site gets extra tasks to cover its overhead, such as staging.
+//! - While a class waits for a slot, later classes do not prefetch on the children that could run
+//!   the waiting class.
 //!
 //! A child on which every task fails gets work at growing intervals; see `quarantine`. A child on
 //! which one class of tasks fails gets no more tasks of that class; see `host_faults`. A task is
@@ -125,6 +130,7 @@ pub struct Scheduler {
     pass: Pass,
     reservations: Reservations,
     reserved: reserves::ReservedTasks,
+    /// Used to find the classes that only a scarce kind of worker can run.
     census: WorkerCensus,
     estimates: Estimates,
     slow_sites: SlowSites,
@@ -249,9 +255,11 @@ impl Scheduler {
 
     /// Adds a task to the queue of its class, in task number order.
     ///
-    /// The task is placed on `avoid` only if no other child could ever run it, or after that child
-    /// has withdrawn and renewed its offer. A foreman is avoided only for a limited time. Does
-    /// nothing if the task is already known.
+    /// The task stays off the child `avoid`, unless no other child could ever run the task. The
+    /// avoidance ends when that child withdraws and renews its offer. For a foreman, the avoidance
+    /// also ends after a timeout.
+    ///
+    /// Does nothing if the task is already known.
     ///
     /// # Panics
     /// Panics if `class` has been released.
@@ -523,8 +531,8 @@ impl Scheduler {
         let number = self.tasks.get(task).class;
         self.estimates.abandon_fetch(self.now, task);
         self.touch_work(number, child).leased -= 1;
-        // Record when the lease ended, because the task's master may answer the result with a new
-        // task. See `replying_master`.
+        // Record when the lease ended, because the task's master may send a new task as soon as it
+        // gets the result. See `replying_master`.
         self.classes
             .change_shares(number, |share, _| share.ended = self.now);
         self.classes.get_mut(number).leased -= 1;

@@ -355,7 +355,7 @@ mod tests {
         }
         assert!(
             map.is_empty() && map.pages.is_empty(),
-            "nothing is left over"
+            "an empty map has no pages"
         );
     }
 

@@ -1,5 +1,5 @@
-//! The grace period for a disconnected site: how long its parent waits for it to reconnect before
-//! leasing its tasks elsewhere (guarantee F5).
+//! The grace period for a disconnected site: how long a parent waits for the site to reconnect
+//! before leasing the site's tasks elsewhere (guarantee F5).
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,11 @@ pub struct SiteGrace {
 }
 
 impl SiteGrace {
-    /// Returns the grace period for a task at `site`, where `at_stake` is the run time that
-    /// restarting the task would lose. Unless configured, the period is `at_stake` within fixed
-    /// bounds, so that waiting in vain at most doubles the loss.
+    /// Returns the grace period for a task at `site`. `at_stake` is the run time that restarting
+    /// the task would lose.
+    ///
+    /// If no period is configured, the parent waits for `at_stake`, clamped to fixed bounds. If the
+    /// site never returns, the wait has then only doubled the lost time.
     pub fn of(&self, site: &str, at_stake: Span) -> Span {
         let configured = self.sites.get(site).copied().or(self.all);
         configured.unwrap_or_else(|| at_stake.clamp(FOREMAN_GRACE, FOREMAN_GRACE_MAX))

@@ -6,9 +6,9 @@ use muster_proto::task::Template;
 /// Returns whether the earlier attempt may continue, or deliver the task's result, in place of the
 /// later one.
 ///
-/// Sandboxed attempts are independent, so either may win. In-place attempts share the user's
-/// directory, so only the latest counts: cancelling it could leave the earlier attempt's files half
-/// overwritten (guarantee W8).
+/// Sandboxed attempts are independent, so either may win. In-place attempts write to the same user
+/// directory, so the later attempt must win. If it were cancelled, it could leave the earlier
+/// attempt's files half overwritten (guarantee W8).
 pub fn may_prefer_earlier_attempt(template: &Template) -> bool {
     template.in_place.is_none()
 }

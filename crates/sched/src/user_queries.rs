@@ -290,8 +290,10 @@ impl UserQueries {
     }
 }
 
-/// Returns when a query's timeout starts. The start is delayed if a foreman has nested sites, so
-/// that the foreman times out first and can report which site is unresponsive.
+/// Returns when a query's timeout starts.
+///
+/// If a child foreman has sites below it, the start is delayed. That foreman's own timeout then
+/// expires first, so its reply can say which site is unresponsive.
 fn timeout_start(now: Time, children: &ChildRegistry) -> Time {
     let mut sites: BTreeMap<LinkId, u64> = BTreeMap::new();
     for (_, link) in children.sites() {

@@ -194,7 +194,8 @@ impl RunStatistics {
     }
 }
 
-/// Compares simulations of the same tasks under different policies; the first has the recorded policy.
+/// Tabulates simulations of the same tasks under different policies. The first report uses the
+/// policy of the recorded run.
 pub fn policy_table(reports: &[RunReport]) -> Table {
     let columns = [
         "policy", "makespan", "ratio", "attempts", "results", "failed", "lost", "goodput",

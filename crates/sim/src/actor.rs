@@ -1,5 +1,7 @@
 //! Actors, which are simulated hosts with one process each. Defines the interface of an actor's
 //! state machine, and the events that observers see.
+//!
+//! In this file, a "run" is one attempt of a task on a worker.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -97,8 +99,7 @@ pub enum LocalInput {
     OutputRead(Box<OutputRead>, OutputChunk),
 }
 
-/// An attempt that executes on a simulated worker. Here, "run" means an attempt; in the `run`
-/// module it usually means a whole simulation.
+/// An attempt that executes on a simulated worker.
 #[derive(Clone, Debug)]
 pub struct SimulatedRun {
     /// The run's ID, unique within the worker process.
@@ -114,8 +115,8 @@ pub struct SimulatedRun {
     pub gpus: Vec<u32>,
     /// The input files, which must be in the worker's store.
     pub inputs: Vec<InputFile>,
-    /// Inputs that other tasks produced. Any that is transferred as a separate file also appears in
-    /// `inputs`.
+    /// Inputs that other tasks produced. If such an input is transferred as a separate file, it
+    /// also appears in `inputs`.
     pub made_inputs: Vec<MadeInput>,
     /// The software environment of the run.
     pub software: Option<InputFile>,
@@ -265,7 +266,7 @@ pub enum Observation<'a> {
         attempt: AttemptId,
         result: &'a RunResult,
     },
-    /// A run was killed: by its worker, or together with it.
+    /// A run was killed, either by its worker or because the worker died.
     RunKilled {
         actor: ActorId,
         attempt: AttemptId,

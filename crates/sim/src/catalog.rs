@@ -1,10 +1,12 @@
 //! A separate simulation for chaos-testing the Raft-replicated catalog.
 //!
-//! The catalog's state machine takes different inputs from masters, foremen and workers, so it runs
-//! in a smaller simulation than [`world`](crate::world), with hosts, disks, ordered links, clients
-//! and an operator. [`chaos`] generates the simulation from a seed. [`linear`] checks the clients'
-//! histories for each key. The simulation itself checks that each term has one leader and that each
-//! log position has one state.
+//! The catalog's state machine has a different input type than masters, foremen and workers. It
+//! therefore does not run in [`world`](crate::world), but in a smaller simulation with hosts,
+//! disks, ordered links, clients and an operator.
+//!
+//! [`chaos`] generates the simulation from a seed. [`linear`] checks that the clients' calls on
+//! each key are linearizable. The simulation itself checks that each Raft term has at most one
+//! leader, and that replicas have the same state at the same log position.
 
 pub mod chaos;
 pub mod clients;

@@ -2,10 +2,12 @@
 //! faults.
 //!
 //! A test has two phases. In the first, faults are injected and no guarantee may be violated. In
-//! the second, all faults are healed. Within [`RECOVERY_MAX`] plus the time that the work takes,
-//! every user must have received all outcomes, and no process may still hold tasks or results. A
-//! failing seed is rerun to record a transcript of the affected tasks. The same seed always
-//! produces the same events.
+//! the second, all faults are healed and the world must recover: every user receives all outcomes,
+//! and no process still holds tasks or results. The time limit for recovery is [`RECOVERY_MAX`]
+//! plus the time that the work takes.
+//!
+//! The same seed always produces the same events. A failing seed is rerun to record a transcript of
+//! the affected tasks.
 
 mod control;
 mod fault_injector;
@@ -386,7 +388,7 @@ fn report_unfinished(world: &mut ChaosWorld) {
     add_violation(world, checker, description, tasks);
 }
 
-/// Returns the masters' explanations of the states of up to 20 of these tasks.
+/// Returns what the masters report about the state of each task, for up to 20 tasks.
 fn explain(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
     let state = |key: &TaskKey| {
         world.actors().find_map(|actor| {

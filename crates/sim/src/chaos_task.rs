@@ -1,8 +1,8 @@
 //! The simulated program that chaos tests run as their tasks. Its behaviour is encoded in its
 //! arguments.
 //!
-//! `contents` computes the files that a task writes, and `runner` computes the result of an
-//! attempt.
+//! `contents` computes the files that a task writes, and `runner` computes the result of one
+//! attempt (called a run below).
 
 mod contents;
 mod runner;
@@ -38,8 +38,8 @@ pub struct ChaosTask {
     pub stall_permille: u64,
     pub on_signal: OnSignal,
     pub quirk: Quirk,
-    /// Whether the task is nondeterministic: its first output, and the outputs that stay at its
-    /// site, differ from run to run.
+    /// Whether the task is nondeterministic. If so, its first output and its outputs that stay at
+    /// the site have different contents in each run.
     pub has_other_bytes: bool,
 }
 

@@ -83,7 +83,7 @@ pub struct Violation {
 /// The actors (simulated processes) of a test, grouped by role, with their static properties.
 #[derive(Clone, Debug, Default)]
 pub struct ActorsByRole {
-    /// Each master with the ID of its task queue.
+    /// Each master's actor and `MasterId`. The `MasterId` is also called its queue ID.
     pub masters: Vec<(ActorId, MasterId)>,
     pub foremen: Vec<ActorId>,
     /// Each worker with its resources.
@@ -131,7 +131,7 @@ impl ActorsByRole {
         workers.filter(move |worker| self.path_to(*worker, parent).is_some())
     }
 
-    /// Returns the workers that serve a queue.
+    /// Returns the workers below the master with this ID.
     fn workers_of(&self, queue: MasterId) -> impl Iterator<Item = ActorId> {
         let masters = self.masters.iter().filter(move |(_, id)| *id == queue);
         masters.flat_map(|(master, _)| self.workers_below(*master))
@@ -286,8 +286,8 @@ impl Checkers {
             .collect()
     }
 
-    /// Returns the files that a master keeps in case its failed tasks are retried: their
-    /// checkpoints, and the predecessor outputs that they have not yet received.
+    /// Returns the files that a master keeps in case a failed task is retried. These are the task's
+    /// checkpoint, and any outputs of its predecessors that the task has not received yet.
     pub fn kept_for_retries(&self, state: &DurableState) -> BTreeSet<muster_proto::Digest> {
         let mut kept = BTreeSet::new();
         for (_, failed) in state.failed.iter() {

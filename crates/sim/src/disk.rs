@@ -180,14 +180,14 @@ mod tests {
         }
         assert!(
             kept.iter().all(|&n| n > 20),
-            "every length of tail survives at times: {kept:?}"
+            "each number of surviving records occurs: {kept:?}"
         );
     }
 
     #[test]
     fn writes_are_grouped() {
         let mut journal = SimulatedJournal::default();
-        assert!(!journal.begin_fsync(), "nothing to do");
+        assert!(!journal.begin_fsync(), "an empty journal needs no fsync");
         for n in 0..3 {
             journal.append(vec![n]);
         }

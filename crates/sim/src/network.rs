@@ -16,8 +16,8 @@ use muster_proto::rng::Rng;
 
 /// An endpoint that receives nothing for this long closes its connection. Matches the real daemons.
 pub const IDLE_TIMEOUT: Span = Span::secs(12);
-/// The real daemons' keep-alive interval. The last packet can have arrived up to this long before a
-/// link goes silent.
+/// The real daemons' keep-alive interval. When a link fails, an endpoint's last received packet may
+/// already be this old.
 pub const KEEP_ALIVE_INTERVAL: Span = Span::secs(2);
 /// The initial delay before reconnecting to a parent. It doubles after each failure.
 pub const REDIAL_MIN: Span = Span::millis(100);

@@ -50,7 +50,8 @@ pub enum RoleConfig {
         rules: SiteRules,
         /// How long the foreman waits for a disconnected child site.
         site_grace: SiteGrace,
-        /// The foreman's own site, if it distinguishes that site from the sites below it.
+        /// The foreman's site name. If `None`, the foreman does not tell its own site apart from
+        /// the sites below it.
         site: Option<String>,
         name: String,
         /// The scheduler's random seed.
@@ -87,7 +88,8 @@ pub struct OperatorSettings {
     pub resources: Counted,
     /// Identifies the journal's directory. Incremented by each restore.
     pub location: u64,
-    /// The last known epoch, if the master's first start in that directory is a take-over.
+    /// If set, the master takes over from an earlier master when it first starts at `location`. The
+    /// value is the highest epoch known so far.
     pub take_over: Option<Epoch>,
 }
 

@@ -19,8 +19,10 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Divides a project's history, or its last `window_ms`, into steps. The full history of an
-    /// idle project ends at its last task. Returns `None` if nothing has happened.
+    /// Divides a project's history into `count` steps. Returns `None` if nothing has happened.
+    ///
+    /// With `window_ms`, the steps cover only that much of the recent past. Otherwise they cover
+    /// the whole history, which ends at the last sample if the project is idle.
     pub fn of(project: &LiveProject, window_ms: Option<u64>, count: usize) -> Option<Steps> {
         let (samples, now_ms) = (project.history.samples(), project.overview.at_ms);
         let first = samples
@@ -158,5 +160,6 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
 
 /// Number of time steps in the chart.
 const STEPS: usize = 120;
-/// A longer gap between samples of a busy project means that the master was down.
+/// If tasks were running and the next sample begins more than this much later, the master is
+/// assumed to have been down.
 const GAP_MIN_MS: u64 = 2_000;

@@ -1,4 +1,5 @@
-//! Tables of sites, pools and workers, shared by the dashboard and the command line.
+//! Tables of people, sites, pools and workers, and helpers that format their cells. The dashboard
+//! and the command line share them.
 
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
@@ -227,7 +228,8 @@ pub struct WaitingGroup {
     pub phase: Phase,
     pub tasks: u64,
     pub why: String,
-    /// A task that identifies the group's queue at the master, if there is a queue.
+    /// If the group is one of the master's task queues, the last task of that queue. Links use this
+    /// task to identify the queue.
     pub queue: Option<TaskId>,
 }
 

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Generates a read and a mutated copy.
+/// Generates a read (a DNA fragment, with its bases coded 0 to 3) and a mutated copy.
 fn similar_reads() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     let first = proptest::collection::vec(0_u8..4, 1..120);
     let mutations = proptest::collection::vec((0_usize..120, 0_u8..12), 0..12);
@@ -10,6 +10,7 @@ fn similar_reads() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
         let mut second = first[skipped_prefix.min(first.len() - 1)..].to_vec();
         for (position, mutation) in mutations {
             let position = position % (second.len() + 1);
+            // 0 to 3 insert a base, 4 to 7 replace a base, and higher values delete a base.
             match mutation {
                 0..4 => second.insert(position, mutation),
                 4..8 if position < second.len() => second[position] = mutation - 4,
@@ -39,6 +40,7 @@ proptest! {
         // Align a different pair first, to check that stale data in the aligner's buffers does no
         // harm.
         aligner.align([&second, &first], Method::Parts);
+        // `one` is the scalar result, and `all` is the SIMD result.
         let (one, all) = (ScoreMatrix::new(reads, method).best(reads, method), aligner.align(reads, method));
         prop_assert_eq!(format!("{one:?}"), format!("{all:?}"));
     }

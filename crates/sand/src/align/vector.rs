@@ -1,4 +1,4 @@
-//! Read alignment with SIMD, which computes sixteen cells of the score matrix at a time.
+//! Aligns two reads (sequenced DNA fragments) with SIMD, sixteen score matrix cells at a time.
 //!
 //! The matrix is filled one anti-diagonal at a time, because the cells on an anti-diagonal depend
 //! only on the previous two and not on each other. Cell (i, j), with i in the first read and j in
@@ -22,7 +22,7 @@ pub struct Aligner {
     second: Vec<i16>,
     /// For each column i, the best score so far and the last diagonal on which it occurred.
     best: [Vec<i16>; 2],
-    /// Scores of the last column by j, and of the last row by i.
+    /// The scores of the last column (indexed by j) and of the last row (indexed by i).
     ends: [Vec<i16>; 2],
 }
 

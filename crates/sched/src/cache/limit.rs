@@ -9,7 +9,7 @@ use muster_proto::{Span, Time};
 #[derive(Debug)]
 pub(super) struct CacheLimit {
     pub configured: u64,
-    /// The part of `configured` that files outside the store use.
+    /// The size of the files outside the store that also count against `configured`.
     pub others: u64,
     /// The last measurement of the disk.
     pub space: DiskSpace,
@@ -41,8 +41,9 @@ impl CacheLimit {
     pub fn set_space(&mut self, now: Time, space: DiskSpace, stored: u64) {
         let peak = std::mem::replace(&mut self.peak, stored).max(stored);
         (self.space, self.disk_limit) = (space, space.cache_limit(stored));
-        // The quota's size is unknown, so estimate it as the cache's peak size, and leave half of
-        // that to the user's other files. Raise the limit if a larger peak has fitted since.
+        // The quota's size is unknown, so assume that it equals the cache's peak size. The cache
+        // gets half, and the rest is left for the user's other files. If the cache later reaches a
+        // higher peak without a quota error, raise the limit to half of that peak.
         self.quota_limit = if space.was_over_quota {
             Some((peak / 2, now + QUOTA_LIMIT_LIFETIME))
         } else {

@@ -46,7 +46,7 @@ fn a_file_that_many_tasks_need_is_fetched_once() {
     assert_eq!(cache.pinned_count(), 0);
     assert!(
         cache.is_stored(file(1).digest),
-        "it stays until room is needed"
+        "an unpinned file stays until its space is needed"
     );
 }
 
@@ -58,7 +58,7 @@ fn eviction_is_lru_and_skips_pinned_files() {
     cache.check();
     assert_eq!(cache.evict(), [file(2).digest]);
     cache.insert_pinned(file(4));
-    assert_eq!(cache.evict(), [], "all that is left is needed");
+    assert_eq!(cache.evict(), [], "all remaining files are pinned");
     cache.release(task(1), file(1).digest);
     assert_eq!(cache.evict(), [file(1).digest]);
     cache.check();
@@ -81,7 +81,7 @@ fn a_retained_file_is_neither_evicted_nor_counted_as_needed() {
     );
     cache.end_retention(file(1).digest);
     cache.check();
-    assert_eq!(cache.evict(), [], "a task needs it");
+    assert_eq!(cache.evict(), [], "task 1 still pins the file");
     cache.release(task(1), file(1).digest);
     assert_eq!(cache.evict(), [file(1).digest]);
     cache.check();
@@ -127,7 +127,7 @@ fn fetches_resume_on_the_next_link() {
     assert_eq!(
         cache.finish_fetch(LINK, file(1).digest, FetchResult::Failed),
         FetchCompletion::Ignored,
-        "a message of the lost link"
+        "a fetch result from the lost link is ignored"
     );
     cache.release(task(2), file(2).digest);
     assert_eq!(cache.reconnect(LinkId(2), |_| true), [file(1)]);
@@ -170,7 +170,7 @@ fn tasks_wait_again_when_a_file_stops_streaming() {
     assert_eq!(
         cache.start_streaming(file(1).digest),
         [],
-        "it has no source"
+        "a file cannot stream while its link is down"
     );
     assert_eq!(cache.reconnect(LinkId(2), |_| true), [file(1)]);
     cache.start_streaming(file(1).digest);

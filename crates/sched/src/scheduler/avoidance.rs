@@ -1,7 +1,7 @@
 //! Limits how long a task avoids a child (worker or foreman).
 //!
-//! A task that was lost or failed on a child prefers a different child. A foreman's site has other
-//! workers, so the task avoids it only briefly. Otherwise the task could wait while that site has
+//! A task that was lost or failed on a child prefers a different child. A foreman is avoided only
+//! briefly, because its site has other workers. Otherwise the task could wait while that site has
 //! free slots, which guarantee S1 forbids.
 
 use muster_proto::machine::Deadline;
@@ -12,7 +12,7 @@ use super::task_table::SchedulingState;
 use super::{ChildId, Scheduler};
 
 impl Scheduler {
-    /// Makes a queued task's avoidance of `child` expire, if `child` is a foreman.
+    /// If `child` is a foreman, lets the task avoid it for only `AVOIDANCE_DURATION`.
     pub(super) fn limit_avoidance(&mut self, key: TaskKey, child: ChildId) {
         if self.is_foreman(child) && self.children.placeable() > 1 {
             self.avoiding
@@ -20,8 +20,8 @@ impl Scheduler {
         }
     }
 
-    /// Makes a task's avoidance expire if a host fault or a full disk caused the loss. The worker
-    /// is quarantined in those cases, which keeps tasks away from it anyway.
+    /// Limits a task's avoidance to `AVOIDANCE_DURATION` if a host fault or a full disk caused the
+    /// loss. In those cases the worker is quarantined, so it gets no tasks anyway.
     pub(super) fn limit_avoidance_after(&mut self, key: TaskKey, loss: Loss) {
         if matches!(loss, Loss::HostFault | Loss::DiskFull) && self.children.placeable() > 1 {
             self.avoiding

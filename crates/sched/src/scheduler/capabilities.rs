@@ -1,5 +1,5 @@
-//! Keeps tasks off a child (worker or foreman) if its release lacks a capability that they need, or
-//! if their `--exclude` list names it.
+//! Keeps a task off a child (worker or foreman) in two cases: the child's Muster release lacks a
+//! capability that the task needs, or the task's `--exclude` list names the child.
 //!
 //! Exclusions are tracked per class, a group of tasks with equal requirements.
 

@@ -35,7 +35,7 @@ impl Scheduler {
                 let task = self.tasks.get(task);
                 assert_eq!(task.class, number, "a task waits in the queue of its class");
                 let SchedulingState::Ready { position, .. } = task.state else {
-                    panic!("only ready tasks wait")
+                    panic!("a queue contains only ready tasks")
                 };
                 assert!(position >= last_position, "a queue is sorted");
                 last_position = position;
@@ -44,12 +44,12 @@ impl Scheduler {
             if let Some(rank) = self.rank(number) {
                 assert!(
                     self.order.all().contains(&rank),
-                    "a class with ready tasks is served"
+                    "a class with ready tasks is in the scheduling order"
                 );
                 assert_eq!(
                     self.order.open().contains(&rank),
                     !self.order.parked().contains(&number),
-                    "a class is placed unless it is parked"
+                    "a class is either open for placement or parked"
                 );
                 ranked_classes += 1;
             }
@@ -63,7 +63,7 @@ impl Scheduler {
                 let state = self.tasks.get(attempt.task).state;
                 assert!(
                     matches!(state, SchedulingState::Running { since, .. } if since == attempt.since),
-                    "watched attempts run"
+                    "a watched attempt is running, with the same start time"
                 );
             }
         }
@@ -71,7 +71,7 @@ impl Scheduler {
         assert_eq!(
             ranked_classes,
             self.order.all().len(),
-            "only classes with ready tasks are served"
+            "the scheduling order has only classes with ready tasks"
         );
     }
 
@@ -84,7 +84,7 @@ impl Scheduler {
                 assert_eq!(
                     task.state.child(),
                     Some(child.number),
-                    "a lease knows its child"
+                    "a leased task refers to the child that lists it"
                 );
                 *child_leases.entry(task.class).or_default() += 1;
                 *leased.entry(task.class).or_default() += 1;
@@ -112,13 +112,13 @@ impl Scheduler {
         assert_eq!(
             leased.values().map(|n| u64::from(*n)).sum::<u64>(),
             self.counts.leased,
-            "leases are counted"
+            "the lease total is the sum over all children"
         );
         let prefetched = self.children.iter().map(|child| child.prefetched_leases());
         assert_eq!(
             prefetched.sum::<u64>(),
             self.prefetched,
-            "prefetched leases are counted everywhere"
+            "the prefetched total is the sum over all children"
         );
         let kinds = self.children.iter().map(|child| child.kind);
         let foremen = kinds.filter(|kind| *kind == ChildKind::Foreman).count();

@@ -2,14 +2,14 @@
 //! running.
 //!
 //! A shape is one worker's cores, memory, disk and GPUs. A class is a group of tasks with equal
-//! requirements.
+//! requirements. A lease is a task that has been handed to the child.
 //!
-//! Every lease is either **running** or **prefetched**. The running leases are the ones that the
-//! child can run concurrently: each class is limited to the number of tasks that fit the child's
-//! shapes, and all classes together to the sum of the shapes. The remaining leases are prefetched,
-//! which saves a round trip whenever a task finishes. When a slot becomes free, the scheduler gives
-//! it to a prefetched lease, preferably of the same class, because the child does the same before
-//! it can report the change.
+//! Every lease is either **running** or **prefetched**. As many leases count as running as fit the
+//! child's shapes at the same time. The other leases are prefetched: they wait at the child, which
+//! saves a round trip whenever a task finishes.
+//!
+//! When a slot becomes free, the child starts a prefetched task without asking. The scheduler
+//! mirrors this by counting a prefetched lease as running, preferably a lease of the same class.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher as _;
@@ -93,9 +93,10 @@ impl ClassLeases {
     /// Updates the overhead when a lease ends. If the lease is the probe and ran for `wall`, the
     /// rest of its elapsed time is a new sample.
     ///
-    /// No probe can start while prefetching keeps all slots busy, so an overestimate would never be
-    /// corrected. The estimate therefore decays with each long task, until a slot becomes idle and
-    /// a new probe starts. Long tasks are prefetched only to hide the overhead.
+    /// A probe needs a free slot. If the overhead is overestimated, prefetching keeps all slots
+    /// busy, and no probe could correct the error. The estimate therefore shrinks a little whenever
+    /// a long task ends. Long tasks are prefetched only to hide the overhead, so eventually a slot
+    /// becomes idle and a new probe starts.
     pub fn end_probe(&mut self, task: u32, now: Time, wall: Option<Span>) {
         if let Some((_, since)) = self.probe.take_if(|(probe, _)| *probe == task)
             && let Some(wall) = wall
@@ -152,8 +153,8 @@ pub(super) struct Child {
     pub sites_below: Vec<String>,
     /// The child's position in join order. Positions are never reused.
     pub joined: NonZeroU32,
-    /// Like `joined`, but renewed whenever the child's offer changes from empty to non-empty. A
-    /// task avoids the child only until this value changes.
+    /// A sequence number like `joined`. It is renewed whenever the child starts to offer resources
+    /// again. A task that avoids this child stops doing so when the number changes.
     pub offering_since: NonZeroU32,
     /// The index in the child table, which is reused after the child leaves.
     pub number: u32,
@@ -184,11 +185,11 @@ pub(super) struct Child {
     /// Run times at this child, by category.
     pub run_times: SmallMap<u32, RunTimes>,
     pub files: AssumedFiles,
-    /// For a foreman: the largest input of each task that has ended there and whose slot has not
-    /// been refilled yet.
+    /// The digest prefix of the largest input of each task that recently ended at a foreman. An
+    /// entry is kept until the task's slot is refilled. Empty for a worker.
     pub ended_task_inputs: VecDeque<u64>,
-    /// Classes that the child cannot run regardless of its shapes, because it has refused them,
-    /// they exclude it by name, or they fail there.
+    /// Classes that the child must not run even if they fit. Either the child has refused the
+    /// class, the class excludes the child by name, or the class's tasks keep failing on the child.
     pub excluded: BTreeSet<u32>,
     /// The task features that the child's release supports.
     pub capabilities: Capabilities,
@@ -625,11 +626,11 @@ impl Child {
             assert_eq!(
                 leases.slots,
                 self.slots(request),
-                "slots are those of the shapes"
+                "the cached slot count matches the shapes"
             );
             assert!(
                 leases.running <= leases.slots,
-                "no shape runs more than it holds"
+                "a class has no more running leases than slots"
             );
             assert!(
                 leases.prefetched == 0

@@ -154,13 +154,13 @@ impl ChildTable {
     pub fn get(&self, number: u32) -> &Child {
         self.children[number as usize]
             .as_ref()
-            .expect("a child is used only while it is known")
+            .expect("the number refers to a child in the table")
     }
 
     pub fn get_mut(&mut self, number: u32) -> &mut Child {
         self.children[number as usize]
             .as_mut()
-            .expect("a child is used only while it is known")
+            .expect("the number refers to a child in the table")
     }
 
     /// Returns a reference that becomes stale when the child leaves.

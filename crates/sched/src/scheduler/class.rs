@@ -1,7 +1,8 @@
 //! Classes. A class is a group of tasks with equal requirements, which wait in one queue.
 //!
-//! Each class belongs to two shares, which track the usage of its project and of its submitter for
-//! fair scheduling. A straggler is an attempt that runs much longer than similar tasks.
+//! For fair scheduling, a class's resource usage is added to two records called shares: one for its
+//! project and one for its submitter. A straggler is an attempt that runs much longer than similar
+//! tasks. A child is a worker or foreman.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
@@ -142,16 +143,17 @@ pub(super) struct Class {
     pub category: u32,
     /// The id of the group of similarly sized classes that this class belongs to (see `ladder`).
     pub step: u32,
-    /// The index of the project's share. `person` is the index of the submitter's share.
+    /// The index of the project's share in `ClassTable::projects`.
     pub master: u32,
+    /// The index of the submitter's share in `ClassTable::people`.
     pub person: u32,
+    /// Whether the workers that can run this class are scarce.
     pub supply: Supply,
-    /// The reference count.
     ref_count: u64,
     pub queue: TaskQueue,
     pub leased: u32,
-    /// Whether tasks were recalled and none has completed since, which means that they take longer
-    /// than estimated.
+    /// Whether tasks were recalled from a child since a task last completed. A recall shows that
+    /// the tasks take longer than estimated.
     pub was_recalled: bool,
     /// A child that could run this class at the last check.
     pub fitting_child: Option<ChildRef>,
@@ -339,13 +341,13 @@ impl ClassTable {
     pub fn get(&self, number: u32) -> &Class {
         self.classes[number as usize]
             .as_ref()
-            .expect("a class is used only while it is held")
+            .expect("the number refers to a class in the table")
     }
 
     pub fn get_mut(&mut self, number: u32) -> &mut Class {
         self.classes[number as usize]
             .as_mut()
-            .expect("a class is used only while it is held")
+            .expect("the number refers to a class in the table")
     }
 
     /// Every class with its number, in order.

@@ -125,9 +125,9 @@ impl Scheduler {
 
     /// Sorts the demand of all projects into scheduling order, for this site's pools.
     ///
-    /// If several projects or people compete, their entries are split and interleaved in fair-share
-    /// order, based on the cores that each would be using by then. Later pieces are larger, which
-    /// keeps the list short.
+    /// If several projects or people compete, their entries are split into pieces and interleaved.
+    /// The next piece goes to whoever has the fewest cores for their fair share, counting the
+    /// pieces listed so far. Later pieces are larger, which keeps the list short.
     pub fn sort_demand(&self, mut waiting: Vec<WaitingTasks>) -> Vec<WaitingTasks> {
         waiting.sort_by_key(|tasks| (Reverse(tasks.priority), tasks.first));
         let mut entries_left = waiting.len();
@@ -210,8 +210,8 @@ impl Scheduler {
             .then(|| self.describe_class(task.class))
     }
 
-    /// Adds what the scheduler knows about a worker to its limits: its lifetime, and the
-    /// directories that it could not find.
+    /// Adds two facts to `limits`: the worker's lifetime, and the `--in-place` directories that the
+    /// worker could not find.
     pub fn complete_limits(&self, worker: ChildId, limits: &mut WorkerLimits) {
         let Some(child) = self
             .children

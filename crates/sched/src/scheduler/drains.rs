@@ -39,7 +39,7 @@ impl Drains {
         self.windows.is_empty()
     }
 
-    /// Returns whether a drain forbids `owner`'s tasks on `child` at any time during `run`.
+    /// Returns whether a drain forbids `owner`'s tasks on `child` at any time in the range `run`.
     pub fn forbid(&self, owner: MasterId, run: RangeInclusive<Time>, child: &Child) -> bool {
         let owners = [None, Some(owner)];
         let mut drains = owners
@@ -158,9 +158,11 @@ impl Scheduler {
         self.drains.has_pool = has_pool;
     }
 
-    /// Returns whether tasks for which `worker` has too little time left should stay at this site
-    /// until the pool replaces it. If they were returned to their master, other tasks would fill
-    /// the new worker before they came back.
+    /// Returns whether tasks of `class` should wait at this site for a new worker, because `worker`
+    /// has too little time left.
+    ///
+    /// The alternative is to return the tasks to their master. But then other tasks would fill the
+    /// new worker before the returned tasks came back.
     pub(super) fn awaits_fresh_worker(&self, class: u32, worker: &Child) -> bool {
         let entry = self.classes.get(class);
         let fits_new_worker = |(_, lifetime): (Time, Span)| {

@@ -20,8 +20,12 @@ pub(super) enum Ineligible {
     TooSmall,
     /// Every recent task on the child has failed.
     Quarantined,
-    /// The child has refused the class or is on its `--exclude` list, the class keeps failing
-    /// there, or the child's release is too old.
+    /// One of the following applies:
+    ///
+    /// - The child has refused the class.
+    /// - The class's `--exclude` list names the child.
+    /// - The class keeps failing on the child.
+    /// - The child's release is too old.
     Refused,
     /// A user or the site's operator keeps tasks away from the child.
     Drained,
@@ -83,8 +87,8 @@ impl Scheduler {
             .is_ok()
     }
 
-    /// Returns whether any child is eligible for the class, other than the one whose
-    /// `offering_since` is `avoid`. Costs O(children) if none is.
+    /// Returns whether the class can run somewhere other than on the avoided child. `avoid` is that
+    /// child's `offering_since` value. Costs O(children) if the answer is no.
     pub(super) fn can_avoid(&self, class: u32, avoid: NonZeroU32) -> bool {
         self.children
             .iter()
@@ -112,9 +116,11 @@ impl Scheduler {
         }
     }
 
-    /// Returns whether a child's job would end before a task of the class. The task is judged by
-    /// its time limit, or else by the recent run time of its category. If that run time exceeds even
-    /// the whole job, the task is tried anyway, because it may be shorter than usual.
+    /// Returns whether the child's batch job would end before a task of the class finishes.
+    ///
+    /// The task's duration is taken to be its time limit, or else the recent run time of its
+    /// category. If the recent run time exceeds the job's entire lifetime, the task is tried
+    /// anyway, because this task may be shorter than usual.
     fn lacks_time(&self, class: u32, child: &Child) -> bool {
         let Some((ends, lifetime)) = child.ends else {
             return false;

@@ -41,8 +41,8 @@ pub(super) struct Estimates {
     pub fetches: BTreeMap<u32, Fetch>,
     /// The large results that are being uploaded.
     pub uploads: BTreeMap<TaskKey, Upload>,
-    /// The typical task of the category that last delivered a result. This is the fallback for
-    /// categories without results.
+    /// The fallback for categories that have no results yet. It is copied from whichever category
+    /// delivered the latest result.
     latest: TypicalTask,
 }
 
@@ -64,9 +64,9 @@ pub(super) struct Fetch {
     pub since: Time,
     /// All large inputs of the task.
     pub inputs: Vec<FileRef>,
-    /// The inputs that are counted in [`Site::awaited`]. Empty if the download cannot be timed,
-    /// because the child's release does not report its end, or because the task also waited for a
-    /// slot.
+    /// The inputs that are counted in [`Site::awaited`]. Empty if the download cannot be timed.
+    /// That happens if the child is too old to report when downloads end, or if the task also
+    /// waited for a slot.
     pub awaited: Vec<FileRef>,
     pub is_recalled: bool,
 }
@@ -302,9 +302,9 @@ impl Estimates {
         self.latest = *typical;
     }
 
-    /// Compares a run with recent runs of its category at the fastest other site. Older runs are
-    /// not used, because earlier tasks may have been shorter. Returns whether a comparison was
-    /// possible.
+    /// Compares the run time `wall` with recent run times of the same category at the fastest other
+    /// site. Old run times are ignored, because earlier tasks may have been shorter. Returns
+    /// whether a comparison was possible.
     fn compare_speed(
         &mut self,
         now: Time,

@@ -1,4 +1,5 @@
-//! Explains why a task waits, for `muster explain`.
+//! Read-only queries about queues and children. The main query, `explain_wait`, tells `muster
+//! explain` why a task waits.
 //!
 //! A child is a worker or foreman, and a shape is one worker's cores, memory, disk and GPUs. A
 //! class is a queue of tasks with equal requirements. Counted resources are named quantities such

@@ -187,7 +187,7 @@ impl FileGroups {
     }
 }
 
-/// Returns the position of a group, or `None` if it has no waiting task.
+/// Returns the rank of a group, or `None` if it has no waiting task.
 fn position(key: GroupKey, group: &Group) -> Option<GroupRank> {
     let (first_position, _) = *group.waiting.first()?;
     let waiting = group.waiting.len() as u64 * RATIO_SCALE;

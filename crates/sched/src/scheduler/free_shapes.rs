@@ -5,9 +5,9 @@
 //! ten workers with 4 GB free each cannot run an 8 GB task. A foreman therefore reports its **free
 //! shapes**, the free and unreserved resources of individual workers.
 //!
-//! A site's total resources only limit how many tasks are leased to it, so that its foreman has
-//! tasks from each project to choose from. The reported shapes decide where a waiting task is
-//! moved.
+//! The two kinds of information have different uses. A site's total resources limit how many tasks
+//! are leased to the site, even when it is busy, so that its foreman has tasks from each project to
+//! choose from. The free shapes decide to which site a waiting task is moved.
 //!
 //! A class is a queue of tasks with equal requirements. A step is a group of classes that differ
 //! only slightly in size.
@@ -51,8 +51,9 @@ impl FreeShapes {
         self.0.is_empty()
     }
 
-    /// Returns the shapes to report. If there are too many, keeps an equal number of the largest by
-    /// GPUs, memory, disk and cores.
+    /// Returns the shapes to report, at most `FREE_SHAPES_MAX`. If there are more, a quarter of the
+    /// list is filled with the shapes that have the most GPUs, and likewise for memory, disk and
+    /// cores.
     pub fn largest(&self) -> Vec<FreeShape> {
         let mut shapes = Vec::from_iter(
             self.0
@@ -102,8 +103,8 @@ pub(super) struct SiteReport {
     pub waiting: BTreeMap<MasterId, Vec<TaskKey>>,
     /// For each person, the project and the total resources of their tasks in `waiting`.
     pub waiting_by_person: BTreeMap<u32, (MasterId, ResourceSum)>,
-    /// False if the foreman runs an earlier release that reports only free cores. Those are treated
-    /// as one shape with unlimited memory.
+    /// False if the foreman runs an earlier release that reports only its number of free cores.
+    /// These cores are then treated as one shape with unlimited memory.
     pub has_shapes: bool,
     /// Whether the `reservation` module has yet to process this report.
     pub is_new: bool,
@@ -186,16 +187,19 @@ impl Scheduler {
         }
     }
 
-    /// Returns the free, unreserved shapes at any depth, and the classes among `classes` that fit one
-    /// of these shapes but could not start there.
+    /// Returns the free, unreserved shapes of all workers below this scheduler.
+    ///
+    /// Also returns which of `classes` fit one of the shapes by size but still cannot start there,
+    /// for example because they need a feature.
     pub fn free_shapes(
         &mut self,
         classes: impl Iterator<Item = ClassId>,
     ) -> (FreeShapes, BTreeSet<ClassId>) {
         let mut open = self.open_children_with_shapes();
         open.sort_unstable_by_key(|(child, free)| (Reverse(free.0.keys().last()), *child));
-        // Leave out the emptiest workers that blocked classes still need. Workers are reserved
-        // lazily, so these would be reserved as soon as a parent sent a task for them.
+        // Do not report workers that a blocked class (one that found no slot) is waiting for. The
+        // class gets the emptiest workers. They are not reserved yet, but would be as soon as a
+        // parent sent another task for them.
         for class in self.pass.blocked.clone() {
             let mut missing = self
                 .startable_count(class)
@@ -308,7 +312,7 @@ impl Scheduler {
         self.reported_slots(class, child) == Some(0)
     }
 
-    /// Whether a core may be free at any depth.
+    /// Whether any worker below this scheduler may have a free core.
     pub fn may_have_free_cores(&self) -> bool {
         let sites = self
             .backlogged

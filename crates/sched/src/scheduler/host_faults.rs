@@ -1,5 +1,5 @@
-//! Distinguishes a faulty host from tasks that fail everywhere, so that a host's fault fails no
-//! task that another host could run (guarantee S2).
+//! Distinguishes a faulty host from tasks that fail everywhere. A task must not fail because of a
+//! faulty host if another host could run it (guarantee S2).
 //!
 //! Evidence is kept for each pair of a child (worker or foreman) and a class (tasks with equal
 //! requirements). A master treats a whole site as one host. A host is good for a class if a task of
@@ -14,9 +14,11 @@
 //! ```
 //!
 //! A task that fails immediately is moved, that is, retried elsewhere, if another host may do
-//! better. The first host is excluded only briefly until a moved task succeeds, which proves that
-//! the host is faulty. If the tasks fail on all hosts, no host is excluded and the failures are
-//! accepted. A broken command therefore fails as quickly as on a single host.
+//! better. At first, the suspected host is excluded only briefly. If a moved task then succeeds,
+//! the fault is proven and the exclusion becomes long.
+//!
+//! If the tasks fail on all hosts, no host is excluded and the failures are accepted. A broken
+//! command therefore fails as quickly as on a single host.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -78,14 +80,15 @@ pub(super) struct HostRecord {
     failures: u32,
     /// Whether there are too many failures to be a coincidence.
     is_failing: bool,
-    /// Whether the child is a worker, or a site that has not tried a second host for a task.
+    /// Whether the child has no other host to try. Set when a task fails on a worker, or when a
+    /// site reports a failure without having moved the task.
     has_no_good_host: bool,
     /// Whether a task that failed on this child has since succeeded elsewhere.
     is_proven: bool,
     exclusions: u32,
     excluded_until: Option<Time>,
-    /// How many times the child has refused the class since the class last ran there, counted once
-    /// per offer.
+    /// How often the child has refused the class since the class last ran there. At most one
+    /// refusal is counted for each resource offer from the child.
     refusals: u8,
 }
 
@@ -283,8 +286,9 @@ impl Scheduler {
 
     /// Returns the children at which no worker should start for a class, because it fails there.
     pub(super) fn failing_children(&self, class: u32) -> impl Iterator<Item = &Child> {
-        // While a site is awaited, also include children with only a few failures. Otherwise no
-        // worker pool might learn about the tasks that avoid those children.
+        // While the class waits for another site, also list the children that have only a few
+        // failures. Moved tasks avoid these children too, and otherwise no pool might start a
+        // worker for those tasks.
         let has_failed = move |child: &&Child| {
             let record = child.host_records.get(class);
             record.is_some_and(|record| record.failures > 0 && record.works_for.is_none())
@@ -447,8 +451,9 @@ impl Scheduler {
         true
     }
 
-    /// Lets a site try a third host, if the site left the last move to the master and the master
-    /// has no other host.
+    /// Called at a master that has no better host for a task. If the task's site left the last
+    /// permitted move unused, gives that move back so that the site can try a third host. Returns
+    /// whether the move was given.
     fn give_last_move_to_site(
         &mut self,
         key: TaskKey,

@@ -1,9 +1,9 @@
 //! The ladder: an index of classes by size. A class is a queue of tasks with equal requirements.
 //!
 //! Classes that differ only in their size, and whose sizes round to the same value, form a **step**
-//! (see `muster_proto::sizes`). A submit with 100 000 different memory requests has as many
-//! classes, but only a few steps. The index finds a step's first class that fits some free
-//! resources, without visiting the classes that are too large.
+//! (see `muster_proto::sizes`). For example, 100 000 tasks with different memory requests form 100
+//! 000 classes, but only a few steps. Given some free resources, the index finds the first class of
+//! a step that fits, without visiting the classes that are too large.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};

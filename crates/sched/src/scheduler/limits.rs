@@ -23,8 +23,8 @@ pub(super) struct Limits {
     groups: BTreeMap<LimitGroup, GroupState>,
     /// Tasks whose foreman may run a speculative copy. They count twice until their lease ends.
     permitted: BTreeSet<TaskKey>,
-    /// Leased tasks that `muster update` has moved to another group. They also count against that
-    /// group.
+    /// Leased tasks that `muster update` has moved to another group, each with its new group. Such
+    /// a task counts against both its old and its new group.
     joined: BTreeMap<TaskKey, LimitGroup>,
 }
 
@@ -95,8 +95,9 @@ impl Limits {
 }
 
 impl Scheduler {
-    /// Counts a speculative copy of a task that a foreman holds, and returns whether the limits
-    /// permit it. The foreman reports a start even if it cannot use the permit.
+    /// Decides whether a foreman may start a speculative copy of a task. If the limits allow the
+    /// copy, counts it as an attempt and returns true. The foreman then sends a start report, even
+    /// if it ends up not starting the copy.
     pub fn permit_speculation(&mut self, key: TaskKey) -> bool {
         let Some(task) = self.tasks.find(key) else {
             return false;
@@ -160,8 +161,9 @@ impl Scheduler {
         };
         state.runs += 1;
         if let Some(interval) = spec.start_interval {
-            // Wait for a start report only if the child supports `START_REPORTS`. Otherwise count
-            // the interval from the lease, because the group would be blocked until the task ends.
+            // Wait for a start report only if the child supports `START_REPORTS`. For an older
+            // child, count the interval from now, because waiting would block the group until the
+            // task ends.
             state.next_start = self.now + interval;
             let reports_starts = self
                 .children
@@ -184,8 +186,8 @@ impl Scheduler {
         }
     }
 
-    /// Counts the end of a lease. Also counts it as a start if none was reported, because a short
-    /// task's result may arrive first.
+    /// Counts the end of a lease. If the task's start was never reported, counts the start now,
+    /// because a short task's result may arrive before its start report.
     pub(super) fn count_end(&mut self, task: u32) {
         let entry = self.tasks.get(task);
         let (key, spec) = (entry.key, &self.classes.get(entry.class).spec);

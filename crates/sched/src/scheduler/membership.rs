@@ -68,9 +68,9 @@ impl Scheduler {
         if let Some(number) = self.children.find(child) {
             let site = self.children.get(number).site_number;
             self.estimates.cpus_of(site).note_workers(shapes);
-            // Tasks identify the child that they avoid by its `offering_since`. Renew that value
-            // when a site has lost all its workers and gained new ones, so that old losses no
-            // longer count against it.
+            // A task that was lost on a child avoids that child, which it identifies by
+            // `offering_since`. If a site lost all its workers and now has new ones, there is no
+            // reason to avoid the site any more, so change the value.
             let had_no_workers = self.children.get(number).shapes.is_empty();
             if had_no_workers && !shapes.is_empty() {
                 let since = self.children.next_joined();

@@ -1,8 +1,8 @@
 //! Finds overdue leases: tasks that another site would finish much sooner. Moving them keeps a slow
 //! site from holding up the work (guarantee S4).
 //!
-//! To recall a task is to ask its holder to return it. A pool starts workers as batch jobs or over
-//! ssh.
+//! A lease is a task that was handed to a child (worker or foreman). To recall a task is to ask the
+//! child to return it. A pool starts workers as batch jobs or over ssh.
 //!
 //! | the task | what happens |
 //! |---|---|
@@ -265,8 +265,8 @@ impl Scheduler {
             .collect()
     }
 
-    /// Returns whether a task may be taken from its child. It must have waited for
-    /// `MOVE_THRESHOLD`, and the child must be neither paused nor the user's first choice.
+    /// Returns whether a task may be recalled. The task must have waited for `MOVE_THRESHOLD`. It
+    /// is not taken from a paused child, or from the child that the user prefers most.
     fn may_leave(&self, task: u32) -> bool {
         let (entry, fetch) = (self.tasks.get(task), &self.estimates.fetches[&task]);
         let preferred = &self.classes.get(entry.class).spec.policy.preferred;
@@ -310,8 +310,10 @@ impl Scheduler {
         (download_here + rest_here) - (download_there + download_there + rest_there)
     }
 
-    /// Whether a task may move to `site`, given what is known about the site's link. A link of
-    /// unknown speed gets one task as a probe, and only a task that has not moved before.
+    /// Whether a task may move to `site`, given what is known about the site's link.
+    ///
+    /// If the link's speed is unknown, only one task is sent, in order to measure the link. A task
+    /// that has already moved once is not used for this.
     fn may_try_link(&self, task: u32, site: u32, moved: &MovedDownloads) -> bool {
         let (target, fetch) = (self.estimates.site(site), &self.estimates.fetches[&task]);
         let bytes = sum_bytes(target.missing(&fetch.inputs));
@@ -341,9 +343,10 @@ impl Scheduler {
     }
 }
 
-/// The minimum time that every transfer is given, and the minimum gain for which a task moves.
+/// A task is moved only after it has waited this long, and only if the move saves more than this
+/// much time.
 const MOVE_THRESHOLD: Span = Span::secs(5);
-/// The minimum gain for which a pool starts a worker.
+/// A pool starts a worker for an overdue task only if that saves more than this much time.
 const NEW_WORKER_GAIN_MIN: Span = Span::secs(20);
 /// The minimum time between two searches. Recalled tasks take the free slots in the meantime.
 const SEARCH_INTERVAL: Span = Span::secs(2);

@@ -1,10 +1,12 @@
 //! The scheduling pass, which visits the classes (queues of tasks with equal requirements) in
 //! scheduling order and places their tasks.
 //!
-//! The first classes that find no slot are **blocked**, and keep later classes off the workers that
-//! they need. After [`BLOCKED_MAX`] classes have placed nothing, the pass switches to searching by
-//! **step** (a group of similarly sized classes, see `ladder`), and visits only classes that fit
-//! some free resources. Its cost therefore grows with the number of steps instead of the number of
+//! A class that finds no slot is **blocked**: later classes are kept off the workers that the
+//! blocked class needs.
+//!
+//! After [`BLOCKED_MAX`] classes have placed nothing, the pass switches to searching by **step** (a
+//! group of similarly sized classes, see `ladder`). It then visits only classes that fit some free
+//! resources. The cost of a pass therefore grows with the number of steps, not with the number of
 //! distinct requests.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -237,12 +239,12 @@ impl Scheduler {
         }
     }
 
-    /// If free slots should be held for a master that may be about to send a task, returns that
-    /// master's usage and when the hold ends.
+    /// Checks whether free slots should be held for a master that is about to send a task. Returns
+    /// that master's usage and the end of the hold.
     ///
-    /// A master that sends its next task only after a result has nothing queued at the moment when
-    /// its slot becomes free. Without a short wait it would lose that slot to a long task of another
-    /// master.
+    /// Some masters send their next task only after receiving a result. Such a master has nothing
+    /// queued at the moment when its slot becomes free. Without a short wait, a long task of
+    /// another master would take the slot.
     fn replying_master(&mut self) -> Option<(u128, Time)> {
         let replying = self.classes.projects.replying(&self.total)?;
         self.may_hold().then_some(replying)
@@ -326,6 +328,7 @@ const PASSES_MAX: usize = 4;
 /// The maximum number of blocked classes that keep later classes from prefetching. Further classes
 /// wait longer instead.
 const BLOCKED_MAX: usize = 64;
-/// The number of misses after which a pass gives up on a step. Its classes have the same limits,
-/// features and exclusions, so whatever stops one usually stops all.
+/// A pass gives up on a step after this many of the step's classes have placed nothing. The classes
+/// of a step have the same limits, features and exclusions, so whatever stops one usually stops
+/// all.
 const MISSES_PER_STEP_MAX: u32 = 4;

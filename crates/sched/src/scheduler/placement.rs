@@ -7,9 +7,9 @@
 //! 2. `serve_class` checks its limits, and takes tasks from the head of its queue.
 //! 3. `choose_child` collects the children with a free slot or, failing that, the children that may
 //!    prefetch. The task's algorithm picks one of them.
-//! 4. A class that finds no child is blocked. No class behind it prefetches where it could run, and
-//!    `reservation` reserves a worker for a task that needs several slots. `parking` sets the class
-//!    aside if no child could ever run it.
+//! 4. A class that finds no child is blocked. Later classes may not prefetch on the children that
+//!    could run the blocked class. If its tasks need several slots, `reservation` reserves a
+//!    worker. If no child could ever run the class, `parking` sets it aside.
 //!
 //! A class does not search all children, but keeps a set of candidates that may have a slot. It
 //! adds the children that have changed since its last search, and removes any child that turns out
@@ -143,8 +143,9 @@ impl Scheduler {
         let class = self.tasks.get(task).class;
         let holder = self.children.get_mut(child);
         let spec = &self.classes.get(class).spec;
-        // Do not measure a site's overhead for `CachedFiles` tasks, which would lead to extra
-        // prefetching. They should be chosen when a slot is free, based on that worker's files.
+        // Do not measure a site's overhead for `CachedFiles` tasks, because a measured overhead
+        // causes extra prefetching. It is better to choose such a task when a slot is free, based
+        // on the files that the worker has then.
         let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
         if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
             holder
@@ -338,8 +339,9 @@ impl Scheduler {
         let SchedulingState::Ready { avoid, .. } = task.state else {
             return None;
         };
-        // Ignore the avoidance if that child may be the task's only or best option: other disks
-        // were too small, the task was moved off other hosts, or no other child can run it.
+        // Ignore the avoidance if the avoided child may be the task's only or best option. That is
+        // the case if the task did not fit on other disks, if it has failed on other hosts, or if
+        // no other child can run it.
         avoid.filter(|avoid| {
             !self.too_small.contains_key(&task.key)
                 && self.moves_of(task.key) == 0
@@ -434,8 +436,8 @@ impl Scheduler {
         let is_contended =
             self.classes.projects.is_contended() || self.classes.people.is_contended();
         let child = self.children.get_mut(child);
-        // Do not prefetch if a blocked class could run here, because the prefetched task would take
-        // the next free slot from it.
+        // Do not prefetch if a blocked class could run on this child, because the prefetched task
+        // would take the slot that the blocked class is waiting for.
         let mut ahead = self.pass.blocked.iter().filter(|other| **other != number);
         !ahead.any(|other| {
             child
@@ -446,6 +448,6 @@ impl Scheduler {
     }
 }
 
-/// How many tasks at the head of a queue may be skipped, because they avoid the children with free
-/// slots, before the class counts as blocked.
+/// The maximum number of tasks to try at the head of a queue before the class counts as blocked. A
+/// task is skipped if it avoids all children with free slots.
 const AVOIDING_SKIPPED_MAX: usize = 64;

@@ -220,9 +220,9 @@ impl Scheduler {
 
     /// Removes and returns the ready tasks that no child could run, however long they wait.
     ///
-    /// The loss is [`Loss::NotServed`] if the suitable children have refused the task, are drained
-    /// or exit too soon. Otherwise the suitable children have left or are in quarantine.
-    /// Tasks for which `must_stay` is true keep waiting.
+    /// Each task comes with the reason to report. The reason is [`Loss::NotServed`] if the suitable
+    /// children have refused the task, are drained or exit too soon. It is `Loss::Evicted` if they
+    /// have left or are in quarantine. Tasks for which `must_stay` is true keep waiting.
     pub fn take_stranded(&mut self, must_stay: impl Fn(TaskKey) -> bool) -> Vec<(TaskKey, Loss)> {
         let mut stranded = Vec::new();
         for rank in self.order.all() {
@@ -329,12 +329,12 @@ mod tests {
 
     #[test]
     fn failure_streak_is_compared_with_the_failure_rate_elsewhere() {
-        assert!(is_unlikely(5, 0, 40), "others never fail");
-        assert!(!is_unlikely(4, 0, 20), "four may be an accident");
-        assert!(!is_unlikely(15, 100, 100), "every other one fails");
+        assert!(is_unlikely(5, 0, 40), "no task fails on other children");
+        assert!(!is_unlikely(4, 0, 20), "four failures may be a coincidence");
+        assert!(!is_unlikely(15, 100, 100), "half of the tasks fail elsewhere");
         assert!(is_unlikely(30, 100, 100));
-        assert!(!is_unlikely(100, 900, 100), "nine in ten fail");
-        assert!(!is_unlikely(1_000, 1_000, 1), "the tasks are wrong");
+        assert!(!is_unlikely(100, 900, 100), "90 % of the tasks fail elsewhere");
+        assert!(!is_unlikely(1_000, 1_000, 1), "the tasks fail almost everywhere");
         assert!(is_unlikely(u64::MAX, 0, u64::MAX));
     }
 }

@@ -39,8 +39,9 @@ impl Scheduler {
     /// Returns up to `limit` leased tasks that may not have started, and for which other children
     /// have free slots.
     ///
-    /// A foreman is asked for as many tasks as there are free slots. A worker is asked for all its
-    /// waiting tasks, so that they can be redistributed, because the run time estimate was wrong.
+    /// A foreman is asked for as many tasks as there are free slots elsewhere. A worker is asked
+    /// for all its waiting tasks. It prefetched them based on a run time estimate that has proved
+    /// wrong, so they should all be redistributed.
     ///
     /// Costs O(children + unstarted tasks), and O(children with free cores) for each of their classes.
     pub fn find_recall_candidates(&mut self, limit: usize) -> Vec<Placement> {
@@ -116,7 +117,8 @@ impl Scheduler {
     /// Returns whether a leased task may be recalled in order to move it to `child`.
     ///
     /// A foreman on an earlier release does not report its free resources in detail, so the task
-    /// might have to wait there too. Only a task's first move may therefore go to one.
+    /// might have to wait there too. Such a foreman is therefore a valid target only for a task
+    /// that has not moved before.
     pub(super) fn may_move_to(&self, task: u32, child: u32) -> bool {
         let target = self.children.get(child);
         let is_certain = target.kind == ChildKind::Worker
@@ -146,8 +148,9 @@ impl Scheduler {
         }
     }
 
-    /// Removes a task that its child has returned on request. Returns the child if the task should
-    /// avoid it, because its site is busy or slow.
+    /// Removes a task that `child` has returned after a recall. Returns the child that the task
+    /// should now avoid: `child` if it is a foreman, whose site must be busy or slow, and otherwise
+    /// `None`.
     pub fn take_back(&mut self, key: TaskKey, child: ChildId) -> Option<ChildId> {
         self.remove(key);
         self.recalled
@@ -293,8 +296,7 @@ impl Scheduler {
             let keys = site.waiting.values().flatten();
             return keys.filter_map(|key| self.task_at(*key, number)).collect();
         }
-        // Without a report, which foremen on earlier releases do not send, any of a foreman's tasks
-        // may be waiting.
+        // Foremen on earlier releases send no reports, so any of their tasks may be waiting.
         let is_foreman = child.kind == ChildKind::Foreman;
         if !is_foreman && child.prefetched_leases() == 0 {
             return Vec::new();

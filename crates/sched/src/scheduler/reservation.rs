@@ -2,14 +2,17 @@
 //! must end first.
 //!
 //! Without reservations, narrow tasks would take each core that becomes free, and a wide task would
-//! never start. A blocked class (a queue of tasks with equal requirements that found no slot)
-//! therefore reserves one worker for each of its tasks that is ahead in the scheduling order. It
-//! prefers the workers that will have enough free resources first. A later task may still start on
-//! a reserved worker if it will finish in time, or if it fits alongside the wide task (backfill).
+//! never start.
 //!
-//! A worker is only considered when a later task is about to start on it, so busy workers cost
-//! nothing. A foreman makes its own reservations, so the wide task is sent (handed over) to it even
-//! if its site is full.
+//! A class is a queue of tasks with equal requirements, and it is blocked if it found no slot. A
+//! blocked class reserves one worker for each of its tasks that a later task would otherwise
+//! overtake. It prefers the workers that will have enough free resources first. A later task may
+//! still start on a reserved worker (backfill) if it will finish in time, or if it fits alongside
+//! the wide task.
+//!
+//! A worker is reserved only when a later task is about to start there, so busy workers cost
+//! nothing. A foreman makes its own reservations. A wide task is therefore sent to a foreman even
+//! if the site is full, which is called a hand-over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +34,8 @@ pub(super) struct Reservations {
     review_at: Option<Time>,
     /// Workers that other classes must reconsider, usually because they are no longer reserved.
     released: Vec<u32>,
-    /// The classes whose first task goes to a full foreman after this pass, with that foreman.
+    /// The planned hand-overs. Maps a class to the foreman that gets the class's first task after
+    /// this pass.
     handed_over: BTreeMap<u32, u32>,
     /// Prefetched tasks that reserved workers should return.
     to_recall: Vec<Placement>,
@@ -103,8 +107,8 @@ impl Reservations {
         self.released.pop()
     }
 
-    /// Reserves a worker if its opening is among the class's `tasks_ahead` earliest openings. Returns
-    /// whether it is.
+    /// Reserves the worker of `opening` if the class needs it, and returns whether it does. The
+    /// class needs the `tasks_ahead` workers with the earliest openings.
     fn offer(&mut self, class: u32, opening: Opening, tasks_ahead: u32) -> bool {
         let was_reserved = self.class_at(opening.worker) == Some(class);
         if was_reserved {
@@ -202,8 +206,9 @@ impl Scheduler {
         true
     }
 
-    /// Frees resources for the first blocked class at a child whose prefetched tasks would take
-    /// each slot that becomes free.
+    /// Makes room for the first blocked class. A child with prefetched tasks refills every slot as
+    /// soon as it is free, so the blocked class would never start there. A worker is therefore
+    /// reserved and its prefetched tasks are recalled. A foreman gets a hand-over.
     pub(super) fn displace_prefetched(&mut self) {
         let Some(&class) = self.pass.blocked.first() else {
             return;
@@ -252,8 +257,9 @@ impl Scheduler {
         }
     }
 
-    /// Sends a foreman one more task from a blocked class if narrower tasks that rank behind it are
-    /// waiting there. Otherwise those tasks would take a worker as soon as its wide task ends.
+    /// Plans to hand over another wide task to each site where narrower, lower-ranked tasks are
+    /// waiting. Otherwise the narrow tasks would take over a worker as soon as the wide task on
+    /// that worker ends.
     pub(super) fn overtake_at_sites(&mut self) {
         if self.pass.blocked.is_empty() || !self.classes.has_several() {
             return;
@@ -337,9 +343,9 @@ impl Scheduler {
         true
     }
 
-    /// Returns whether a site has more workers than comparable classes that are already waiting
-    /// there. If not, another task would only wait too, and might later have to move with its
-    /// inputs.
+    /// Returns whether a site has a worker left to reserve for `class`. Each comparable class that
+    /// already waits at the site is assumed to need one worker. Without a worker, the task would
+    /// only wait at the site, and might later have to move again with its inputs.
     fn has_worker_to_reserve(&self, class: u32, foreman: u32) -> bool {
         let (site, entry) = (self.children.get(foreman), self.classes.get(class));
         let is_ahead = |number: u32| {

@@ -140,8 +140,8 @@ impl Scheduler {
         !self.project_resources().is_empty() && self.tasks.find(key).is_some_and(uses)
     }
 
-    /// Returns how many tasks of a class a site can run at once: first with its current workers,
-    /// and second with its worker pools at full size.
+    /// Returns how many tasks of a class a site can run at once, as a pair: with its current
+    /// workers, and with its worker pools at full size.
     pub fn reserve_slots(
         &self,
         class: ClassId,
@@ -183,8 +183,9 @@ impl Scheduler {
         (current_slots.into(), pool_slots.min(allowed))
     }
 
-    /// Returns the expected run time of a class at a site. The site's speed comes from long-term
-    /// means, because noise would move tasks and their inputs between reserves.
+    /// Returns the expected run time of a class at a site. The site's speed is computed from
+    /// long-term means, because a noisy estimate would keep moving tasks and their inputs between
+    /// reserves.
     pub fn reserve_run_time(&self, class: ClassId, child: ChildId) -> Option<Span> {
         let category = self.classes.get(class.0).category;
         let everywhere = &self.categories.get(category).run_times;
@@ -202,8 +203,9 @@ impl Scheduler {
         Some(Span(everywhere.recent()?.0.saturating_mul(percent) / 100))
     }
 
-    /// Returns a task from `child`'s own reserve to lease in place of the default choice, which is
-    /// `suited` or else `first`, the head of the queue.
+    /// Returns a task from `child`'s own reserve, if one should be leased instead of the default
+    /// choice. The default choice is `suited` if given, and otherwise `first`, the head of the
+    /// queue.
     pub(super) fn own_reserved_task(
         &mut self,
         first: u32,

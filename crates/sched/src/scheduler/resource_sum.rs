@@ -94,8 +94,8 @@ impl ResourceSum {
         }
     }
 
-    /// Zeroes memory and disk space unless they are a bottleneck, that is, unless their utilisation
-    /// (`used` over `total`) is at least that of the cores.
+    /// Zeroes the memory and the disk space if they are ample. A resource is ample if its
+    /// utilisation (`used` divided by `total`) is lower than the utilisation of the cores.
     pub fn without_ample(self, used: &ResourceSum, total: &ResourceSum) -> ResourceSum {
         let keep = |amount_of: fn(&ResourceSum) -> u64| {
             let filled = u128::from(amount_of(used)) * u128::from(total.cores_milli);

@@ -73,8 +73,8 @@ pub(super) struct Category {
 
 /// Every category, by number and by name.
 ///
-/// Run times outlive the classes, so that the next submit of the same category can use them. They
-/// are kept for up to [`CATEGORIES_KEPT_MAX`] categories without a class.
+/// A category is kept after its last class is removed, so that later tasks can use its run times.
+/// Up to [`CATEGORIES_KEPT_MAX`] such idle categories are kept.
 #[derive(Debug, Default)]
 pub(super) struct Categories {
     categories: Vec<Option<Category>>,

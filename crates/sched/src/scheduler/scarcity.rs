@@ -2,9 +2,11 @@
 //! of memory.
 //!
 //! These tasks are scheduled before all others. Otherwise ordinary tasks would take the cores of
-//! the few workers that can run them, and leave the GPUs or memory idle. While these tasks wait, a
-//! many-core task that fits only the same workers also counts as scarce, so that it can compete
-//! with them.
+//! the scarce workers, and leave the GPUs or memory idle.
+//!
+//! A task with many cores may happen to fit only on those same workers. While GPU or large-memory
+//! tasks are waiting, the many-core task also counts as scarce, so that it can compete for the
+//! workers.
 //!
 //! A class is a queue of tasks with equal requirements. A shape is one worker's total resources.
 
@@ -78,9 +80,11 @@ impl WorkerCensus {
         }
     }
 
-    /// Returns whether a request needs scarce GPUs or memory. GPUs are scarce if the workers that
-    /// have them hold at most 80 % of all cores. For an amount of memory, the threshold is 50 %.
-    /// Above that, too few cores would be left for other tasks.
+    /// Returns whether a request needs scarce GPUs or memory.
+    ///
+    /// GPUs are scarce if the GPU workers have at most 80 % of all cores. Memory is scarce if the
+    /// workers with enough memory have at most 50 % of all cores. With higher thresholds, too few
+    /// cores would be left for other tasks.
     fn is_scarce(&self, request: &Resources) -> bool {
         let cores_with = |gpus: u32, memory_bytes: u64| -> u128 {
             let suitable = self

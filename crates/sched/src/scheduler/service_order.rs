@@ -7,9 +7,11 @@
 //! 4. Each person's tasks run in order of task number.
 //!
 //! Rules 2 and 4 are static, so classes are kept sorted by them. Rules 1 and 3 depend on usage,
-//! which changes with every placement (see `shares`). A scheduling pass therefore tracks the
-//! **heads**: each person's next class at their project's highest remaining priority. It picks the
-//! head with the smallest [`Turn`].
+//! which changes with every placement (see `shares`).
+//!
+//! A scheduling pass therefore keeps a list of **heads**. For each project it takes the highest
+//! priority that still has tasks, and at that priority it takes each person's next class. The head
+//! with the smallest [`Turn`] gets the slot.
 //!
 //! Classes that need scarce workers go through this order before all other classes (see
 //! `scarcity`).

@@ -1,12 +1,15 @@
-//! Fair-share accounting. The same code divides the workers between projects by weight, and each
-//! project's part equally between its submitters. A **holder** is a project or a submitter, and
-//! owns classes (queues of tasks with equal requirements).
+//! Fair-share accounting. The workers are divided between projects by weight, and each project's
+//! part is divided equally between its submitters. Both levels use the same code, in which a
+//! **holder** is either a project or a submitter. A holder owns classes (queues of tasks with equal
+//! requirements).
 //!
-//! A holder's usage is its tasks' run time multiplied by their dominant share: the largest fraction
-//! that they take of all cores, GPUs, memory or disk. The next free slot goes to the holder with
-//! the lowest usage relative to its weight. Running tasks are charged in advance, at the longest
-//! typical run time. Otherwise a holder with long tasks would take every slot before it had any
-//! usage.
+//! A holder's **dominant share** is the largest fraction that its tasks take of all cores, GPUs,
+//! memory or disk. Its usage is the dominant share multiplied by time. The next free slot goes to
+//! the holder with the lowest usage relative to its weight. A holder that has used less than the
+//! others is said to have **credit**.
+//!
+//! Running tasks are charged in advance, at the longest typical run time. Otherwise a holder with
+//! long tasks would take every slot before it had any usage.
 //!
 //! GPUs, memory and disk count only while they are **contested**, that is, while another holder's
 //! waiting tasks need them. Memory and disk must also be at least as heavily used as the cores,
@@ -41,7 +44,7 @@ pub(super) struct Shares<K> {
     longest: Span,
 }
 
-/// The account of one holder.
+/// The resource usage of one holder.
 #[derive(Debug, Default)]
 pub(super) struct Share {
     group: u32,
@@ -168,8 +171,9 @@ impl<K: Ord + Clone> Shares<K> {
         (scaled / u64::from(self.weight(key)), ended)
     }
 
-    /// Finds the least-served holder that has no ready task, but just finished one and may submit
-    /// another in response. Returns its usage, and until when to wait for it.
+    /// Finds a holder that may be about to submit a task: its queues are empty, but one of its
+    /// tasks has just finished. If there are several, picks the one with the lowest usage. Returns
+    /// that usage, and the time until which to wait for the new task.
     pub fn replying(&self, total: &ResourceSum) -> Option<(u128, Time)> {
         let holders = self
             .by_key
@@ -380,8 +384,10 @@ impl Scheduler {
             .collect()
     }
 
-    /// Sums a person's leases, except for the leases that wait for a slot at sites other than `site`.
-    /// If these counted, each site would keep the person waiting because of the other sites' queues.
+    /// Sums the resources of a person's leases, for reporting to `site`.
+    ///
+    /// Leases that are still waiting for a slot at other sites are left out. Otherwise every site
+    /// would hold the person back because of tasks that are not running anywhere.
     fn usage_for_site(&self, person: u32, site: ChildId) -> ResourceSum {
         let share = self.classes.people.get(person);
         let mut usage = share.used_everywhere();
@@ -421,8 +427,8 @@ impl Scheduler {
 const DEFAULT_WEIGHT: u32 = 1_000;
 /// A dominant share of 100 %, in the unit of [`ResourceSum::dominant_share`].
 const WHOLE: u64 = 1 << 20;
-/// The maximum credit of a holder with ready tasks: the use of all workers for this many times the
-/// longest run time. The fairness guarantee Q1 is measured over the same period.
+/// The maximum credit of a holder with ready tasks. One unit of credit is the use of all workers
+/// for the longest typical run time. The fairness guarantee Q1 is measured over the same period.
 const CREDIT_RUNS_MAX: u128 = 10;
 /// How long a master is given to answer a result with another task.
 pub(super) const REPLY_WAIT: Span = Span::secs(1);

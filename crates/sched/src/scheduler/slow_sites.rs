@@ -2,9 +2,10 @@
 //! does not slow the work down (guarantee S4).
 //!
 //! A slow site helps with a long queue. Near the end of a batch, however, its tasks would finish
-//! after all others. A site that is measured to be slow therefore gets a task only if the result is
-//! expected before the other sites have worked through the queued tasks of its category. Otherwise
-//! its children (workers or foremen) are **held**: their slots stay unused until the next review.
+//! after all others. The scheduler therefore estimates when the other sites would have emptied the
+//! queue. A slow site gets a task only if it can deliver the result before then. Otherwise the
+//! site's children (workers or foremen) are **held**: their slots stay unused until the decision is
+//! reviewed.
 //!
 //! A class is a queue of tasks with equal requirements. Turnaround is the time from a task's lease
 //! to its delivered result.
@@ -136,8 +137,8 @@ impl Scheduler {
             .or(slow.held_before.get(&id))
             .copied()
             .unwrap_or(self.now);
-        // Add the time that the other sites have made no progress to their estimate, so that no
-        // task waits for ever.
+        // If the other sites have stalled, add the stalled time to their estimate. The slow site
+        // then gets the task eventually, so no task waits for ever.
         let stalled = self.now.since(since.max(others.active_at)) - others.fastest;
         // Use a pessimistic estimate for this site, because a late result costs much more than an
         // idle slot.

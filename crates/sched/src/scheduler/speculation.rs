@@ -109,7 +109,7 @@ fn copy_key(key: TaskKey) -> TaskKey {
     TaskKey { task, ..key }
 }
 
-/// The maximum number of children with a free slot that are searched for a worker.
+/// How many children with a free slot are considered when placing a copy.
 const CHILDREN_SEARCHED_MAX: usize = 16;
 /// The bit that marks the key of a speculative copy. Task ids count up from one and never reach
 /// this value.

@@ -29,11 +29,13 @@ pub struct Stragglers {
 impl Scheduler {
     /// Returns the attempts that have newly exceeded their straggler limit.
     ///
-    /// The limit is the category's mean run time multiplied by the policy's percentage, and applies
-    /// once the category has ten finished runs. It doubles each time the task is aborted, and
-    /// whenever no other child has a free slot for the task. A task that was aborted on two
-    /// children is considered inherently long, and is not aborted again. An attempt at a foreman
-    /// has a longer limit, so that the foreman can act first.
+    /// The limit is the category's mean run time multiplied by the `--fast-abort` factor. It
+    /// applies once ten tasks of the category have finished.
+    ///
+    /// - The limit doubles each time the task is aborted.
+    /// - The limit also doubles if it is reached while no other child has a free slot.
+    /// - A task that was aborted on two children is simply long, and is not aborted again.
+    /// - An attempt at a foreman gets a longer limit, so that the foreman can act first.
     pub fn take_stragglers(&mut self, now: Time) -> Stragglers {
         let mut stragglers = Stragglers::default();
         for class in self.watched_classes.clone() {
@@ -247,7 +249,7 @@ fn allowed_run_time(class: &Class, mean: Span, doublings: u32) -> Span {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Aborts {
     count: u32,
-    /// The `joined` value of the child on which the first attempt was aborted.
+    /// Identifies the child on which the first attempt was aborted, by its position in join order.
     first: Option<NonZeroU32>,
     /// Whether the task was aborted on more than one child, which means that the task itself is
     /// slow.

@@ -102,8 +102,9 @@ impl Scheduler {
         found.or_else(|| groups.least_served(first_group))?.first()
     }
 
-    /// Returns the first task of the class with the smallest `measure`, if that class beats class
-    /// `number`. Only the next classes with the same person, priority and algorithm are compared.
+    /// Looks for a class with a smaller `measure` than class `number`, and returns the first task
+    /// of the best such class. Only the next few classes with the same person, priority and
+    /// algorithm are compared.
     fn first_of_better_class(
         &self,
         number: u32,

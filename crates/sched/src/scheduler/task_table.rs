@@ -59,7 +59,7 @@ impl SchedulingState {
 
 const _: () = assert!(
     size_of::<Task>() == 48,
-    "a million tasks take 48 MB, and 8 to 16 for the table"
+    "a million tasks take 48 MB, plus 8 to 16 MB for the hash table"
 );
 
 /// Returns a task's default queue position: its id with the top bit set. Lower positions are left

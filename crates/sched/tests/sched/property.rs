@@ -48,6 +48,7 @@ fn equal_seeds_give_equal_placements() {
     assert_ne!(placements(3), placements(4));
 }
 
+/// Whether the scheduler gets to measure run times, which enables prefetching.
 #[derive(PartialEq)]
 enum Learning {
     Yes,
@@ -63,8 +64,9 @@ struct World {
     now: Time,
     classes: Vec<(ClassId, Resources)>,
     shapes: BTreeMap<ChildId, Vec<(Resources, u32)>>,
-    /// The expected state: the class of each task, and its child if it is leased.
+    /// The tasks that should be queued, each with its index in `classes`.
     ready: BTreeMap<TaskKey, usize>,
+    /// The tasks that should be leased, each with its index in `classes` and its child.
     leased: BTreeMap<TaskKey, (usize, ChildId)>,
     tasks_created: u64,
     placements: Vec<(TaskKey, ChildId)>,
@@ -229,7 +231,7 @@ impl World {
             .collect();
         assert_eq!(
             held, expected,
-            "a child that leaves gives back what it held"
+            "removing a child returns exactly its leased tasks"
         );
         for key in held {
             if !self.continue_with_speculative_run(key) {
@@ -292,13 +294,13 @@ impl World {
         let found = late.aborted.len() + late.speculative_runs.len();
         for copy in late.speculative_runs {
             let holder = self.leased[&copy.key].1;
-            assert_ne!(holder, copy.child, "a second run is elsewhere");
+            assert_ne!(holder, copy.child, "the copy runs on another child");
             assert_eq!(self.sched.speculative_child_of(copy.key), Some(copy.child));
         }
         for late in late.aborted {
             assert_eq!(
                 self.leased[&late.key].1, late.child,
-                "a straggler is where it was placed"
+                "a straggler is reported at the child that holds it"
             );
             self.sched.remove(late.key);
             self.requeue(late.key, Some(late.child));
@@ -306,7 +308,7 @@ impl World {
         let due = self.sched.deadline();
         assert!(
             found > 0 || due.is_none_or(|due| due.at > self.now),
-            "what was due has been reported: {due:?}"
+            "a deadline has passed, but no straggler was found: {due:?}"
         );
     }
 
@@ -350,17 +352,17 @@ impl World {
         let mut out = Vec::new();
         let budget = 1 + self.below(40) as usize;
         let placed = self.sched.place(budget, &OneFileEach, &mut out);
-        assert!(out.len() <= budget, "the budget is kept");
+        assert!(out.len() <= budget, "placements stay within the budget");
         for placed in out {
             let class = self
                 .ready
                 .remove(&placed.key)
-                .expect("what is placed was ready");
+                .expect("a placed task was queued");
             let (_, request) = self.classes[class];
             let fits = self.shapes[&placed.child]
                 .iter()
                 .any(|(shape, count)| *count > 0 && request.fits(shape));
-            assert!(fits, "some real shape holds the request");
+            assert!(fits, "the task fits one of the child's workers");
             assert_eq!(self.sched.child_of(placed.key), Some(placed.child));
             self.leased.insert(placed.key, (class, placed.child));
             self.placements.push((placed.key, placed.child));
@@ -371,8 +373,8 @@ impl World {
     fn assert_not_overcommitted(&self) {
         for (child, shapes) in &self.shapes {
             if child.0 % 4 == 3 {
-                // Skip foremen, which may be overcommitted with large tasks that they reserve
-                // workers for.
+                // Skip foremen. A full foreman may still be sent large tasks, so that it can
+                // reserve workers for them.
                 continue;
             }
             let held = self.leased.values().filter(|(_, holder)| holder == child);
@@ -411,7 +413,7 @@ impl World {
             while self.place() == PlacementProgress::BudgetSpent {}
             assert!(
                 before + self.leased.len() > 0,
-                "as long as anything waits something is placed"
+                "tasks are queued, but none was placed"
             );
             for key in std::mem::take(&mut self.leased).into_keys() {
                 self.sched.complete(key, Span::millis(1));

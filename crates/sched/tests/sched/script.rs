@@ -63,11 +63,11 @@ fn run(path: &Path) {
         );
         if let Some(expected) = line.strip_prefix("->") {
             let expected = expected.trim();
-            assert!(!output.is_empty(), "{location} shows no `{expected}`");
+            assert!(!output.is_empty(), "{location} did not print `{expected}`");
             assert_eq!(output.remove(0), expected, "{location}");
             continue;
         }
-        assert!(output.is_empty(), "{location} also shows {output:?}");
+        assert!(output.is_empty(), "{location} printed extra {output:?}");
         if line != "end" {
             last_command = (number, line);
             output = world.command(line);
@@ -235,12 +235,14 @@ impl World {
         output.into_iter().collect()
     }
 
+    /// Runs the `second` command on a task that has a speculative copy. `lost` ends the copy, and
+    /// `first` ends the original attempt.
     fn end_run(&mut self, ended: &str, name: &str) {
         let other = match ended {
             "lost" => self.sched.end_speculative_run(self.key(name)),
             _ => self.sched.end_first_run(self.key(name)),
         };
-        assert!(other.is_some(), "{name} runs twice");
+        assert!(other.is_some(), "{name} has a speculative copy");
     }
 
     fn join(&mut self, args: &[&str]) {

@@ -125,7 +125,8 @@ fn run_times(report: &RunReport) -> String {
     file([header(&["to_s", "count"])].into_iter().chain(rows))
 }
 
-/// Exports the key results and every other result for which the scenario has a published value.
+/// Exports simulated results next to their published values. Lists the key results first, and then
+/// any other result that has a published value.
 fn table(report: &RunReport) -> String {
     let mut names: Vec<&str> = tables::KEY_FIGURES.iter().map(|(name, _)| *name).collect();
     for claim in &report.claims {

@@ -93,18 +93,18 @@ mod tests {
 
     #[test]
     fn interval_matches_t_table() {
-        let five = Estimate::of(&[8.0, 9.0, 10.0, 11.0, 12.0]).expect("values");
+        let five = Estimate::of(&[8.0, 9.0, 10.0, 11.0, 12.0]).expect("the sample is not empty");
         // The half width is 2.776 * 1.581 / sqrt(5), where 1.581 is the standard deviation.
         assert_eq!(five.mean, 10.0);
-        assert!((five.half_width.expect("several") - 1.963).abs() < 0.001);
-        let one = Estimate::of(&[3.0]).expect("a value");
+        assert!((five.half_width.expect("five values give an interval") - 1.963).abs() < 0.001);
+        let one = Estimate::of(&[3.0]).expect("the sample is not empty");
         assert_eq!((one.mean, one.half_width), (3.0, None));
         assert_eq!(Estimate::of(&[]), None);
     }
 
     #[test]
     fn differs_from_requires_statistical_significance() {
-        let estimate = |values: &[f64]| Estimate::of(values).expect("values");
+        let estimate = |values: &[f64]| Estimate::of(values).expect("the sample is not empty");
         let base = estimate(&[10.0, 11.0, 12.0]);
         assert_eq!(
             base.differs_from(&estimate(&[11.0, 12.0, 13.0])),

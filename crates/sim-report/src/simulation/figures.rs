@@ -268,7 +268,7 @@ pub fn caches(report: &RunReport) -> StackedBarChart {
     }
 }
 
-/// Charts the latency of each hop.
+/// Charts the latency of each hop, that is, each stage of an attempt, such as "lease to start".
 pub fn latency(report: &RunReport) -> PercentileChart {
     let rows = report.latency.iter().map(|hop| percentiles::PercentileRow {
         name: hop.hop.clone(),

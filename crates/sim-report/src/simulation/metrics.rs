@@ -68,7 +68,8 @@ impl Metric {
         format!("{sign}{}", self.format_mean(runs))
     }
 
-    /// Whether this metric is the makespan and a run stopped before its work was done.
+    /// Whether the true value is larger than the reported one. This applies to the makespan if a
+    /// run stopped before its work was done.
     pub fn is_lower_bound(&self, runs: &[Value]) -> bool {
         self.pointer == "/makespan_s" && runs.iter().any(|run| run["is_complete"] == false)
     }
@@ -215,7 +216,7 @@ pub fn sweep_metrics(reports: &[Value]) -> Vec<Metric> {
     metrics
 }
 
-/// Returns the rows of a comparison, with all causes of loss and all hops.
+/// Returns the rows of a comparison, including one for each loss cause and each latency.
 pub fn comparison_metrics(reports: &[Value]) -> Vec<Metric> {
     let mut metrics = vec![
         Metric::new("/submitted", "Tasks submitted", Unit::Count),
@@ -345,10 +346,10 @@ mod tests {
         let hop = hop
             .iter()
             .find(|metric| metric.name() == "latency.a to b.p50_s");
-        let hop = hop.expect("a hop that one report has");
+        let hop = hop.expect("a hop is listed even if only one report has it");
         assert_eq!([hop.value(&old), hop.value(&hops)], [None, Some(2.0)]);
         let with_slash = metrics.iter().find(|metric| metric.name() == "losses.a/b");
-        let with_slash = with_slash.expect("a loss with an odd name");
+        let with_slash = with_slash.expect("a loss cause with a slash in its name is listed");
         assert_eq!(
             [
                 with_slash.value(&new),

@@ -1,14 +1,17 @@
 //! The tables of one simulated run, shared by the text, HTML and CSV reports.
 //!
-//! A "claim" is a value published for a real system, with which the simulated value is compared.
+//! A "claim" pairs a value that was published for a real system (`published`) with the simulated
+//! value (`emerged`).
 
 use muster_sim::run::{LinkReport, RunReport};
 
 use muster_report::amounts;
 use muster_report::table::Table;
 
-/// Returns the display label for a loss cause. Simulated tasks need no directories, so
-/// `no_directory` can only mean that no worker had enough time left for the task.
+/// Returns the display label for a loss cause.
+///
+/// `no_directory` is the cause for any task that a site could not serve. Simulated tasks need no
+/// directories, so here it can only mean that no worker had enough time left.
 pub(super) fn loss_label(cause: &str) -> String {
     cause
         .replace("no_directory", "no_time_left")
@@ -279,7 +282,7 @@ pub fn files(report: &RunReport) -> Table {
     table
 }
 
-/// Latency of each hop.
+/// Tabulates the latency of each hop, that is, each stage of an attempt, such as "lease to start".
 pub fn latency(report: &RunReport) -> Table {
     let columns = [
         "from",

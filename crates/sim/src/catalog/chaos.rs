@@ -21,6 +21,7 @@ use super::world::{CatalogWorld, ReplicaHost, identity};
 use crate::chaos::FailedSeed;
 use muster_proto::rng::Rng;
 
+/// The pseudo client ID whose wake-ups inject the next fault.
 const FAULTS_ID: u64 = 2_000;
 const SECOND: u64 = 1_000_000;
 
@@ -41,7 +42,7 @@ pub struct CatalogChaosReport {
     pub changes: usize,
     /// Changes delivered to the watching client.
     pub watched: usize,
-    /// The number of times that the watching client had to list again.
+    /// How often the watching client fell behind log compaction, and had to list all keys again.
     pub gaps: usize,
     /// Simulated events.
     pub events: u64,

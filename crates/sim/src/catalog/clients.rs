@@ -410,7 +410,7 @@ fn to_call_result(response: &Response) -> CallResult {
         return CallResult::Got(found.items.first().and_then(register_state));
     }
     let Response::Applied(reply) = response else {
-        panic!("{response:?} is no answer to this");
+        panic!("unexpected response to a call: {response:?}");
     };
     match reply {
         CommandReply::Done { version, .. } => CallResult::Done(*version),
@@ -421,14 +421,14 @@ fn to_call_result(response: &Response) -> CallResult {
         CommandReply::Refused(_)
         | CommandReply::SessionOpened { .. }
         | CommandReply::Granted { .. } => {
-            panic!("{reply:?} is no reply to this")
+            panic!("unexpected reply to a write: {reply:?}")
         }
     }
 }
 
 fn register_state(named: &NamedItem) -> RegisterState {
     let Value::Setting(bytes) = &named.item.value else {
-        panic!("{named:?} under the key of a setting");
+        panic!("expected a setting, found {named:?}");
     };
     let value = bytes
         .iter()

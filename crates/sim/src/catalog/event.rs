@@ -5,8 +5,10 @@ use muster_proto::Lsn;
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{NodeId, Response};
 
-/// A scheduled event. `boot` and `other_boot` identify the incarnation of a host's process, so that
-/// events for an earlier process can be ignored.
+/// A scheduled event.
+///
+/// `boot` and `other_boot` are counters that change whenever a host's process restarts. They allow
+/// events that were scheduled before the restart to be ignored.
 #[derive(Debug)]
 pub enum CatalogEvent {
     /// A replica's timer fires.

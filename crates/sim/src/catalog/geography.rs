@@ -21,8 +21,8 @@ pub struct Geography {
 }
 
 impl Geography {
-    /// Generates a random geography that can expose the injected bug `target`. `mutant` is the bug
-    /// that is actually enabled, which is either `target` or none.
+    /// Generates a random geography that can expose the bug `target`. `mutant` is the bug that is
+    /// actually injected: `target`, or `CatalogMutant::None` in a control run.
     pub fn draw(seed: u64, hosts: usize, target: CatalogMutant, mutant: CatalogMutant) -> Self {
         let mut rng = Rng::new(seed ^ 0x6e0_6a9);
         if target == CatalogMutant::ReferToLeader {

@@ -81,12 +81,15 @@ pub fn is_linearizable(calls: &[Call]) -> bool {
 
 struct Search<'a> {
     calls: &'a [Call],
+    /// Invocations and returns in time order, as `(call index, is_invocation)`.
     events: Vec<(usize, bool)>,
-    /// With `previous`, a circular doubly linked list of the events that are not yet linearized.
-    /// The last index is the sentinel head.
+    /// `next` and `previous` form a circular doubly linked list of the events that are not yet
+    /// linearized. The last index is the sentinel head.
     next: Vec<usize>,
     previous: Vec<usize>,
+    /// For each call, the index of its return in `events`.
     return_of: Vec<usize>,
+    /// A bit set of the calls that are linearized so far.
     ordered: Vec<u64>,
     seen: HashSet<(Vec<u64>, RegisterState)>,
 }
@@ -214,7 +217,7 @@ mod tests {
         assert!(is_linearizable(&[put, early]));
         assert!(
             !is_linearizable(&[put, early, late]),
-            "what was seen is not unseen"
+            "a read cannot miss a write that an earlier read saw"
         );
     }
 

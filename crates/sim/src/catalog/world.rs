@@ -1,7 +1,8 @@
 //! Simulates the production catalog replicas with disks that lose unsynced records, links that
 //! drop, duplicate and delay messages, one-way partitions, and pauses.
 //!
-//! The simulation checks that each term has one leader, and each log position one state.
+//! The simulation checks that each Raft term has at most one leader, and that replicas have the
+//! same state at the same log position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +40,7 @@ pub struct ReplicaHost {
     durable: u64,
     is_syncing: bool,
     is_rewriting: bool,
+    /// Messages that are held back until the given record is durable.
     gated_messages: Vec<(Lsn, NodeId, Message)>,
     tick_at: Option<u64>,
     linked: BTreeSet<usize>,
@@ -177,7 +179,7 @@ impl CatalogWorld {
         let kept_count = (host.durable + 1 - host.first_record) as usize;
         let records = host.records[..kept_count]
             .iter()
-            .map(|bytes| CatalogRecord::decode(bytes).expect("records are whole"));
+            .map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"));
         let config = Config {
             last_lsn: Lsn(host.durable),
             ..self.config(host_index, 0)
@@ -212,7 +214,7 @@ impl CatalogWorld {
     /// Returns the entries in a host's journal.
     pub fn entries(&self, host_index: usize) -> Vec<Entry> {
         let records = self.hosts[host_index].records.iter();
-        let events = records.map(|bytes| CatalogRecord::decode(bytes).expect("records are whole"));
+        let events = records.map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"));
         let entries = events.map(|event| match event {
             CatalogRecord::LogUpdated(update) => update.entries,
             CatalogRecord::Created(..) => Vec::new(),
@@ -238,7 +240,7 @@ impl CatalogWorld {
                 return false;
             };
             self.now = self.now.max(*at);
-            let (_, event) = self.events.pop_first().expect("it was just seen");
+            let (_, event) = self.events.pop_first().expect("the event queue is not empty");
             self.process_event(event);
         }
         true
@@ -334,7 +336,7 @@ impl CatalogWorld {
         let records: Vec<CatalogRecord> = host
             .records
             .iter()
-            .map(|bytes| CatalogRecord::decode(bytes).expect("records are whole"))
+            .map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"))
             .collect();
         // Records read at startup are durable, because the journal syncs them.
         host.durable = host.last_record();
@@ -548,7 +550,7 @@ impl CatalogWorld {
             if let Some(node) = self.hosts[host_index].replica.as_mut() {
                 node.handle(Time(self.now), ReplicaInput::Durable { lsn }, &mut out);
             }
-            assert!(out.is_empty(), "news of durability only stirs");
+            assert!(out.is_empty(), "a `Durable` input produces no immediate output");
         }
     }
 

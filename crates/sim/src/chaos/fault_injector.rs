@@ -153,7 +153,7 @@ impl FaultInjector {
         }
     }
 
-    /// Corrupts contents in a foreman's store, unless it holds the only copy.
+    /// Corrupts a file in a random foreman's store. A file that exists nowhere else is spared.
     fn corrupt_foreman_content<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let foremen: Vec<ActorId> = world
             .actors()
@@ -190,8 +190,8 @@ impl FaultInjector {
         let siblings: Vec<(ActorId, ActorId)> = siblings.take(SIBLINGS_MAX).collect();
         if !siblings.is_empty() {
             let (one, other) = *self.rng.pick(&siblings);
-            // Never copy the last worker's name. Generated tasks may exclude that name, and would
-            // then also exclude the renamed worker, which might be the only one that can run them.
+            // Never copy the last worker's name, because generated tasks may exclude that name.
+            // They would then also exclude the renamed worker, and might have no worker left.
             let is_later =
                 |actor: ActorId| actor > other && world.identity(actor).role == Role::Worker;
             if world.actors().any(is_later) {
@@ -210,8 +210,9 @@ impl FaultInjector {
         (child, *self.rng.pick(world.parents(child)))
     }
 
-    /// Disconnects a worker that runs a long attempt, or its foreman, for slightly longer than the
-    /// default grace period. The attempt therefore reappears after it has been replaced.
+    /// Makes a long attempt reappear after it has been replaced. Picks a worker that runs a long
+    /// attempt, and disconnects the worker or its foreman for slightly longer than the default
+    /// grace period.
     fn cut_long_run<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (now, duration) = (world.now(), Span::millis(self.rng.between(19_000, 26_000)));
         let is_long = |run: &SimulatedRun| {
@@ -279,7 +280,8 @@ impl FaultInjector {
         }
     }
 
-    /// Suspends a master, or partitions one of its sites from it. Other faults continue meanwhile.
+    /// Pauses a master, or cuts the link between the master and one of its sites. Other faults
+    /// continue meanwhile.
     fn disconnect_site_from_master<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (child, parent) = self.pick_link(world);
         if (world.identity(child).role, world.identity(parent).role)

@@ -1,8 +1,7 @@
 //! Chooses which faults a chaos test injects, and how severe they are.
 //!
-//! Each seed picks a subset of the kinds, so that faults occur alone as well as together: one fault
-//! can hide the effect of another. Wall-clock jumps are missing because no state machine reads a
-//! wall clock.
+//! Each seed uses only some kinds of fault, because one fault can hide the effect of another.
+//! Wall-clock jumps are not injected, because no state machine reads a wall clock.
 
 use std::fmt;
 
@@ -202,8 +201,9 @@ fn choose_faults(rng: &mut Rng, allowed_kinds: &[FaultKind]) -> Vec<(FaultKind, 
     if chosen.is_empty() && !allowed_kinds.is_empty() {
         chosen.push(*rng.pick(allowed_kinds));
     }
-    // Don't combine duplicate names with faults that make a process unreachable. The unreachable
-    // process would be replaced by its namesake, and both would run its tasks.
+    // Don't combine duplicate names with faults that make a process unreachable. An unreachable
+    // worker would be replaced by the other worker of the same name, and both would run the same
+    // tasks.
     if chosen.contains(&FaultKind::SharedName) && (chosen.len() == 1 || rng.permille(300)) {
         chosen.retain(|kind| !FaultKind::SILENCING.contains(kind));
     } else {

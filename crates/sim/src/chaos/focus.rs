@@ -92,8 +92,8 @@ pub fn faults_favour(feature: Feature, plan: &FaultPlan) -> bool {
             .iter()
             .any(|(kind, _)| *kind == fault_kind)
     };
-    // Require a long fault phase, because operators act only during it, and infrequent faults,
-    // because frequent ones keep tasks from running.
+    // The fault phase must be long, because operators act only during that phase. Faults must be
+    // infrequent, because frequent faults keep tasks from running.
     let allows_progress = plan.duration > Span::secs(180) && plan.mean_interval > Span::secs(4);
     allows_progress
         && match feature {

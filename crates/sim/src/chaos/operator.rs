@@ -154,8 +154,8 @@ impl Operator {
         });
     }
 
-    /// Restarts a master in another directory, from its last backup or, without a backup, from a
-    /// complete copy.
+    /// Restarts a master in another directory. The master starts from its last backup if it has
+    /// one, and otherwise from a complete copy of its current state.
     fn restore(&mut self, world: &mut ChaosWorld, master: ActorId) {
         let last_epoch = fold::<DurableState>(world.journal(master).durable_records()).epoch;
         let RoleConfig::Master { settings, seed, .. } = world.role_config_mut(master) else {
@@ -261,8 +261,7 @@ fn draw_budget(rng: &mut Rng) -> Budget {
     }
 }
 
-/// Sets a foreman's rules, which persist across its restarts. Keeps the size of its reserve (the
-/// waiting tasks that it may start while its master is unreachable).
+/// Sets a foreman's rules, which persist across restarts. The `reserve` setting is left unchanged.
 fn set_rules(world: &mut ChaosWorld, foreman: ActorId, mut new: SiteRules) {
     if let RoleConfig::Foreman { rules, .. } = world.role_config_mut(foreman) {
         new.reserve = rules.reserve;

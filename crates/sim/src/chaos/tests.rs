@@ -29,9 +29,10 @@ fn t1_the_same_seed_gives_the_same_events() {
     assert_ne!(hash(0), hash(1));
 }
 
-/// For each feature pair that is not yet covered, runs the seeds that are biased towards it. A pair
-/// with a rare feature only has to occur in the same simulation; `cargo xtask soak` requires it on
-/// the same task.
+/// For each feature pair that is not yet covered, runs seeds that are biased towards the pair.
+///
+/// Normally both features must affect the same task. If one of them is rare, it is enough that both
+/// occur in the same simulation. `cargo xtask soak` makes no such exception.
 #[test]
 fn steered_seeds_reach_every_feature_and_pair() {
     let profile = Profile::named("pairs").unwrap();
@@ -114,22 +115,22 @@ fn each_seed_has_its_own_description_and_faults() {
     };
     assert_eq!(first_line(7), first_line(7));
     let descriptions: std::collections::BTreeSet<_> = (0..20).map(first_line).collect();
-    assert_eq!(descriptions.len(), 20, "no two alike");
+    assert_eq!(descriptions.len(), 20, "each seed has a different description");
     let kinds = |seed| {
         generate_world(seed, &profile)
             .fault_plan
             .weighted_kinds
             .len()
     };
-    // Search many seeds for one with a single fault kind, because each kind that exists makes that
-    // about half as likely.
+    // Seeds with a single fault kind are rare, because all other kinds must be left out by chance.
+    // Search many seeds to find one.
     assert!((0..4_000).any(|seed| kinds(seed) == 1) && (0..200).any(|seed| kinds(seed) > 3));
 }
 
 #[test]
 fn unknown_profile_error_lists_the_valid_names() {
     let result = Profile::named("mild").map(|profile| profile.name);
-    let message = result.expect_err("there is none").to_string();
+    let message = result.expect_err("the profile name is unknown").to_string();
     assert_eq!(
         message,
         "there is no profile \"mild\": choose one of default, pairs, crashes, network, disks, large, fair, sites, away, updates, catalog, standby"
@@ -143,10 +144,10 @@ fn failure_report_ends_with_the_command_to_reproduce_it() {
         ..Profile::default()
     };
     let report = run_seeds(0..1, &profile);
-    let failure = report.failures.first().expect("it offers what it has not");
+    let failure = report.failures.first().expect("the mutant is detected");
     assert!(
         !failure.transcript.is_empty(),
-        "the tasks concerned are told of"
+        "the failure has a transcript"
     );
     let text = failure.to_string();
     assert!(
@@ -159,14 +160,14 @@ fn failure_report_ends_with_the_command_to_reproduce_it() {
 /// can be far from even.
 #[test]
 fn q1_masters_that_share_a_foreman_starve_no_one() {
-    let fair = Profile::named("fair").expect("it is one of all");
+    let fair = Profile::named("fair").expect("the profile exists");
     let report = run_seeds(0..4, &fair);
     assert!(
         report.failures.is_empty(),
         "{}",
         describe_first_failure(&report)
     );
-    let share = report.share.expect("they contend long enough");
+    let share = report.share.expect("the shares were measured");
     assert!(share.least_share > 0.3, "{share:?}");
 }
 
@@ -182,7 +183,7 @@ fn assert_seeds_pass(seeds: Range<u64>, profile: &Profile) -> ChaosReport {
     for pair in FeaturePair::all().filter(|pair| pair.exclusion().is_some()) {
         assert!(
             !report.coverage.contains(Scope::Task, pair),
-            "the seeds {seeds:?} reach {pair}"
+            "seeds {seeds:?} cover {pair}, which is listed as impossible"
         );
     }
     report

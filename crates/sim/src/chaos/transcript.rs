@@ -46,7 +46,8 @@ impl Transcript {
 
     fn add_line(&mut self, now: Time, line: &str) {
         if self.lines.len() == LINES_MAX {
-            // Keep the first lines, because an endless loop would otherwise push out its own cause.
+            // Drop a line from the middle. If the failure is an endless loop, the first lines show
+            // how it began.
             self.lines.remove(LINES_MAX / 2);
         }
         let mut entry = String::new();

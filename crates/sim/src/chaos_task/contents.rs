@@ -1,9 +1,10 @@
-//! Computes the files that a chaos task writes. Each step appends to every output and to standard
-//! output.
+//! Computes the files that a task writes in a chaos test. A task works in steps, and each step
+//! appends to every output and to standard output.
 //!
-//! A file is modelled as a hash chain over the steps, the command and the inputs. Its digest
-//! encodes the end of the chain and the number of steps. An attempt can therefore resume from a
-//! checkpoint's digests, and anything missing from the checkpoint changes the result.
+//! Files have no real contents. Each file is represented by a running hash, into which every step
+//! mixes the command and the inputs. The file's fake digest stores that hash and the number of
+//! steps. An attempt can therefore resume from a checkpoint's digests, and anything missing from
+//! the checkpoint changes the result.
 
 use muster_proto::outcome::{CapturedStream, ReturnedFile};
 use muster_proto::rng::mix;
@@ -284,6 +285,7 @@ fn hash(seed: u64, bytes: &[u8]) -> u64 {
         .fold(seed, |state, byte| mix(state ^ u64::from(*byte)))
 }
 
+/// Builds a fake file whose digest stores a hash `value` and a number of steps.
 fn encode(value: u64, steps: u64) -> FileRef {
     let mut digest = [0; 32];
     digest[..8].copy_from_slice(&value.to_le_bytes());
@@ -294,6 +296,7 @@ fn encode(value: u64, steps: u64) -> FileRef {
     }
 }
 
+/// Returns the hash value and the number of steps that `encode` stored.
 fn decode(file: FileRef) -> (u64, u64) {
     let (words, _) = file.digest.0.as_chunks();
     (u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1]))

@@ -1,8 +1,10 @@
-//! Checks that foremen and workers keep every file that a lease or result needs, and identifies the
-//! unneeded files that count against the cache limit.
+//! Checks that foremen and workers keep every file that a lease or result needs. Also finds the
+//! files that nothing needs, which must fit within the cache limit.
 //!
-//! A task is "leased ahead" if it is leased before its predecessors have ended. The simulator
-//! itself checks that a file is fetched once, however many tasks wait for it.
+//! A lease is a task that was assigned to a foreman or worker. A task is "leased ahead" if it is
+//! assigned before its predecessors have ended. An actor is a simulated process.
+//!
+//! The simulator itself checks that a file is fetched once, however many tasks wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,10 +38,12 @@ pub struct CacheChecker {
     refusing: BTreeSet<ActorId>,
     /// Actors that are shutting down, and so keep refusing leases even if their rules change.
     leaving: BTreeSet<ActorId>,
-    /// Foremen's leases that a later attempt of the same task has replaced.
+    /// A foreman's previous lease for a task, kept here after a later attempt of the task was
+    /// assigned.
     replaced: BTreeMap<(ActorId, TaskKey), Lease>,
-    /// Tasks that a reconnecting child reported as running to a foreman, which may have adopted
-    /// them.
+    /// Pairs of a foreman and a task, where a child has told the foreman after a reconnect that the
+    /// task is still running. The foreman may keep (adopt) that attempt, and refuse a new lease for
+    /// the task.
     listed: BTreeSet<(ActorId, TaskKey)>,
     /// The attempts assigned to each foreman.
     assigned: BTreeSet<(ActorId, AttemptId)>,
@@ -237,8 +241,8 @@ impl CacheChecker {
         }
     }
 
-    /// Marks a worker's unstarted leases as uncertain after a disk stall. The worker gives them up,
-    /// but cannot report that while its link is down.
+    /// Marks a worker's unstarted leases as uncertain after a disk stall. The worker drops these
+    /// leases, but if its link is down the checker sees no report of that.
     fn disk_stalled(&mut self, actor: ActorId) {
         if self.workers.contains(&actor) {
             self.mark_uncertain(actor, |lease| !lease.has_started);
@@ -429,8 +433,8 @@ impl CacheChecker {
         }
     }
 
-    /// Marks updated attempts that have not started as uncertain, because their holder drops them
-    /// before it reports doing so.
+    /// Marks the unstarted leases of updated tasks as uncertain. The foreman or worker drops such a
+    /// lease first, and reports that only later.
     fn tasks_revised(&mut self, to: ActorId, revise: &muster_proto::wire::Revise) {
         for &(task, attempt_no) in &revise.attempts {
             let key = TaskKey {
@@ -518,8 +522,9 @@ impl CacheChecker {
         }
     }
 
-    /// Handles the acknowledgement or cancellation of a result. Only workers drop the result now: a
-    /// foreman that dies before journalling the release still has it.
+    /// Handles the acknowledgement or cancellation of a result. A worker drops the result
+    /// immediately. A foreman's result is tracked until its release is journaled, because the
+    /// foreman would still have the result after a crash.
     fn result_acknowledged(&mut self, holder: ActorId, attempt: AttemptId) {
         if self.workers.contains(&holder) {
             self.results.remove(&(holder, attempt));

@@ -18,7 +18,7 @@ pub const ALL: &'static [Feature] = &[$(Feature::$name,)*];
 }
 
 features! {
-    /// A run continues from a snapshot.
+    /// A run continues from a checkpoint.
     Checkpoint,
     /// A run is stopped at its checkpoint interval and saves a checkpoint.
     PeriodicStop,
@@ -124,7 +124,7 @@ impl FeatureSet {
 pub struct Coverage {
     /// For each feature, the features that took effect on the same task.
     tasks: [FeatureSet; Feature::ALL.len()],
-    /// For each feature, the features that took effect in the same world.
+    /// For each feature, the features that took effect in the same world (one simulation).
     worlds: [FeatureSet; Feature::ALL.len()],
 }
 

@@ -17,8 +17,8 @@ use crate::checkers::{Facts, Findings};
 #[derive(Debug, Default)]
 pub struct DurabilityChecker {
     spooled: BTreeSet<(ActorId, AttemptId)>,
-    /// The attempts that each foreman may restart without its master, with the run time in their
-    /// last durable checkpoint.
+    /// The run time in each attempt's last durable checkpoint, keyed by `(foreman, attempt)`. Has
+    /// entries only for attempts that the foreman may restart without its master.
     saved: BTreeMap<(ActorId, AttemptId), Span>,
     /// The checkpointed run time in each interrupted attempt's report, keyed by `(foreman, child,
     /// attempt)`.

@@ -26,9 +26,10 @@ pub struct FailureChecker {
     full_sites: BTreeSet<String>,
     /// The leased tasks that have not been reported yet, by parent and child.
     leased: BTreeMap<(ActorId, ActorId), BTreeSet<TaskKey>>,
-    /// For each task, how many links were lost while it was leased over them. These count like
-    /// worker deaths: if the lease was still in flight, the worker reconnects without it, which
-    /// looks like a restart to its parent.
+    /// For each task, how many times the link to its worker or foreman was lost.
+    ///
+    /// A lost link counts like a worker's death. If the assignment was still in flight, the worker
+    /// reconnects without the task, and its parent concludes that the worker has restarted.
     lost_links: BTreeMap<TaskKey, u32>,
 }
 
@@ -52,8 +53,8 @@ impl FailureChecker {
             // resubmits a task that is still open.
             WriteFailure::WrittenBy(task) if task != key.task => {
                 let other = facts.book.get(TaskKey { task, ..key });
-                // An unknown writer is acceptable after a restore, which can lose the task but not
-                // its file.
+                // An unknown writer is acceptable if the master was restored from a backup. The
+                // master may have forgotten the task that wrote the file.
                 other.map_or(facts.book.is_restored(key.master), |writer| {
                     writer
                         .description
@@ -161,8 +162,8 @@ impl FailureChecker {
             Failure::InputMissing(name) if name.as_str() == SITE_DATA => {
                 facts.book.is_restored(key.master)
             }
-            // Justified if a predecessor's output is gone. The master may accept a late consumer
-            // and then forget how to recompute the output.
+            // Justified if a predecessor's output is gone. A master may accept a task that needs an
+            // old output, and afterwards forget how to recompute that output.
             Failure::InputMissing(_) => {
                 entry
                     .description
@@ -241,8 +242,9 @@ fn is_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelPath) ->
     is_dropped(book, TaskKey { task, ..key }, output) || recomputation_failed(book, key, producer)
 }
 
-/// Returns whether an output was evicted from the master's cache, or was kept at a site only until
-/// its first consumers had ended.
+/// Returns whether an output was deliberately deleted. Either the master evicted it from its cache,
+/// or the output stayed at a site, which keeps it only until the first tasks that read it have
+/// ended.
 fn is_dropped(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
     let Some(BookedTask {
         outcome:

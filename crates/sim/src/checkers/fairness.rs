@@ -1,10 +1,12 @@
 //! Checks that masters that contend for one foreman's workers each get a fair share (guarantee Q1).
 //!
-//! A master *waits* while it has acknowledged tasks that have not started. While two or more
-//! masters wait, each is entitled to an equal share of the cores that run their tasks, and the wait
-//! for a start is bounded. The bound follows from the scheduler. A master can get ahead by one
-//! round of its longest attempts. It then waits while each other master catches up, which takes
-//! equally long, plus one final round of their attempts.
+//! A master *waits* while it has accepted tasks that have not started. While two or more masters
+//! wait, each is entitled to an equal share of the cores that these masters use in total.
+//!
+//! The time until a waiting master starts its next task is also bounded. Let a "round" be the run
+//! time of the longest task. A master can get one round ahead of the others. Each other master then
+//! needs one round to catch up, and one more for its last tasks to finish. The bound is therefore
+//! two rounds per master, plus some slack.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -29,8 +29,9 @@ pub struct FeatureTracker {
     compacted: BTreeMap<ActorId, Vec<TaskKey>>,
     /// Attempts that a parent has asked to stop with a `Vacate` frame.
     vacated: BTreeSet<AttemptId>,
-    /// Attempts that were leased while their predecessors were open. They are tracked explicitly,
-    /// because a restore can reopen the predecessors of other attempts.
+    /// Attempts that were leased before their predecessors had ended. This cannot be inferred
+    /// later, because restoring a master from a backup can make a finished predecessor unfinished
+    /// again.
     leased_ahead: BTreeSet<AttemptId>,
 }
 

@@ -19,8 +19,8 @@ use crate::checkers::{Facts, Findings};
 pub(super) struct HostFaultChecker {
     /// When each task failed because its program was missing.
     failed: BTreeMap<TaskKey, Vec<Time>>,
-    /// How often each task was handed back to a parent. Each time, the site's count of moves for
-    /// the task is reset.
+    /// How often each task was handed back to a parent. A site that hands a task back forgets how
+    /// often it has moved the task.
     returns: BTreeMap<TaskKey, usize>,
 }
 

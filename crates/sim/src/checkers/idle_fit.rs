@@ -4,9 +4,9 @@
 //! The check applies only while no fault is injected. It skips tasks that may need more than a free
 //! slot: tasks with predecessors, limits, GPUs, counted or learned resources, or site data.
 //!
-//! The scheduler may rate a worker that has run long tasks as slow, and leave it idle while other
-//! workers would finish sooner. The bound for a worker is therefore extended by twice its second
-//! longest run.
+//! If a worker has run long tasks, the scheduler may rate the worker as slow and deliberately leave
+//! it idle. The bound for each worker is therefore extended by twice the duration of the worker's
+//! second longest attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,8 +93,8 @@ impl IdleFitChecker {
                 *remaining = remaining.minus(&run.resources);
             }
         }
-        // Skip categories with a task that was moved off a host. That task holds one of the
-        // category's leases while it waits for a host on which the category works.
+        // Skip categories in which a task has failed on one host and waits for a better host. That
+        // task holds one of the category's leases in the meantime.
         let moved = (waiting.iter()).filter(|(key, _)| facts.runs.results(*key).next().is_some());
         let moved = BTreeSet::from_iter(moved.map(|(key, task)| category_key(*key, task)));
         for (key, task) in waiting {

@@ -1,9 +1,13 @@
-//! Checks that a task is not leased to a second child while the first may still hold it (guarantees
-//! M7 and F3).
+//! Checks that a task is not leased to a second child (worker or foreman) while the first may still
+//! hold it (guarantees M7 and F3).
 //!
-//! A child may hold an attempt while its link is up, during the grace period after a disconnect,
-//! and until a restarted master has received its inventory (the list of attempts that it sends on
-//! reconnect). A task is "leased ahead" if it is leased before its predecessors have ended.
+//! A parent must assume that a child still holds an attempt:
+//!
+//! - while the link is up,
+//! - during the grace period after a disconnect, and
+//! - after a master's restart, until the child's inventory (its list of attempts) has arrived.
+//!
+//! A task is "leased ahead" if it is leased before its predecessors have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,8 +45,8 @@ struct HeldAttempt {
     leased_at: Time,
     /// After the child's link is lost, the earliest time at which the task may be leased again.
     not_before: Option<Time>,
-    /// When the parent learnt of the attempt from an inventory. A crash soon after that loses the
-    /// record.
+    /// When the parent learnt of the attempt from an inventory. If the parent crashes soon
+    /// afterwards, it forgets the attempt again.
     adopted_at: Option<Time>,
     /// Whether another child has listed a run of the same task. A cancellation may then be in
     /// flight.
@@ -239,8 +243,9 @@ impl LeaseChecker {
         }
     }
 
-    /// Handles a cancellation that a parent sends or a foreman receives. Receiving counts too,
-    /// because the foreman may have lost the link on which to forward it.
+    /// Handles a cancellation that a parent sends or a foreman receives. A received cancellation
+    /// also ends the lease, because the foreman may be unable to forward it to a disconnected
+    /// child.
     fn attempts_cancelled(&mut self, parent: ActorId, cancel: &Cancel) {
         for (task, attempt_no) in &cancel.attempts {
             let key = TaskKey {
@@ -257,8 +262,8 @@ impl LeaseChecker {
         }
     }
 
-    /// Forgets the successors of `key` that are leased ahead to children other than `child`. If the
-    /// run at `child` is accepted, those leases become invalid.
+    /// Forgets leases that may become invalid because `child` has run the task `key`. These are the
+    /// task's successors that were leased ahead to other children.
     fn release_successors(&mut self, parent: ActorId, child: ActorId, key: TaskKey) {
         let mut ended = vec![key];
         while let Some(key) = ended.pop() {

@@ -26,15 +26,17 @@ pub struct OutcomeChecker {
     acknowledged_runs: BTreeMap<AttemptId, Time>,
     /// Acknowledgements that reached the worker.
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
-    /// Attempts that may run again although they were acknowledged.
+    /// Failed attempts that a foreman may rerun on another host, although they were acknowledged.
     movable: BTreeSet<AttemptId>,
-    /// Attempts in each site's reserve (tasks that it may start without the master) that the master
-    /// has neither leased nor acknowledged. The master may lease one before it learns that the site
-    /// has run it, but the site must not run it again.
+    /// The attempts in each site's reserve (tasks that the site may start without the master). An
+    /// entry is removed when the master leases or acknowledges the attempt.
+    ///
+    /// The master may lease such an attempt without knowing that the site has already run it. The
+    /// lease is allowed, but the site must not run the attempt again.
     reserved: BTreeSet<(ActorId, AttemptId)>,
     /// The outputs that are delivered to a user. Other outputs may stay at their sites.
     result_files: BTreeSet<Digest>,
-    /// The outputs that may stay at their sites. A snapshot may also contain them.
+    /// The outputs that may stay at their sites. A checkpoint may also contain these files.
     site_files: BTreeSet<Digest>,
 }
 
@@ -90,8 +92,8 @@ impl OutcomeChecker {
                 ..
             } => {
                 self.allow_moves(facts, *to, frame);
-                // A site that reports an attempt as lost has dropped its result, so allow a foreman
-                // above it to lease the attempt again.
+                // A site that reports an attempt as lost has dropped the attempt's result. The
+                // site's parent may therefore lease the attempt again.
                 for report in frame
                     .reports
                     .iter()
@@ -276,8 +278,10 @@ impl OutcomeChecker {
         }
     }
 
-    /// Checks that no acknowledged attempt is leased again. Compares with the time at which the
-    /// frame was queued, because the frame may have waited for a record that makes it obsolete.
+    /// Checks that no acknowledged attempt is leased again.
+    ///
+    /// Uses the time at which the frame was queued, not sent. The attempt may have been
+    /// acknowledged while the frame was waiting for the journal.
     fn check_repetition(
         &mut self,
         book: &TaskBook,

@@ -3,7 +3,7 @@
 //! within the project-wide counted resource `SEATS`.
 //!
 //! A master cannot control an attempt that it has cancelled or whose link is lost. An attempt is
-//! therefore counted only while every parent above it knows about it.
+//! therefore counted only while the master and all foremen in between know about the attempt.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ pub struct LimitChecker {
     suspects: Vec<Suspect>,
 }
 
-/// Runs that appear to violate a limit. They are cleared if one of them turns out to have had a
-/// cancellation waiting for the journal.
+/// A set of attempts that appear to violate a limit. This is not a violation if one of them was
+/// already cancelled, and the `Cancel` frame was only waiting for a journal sync.
 #[derive(Debug)]
 struct Suspect {
     at: Time,
@@ -89,8 +89,8 @@ impl LimitChecker {
                 attempt,
                 loss: Some(_),
             } => {
-                // Stop checking this attempt. The worker has already reported its start, and may
-                // start it again once its disk has free space.
+                // Stop checking this attempt. The worker has already reported the attempt as
+                // started, and may start it again when there is free disk space.
                 self.leases.remove(&(actor, attempt));
             }
             Observation::RunStarted { actor, run } => {
@@ -228,8 +228,9 @@ impl LimitChecker {
     ) -> Vec<AttemptId> {
         let mut known: Vec<AttemptId> = Vec::new();
         for (worker, run) in facts.runs.running().filter(|(_, run)| predicate(run)) {
-            // Count a run from a reconnected worker only if it was listed before the new lease.
-            // Count it once, because an inventory lists an attempt once even if it runs twice.
+            // Count a run from a reconnected worker only if the worker's inventory arrived before
+            // the new lease. Count such an attempt only once, because an inventory does not show
+            // that an attempt has a speculative copy.
             let is_counted = |lease: Lease| {
                 !lease.is_listed || lease.since < leased_at && !known.contains(&run.attempt)
             };

@@ -20,7 +20,7 @@ use crate::checkers::{Facts, Findings, TaskBook};
 pub struct OrderChecker {
     last_starts: BTreeMap<AttemptId, Time>,
     first_successes: BTreeMap<AttemptId, Time>,
-    /// The `task_uid`s of the tasks that have a successful result in a foreman's spool.
+    /// The `task_uid`s of the tasks whose successful result a foreman has made durable.
     spooled: BTreeSet<u64>,
 }
 
@@ -138,8 +138,8 @@ fn success_of(book: &TaskBook, key: TaskKey) -> Option<AttemptId> {
     Some(AttemptId::new(key.master, outcome.task, attempt_no))
 }
 
-/// Checks that a master leases a task before its dependencies are met only if neither the task nor
-/// its predecessors have side effects.
+/// Checks the tasks that a master leases before their dependencies are met. That is allowed only if
+/// neither the task nor its predecessors have side effects.
 fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
     let master = assign.master;
     let has_side_effects = |task| {

@@ -1,6 +1,8 @@
-//! Checks that no progress is lost. A task must resume from the last checkpoint that its master
-//! acknowledged. Also, when a reconnecting child lists an attempt in its inventory, the master must
-//! not cancel it in favour of an attempt with less progress.
+//! Checks that no progress is lost:
+//!
+//! - A task resumes from the last checkpoint that its master acknowledged.
+//! - A worker or foreman that reconnects lists its running attempts in an inventory. The master
+//!   must not cancel a listed attempt in favour of an attempt with less progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,8 +34,8 @@ struct Progress {
     saved: Option<(AttemptNo, Time, Span)>,
     /// Whether any result has reached the master.
     has_result: bool,
-    /// The attempt with the most progress according to an inventory, with the child that listed it
-    /// and when.
+    /// The attempt that is furthest along according to an inventory, as `(attempt, reporting child,
+    /// time of the report)`.
     leader: Option<(AttemptNo, ActorId, Time)>,
 }
 
@@ -94,8 +96,8 @@ impl ProgressChecker {
         }
     }
 
-    /// Tracks a frame sent by a master. Returns any `leader` attempts that it cancels in reply to
-    /// an inventory.
+    /// Tracks a frame sent by a master. Returns the attempts that the master cancels in reply to an
+    /// inventory, even though they were furthest along.
     fn on_master_frame(
         &mut self,
         child: ActorId,
@@ -176,8 +178,8 @@ impl ProgressChecker {
             .iter()
             .filter(|(other, _)| **other != attempt_no)
             .peekable();
-        // Don't change the leader for a speculative run at another child, which shares its attempt
-        // number.
+        // A speculative copy at another child has the same attempt number as the leader. Don't let
+        // the copy replace the leader.
         let has_other_run = progress
             .leader
             .is_some_and(|(leader, at, _)| leader == attempt_no && at != child);
@@ -235,8 +237,9 @@ impl ProgressChecker {
     }
 }
 
-/// Returns whether a task is still open and its earlier progress is still valid: its inputs were
-/// not replaced, and it was not affected by a restore or move of its master.
+/// Returns whether a task's earlier progress is still usable. It is not if the task has ended or
+/// got new inputs, or if its master was restored from a backup. Moving a master invalidates only
+/// the progress of tasks with dependencies.
 fn is_unchanged(facts: Facts<'_>, attempt: AttemptId) -> bool {
     let (book, master) = (facts.book, attempt.key.master);
     let is_open = book

@@ -57,6 +57,8 @@ impl ReferenceChecker {
             .iter()
             .filter(|dependency| dependency.output().is_some())
             .collect();
+        // Each input may exist in several versions. The result must match the reference for at
+        // least one combination of versions.
         let mut combinations = vec![Vec::new()];
         for dependency in &file_dependencies {
             let versions = versions(book, key.master, dependency);

@@ -17,8 +17,9 @@ pub struct ReserveChecker {
     unused: BTreeMap<(ActorId, AttemptId), ActorId>,
     /// When each link came up, by actor and peer.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
-    /// Foremen that have lost the link to a child. They are exempt from the check, because an
-    /// earlier assignment may have been dropped before it was observed.
+    /// Foremen that have lost the link to a child, and are exempt from the check. Such a foreman
+    /// may have used its reserve legitimately earlier, in a frame that was lost before this checker
+    /// saw it.
     interrupted: BTreeSet<ActorId>,
 }
 

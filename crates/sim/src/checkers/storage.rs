@@ -1,5 +1,5 @@
-//! Checks that an output that a task sends to a site's storage is there when the task succeeds, and
-//! is not overwritten afterwards.
+//! Checks outputs that tasks write to a site's storage. The file must be in the storage when its
+//! task succeeds, and must not be overwritten afterwards.
 
 use std::collections::BTreeMap;
 

@@ -44,6 +44,7 @@ pub struct SentTask {
     pub submitter: Option<String>,
 }
 
+/// All tasks that one master has accepted.
 #[derive(Clone, Debug, Default)]
 struct Queue {
     tasks: BTreeMap<TaskId, BookedTask>,

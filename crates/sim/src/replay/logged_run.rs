@@ -336,8 +336,9 @@ impl LoggedRun {
         self.tasks.values().map(job).collect()
     }
 
-    /// Returns a task's predecessors and files, and whether it was submitted in reaction to the end
-    /// of a predecessor. `writers` maps each file to the earlier tasks that wrote it.
+    /// Returns a task's predecessors and files. The flag is true if the task was submitted right
+    /// after a predecessor ended (see `REACTION_MS`). `writers` maps each file to the earlier tasks
+    /// that wrote it.
     fn dependencies_and_files(
         &self,
         task: &LoggedTask,
@@ -384,9 +385,9 @@ impl LoggedRun {
         );
         let is_recent =
             |predecessor: &TaskId| since_end(predecessor).is_some_and(|ms| ms < REACTION_MS);
-        // Fall back to waiting for the previous workflow step if the logged files are incomplete.
-        // The log lists no files for a task that ran in the user's directory, and only the largest
-        // for a task with many.
+        // The logged files may be incomplete: the log lists none for a task that ran in the user's
+        // directory, and only the largest ones for a task with many files. In that case, make the
+        // task wait for the whole previous workflow step.
         let has_unlisted_inputs =
             after.is_empty() && (3..work.inputs.len()).contains(&predecessors.len());
         let step = Some(steps.before(id))
@@ -443,6 +444,6 @@ fn named_file(writer: Option<TaskId>, file: &LoggedFile) -> NamedFile {
     }
 }
 
-/// A task that is submitted within this time after a predecessor ends is assumed to have waited for
-/// it, as a workflow rule does.
+/// If a task is submitted within this time after a predecessor ends, the submission is assumed to
+/// have been triggered by that end, as in a workflow engine.
 const REACTION_MS: u64 = 1_000;

@@ -188,8 +188,8 @@ impl Platform {
 }
 
 impl WorkerChoice {
-    /// Applies the choice to the workers of one site. The shapes keep their proportions, and each
-    /// keeps at least one worker.
+    /// Applies the overrides to the workers of one site. If the number of workers changes, the mix
+    /// of shapes stays in proportion, with at least one worker of each shape.
     fn apply(self, arrivals: BTreeMap<Resources, Vec<Span>>) -> Vec<(Resources, Vec<Span>)> {
         let mut logged: usize = arrivals.values().map(Vec::len).sum();
         let mut remaining_target = self.workers_per_site.map(|count| count as usize);
@@ -217,8 +217,6 @@ impl WorkerChoice {
 struct ShapeEstimator<'a> {
     /// The workers that have run tasks, by site.
     hosts: BTreeMap<&'a String, BTreeSet<&'a String>>,
-    /// The most cores that any task requested. The next two fields hold the same for memory and
-    /// GPUs.
     task_cores: u32,
     task_bytes: u64,
     task_gpus: u32,
@@ -252,8 +250,10 @@ impl<'a> ShapeEstimator<'a> {
         estimate
     }
 
-    /// Estimates the cores per worker: the largest number that divides every slot count logged for
-    /// the site and gives at least as many workers as have run tasks there.
+    /// Estimates the cores per worker at a site.
+    ///
+    /// The estimate must divide every slot count that was logged for the site. It must also imply
+    /// at least as many workers as were seen running tasks there. The largest such number is used.
     fn cores_at(&self, site: &String, changes: &[&Change]) -> u32 {
         let slots = changes.iter().map(|change| change.slots).fold(1, u32::max);
         let hosts_seen = self.hosts.get(site).map_or(1, |hosts| hosts.len() as u32);

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 
-/// Maps the first task of each step to the last successful tasks to finish in the previous step.
+/// For each step, keyed by its first task, the tasks to wait for. These are the successful tasks of
+/// the previous step that finished last.
 #[derive(Debug)]
 pub(super) struct Steps(BTreeMap<TaskId, Vec<TaskId>>);
 

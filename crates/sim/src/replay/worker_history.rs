@@ -1,7 +1,8 @@
 //! Maps the workers that joined and left one site in a real run to simulated workers.
 //!
-//! Simulated workers never leave, so that a scenario can still finish after the user has changed it.
-//! A real worker that joins after another has left therefore continues the same simulated worker.
+//! Simulated workers never leave, so that the scenario can still finish if the user edits it. If
+//! one real worker leaves and another joins later, both are therefore represented by the same
+//! simulated worker.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +16,10 @@ pub(super) type WorkerCounts = BTreeMap<Resources, u32>;
 pub(super) struct WorkerHistory {
     /// The arrival time and the shape of each simulated worker.
     workers: Vec<(Span, Resources)>,
-    /// The indices into `workers` that stand for a connected real worker, keyed by that worker's
-    /// shape. When the real worker leaves, its index moves to `vacant` for reuse.
+    /// The simulated workers (indices into `workers`) whose real worker is connected, keyed by the
+    /// real worker's shape.
     connected: BTreeMap<Resources, Vec<usize>>,
+    /// The simulated workers whose real worker has left. They are reused for new arrivals.
     vacant: BTreeMap<Resources, Vec<usize>>,
     /// Whether a simulated worker stands for real workers of different shapes.
     pub has_merged_shapes: bool,

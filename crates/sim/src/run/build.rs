@@ -95,10 +95,11 @@ pub(super) fn build_world(
     }
 }
 
-/// Returns how often pools poll for waiting tasks. Real pools poll every second, which would make
-/// simulating a month slow. The interval is therefore a sixtieth of the mean run time, clamped to
-/// between one and five seconds. It is five seconds if submits or events continue for more than a
-/// day.
+/// Returns how often pools poll for waiting tasks.
+///
+/// Real pools poll every second, which would make simulating a month slow. The interval is
+/// therefore a sixtieth of the mean run time, clamped to between one and five seconds. Scenarios
+/// whose submits or events span more than a day always use five seconds.
 fn poll_interval(scenario: &Scenario) -> Span {
     let mean_us = |work: &WorkSpec| {
         let listed = work.listed().iter().map(|job| job.run_time.0 / work.tasks);
@@ -331,8 +332,8 @@ impl ScenarioBuilder<'_> {
     fn add_users(&mut self) -> u64 {
         let kind_id = self.world.observer.add_kind("users", ActorLevel::User);
         let (mut submitted, all_work) = (0, &self.scenario.work);
-        // An owner's session number is derived from the master's actor ID, so start other users'
-        // sessions above all of those.
+        // Session numbers must be unique. Each owner's number is derived from the actor ID of their
+        // master, so number the other users from above the highest such ID.
         let mut last_session = self.actors_by_name.len() as u64;
         for spec in &self.scenario.masters {
             let master_work = || all_work.iter().filter(|work| work.is_for(&spec.name));

@@ -25,7 +25,9 @@ pub(super) struct OnDemandPool {
     pool: Pool,
     /// The index of each job's pilot, by job number.
     pub pilots: BTreeMap<u64, usize>,
+    /// The probability that the batch system rejects a job.
     refusal_chance: f64,
+    /// The probability that a request to the batch system, or its reply, is lost.
     silence_chance: f64,
     rng: Rng,
 }

@@ -36,7 +36,7 @@ use file_traffic::FileTraffic;
 use groups::GroupKind;
 use traffic::Traffic;
 
-/// All measurements of a run.
+/// All measurements of one simulation.
 #[derive(Debug)]
 pub(super) struct RunMetrics {
     event_hash: EventHash,
@@ -84,14 +84,14 @@ struct ActorMetrics {
     was_used: bool,
     /// Whether the worker's machine is counted as used.
     is_machine_counted: bool,
-    /// A master's queue.
+    /// A master's ID.
     queue: MasterId,
 }
 
 /// Files that attempts needed, and files that were fetched, each as `(count, bytes)`.
 #[derive(Clone, Debug, Default)]
 struct InputCounts {
-    /// Inputs of runs that started.
+    /// The inputs of all attempts that started.
     needed: (u64, u64),
     /// Fetched by workers from their parents.
     by_workers: (u64, u64),
@@ -510,5 +510,5 @@ impl Observer for RunMetrics {
 /// The run time in seconds above which a task is a straggler, by category.
 type AbortThresholds = BTreeMap<String, f64>;
 
-/// The latencies of each hop.
+/// The name and latency distribution of each stage of an attempt, such as "lease to worker".
 type HopLatencies = [(&'static str, Quantiles); 4];

@@ -1,9 +1,9 @@
 //! Simulated batch systems, which start, evict, restart and stop a scenario's workers.
 //!
 //! A pool submits *pilots*: batch jobs that each run one worker. The batch system may evict a pilot
-//! and restart it on another machine, until the pilot's lifetime ends. Each period in which it runs
-//! is a *session*. Other processes see a pilot as one worker with one name, but each session is a
-//! new process without state.
+//! and restart it on another machine, until the pilot's lifetime ends. Each period in which a pilot
+//! runs is a *session*. The worker keeps its name across sessions, but each session starts a new
+//! process without state.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -696,7 +696,8 @@ impl Pool {
         self.kept.is_some() || self.spec.request_interval.is_some()
     }
 
-    /// Makes an on-demand pool tell its workers' parents which workers should get no more tasks.
+    /// Passes the names of an on-demand pool's retired workers to its demand reader. The reader
+    /// tells the foreman or master to give these workers no more tasks.
     fn report_retired(&self, world: &mut World<RoleMachine, RunMetrics>) {
         if let Some(on_demand) = &self.kept
             && let Some(RoleMachine::DemandReader(reader)) =

@@ -89,7 +89,7 @@ mod tests {
         let work = work(&lengths, 1);
         let report = run_recorded(&scenario(1), &[work], &RunOptions::default());
         assert_eq!((report.received, report.failed), (2, 1));
-        assert_eq!(report.assigned, 4, "the one that fails is tried again");
+        assert_eq!(report.assigned, 4, "the failing task is retried once");
         let expected_s = (1_000 + 2 * 300 + 2_000) as f64 / 1e3;
         assert!(
             (expected_s..expected_s + 0.1).contains(&report.makespan_s),
@@ -167,7 +167,7 @@ mod tests {
             ..RunResult::without_run(String::new(), result(n))
         };
         let body = || TaskBody {
-            argv: Argv::new(&["/bin/sleep", "1"]).expect("words"),
+            argv: Argv::new(&["/bin/sleep", "1"]).expect("the arguments are valid"),
             ..TaskBody::default()
         };
         RecordedWork {

@@ -1,4 +1,4 @@
-//! The report of a simulated run, with all values that tables and figures show.
+//! The report of one simulation, with all values that tables and charts show.
 //!
 //! It serializes to the stable JSON schema `muster.sim.run/1`. All values come from observing the
 //! simulation. In field descriptions, a "run" is one execution of a task on a worker.
@@ -65,7 +65,7 @@ pub struct RunReport {
     pub caches: Vec<CacheReport>,
     /// The files that caused most traffic, at most 20.
     pub files: Vec<FileReport>,
-    /// Latencies by hop.
+    /// The latency of each stage (hop) of an attempt.
     pub latency: Vec<Latency>,
     /// Workers and tasks over time.
     pub timeline: Vec<TimelinePoint>,
@@ -82,7 +82,7 @@ pub struct RunReport {
     pub run_times: Vec<Bar>,
     /// The run time in seconds above which an attempt is aborted as a straggler, by category.
     pub abort_lines: BTreeMap<String, f64>,
-    /// Published figures next to the simulated ones.
+    /// Values that were published for a real system, each with the simulated value.
     pub claims: Vec<PublishedFigure>,
     /// Simulated events.
     pub events: u64,
@@ -116,7 +116,7 @@ pub struct Scaling {
     pub worker_load: f64,
     /// The greatest loads, in descending order.
     pub loads: Vec<ResourceLoad>,
-    /// The resource that limited the run.
+    /// The resource that limited the simulation's throughput.
     pub bottleneck: String,
     /// Notes on assumptions, and on scenario keys that had no effect or an unexpected one.
     pub notes: Vec<String>,

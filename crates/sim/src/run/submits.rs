@@ -221,8 +221,9 @@ impl<'a> SubmitPlan<'a> {
                 kind,
             }
         };
-        // If a file's producer was submitted at an earlier time, the user has downloaded the file
-        // and uploads it as a plain input, unless it stayed at a site.
+        // Decide how each input reaches the task. The input is a dependency on its producer if both
+        // tasks are submitted at the same time, or if the file stays at a site. Otherwise the user
+        // has already downloaded the file, and uploads it as a plain input.
         let submit_time = |number: usize| self.listed[&(work.table, number)].1;
         let writer_of = |file: &LinkedFile| {
             file.writer.filter(|writer| {

@@ -97,7 +97,8 @@ fn projects(federation: &Federation<'_>) -> Table {
     table
 }
 
-/// Renders each project's use of each site, and the sites' notes about entitled shares.
+/// Renders how much of each site each project uses. A list below the table compares that use with
+/// the share to which the project is entitled.
 fn shares(federation: &Federation<'_>) -> [Markup; 2] {
     let columns = [
         "site",

@@ -170,8 +170,8 @@ fn wait_reasons_section(project: &LiveProject) -> Markup {
             .queue
             .map(|task| task.0.to_string())
             .unwrap_or_default();
-        // Omit the link, because no task filter selects exactly the queued tasks that the rows
-        // above do not cover.
+        // This row counts the queued tasks that are left over from the rows above. It gets no link,
+        // because the task list has no filter for exactly these tasks.
         if reason.phase == Phase::Queued && queue.is_empty() && row > 0 {
             continue;
         }

@@ -144,7 +144,7 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
     }
 }
 
-/// Lists actual and entitled shares, once for each site and project.
+/// Lists the notes that compare a project's use of a site with the share it is entitled to.
 pub(super) fn share_list<'a>(notes: impl Iterator<Item = &'a Sentence<Note>>) -> Markup {
     // Deduplicate the notes, because each master reports its own copy of a site's note, possibly
     // from a different time.

@@ -12,7 +12,8 @@ use crate::live::tables::{describe_end, tasks_of};
 use crate::markup::{Markup, tag};
 use crate::page::section;
 
-/// Renders a progress bar for each submit: open submits by size, then the rest, newest first.
+/// Renders the progress bars. Submits with unfinished tasks come first, largest first. Finished
+/// submits follow, newest first.
 pub(super) fn submits(project: &LiveProject) -> Markup {
     let mut submits: Vec<&SubmitProgress> = project.overview.submits.iter().rev().collect();
     // Sort by total size, so that the order is stable as tasks end.

@@ -14,7 +14,6 @@ use crate::table::Table;
 /// The filter of the task list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskChoice {
-    /// Selects tasks of this kind.
     pub kind: TaskKind,
     /// The task ID at which the page starts.
     pub from: u64,
@@ -97,7 +96,8 @@ impl TaskChoice {
             && (self.words.split_whitespace()).all(|word| texts().any(|text| text.contains(word)))
     }
 
-    /// Returns the query parameters, with `words` last.
+    /// Returns the filter as query parameters. `controls` relies on their order: `state` is first
+    /// and `words` is last.
     fn fields(&self) -> [(&'static str, String); 7] {
         let task = |task: Option<TaskId>| task.map(|task| task.0.to_string()).unwrap_or_default();
         [

@@ -1,8 +1,8 @@
 //! Decides whether a site's CPUs are slower than those at other sites.
 //!
-//! Long run times may also mean that the site happened to get the long tasks. A site that is
-//! skipped as slow gets no tasks and could never disprove that. The measured slowdown therefore
-//! expires after the site has been skipped for a while.
+//! Long run times may also mean that the site happened to get the long tasks. The scheduler skips a
+//! slow site, so the site gets no chance to show that it is fast after all. The measured slowdown
+//! therefore expires after the site has been skipped for a while.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,8 @@ pub(in crate::scheduler) struct CpuSpeed {
     /// The logarithm of the factor by which the site is slower, or 0 if the difference is not
     /// statistically significant.
     slowdown: i64,
-    /// How long the site has been skipped since its last comparison, and the end of the last
-    /// counted period.
+    /// The total time for which the site has been skipped since its last measurement, and the
+    /// moment up to which that total is counted.
     skipped_for: (Span, Time),
     /// The number of queued tasks when the site was last skipped.
     queued: u64,
@@ -53,10 +53,12 @@ impl CpuSpeed {
         self.skipped_for.0 = Span::ZERO;
     }
 
-    /// Records that the site is skipped until `until`, for a task that would take `turnaround`
-    /// there. After one to four turnarounds, depending on the number of samples, the measurements
-    /// are reset so that the site is tried again. The reset waits for a new batch of tasks, because
-    /// a slow task does most harm at the end of a batch.
+    /// Records that the site is skipped until `until`. `turnaround` is how long a task would take
+    /// at the site.
+    ///
+    /// Once the site has been skipped for one to four turnarounds (more samples mean a longer
+    /// wait), the measurements are reset so that the site is tried again. The reset waits for a new
+    /// batch of tasks, because a slow task does most harm at the end of a batch.
     pub fn hold(&mut self, now: Time, until: Time, turnaround: Span, queued: u64) {
         let (total, counted_until) = self.skipped_for;
         self.skipped_for = (
@@ -87,8 +89,8 @@ impl CpuSpeed {
 
 /// The number of runs after which a slowdown also applies to categories that the site has not run.
 const GENERAL_SAMPLES_MIN: i64 = 4;
-/// Maximum number of turnarounds for which a site is skipped. Trying it again may waste one
-/// turnaround, which is a quarter of that time.
+/// The maximum time for which a site is skipped, in turnarounds. Trying the site again may waste
+/// one turnaround for every four that were skipped.
 const HELD_TURNAROUNDS_MAX: u64 = 4;
 
 #[cfg(test)]

@@ -26,8 +26,9 @@ impl LinkRate {
     }
 
     pub fn finish(&mut self, now: Time, bytes: u64) {
-        // Decay the sums in proportion to the busy time instead of once per transfer. Concurrent
-        // transfers end together, and the first to end accounts for all their time.
+        // Decay the sums in proportion to the busy time instead of once per transfer. When
+        // concurrent transfers end together, the first call here gets all the busy time and the
+        // other calls get almost none.
         let busy = self.busy_time(now).0;
         let decay = |sum: u64| sum - scale(sum, busy, self.finished.1.0).min(sum / 4);
         self.finished = (
@@ -60,7 +61,8 @@ impl LinkRate {
         !self.is_measured_for(bytes) && self.pending_bytes == 0 && self.abandoned.0 == 0
     }
 
-    /// Whether enough has been transferred to predict `bytes`. Much smaller files measure only latency.
+    /// Whether the link has carried enough data to predict a transfer of `bytes`. Transfers that
+    /// are much smaller (1/64 or less) show only the latency, not the bandwidth.
     pub fn is_measured_for(&self, bytes: u64) -> bool {
         self.finished.0 > bytes / 64
     }

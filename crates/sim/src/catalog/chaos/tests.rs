@@ -9,15 +9,15 @@ fn c1_chaos_runs_are_linearizable_and_heal() {
     let totals = run_seeds(0..20);
     assert!(
         totals.crashes > 50 && totals.cuts > 50 && totals.pauses > 25,
-        "there were faults: {totals:?}"
+        "too few faults were injected: {totals:?}"
     );
     assert!(
         totals.wipes > 3 && totals.changes > 50,
-        "members came and went: {totals:?}"
+        "too few disk wipes or membership changes: {totals:?}"
     );
     assert!(
         totals.calls > 5_000 && totals.watched > 1_000 && totals.gaps > 5,
-        "there was work: {totals:?}"
+        "too little client activity: {totals:?}"
     );
 }
 
@@ -37,7 +37,7 @@ fn assert_caught(mutant: CatalogMutant) {
     let failing_seed = (0..60).find(|seed| run_seed(*seed, mutant, FaultMode::Injected).is_err());
     let seed = failing_seed.unwrap_or_else(|| panic!("no seed finds {mutant:?}"));
     run_seed(seed, mutant, FaultMode::NotInjected)
-        .unwrap_or_else(|error| panic!("seed {seed}, nothing planted: {error}"));
+        .unwrap_or_else(|error| panic!("seed {seed} fails without the mutant: {error}"));
 }
 
 #[test]

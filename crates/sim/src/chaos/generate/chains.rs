@@ -17,8 +17,8 @@ use crate::checkers::Feature;
 use crate::user::UserAction;
 
 impl TopologyBuilder {
-    /// Generates several parallel chains, with one submit per step. Some tasks also depend on
-    /// another chain.
+    /// Generates several parallel chains. Step `n` of all chains forms one submit (batch of tasks).
+    /// Some tasks also depend on another chain.
     pub(super) fn draw_chains(
         &mut self,
         rng: &mut Rng,
@@ -100,8 +100,8 @@ fn draw_step(rng: &mut Rng, context: &SubmitContext, number: u64, typical_run_us
     template
 }
 
-/// Generates a task's dependencies on `previous_step`: its own chain's task, and sometimes other
-/// tasks.
+/// Generates the dependencies of a task in `chain`. The task always depends on the same chain's
+/// task in `previous_step`, and sometimes on other tasks of that step.
 fn draw_step_dependencies(
     rng: &mut Rng,
     template: &Template,

@@ -73,8 +73,8 @@ impl TopologyBuilder {
         );
     }
 
-    /// Generates a batch of single-core tasks. A batch may mix in a few long tasks, so that tasks
-    /// that are prefetched as short turn out to be long.
+    /// Generates a batch of single-core tasks. Some batches mix in a few long tasks, to test what
+    /// happens when a prefetched task runs much longer than expected.
     fn draw_plain_submit(
         &mut self,
         rng: &mut Rng,

@@ -1,8 +1,10 @@
 //! Generates random submits (batches of tasks) for chaos tests.
 //!
 //! Some draws are "steered": repeated until they favour the pair of features that the test focuses
-//! on. An in-place task runs in a shared directory instead of a sandbox. Task bodies list every
-//! field explicitly, so adding a field is a compile error until the generator covers it.
+//! on. An in-place task runs in a shared directory instead of a sandbox.
+//!
+//! `draw_body` lists every field of `TaskBody`, so a new field is a compile error until the
+//! generator covers it.
 
 use std::sync::Arc;
 
@@ -32,8 +34,8 @@ use crate::user::UserAction;
 pub(super) struct SubmitContext {
     /// The resources of a worker that can run every task.
     pub largest: Resources,
-    /// A site or host that a submit can exclude without excluding the worker described by
-    /// `largest`.
+    /// A site or host that a submit can safely exclude, because the worker that can run every task
+    /// is not there.
     pub excludable: Option<String>,
     pub tasks_max: u64,
     /// A file that is available in a site's data directories.
@@ -83,7 +85,8 @@ impl TopologyBuilder {
             ])
         });
         // Leave some submits unsteered, because some feature pairs need an ordinary submit as well.
-        // For example, a batch job is retried only as the successor of another task.
+        // For example, a batch job is retried only when an ordinary task that it depends on is
+        // retried.
         let template_focus = if self.tasks_generated % 4 == 3 {
             Focus::default()
         } else {
@@ -344,8 +347,8 @@ pub(super) fn draw_program(
         _ if template.category.ends_with(['1', '6']) => Quirk::NeedsProgram,
         _ => Quirk::None,
     };
-    // Keep memory use low for tasks that exclude hosts. A master sizes the retry after an
-    // out-of-memory failure by all workers of a site, because it does not know which are excluded.
+    // Keep tasks that exclude hosts from running out of memory. The master would choose the retry's
+    // memory from all workers of a site, because it does not know which of them are excluded.
     let is_excluding = !template.excluded.is_empty();
     ChaosTask {
         task_uid,

@@ -105,7 +105,7 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
         run_to_completion(&mut world);
 
         let Some(RoleMachine::Master(master)) = world.state_machine(master) else {
-            panic!("the master runs")
+            panic!("the master is not running")
         };
         let recorded: f64 = master
             .state()
@@ -130,7 +130,7 @@ fn no_attempt_starts_beyond_a_budget_without_the_master_or_after_a_restart() {
         let (roles, limit) = (generated.actors_by_role.clone(), 150 + 5 * seed);
         let foreman = *roles.foremen.last().unwrap();
         let RoleConfig::Foreman { rules, .. } = &mut generated.actors[foreman.0].config else {
-            panic!("a foreman")
+            panic!("the actor is not a foreman")
         };
         rules.budgets = vec![Budget {
             project: None,
@@ -202,12 +202,13 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
             "seed {seed}"
         );
     }
-    assert!(later_starts > 0, "no site has used its reserve");
+    assert!(later_starts > 0, "no site started a task while the master was down");
 }
 
 const SEEDS: u64 = 20;
 const TASKS: u64 = 120;
 
+/// One attempt on a worker, as the simulator observed it.
 #[derive(Debug)]
 struct Run {
     worker: ActorId,
@@ -261,7 +262,7 @@ fn generate_campaign(seed: u64, edit_template: impl Fn(&mut Template)) -> Genera
     }
     let (_, UserAction::Submit(template, tasks)) = &mut user_script(&mut generated).actions[0]
     else {
-        panic!("a submit")
+        panic!("the user's first action is not a submit")
     };
     let (template, mut rng) = (Arc::make_mut(template), Rng::new(seed));
     (template.excluded, template.policy.retries) = (Vec::new(), 0);
@@ -277,7 +278,7 @@ fn generate_campaign(seed: u64, edit_template: impl Fn(&mut Template)) -> Genera
 
 fn user_script(generated: &mut GeneratedWorld) -> &mut Script {
     let RoleConfig::User(script) = &mut generated.actors.last_mut().unwrap().config else {
-        panic!("the user is the last actor")
+        panic!("the last actor is not a user")
     };
     script
 }
@@ -295,7 +296,7 @@ fn run_to_completion(world: &mut World<RoleMachine, Runs>) {
         .actors()
         .all(|actor| world.state_machine(actor).is_some_and(RoleMachine::is_idle))
     {
-        assert!(world.now() < at(100_000), "the campaign does not finish");
+        assert!(world.now() < at(100_000), "the tasks do not finish");
         world.run_until(world.now() + Span::millis(54_321));
     }
     world.run_until(world.now() + Span::secs(30));

@@ -1,4 +1,5 @@
-//! Tracks each attempt from its lease to the outcome or to the next attempt.
+//! Tracks each attempt of a simulation from its lease until the task's outcome or next attempt. A
+//! "run" is the part of an attempt that executes on a worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +74,8 @@ struct OpenAttempt {
     attempt_no: AttemptNo,
     leased_at: Time,
     reached_worker_at: Time,
-    /// The attempt's worker, and that worker's death count when it received the attempt.
+    /// The actor ID of the attempt's worker, and how often that worker had died before it received
+    /// the attempt. A higher count later on means that the worker died with the attempt.
     worker: Option<(u32, u32)>,
     ended_at: Option<Time>,
     cores_milli: u32,
@@ -328,8 +330,10 @@ impl AttemptMetrics {
         }
     }
 
-    /// Records that a parent cancelled attempts. If the replacement was leased at the same instant,
-    /// corrects the loss cause that was counted then.
+    /// Records that a parent cancelled attempts.
+    ///
+    /// If an attempt's replacement was leased at the same instant, the attempt has already been
+    /// counted as `LinkLost`. That count is moved to `Cancelled`.
     pub fn attempts_cancelled(&mut self, now: Time, cancel: &Cancel) {
         for (task, attempt_no) in &cancel.attempts {
             let key = TaskKey {

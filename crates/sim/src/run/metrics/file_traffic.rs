@@ -100,6 +100,6 @@ impl FileTraffic {
     }
 }
 
-/// Maximum number of files in a report. The remaining files cause either little traffic or all the
-/// same amount.
+/// Maximum number of files in a report. Further files add little information, because they cause
+/// either little traffic or equal amounts.
 const REPORTED_MAX: usize = 20;

@@ -162,8 +162,8 @@ const WAITS: &str = "none: slots wait for round trips, syncs or other tasks";
 const FULL_LOAD: f64 = 0.9;
 /// The minimum load at which a resource can be the bottleneck.
 const LIMITING_LOAD: f64 = 0.5;
-/// The minimum load at which slots can be the bottleneck. It is higher than `LIMITING_LOAD`,
-/// because slots are half busy in many runs that more workers would not shorten.
+/// The minimum load at which slots can be the bottleneck. This is higher than `LIMITING_LOAD`,
+/// because slots are often half busy even though more workers would not help.
 const LIMITING_SLOT_LOAD: f64 = 0.7;
 /// The maximum number of loads in a report.
 const LOADS_MAX: usize = 8;
