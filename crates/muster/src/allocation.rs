@@ -83,8 +83,8 @@ impl Allocation {
         })
     }
 
-    /// Returns the commands that run `program` with `args` at least once on each node. For Grid
-    /// Engine, they add the options `--node` and `--slots`.
+    /// Returns the commands that run `program` with `args` at least once on each node. Under Grid
+    /// Engine, `program` also receives the options `--node` and `--slots`.
     pub fn launchers(&self, program: &str, args: &[&str]) -> Vec<Command> {
         match self {
             Allocation::Slurm { nodes } => {

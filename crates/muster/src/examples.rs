@@ -543,7 +543,7 @@ mod tests {
             assert_eq!(examples.len(), 3, "{path}");
             for example in examples {
                 let Some(start) = example.find("muster ") else {
-                    panic!("{example:?} runs something else")
+                    panic!("{example:?} does not run muster")
                 };
                 let parsed = parse(&example[start..]);
                 let shows_version = parsed

@@ -11,9 +11,9 @@ pub fn group_commands(command: Command) -> Command {
     let style = *command.get_styles().get_header();
     let mut list = String::new();
     for (group, commands) in GROUPS {
-        writeln!(list, "{style}{group}:{style:#}").expect("a string grows");
+        writeln!(list, "{style}{group}:{style:#}").expect("writing to a `String` cannot fail");
         for (name, summary) in *commands {
-            writeln!(list, "  {name:<12} {summary}").expect("a string grows");
+            writeln!(list, "  {name:<12} {summary}").expect("writing to a `String` cannot fail");
         }
         list.push('\n');
     }
@@ -255,6 +255,6 @@ mod tests {
         let args: Vec<OsString> = ["muster"].iter().chain(args).map(Into::into).collect();
         let command = shorten(command_line().term_width(80), &args);
         let help = command.try_get_matches_from(args);
-        help.expect_err("the help").to_string()
+        help.expect_err("clap returns the help text as an error").to_string()
     }
 }

@@ -52,8 +52,9 @@ impl HostCapacity {
         Ok(largest)
     }
 
-    /// Gives each site one worker with an equal share of the host, but at least enough for
-    /// `largest`. Tasks of different sizes can then fill the worker.
+    /// Changes `plan` to one large worker per site, so that tasks of different sizes can share a
+    /// worker. Each worker gets an equal share of the host, but at least the resources in
+    /// `largest`.
     pub fn share_among_sites(&self, plan: FederationPlan, largest: &Resources) -> FederationPlan {
         let sites = plan.sites.max(1);
         let memory_bytes = self.memory_bytes / u64::from(sites);
@@ -174,7 +175,7 @@ mod tests {
             ..Resources::default()
         };
         let workers = |task: &Resources, sites| {
-            let plan = capacity.plan(task, sites, None).expect("room");
+            let plan = capacity.plan(task, sites, None).expect("the task fits on the host");
             assert!(task.memory_bytes <= plan.memory_per_worker.unwrap_or(0));
             (plan.workers, plan.cores_per_worker)
         };
@@ -205,7 +206,7 @@ mod tests {
                 ..task(1_000, 0)
             },
         ] {
-            let error = capacity.plan(&oversized, 1, None).expect_err("no room");
+            let error = capacity.plan(&oversized, 1, None).expect_err("the oversized task is rejected");
             assert_eq!(error.exit_code(), ExitCode::Unsatisfiable);
         }
     }

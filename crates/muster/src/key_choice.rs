@@ -1,7 +1,8 @@
 //! Chooses the key directory for a command, so that users need not pass `--keys`.
 //!
-//! Besides its own keys, an account can have separate *site keys* for each site that it hosts,
-//! which may belong to other federations.
+//! A Unix account normally has one key directory. If the account hosts sites, it can also have a
+//! separate key directory for each site, because the sites may belong to other federations. These
+//! directories hold the *site keys*.
 
 use std::path::PathBuf;
 
@@ -47,8 +48,8 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
         })
     };
     match (command, subcommand) {
-        // If the account has only site keys, select them, so that these commands fail instead of
-        // creating a new federation.
+        // These commands create a new federation if they find no keys. If the account has only site
+        // keys, select the site keys, so that the commands fail instead.
         ("key", "invite" | "list" | "revoke" | "rotate") | ("site", "add" | "remove")
             if !site_keys::account_has_keys() =>
         {

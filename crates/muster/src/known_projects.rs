@@ -14,7 +14,8 @@ use muster_proto::diagnostic::CommandError;
 
 use crate::args::MasterAddressArgs;
 
-/// Returns the projects that the catalog lists, or that this host runs or has joined.
+/// Returns the names of the projects in the catalog and on this host. If there are none, returns
+/// the projects that `muster join` saved.
 pub fn known_projects(args: &MasterAddressArgs) -> Result<BTreeSet<String>, CommandError> {
     let mut registered = BTreeMap::new();
     if let Some(replicas) = args.catalog.replicas_or_joined(args.keys.as_deref()) {
@@ -43,9 +44,11 @@ pub fn known_projects(args: &MasterAddressArgs) -> Result<BTreeSet<String>, Comm
     Ok(master_addresses(args, registered)?.into_keys().collect())
 }
 
-/// Returns the master addresses for each project. `--master` overrides everything; otherwise this
-/// combines `registered` (from the catalog) with this host's projects, and falls back to the
-/// addresses saved by `muster join`.
+/// Returns the master addresses for each project.
+///
+/// With `--master`, the result is only that address. Otherwise, it combines the catalog's projects
+/// (`registered`) with the projects on this host. If there are none, the addresses saved by `muster
+/// join` are used.
 pub fn master_addresses(
     args: &MasterAddressArgs,
     registered: BTreeMap<String, Vec<String>>,

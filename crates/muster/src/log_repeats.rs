@@ -150,7 +150,7 @@ mod tests {
         let json = |time| format!("{{\"timestamp\":\"{time}\",\"level\":\"WARN\"}}\n");
         assert_eq!(filter(71, &json(71)), Some(json(71)));
         assert_eq!(filter(72, &json(72)), None);
-        let later = filter(140, &json(140)).expect("a line");
+        let later = filter(140, &json(140)).expect("the line is written again after a minute");
         assert!(later.ends_with("\"WARN\",\"repeated\":1}\n"), "{later}");
     }
 }

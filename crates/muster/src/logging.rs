@@ -50,8 +50,8 @@ pub fn init(format: LogFormat) {
     };
 }
 
-/// For each log directive that names a module of an earlier release, adds directives for the crates
-/// that now contain the module, so that users' settings keep working.
+/// Keeps `MUSTER_LOG` settings working after modules have been renamed. For example,
+/// `muster_node::warden=debug` also enables `muster_executor=debug`.
 fn expand_legacy_targets(directives: &str) -> String {
     let mut expanded = Vec::new();
     for directive in directives.split(',') {

@@ -2,8 +2,8 @@
 
 use muster_proto::wire::StatusReply;
 
-/// Adds a note for each problem with this account's ssh tunnels, because a master on another host
-/// cannot see them.
+/// Adds a note for each problem with the user's ssh tunnels. A master on another host cannot detect
+/// these problems itself.
 pub fn with_own_tunnels(mut status: StatusReply) -> StatusReply {
     for note in muster_deploy::tunnel::notes().into_iter().map(Into::into) {
         if !status.notes.contains(&note) {

@@ -43,10 +43,12 @@ pub struct Waiter<'a> {
     failures_max: u64,
 }
 
-/// Saves the failures that `wait all` sees, so that the next wait reports them too. They are saved
-/// before the results are acknowledged, because this wait may be killed or time out.
+/// Saves the exit code of `muster wait all` as soon as a task fails, so that the next `wait`
+/// reports the failure too. The code is saved before the task's result is acknowledged, because
+/// this process may be killed or time out afterwards.
 struct FailureRecorder<'a> {
     printer: &'a mut RunPrinter,
+    /// The master, if the selector is `all`. Nothing is saved for other selectors.
     all_of: Option<MasterId>,
 }
 
@@ -67,7 +69,8 @@ impl RunObserver for FailureRecorder<'_> {
 }
 
 impl<'a> Waiter<'a> {
-    /// Starts a run that collects the results of `people`. With `None`, the run only submits.
+    /// Prepares to receive results. `people` says whose results to download. It is `None` for a
+    /// command that submits tasks without waiting for them.
     ///
     /// # Errors
     /// Fails if the master is unreachable, or the state directory is unusable.

@@ -39,7 +39,8 @@ pub struct TaskFilter {
     last: Option<LastSubmit>,
 }
 
-/// The state, phase or category that a task must have.
+/// The state, phase or category that a task must have. A phase is a finer division of the states,
+/// for example `queued` or `staging`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Property {
     State(TaskState),
@@ -174,7 +175,8 @@ impl TaskFilter {
         self.for_each_at(client, &locations, visit).await
     }
 
-    /// Like `for_each`, but completes the records with the given worker reports.
+    /// Like `for_each`, but the caller supplies `locations`: the workers' reports of which tasks
+    /// they hold.
     async fn for_each_at(
         &self,
         client: &Client,
@@ -294,7 +296,8 @@ pub fn print_tasks(
     }
 }
 
-/// Returns the queues that no connected worker can serve, keyed by their first task.
+/// Returns the groups of waiting tasks that no connected worker can run, keyed by each group's
+/// first task.
 async fn blocked_queues(client: &Client) -> Result<BTreeMap<TaskId, WaitingQueue>, CommandError> {
     let queues = client.overview().await?.unwrap_or_default().queues;
     let blocked = queues.into_iter().filter(|queue| queue.is_blocked);

@@ -12,8 +12,8 @@ use muster_node::{daemon, host};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_store::{DirLock, FileError, claim_private};
 
-/// The directory of a worker that exits with its batch job. Dropping it removes all files. If the
-/// worker is killed, the next worker on the host removes them.
+/// The temporary directory of a worker in a batch job. The directory is deleted on drop. If the
+/// worker is killed, the next worker on the host deletes the directory.
 pub struct JobDir {
     scratch: Scratch,
     /// Declared last, so that `scratch` is removed first.
@@ -138,8 +138,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (legacy, new) = (dir.path().join("1"), dir.path().join("node7-1"));
         fs::create_dir(&legacy).expect("a directory");
-        fs::write(legacy.join("cached"), "a file").expect("a disk");
-        let lock = DirLock::acquire(&legacy).expect("nobody has it");
+        fs::write(legacy.join("cached"), "a file").expect("the file is written");
+        let lock = DirLock::acquire(&legacy).expect("the legacy directory is not locked yet");
         migrate_legacy_dir(&legacy, &new);
         assert!(!new.exists());
         drop(lock);

@@ -1,7 +1,9 @@
-//! The venv, conda environment and modules that are active in this process.
+//! Identifies the software environment of this process: its Python venv, its conda environment and
+//! its loaded environment modules (`module load`).
 //!
-//! A worker sends a checksum of each with every result. The submitter compares the checksums with
-//! its own to detect a different environment, so neither side learns the other's paths.
+//! With every result, a worker sends a checksum of each of the three. The submitter compares them
+//! with its own checksums to detect a different environment. Because only checksums are sent,
+//! neither side learns the other's paths.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;

@@ -6,7 +6,7 @@
 //! available while the catalog is unreachable, so running work is unaffected (guarantee C8).
 //! [`gateway`] serves the catalog's entries over HTTP.
 //!
-//! The directory and its replication are in `muster-catalog`.
+//! The catalog's data and its Raft replication are implemented in the `muster-catalog` crate.
 
 pub mod addresses;
 pub mod client;

@@ -227,7 +227,8 @@ impl PortFile {
         Ok(PortFile(path))
     }
 
-    /// Adopts `new`, which was written to the same path, without deleting the file.
+    /// Takes over the file of `new`. Both values have the same path, so neither may delete the file
+    /// now.
     fn replace(&mut self, mut new: PortFile) {
         self.0 = new.0.take();
     }

@@ -4,10 +4,11 @@
 //! frames, transfers, timers, journal ──inputs──> state machine ──outputs──> frames, records, fetches, local effects
 //! ```
 //!
-//! [`run`] owns the state machine. Each turn handles the inputs that have arrived, up to a limit,
-//! and starts every output without waiting for it. The turn then sends one batch to the journal and
-//! wakes each link that has new frames. Slow work (disks, transfers, handshakes, processes) runs in
-//! other async tasks and threads, whose results arrive as inputs, so a turn never blocks.
+//! [`run`] owns the state machine and runs its event loop, whose iterations are called turns. Each
+//! turn handles the inputs that have arrived, up to a limit, and starts every output without
+//! waiting for it. The turn then sends one batch to the journal and wakes each link that has new
+//! frames. Slow work (disks, transfers, handshakes, processes) runs in other async tasks and
+//! threads, whose results arrive as inputs, so a turn never blocks.
 //!
 //! Every queue is bounded. While the machine is behind, link readers pause, and a peer that does
 //! not read is disconnected. `link_task` runs links, `link_table` tracks them, `journal_writer`
@@ -103,12 +104,14 @@ pub struct Copies {
     pub links: mpsc::Sender<Link>,
 }
 
-/// The parents to dial, and the parents that are connected.
+/// The parents to dial, and the parents that are connected. A parent is a master or foreman from
+/// which this process takes tasks.
 #[derive(Debug)]
 pub struct Parents {
     /// The current list of parents. Each is redialled for as long as it stays in the list.
     pub wanted: watch::Receiver<Vec<Parent>>,
-    /// Whether the link to a parent is closed when it is no longer listed. Otherwise the link is used until it breaks.
+    /// Whether to close the link to a parent that is removed from `wanted`. Otherwise the link is
+    /// used until it breaks.
     pub closes_unwanted: bool,
     /// The parents that are currently connected.
     pub linked: watch::Sender<BTreeSet<Peer>>,

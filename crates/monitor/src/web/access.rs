@@ -13,6 +13,7 @@ use muster_node::runtime::SystemError;
 #[derive(Debug)]
 pub struct Access {
     token: String,
+    /// The name of the cookie that holds the token.
     cookie: String,
     address: SocketAddr,
 }
@@ -165,10 +166,10 @@ mod tests {
     fn check(listen: &str, headers: &[(&'static str, &str)]) -> Result<(), AccessRefusal> {
         let address = listen.parse().expect("an address");
         let access = Access::new("p.1", address, Some(TOKEN.to_owned()))
-            .expect("no random numbers are needed");
+            .expect("`Access::new` succeeds when it is given a token");
         let headers = headers.iter().map(|(name, value)| {
             let name = hyper::header::HeaderName::from_static(name);
-            (name, value.parse().expect("a value"))
+            (name, value.parse().expect("the header value is valid"))
         });
         access.check(&headers.collect())
     }

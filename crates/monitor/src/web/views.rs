@@ -1,4 +1,7 @@
-//! Maps URLs to pages, and requests the data for each page.
+//! Maps the dashboard's URLs to pages, and requests the data for each page.
+//!
+//! The data comes from followers. A follower polls one project's master, or the catalog, and keeps
+//! the latest answers.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
@@ -142,8 +145,9 @@ impl ServedProjects {
         home.or_else(|| Some(Rc::clone(&self.others.borrow().get(name)?.0)))
     }
 
-    /// Follows the projects that the catalog lists. A delisted project is kept while it has open
-    /// tasks, so that a lost master stays visible.
+    /// Starts a follower for each project in the catalog, and stops the followers of projects that
+    /// have left it. A project with unfinished tasks keeps its follower, so that a lost master
+    /// stays visible.
     async fn follow_listed(&self) {
         let Some((catalog, location)) = &self.catalog else {
             return;

@@ -1,8 +1,9 @@
 //! The directory through which `muster run --all-nodes` directs its workers.
 //!
-//! `pbsdsh` does not pass on the environment, and no launcher stops its processes gracefully. The
-//! command therefore writes its instructions to a private directory shared by all nodes, where
-//! `muster __node-worker` reads them.
+//! The workers are started by a batch system's launcher, such as `srun` or `pbsdsh`. No launcher
+//! stops its processes gracefully, and `pbsdsh` does not pass on the environment. `muster run`
+//! therefore writes its instructions to a private directory shared by all nodes, where `muster
+//! __node-worker` reads them.
 
 use std::env;
 use std::ffi::OsString;

@@ -73,7 +73,7 @@ impl AfterArgs {
         })
     }
 
-    /// Resolves all dependency options against the master's tasks.
+    /// Resolves all dependency options to task IDs. `name` is the master's project name or address.
     ///
     /// # Errors
     /// Fails if a selection is invalid or names tasks that do not exist.
@@ -128,8 +128,10 @@ impl AfterArgs {
     }
 }
 
-/// Warns of predecessors that can no longer succeed. This happens, for example, when a user
-/// corrects a step, but the selector `here` still matches the step's failed version.
+/// Warns if the new tasks depend on tasks that have failed or were cancelled.
+///
+/// For example, a user fixes a failed command and submits it again. `--after here` selects the
+/// tasks submitted from this directory, so it may still include the failed tasks.
 async fn warn_of_failed_predecessors(
     client: &Client,
     predecessors: &TaskSet,

@@ -217,7 +217,9 @@ impl DiscoveryArgs {
     }
 }
 
-/// Makes the system kill this process when its parent exits. Exits at once if the parent is not `parent`.
+/// Makes the kernel kill this process when its parent process exits. `parent` is the expected
+/// process ID of the parent. If the actual ID differs, the parent is already gone, and this process
+/// exits at once.
 ///
 /// # Errors
 /// Fails if the parent-death signal cannot be set.

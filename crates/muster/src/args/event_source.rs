@@ -1,4 +1,5 @@
-//! Options that name the event log of a project or run.
+//! Options that name the event log of a project or run, and the code that finds or downloads that
+//! log.
 
 use std::fs::File;
 use std::io::{BufReader, Write};

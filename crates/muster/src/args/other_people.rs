@@ -11,13 +11,17 @@ use muster_transport::runtime::spawn_blocking;
 use super::describe_tasks;
 use crate::output::confirm;
 
-/// Asks `question` if the user is the owner and `all` includes other people's unfinished tasks.
-/// Returns `all`, or only the user's own unfinished tasks if the user declines.
+/// Returns the tasks that a command given the selector `all` should affect.
+///
+/// The project's owner can also affect other people's tasks. If any of those are unfinished, this
+/// function asks `question`. If the owner declines, it returns only the owner's unfinished tasks.
+/// In every other case it returns `all` unchanged.
 pub async fn confirm_others(
     client: &Client,
     all: Vec<TaskRange>,
     question: &'static str,
 ) -> Result<Vec<TaskRange>, CommandError> {
+    // `Role::User` is the role of the project's owner.
     if client.user().role != Role::User {
         return Ok(all);
     }

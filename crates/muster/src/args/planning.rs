@@ -1,7 +1,8 @@
 //! The `--resume*` and `--dry-run` options of `run` and `submit`.
 //!
-//! A resume consults the records that this computer keeps of earlier runs, and skips the tasks that
-//! need not run again.
+//! A run is one invocation of `muster run` or `muster submit`. A resume consults this computer's
+//! records of earlier runs, and skips the tasks that need not run again. A predecessor is a task
+//! that another task waits for, for example because of `--after`.
 
 use std::sync::Arc;
 
@@ -53,7 +54,7 @@ pub struct Replay {
     pub changes: OptionChanges,
     /// The run's dependencies, updated to each predecessor's latest retry.
     pub dependencies: Vec<TaskDependency>,
-    /// The predecessors whose results a later run has delivered.
+    /// Predecessors that need not be waited for, because a later run has delivered their results.
     pub replaced: TaskSet,
 }
 
@@ -109,8 +110,9 @@ impl PlanningArgs {
         }
     }
 
-    /// Removes the tasks that a resume skips. For the remaining tasks, finds the files left by
-    /// their predecessors or by unsuccessful earlier tasks.
+    /// Finishes `plan` by removing the tasks that a resume skips. Then looks up the existing files
+    /// that the remaining tasks start with: the outputs of their predecessors, and the files saved
+    /// by earlier tasks that did not succeed.
     ///
     /// # Errors
     /// Fails if the master is unreachable, or another command is working on some of the tasks.
@@ -169,9 +171,9 @@ impl PlanningArgs {
     ) -> Result<Resume, CommandError> {
         let mut resume = Resume::read(plan, self.resumed())?;
         if !plan.start.master.is_empty() {
-            // Always try the master, because the selectors `last` and `here` need its IDs for the
-            // skipped tasks. But ignore a failure if a `muster run` has nothing to do, so that it
-            // succeeds while the project is down.
+            // Contact the master even if all tasks are skipped, because the selectors `last` and
+            // `here` need the IDs of the skipped tasks. A `muster run` with nothing to do ignores a
+            // failure here, so that it succeeds while the project is down.
             let is_optional = !resume.needs_master(plan) && !plan.start.job_log.is_empty();
             let query_master = async |client: &Client| {
                 if plan.ensemble.has_destinations() && !self.dry_run {

@@ -67,8 +67,11 @@ pub struct RecordedRunArgs {
 }
 
 impl RecordedRunArgs {
-    /// If a run is selected, returns its number and its entry for the task `text`. When there is no
-    /// master, the last run is selected by default, provided that it was a local run.
+    /// Looks up the task that `text` names in a recorded run, and returns the run's number and the
+    /// task's entry. Returns `None` if the caller should ask a master instead.
+    ///
+    /// If neither `--run` nor a master is given, the most recent run is used, but only if it was
+    /// local.
     ///
     /// # Errors
     /// Fails if the record is unreadable or lacks the task.

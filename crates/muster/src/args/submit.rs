@@ -79,8 +79,8 @@ impl SubmitArgs {
         Ok(plan)
     }
 
-    /// Returns the tasks' environment variables and their predecessors, as resolved now at the
-    /// master `name`.
+    /// Returns the tasks' environment variables, and the tasks that they wait for. Selectors such
+    /// as `--after last` are resolved by asking the master.
     ///
     /// # Errors
     /// Fails if a selection of predecessors is invalid, or the master is unreachable.

@@ -1,7 +1,10 @@
 //! Parses task selectors such as `1-10` or `last`, and checks that the selected tasks exist.
 //!
-//! A task is *lost* if it was submitted, but the master no longer knows it because it was restored
-//! from an older backup or its project was recreated.
+//! A submitted task is *lost* if the master no longer knows it. That happens when the master is
+//! restored from an older backup, or when the project is created again.
+//!
+//! This computer keeps a record of its submits to each master. The parameter `name`, a project name
+//! or an address, selects the master whose records are read.
 
 use muster_frontend::TaskRange;
 use muster_frontend::records::last_submit::{LastSubmit, LastWait, SubmitProgress};
@@ -124,7 +127,8 @@ impl TaskSelector {
         Ok(selector)
     }
 
-    /// Returns the command that `last` or `here` selects at the master `name`.
+    /// Returns the record of the `muster submit` or `muster run` that `last` or `here` refers to.
+    /// Returns `None` for other selectors.
     ///
     /// # Errors
     /// Fails if no command matches, or a record is unreadable.
@@ -290,8 +294,8 @@ fn warn_of_restores(selected: &TaskSet, numbering: &Numbering) {
     }
 }
 
-/// Checks that the master has not reused a number in `text` after losing a task that this computer
-/// submitted.
+/// Checks that the task numbers in `text` still mean the tasks that this computer submitted. A
+/// master that has lost a task may have given its number to a new task.
 ///
 /// # Errors
 /// Fails if a selected number now refers to a different task.
@@ -463,7 +467,7 @@ mod tests {
     fn ranges_round_trip() {
         let text = "1-3,5,7-9";
         let Ok(TaskSelector::Ranges(ranges)) = TaskSelector::parse(text) else {
-            panic!("ranges")
+            panic!("the text parses as ranges")
         };
         assert_eq!(format_ranges(&ranges), text);
     }

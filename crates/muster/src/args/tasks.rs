@@ -349,7 +349,8 @@ impl TaskArgs {
         }
     }
 
-    /// Returns the ensemble that the options describe. Tasks that run in place do so in the directory of `in_place`.
+    /// Returns the ensemble that the options describe. With `--in-place`, `in_place` names the
+    /// directory in which the tasks run.
     pub fn spec(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> EnsembleSpec {
         let options = self.options();
         EnsembleSpec {

@@ -214,8 +214,8 @@ fn remove_unused_catalog() -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Tells this user's other projects that the site was stopped on purpose. Skips projects whose
-/// files the site still holds.
+/// Tells the masters of this user's other projects to forget the site, because it was stopped on
+/// purpose. A project is not told if the site still holds some of that project's files.
 fn deregister_site(site: &Site) -> Result<(), CommandError> {
     let spool = read_spool(&site.state_dir).unwrap_or_default();
     for project in services::projects()? {
@@ -252,8 +252,9 @@ fn warn_of_other_projects_files(site: &Site) {
     }
 }
 
-/// Returns the default name to stop: the only project whose master runs as a service, or else the
-/// site that this user joined as a foreman.
+/// Returns what `muster down` stops if no name is given. This is the one project whose master runs
+/// as a service. If there is no such project, or its master is only a standby, the site that this
+/// user joined as a foreman is preferred.
 fn only_project() -> Result<Option<String>, CommandError> {
     let mut projects = services::projects()?;
     if projects.len() > 1 {

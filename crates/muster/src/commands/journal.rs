@@ -283,7 +283,7 @@ mod tests {
         let mut value = json!({
             "file": {"digest": Digest([171; 32]), "bytes": 3},
             "tail": [104, 105],
-            "words": Argv::new(&["sh", "-c"]).expect("words"),
+            "words": Argv::new(&["sh", "-c"]).expect("the arguments are valid"),
         });
         make_readable(&mut value);
         assert_eq!(

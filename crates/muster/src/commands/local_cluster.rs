@@ -1,8 +1,10 @@
 //! `muster __local-cluster`: runs the foremen and workers of a federation whose master runs in another process.
 //!
-//! The Python module runs a master in its own process and starts this command beside it. The
-//! command restarts foremen and workers that exit, and exits with its parent process. When its
-//! standard input closes, it stops its children, or kills them if it has read the word `kill`.
+//! The Python module runs a master in its own process, and starts this command as a child process.
+//! This command restarts any foreman or worker that exits, and exits when the Python process does.
+//!
+//! Closing this command's standard input stops the foremen and workers gracefully. Writing the line
+//! `kill` to standard input kills them instead.
 
 use std::io::{BufRead as _, Read as _};
 use std::net::SocketAddr;

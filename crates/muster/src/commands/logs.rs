@@ -1,7 +1,8 @@
 //! `muster logs`: prints a task's output.
 //!
-//! The output comes from the worker while the task runs, then from the master, and after delivery
-//! from this computer's record of the run.
+//! While the task runs, its output comes from the worker. After the task has ended, the output
+//! comes from the master. Once the result has been downloaded, the output comes from this
+//! computer's record of the `muster run` or `muster submit`.
 
 use std::error::Error;
 use std::fs::File;

@@ -94,6 +94,7 @@ pub fn master(args: &MasterArgs) -> Result<ExitCode, CommandError> {
             let project = args
                 .project
                 .as_deref()
+                // Without a subcommand, `--project` is a required option.
                 .expect("clap requires it without a subcommand");
             run(args, project).map(|()| ExitCode::Success)
         }
@@ -174,7 +175,8 @@ fn spawn_web_server(project: &str, keys: &Path, address: SocketAddr) -> Result<(
     ]);
     web.arg("--keys").arg(keys);
     web.args(["--with-parent", &std::process::id().to_string()]);
-    // The parent-death signal fires when the spawning thread exits, so this thread must wait.
+    // The child is killed as soon as the thread that started it exits (see `PR_SET_PDEATHSIG`).
+    // This thread therefore waits for the child.
     spawn_thread(move || {
         for _ in 0..WEB_TRIES {
             // Give the master time to start listening.

@@ -50,18 +50,19 @@ use selection::RetrySelection;
 /// corrections take effect. On other computers it uses the master's copies, which are kept for a
 /// week.
 ///
-/// Unless you select tasks by number, Muster retries only your own tasks, and skips a task if a
-/// later run has already completed the same command or produced its output. It also skips an
-/// in-place task without declared outputs if an independent run has since succeeded in its directory.
+/// Unless you select tasks by number, Muster retries only your own tasks, and skips outdated tasks.
+/// A task is outdated if a later run has completed the same command or produced the task's output.
+/// An --in-place task without declared outputs is also outdated if an unrelated run has since
+/// succeeded in the same directory.
 #[derive(Args, Debug)]
 pub struct RetryArgs {
     /// Tasks to retry: `failed` (except tasks already being retried), `cancelled`, or a selection
     /// such as `17`, `1-10`, `here` or `@fold`
     #[arg(default_value = "failed", value_name = "TASKS")]
     tasks: Vec<String>,
-    /// Finish a recorded run, also a local one: run its tasks that have not succeeded in it, and
-    /// wait if its command did. Give a number from `muster runs`, or `last`. A `muster run` is
-    /// repeated with your current environment variables
+    /// Rerun the unfinished and failed tasks of an earlier run, which may be local. Give a number
+    /// from `muster runs`, or `last`. Waits for the tasks if the original command waited. A `muster
+    /// run` is repeated with your current environment variables
     #[arg(long, value_name = "RUN", value_parser = RunName::parse, conflicts_with_all = ["tasks", "continues"])]
     run: Option<RunName>,
     #[command(flatten)]
@@ -95,7 +96,10 @@ const OPTIONS: &str = "Options that override the tasks' settings";
 type RunCommand<Run> = fn(Run, Replay) -> Result<ExitCode, CommandError>;
 type SubmitCommand = fn(&SubmitArgs) -> Result<ExitCode, CommandError>;
 
-/// Submits the selected tasks again. `Run` parses the recorded arguments of `muster run`.
+/// Submits the selected tasks again.
+///
+/// Commands do not import each other, so the caller passes in the entry points of `muster run` and
+/// `muster submit`. `Run` is the argument type of `muster run`.
 pub fn retry<Run: Args + Into<SubmitArgs>>(
     args: &RetryArgs,
     run: RunCommand<Run>,
@@ -191,8 +195,8 @@ fn discard_stdin() -> Result<(), SystemError> {
     rustix::stdio::dup2_stdin(dev_null).map_err(|error| SystemError(error.into()))
 }
 
-/// Downloads the outputs of selected successful tasks that an earlier command could not write.
-/// Returns these tasks, which need no retry, and the exit code of the download.
+/// Downloads the outputs that an earlier command failed to write to disk, although the tasks had
+/// succeeded. Such tasks need no retry. Returns these tasks and the exit code of the download.
 async fn download_pending_results(
     client: &Client,
     filter: &TaskFilter,
@@ -293,8 +297,8 @@ impl RetryArgs {
         }
     }
 
-    /// Returns the tasks whose options change, and reports tasks without a checkpoint to continue
-    /// from.
+    /// Returns the tasks to which overrides such as `--memory` apply. With `--continue`, also
+    /// reports the tasks that have no checkpoint.
     ///
     /// Tasks that failed only because of a predecessor keep their options unless the user names
     /// them.
@@ -334,8 +338,8 @@ fn report(
             already_retried.push((*task, *retry_id));
             continue;
         }
-        // Collapse chains of retries. A new task may itself have been retried, if it failed before
-        // its predecessor was resubmitted.
+        // If task 1 was retried as 5, and 5 as 9, report only that 1 is retried as 9. Such a chain
+        // arises when a new task fails because its predecessor has not been resubmitted yet.
         if !new_ids.remove(task) {
             old_ids.insert(*task);
         }

@@ -133,8 +133,8 @@ pub struct RunArgs {
 
 /// Plans the tasks, drops the tasks that a resume skips, and runs the rest.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
-    // With a running master, keep the `--in-place` directory marker after this command exits,
-    // because the tasks outlive it and may be retried.
+    // With `--in-place`, workers recognise this directory by a marker file. Tasks at a running
+    // master outlive this command and may be retried, so their marker must outlive the command too.
     let lifetime = if args.is_embedded() {
         MarkerLifetime::Command
     } else {

@@ -1,4 +1,5 @@
-//! `muster sand`: finds and aligns overlapping genome reads.
+//! `muster sand`: finds and aligns overlapping reads for genome assembly. A read is a short DNA
+//! sequence produced by a sequencing machine.
 
 mod align;
 mod filter;

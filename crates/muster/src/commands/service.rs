@@ -112,8 +112,9 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
         daemon.service_name().clone_into(&mut name);
     }
     let manager = Manager::find();
-    // Without systemd or cron, reject only new services. `muster up` installs services even then,
-    // and the user must be able to change their options.
+    // Without systemd or cron, reject a new service, but allow changes to an existing service.
+    // `muster up` installs services on such hosts too, and the user must be able to change their
+    // options.
     if manager == Manager::None && definition::open(&name, None).is_err() {
         return Err(NoManager.into());
     }
@@ -218,9 +219,9 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
 fn service_name_for(parsed: &ArgMatches) -> Option<String> {
     let (role, args) = parsed.subcommand()?;
     let value_of = |option: &str| args.get_one::<String>(option).cloned();
-    // Use the alternative name if it is already installed, or if the default name belongs to
-    // another host. Hosts that share a home directory can each run a replica, and one can run the
-    // standby.
+    // Hosts that share a home directory also share their list of services. If another host has
+    // taken the default name, a replica or standby on this host needs the alternative name. A
+    // service that is already installed under the alternative name keeps that name.
     let choose_name = |name: String, alternative_name: String| match services::find_here(&name) {
         Ok(_) if definition::open(&alternative_name, None).is_err() => name,
         Ok(_) | Err(_) => alternative_name,

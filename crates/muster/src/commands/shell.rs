@@ -43,8 +43,8 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
         }
     };
     let master = args.master.with_runs();
-    // Tolerate an unreachable master. A finished local run has none, but may have kept its failed
-    // tasks' directories.
+    // Tolerate an unreachable master. A local `muster run` stops its master when it ends, but may
+    // have kept the directories of its failed tasks.
     let status = master.with_client(async |client| Ok(client.status().await?));
     let running = status
         .ok()

@@ -139,8 +139,8 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
     live.superseded_failures = 0;
     live.failures = match live.status.failed {
         0 => Vec::new(),
-        // Prefer grouping the failures here, because the master's groups include tasks that were
-        // already retried.
+        // Prefer the groups that this command computes, because the master's own groups include
+        // tasks that were already retried.
         failed => match group_unretried(client, &mut live.superseded_failures).await? {
             groups if groups.is_empty() && failed == phases.failed => {
                 client.failures().await?.unwrap_or_default()

@@ -124,7 +124,8 @@ async fn send(
         .await
 }
 
-/// Estimates an ensemble's size in the master's queue from the command of its middle task.
+/// Estimates how much room the tasks need in the master's queue. The middle task's command line is
+/// taken as typical of all tasks.
 fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
     let (ensemble, count) = (&plan.ensemble, plan.new_task_count());
     let argv = Argv::new(&ensemble.command_of(count / 2)).unwrap_or_default();
@@ -134,6 +135,7 @@ fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
     };
     let count = count.saturating_add(args.on_done.is_some().into());
     let bytes = count.saturating_mul(task.weight() as u64);
+    // A new task template is needed whenever the resource request differs from the previous task's.
     let requests = (0..).map_while(|row| ensemble.request_of(row));
     let mut last = None;
     let templates = requests

@@ -29,7 +29,7 @@ use crate::output::{print, print_steps, wait_for};
 /// The master and foreman run as services, so they keep running after you log out. While tasks are
 /// waiting, the pool submits workers to this host's batch system. If there is no batch system, a
 /// worker runs on this host. Repeat the command to change the pool, or after a reboot or upgrade.
-/// It also restarts the sites of `muster site add` that ssh reaches without a prompt.
+/// Sites added with `muster site add` are restarted too, if ssh can log in there without a prompt.
 /// `muster down` stops everything.
 #[derive(Args, Debug)]
 pub struct UpArgs {
@@ -111,8 +111,8 @@ fn up_without_master(site: &SitePlan) -> Result<ExitCode, CommandError> {
     print_steps(site.apply(manager, None, None)?)
 }
 
-/// Starts this account's catalog replica, if it has one. For a second project, creates a catalog if
-/// needed, because sites can discover additional masters only through a catalog.
+/// Starts this user's catalog replica, if a replica is installed. Creates a catalog when the user
+/// starts a second project, because sites can discover additional masters only through a catalog.
 fn prepare_catalog(name: &str, manager: Manager) -> Result<ExitCode, CommandError> {
     let has_other_project = services::projects()?.iter().any(|other| other != name);
     if joined::catalog(None).is_none() {

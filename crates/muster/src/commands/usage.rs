@@ -185,8 +185,10 @@ impl UsageArgs {
         Ok(())
     }
 
-    /// Fetches usage from the selected projects' masters. Batch jobs are counted once, although
-    /// every master that uses their site reports them.
+    /// Fetches usage from the selected projects' masters.
+    ///
+    /// If several projects share a site, each of their masters reports all batch jobs of that site.
+    /// Duplicate reports are therefore merged by taking the maximum instead of the sum.
     fn fetch_from_masters(
         &self,
         since_ms: u64,

@@ -82,8 +82,8 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
     }))
 }
 
-/// If this process is a service, returns its previous address and token, so that its URL stays
-/// valid.
+/// If this process runs as a service, returns the address and token from before the service's
+/// restart, so that the dashboard's URL stays valid.
 fn previous_address_and_token() -> Option<(SocketAddr, String)> {
     let (_, link) = service_dir::last_ready(&service_dir::own()?)?;
     let (address, token) = link.strip_prefix("http://")?.split_once("/?token=")?;

@@ -243,8 +243,8 @@ impl WorkerArgs {
     fn grant(&self) -> Grant {
         match self.requested {
             Some(requested) => Grant::of_only_worker(requested),
-            // Skip detection if all resources are given. A local run starts one worker per core,
-            // and each would query the batch system.
+            // Skip detection if the options give all resources. A local `muster run` starts one
+            // worker per core, and each of these workers would otherwise query the batch system.
             None if self.daemon.is_embedded()
                 && self.cores.is_some()
                 && self.memory.is_some()
@@ -436,8 +436,8 @@ impl WorkerArgs {
             .catalog
             .replicas_or_joined(self.daemon.keys_dir().ok().as_deref());
         if let Some(parent) = &self.parent {
-            // Ignore names that do not resolve if at least one does, because a node may not know
-            // every name of the parent's host.
+            // A node may not know every name of the parent's host. Names that do not resolve are
+            // therefore an error only if no name resolves.
             let (resolved, unresolved): (Vec<_>, Vec<_>) =
                 (parent.split(',').map(given_address)).partition(Result::is_ok);
             let mut errors = unresolved.into_iter().filter_map(Result::err);

@@ -14,8 +14,10 @@ use muster_report::escape::escape_control;
 
 use crate::output::{print_warnings, shell_quote, stdout_error};
 
-/// Prints the command lines, quoted for a shell, after checking every file. With `files`, the
-/// inputs and outputs of each task follow its line as comments.
+/// Checks all input files, and prints each task's command line, quoted for a shell.
+///
+/// With `--files`, `files` holds the task options and the output directory. Each task's inputs and
+/// outputs are then listed as shell comments below its command line.
 ///
 /// # Errors
 /// Fails if a file cannot be read, or the tasks are invalid.

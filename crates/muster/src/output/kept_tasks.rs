@@ -6,8 +6,10 @@ use muster_proto::text::quantity::counted;
 
 use super::print_warnings;
 
-/// Reports the skipped tasks. Turns a successful `exit` into a failure if a skipped task had
-/// failed, or if its output at a site cannot be restored.
+/// Reports the skipped tasks, and returns the command's exit code.
+///
+/// Success becomes failure in two cases: a skipped task had failed in the earlier run, or an output
+/// that a skipped task stored at a site cannot be restored.
 pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
     print_warnings(kept.warnings());
     if kept.unrepeated > 0 {

@@ -28,8 +28,9 @@ pub fn stdout_error(source: io::Error) -> FileError {
     FileError::new("standard output", source)
 }
 
-/// Syncs standard output and error if they are redirected to files. They may hold the only copy of
-/// the tasks' output, which must be on disk before it is acknowledged (guarantee X10).
+/// Syncs standard output and error if they are redirected to files. These files may hold the only
+/// copy of the tasks' output, so they must be on disk before the master is told that the results
+/// were delivered (guarantee X10).
 ///
 /// # Errors
 /// Fails if syncing fails, for example on a full disk.

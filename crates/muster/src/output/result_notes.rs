@@ -1,4 +1,5 @@
-//! Reports outputs that were saved under an unexpected path or were not downloaded.
+//! Formats the notes in a run's summary. They cover outputs that were renamed, overwritten or not
+//! saved, inputs that were not uploaded, and workers with low resource limits.
 
 use std::fmt::Write as _;
 use std::mem::discriminant;

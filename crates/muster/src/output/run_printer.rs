@@ -1,4 +1,8 @@
-//! Prints the events of a run, for `run`, `submit`, `wait`, `retry` and `exec`.
+//! Prints the output, failures and warnings of tasks as they end, for the commands `run`, `submit`,
+//! `wait`, `retry` and `exec`.
+//!
+//! A submit is a group of tasks that were submitted together. One `muster wait` can receive tasks
+//! from several submits.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -58,17 +62,17 @@ pub struct RunPrinter {
     pub progress: ProgressPrinter,
     pub tally: Tally,
     pub notes: RunNotes,
-    /// The tasks being waited for. If this includes a failed task's retry, only the retry affects
-    /// the exit status.
+    /// The tasks that the command waits for. If both a failed task and its retry are received, only
+    /// the retry affects the exit status.
     pub watched: TaskSet,
     style: PrintStyle,
     format: StreamFormat,
     durability: Durability,
-    /// The output patterns of each submit, keyed by its first task, or by `None` for this command's
-    /// submit.
+    /// The `--output` patterns that have matched nothing so far, per submit. The key is the
+    /// submit's first task, or `None` for the tasks that this command submitted itself.
     patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
-    /// Index 0 holds unsuccessful tasks whose retries are being waited for, and index 1 holds those
-    /// retries.
+    /// Two sets: the unsuccessful tasks that have been retried (index 0), and their retries (index
+    /// 1). Only retries in `watched` are included.
     superseded: [TaskSet; 2],
     /// The description of this command's own submit.
     own_submit: Option<SubmitDescription>,
@@ -268,7 +272,8 @@ impl RunPrinter {
         }
     }
 
-    /// Adds a task to the notes. Returns whether a missing program fully explains its failure.
+    /// Collects the notes and warnings about a finished task. Returns whether the task failed only
+    /// because its program is missing.
     fn add_notes(&mut self, task: &DeliveredTask<'_>, output: &TaskStreams) -> bool {
         let outcome = task.outcome;
         if let Some(EnsembleTask { ensemble, at }) = task.row.as_ref().filter(|_| !task.was_printed)

@@ -65,6 +65,7 @@ impl SpilledStreams {
             none => none.insert(SpillFiles {
                 index: tempfile::tempfile_in(&self.dir)?,
                 records: tempfile::tempfile_in(&self.dir)?,
+                // Start at 1, because offset 0 in the index means that a row is absent.
                 end: 1,
                 rows: 0,
             }),
@@ -123,7 +124,8 @@ fn field_path(dir: &Path, row: u64, field: usize) -> PathBuf {
     dir.join(format!("row-{row}.{field}"))
 }
 
-/// Length value that marks a field stored in a separate file, as long streams are.
+/// Stored in place of a field's length if the field is in a separate file. Long streams are kept in
+/// separate files.
 const IN_OWN_FILE: u64 = u64::MAX;
 
 #[cfg(test)]

@@ -23,9 +23,10 @@ pub struct Tally {
     pub retried: u64,
     /// Reports for the failures that no separate warning explains.
     pub reports: FailureReports,
-    /// The first missing item that a failed task reported on standard error.
+    /// The first thing, such as a file, that a failed task's error output reports as missing.
     missing: Option<MissingPart>,
     sites: BTreeMap<String, SiteTally>,
+    /// The number of lost attempts for each cause, such as eviction.
     losses: Vec<(String, u64)>,
     /// The project's running task count, and whether it may include other commands' tasks.
     pub running: (u64, bool),
@@ -164,7 +165,8 @@ impl Tally {
         self.sites.iter().map(|(name, site)| (name.as_str(), site))
     }
 
-    /// Returns the first missing item that a failed task reported on standard error.
+    /// Returns the first thing, such as a file, that a failed task's error output reports as
+    /// missing.
     pub fn missing(&self) -> Option<&MissingPart> {
         self.missing.as_ref()
     }

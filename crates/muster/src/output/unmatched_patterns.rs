@@ -1,4 +1,4 @@
-//! Warns of output patterns that have matched nothing in any task.
+//! Warns of `--output` patterns, such as `*.png`, that have matched no file in any task.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ struct PendingPattern {
     text: String,
     /// Whether the pattern applies to failed tasks instead of successful tasks.
     is_for_failures: bool,
-    /// The expansions of `text` for the tasks that were expected to match it.
+    /// `text` with its placeholders filled in, once for each task to which the pattern applied.
     expansions: BTreeSet<String>,
 }
 

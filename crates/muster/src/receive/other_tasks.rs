@@ -1,5 +1,5 @@
-//! Looks up the outcomes of tasks whose results this wait does not receive, because they belong to
-//! other people or were already delivered.
+//! Looks up the outcomes of tasks whose results `muster wait` does not download. Such a task
+//! belongs to another person, or its result was delivered earlier.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Selects the tasks that determine a wait's exit status, and the tasks whose results it downloads.
+//! Selects two sets of tasks for `muster wait`: the tasks that determine the exit status, and the
+//! tasks whose results are downloaded.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +43,8 @@ pub struct WaitSelection {
     pub(super) awaited: TaskSet,
     /// The name of the master, if the selection is `all`.
     pub(super) all_of: Option<String>,
-    /// Tasks with undelivered results that may belong to the selected category.
+    /// Pending tasks whose category the master no longer knows. They may belong to the selected
+    /// category.
     uncategorized: TaskSet,
     /// Tasks of the selected category that the master has lost.
     lost: TaskSet,
@@ -59,7 +61,8 @@ impl WaitSelection {
         }
     }
 
-    /// Finds the tasks that `text`, parsed as `filter`, selects at the master `name`.
+    /// Finds the selected tasks. `text` is the user's selector, `filter` is its parsed form, and
+    /// `name` is the master's project name or address.
     pub async fn find(
         client: &Client,
         text: &str,
@@ -121,7 +124,8 @@ impl WaitSelection {
         Ok(states.map_or(new_tasks, |states| pending_tasks(&states, self.people)))
     }
 
-    /// Reports the tasks of a category that could not be selected. Returns the exit code.
+    /// When a category is selected, reports the tasks that are lost or whose category is unknown.
+    /// Returns a failure code if there are any.
     pub(super) fn report_missing(&self) -> ExitCode {
         let mut exit = ExitCode::Success;
         if !self.uncategorized.is_empty() {
@@ -167,8 +171,8 @@ impl WaitSelection {
     }
 }
 
-/// Retries the failed writes of `tasks` to site storage, and tells the user. Returns the new task
-/// for each failed task.
+/// Retries the tasks whose outputs could not be written to a site's storage (`--output-to`), and
+/// tells the user. Returns a map from each failed task to its retry.
 ///
 /// # Errors
 /// Fails if the master cannot be reached.

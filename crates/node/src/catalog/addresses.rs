@@ -30,9 +30,9 @@ pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {
 
 /// Returns the addresses to advertise for a process that listens at `local`.
 ///
-/// A specific address is returned unchanged. For a wildcard address, returns the source addresses
-/// of the routes to the `remote` addresses and to the internet. Falls back to the interface
-/// addresses, and finally to the loopback address.
+/// A specific address is returned unchanged. For a wildcard address, the result is the local
+/// addresses that this host would use to reach `remote` and the internet. Without such routes, the
+/// result is the interface addresses, or else the loopback address.
 ///
 /// Sends nothing: the operating system only looks up its routes.
 pub fn advertised_addresses(local: SocketAddr, remote: &[SocketAddr]) -> Vec<String> {
@@ -101,8 +101,8 @@ pub fn is_loopback(text: &str) -> bool {
         || parsed.is_ok_and(|address| address.ip().to_canonical().is_loopback())
 }
 
-/// Returns the address at which this host reaches a process that listens at `local`. A wildcard
-/// socket always accepts IPv4.
+/// Returns the address at which a process on this host can connect to a socket bound to `local`. A
+/// wildcard becomes `127.0.0.1`, because a wildcard socket always accepts IPv4.
 pub fn near_address(mut local: SocketAddr) -> SocketAddr {
     if local.ip().is_unspecified() {
         local.set_ip(Ipv4Addr::LOCALHOST.into());

@@ -127,7 +127,7 @@ impl CatalogClient {
         scope: ClientScope,
         credentials: Arc<Credentials>,
     ) -> CatalogClient {
-        assert!(!members.is_empty(), "a catalog has a replica");
+        assert!(!members.is_empty(), "at least one replica address is required");
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let clock = Clock::start();
         let mut tasks = Tasks::new();

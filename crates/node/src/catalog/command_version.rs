@@ -38,8 +38,11 @@ pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Ar
     }
 }
 
+/// The result of one attempt to raise the command version.
 enum RaiseOutcome {
+    /// No project is registered yet.
     NotNeeded,
+    /// A replica runs an older release, or does not answer.
     NotUpgraded,
     Raised,
 }

@@ -1,5 +1,7 @@
-//! A client's single connection to the catalog. Any replica can serve the client. If the leader
-//! runs an older release, the replica redirects the client to the leader instead.
+//! A client's single connection to the catalog.
+//!
+//! Any replica can serve the client, by forwarding requests to the Raft leader. If the leader's
+//! release is too old for that, the replica redirects the client to the leader.
 //!
 //! If a replica does not answer in time, the client switches to the next replica. Pending requests
 //! then fail, because only their callers know whether a retry is safe.
@@ -75,7 +77,8 @@ pub(super) enum ClientScope {
 /// A new connection, and its streams.
 type NewConnection = (Link, (SendStream, FrameReader));
 
-/// Connection attempts in progress. A distant replica may answer after later rounds have begun.
+/// Connection attempts in progress. The client dials all replicas in rounds, and keeps the attempts
+/// of earlier rounds, because a distant replica may answer late.
 struct PendingDials {
     tasks: Tasks,
     sender: mpsc::Sender<(usize, Result<NewConnection, String>)>,
@@ -232,8 +235,9 @@ impl ClientConnection {
         (!is_closed).then_some(())
     }
 
-    /// Connects to the leader if it is known. Otherwise dials all replicas, starting after the last one used, at
-    /// short intervals, and takes the first that answers.
+    /// Connects to the leader if its address is known. Otherwise dials all replicas at short
+    /// intervals, and takes the first replica that answers. The replica that was used last is
+    /// dialled last.
     async fn connect_any(&mut self) -> Option<(Link, (SendStream, FrameReader))> {
         let hint = resolve(&std::mem::take(&mut self.leader_hint)).await;
         if !hint.is_empty() {
@@ -478,8 +482,9 @@ impl ClientConnection {
             self.learn_members(response);
             return true;
         }
-        // Add SSH tunnel addresses to the returned entries. Skip this in a replica, which writes
-        // its own entry back and must therefore see it unchanged.
+        // Add SSH tunnel addresses to the returned entries, unless this process is itself a
+        // replica. A replica writes its own entry back to the catalog, so it must see that entry
+        // unchanged.
         if let Some(route) = &self.route
             && self.credentials.peer().role != Role::Catalog
         {

@@ -1,8 +1,8 @@
 //! A replica's network links: to and from other replicas, and from clients.
 //!
 //! If two replicas dial each other at the same time, they keep the link dialled by the replica with
-//! the lower node id. A link that arrives much later always replaces the existing link, because the
-//! peer would only dial again after losing it.
+//! the lower node id. A link that arrives much later always replaces the existing link, because a
+//! peer dials again only after it has lost the existing link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -359,8 +359,8 @@ impl LinkContext {
         };
         if let Frame::ReplicaHello(replica) = first {
             let hello_result = send_hello(&mut send_stream, self.own_id, replica.from).await;
-            // Reject the link if `to` is not this node's id: the dialer then expects a previous
-            // replica at this address whose disk was lost.
+            // Reject the link if `to` is not this node's id. The dialer is then looking for an
+            // earlier replica that had this address and lost its disk.
             if hello_result.is_some() && replica.to == self.own_id {
                 self.run_replica_link(replica.from, link, send_stream, frames, false)
                     .await;

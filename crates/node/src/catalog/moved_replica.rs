@@ -24,7 +24,8 @@ pub(crate) struct ReplicaAddresses {
     pub given: Vec<String>,
 }
 
-/// Runs in a replica, and registers its addresses again whenever the listed ones are outdated.
+/// Runs as a background task of a replica. Registers the replica's addresses again whenever the
+/// member list has outdated addresses for it.
 pub(crate) async fn keep_addresses_current(
     replica: ReplicaAddresses,
     credentials: Arc<Credentials>,
@@ -84,7 +85,8 @@ async fn update(
     Ok(())
 }
 
-/// Returns the addresses to register, if the listed ones are outdated. Host names are kept.
+/// Returns the addresses to register, or `None` if the member list is up to date. Registered host
+/// names are kept.
 async fn new_addresses(
     replica: &ReplicaAddresses,
     this_member: &Member,
@@ -119,8 +121,8 @@ async fn new_addresses(
         .iter()
         .filter(|address| address.parse::<SocketAddr>().is_err());
     addresses.splice(..0, names.cloned());
-    // Keep one old address after the new ones, because an operator may have added the replica under
-    // a router's address.
+    // Keep one old address as a last resort. An address that is not this host's may still work,
+    // because an operator may have added the replica under the address of a router.
     let old_address = this_member
         .addresses
         .iter()

@@ -55,8 +55,8 @@ impl OwnAddresses {
         addresses
     }
 
-    /// Returns the daemon's address as seen by the catalog, if it is not an address of this host
-    /// (NAT).
+    /// Returns the daemon's public address if the daemon is behind NAT, that is, if the catalog
+    /// sees an address that this host does not have.
     pub fn translated(&self) -> Option<IpAddr> {
         let listens_everywhere = self.local.is_some_and(|local| local.ip().is_unspecified());
         let observed_ip =

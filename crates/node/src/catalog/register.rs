@@ -1,7 +1,7 @@
 //! Keeps a daemon's name registered in the catalog for as long as the daemon runs.
 //!
-//! A master also sends a claim, which binds the name to its project so that two projects cannot use
-//! the same name.
+//! A master also sends a claim, which binds the name to the master's id. Two projects therefore
+//! cannot use the same name.
 
 use std::time::Duration;
 
@@ -20,8 +20,9 @@ pub struct Claim {
     pub project: ProjectClaim,
     /// Whether the claim takes the name from an earlier project of the same owner.
     pub replaces: bool,
-    /// Whether to wait until the name is unregistered before claiming it. Set if another master was
-    /// running under the name, because that master may not hold a claim.
+    /// Whether to wait until the name is unregistered before claiming it. This is set if another
+    /// master was running under the name. That master may have registered without a claim, in which
+    /// case the catalog would not protect its name.
     pub waits_for_name: bool,
     /// Receives the catalog's refusal when a newer process or another project takes over the name.
     pub lost: mpsc::Sender<Refusal>,

@@ -1,8 +1,9 @@
 //! The event loop that performs the IO for one catalog replica's state machine.
 //!
-//! Each iteration, called a turn, passes a bounded number of queued inputs and a final tick to the
-//! state machine, and performs its outputs. It then hands one batch to the journal and wakes each
-//! link that has new frames. A turn only blocks while the journal is rewritten.
+//! Each iteration of the loop is called a turn. A turn passes a bounded number of queued inputs to
+//! the state machine, followed by a tick, and performs the resulting outputs. The turn then writes
+//! one batch to the journal and flushes each link that has new frames. A turn only blocks while the
+//! journal is rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -277,9 +278,10 @@ impl Replica {
         }
     }
 
-    /// Returns whether this replica stops participating in Raft because its disk has stalled. A
-    /// leader that kept sending heartbeats would never be replaced. With fewer than three voters
-    /// the quorum needs every replica, so none withdraws.
+    /// Returns whether this replica must stop participating in Raft because its disk has stalled.
+    /// Otherwise, a leader with a stalled disk would keep sending heartbeats and never be replaced.
+    ///
+    /// With fewer than three voters, the quorum needs every replica, so no replica withdraws.
     fn is_withdrawn(&self) -> bool {
         self.catalog.membership().voters.len() > 2 && self.journal.is_stalled()
     }
@@ -379,7 +381,7 @@ impl Replica {
         }
     }
 
-    /// Adds a client and sends it its observed address.
+    /// Adds a client, and tells the client from which IP address this replica sees it.
     fn add_client(&mut self, id: ClientId, client: ClientState, address: SocketAddr) {
         if self.clients.len() >= CLIENTS_MAX {
             return client.outbox.close(CloseCode::Full);

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// Maps a federation and a replica address to the member addresses last reported to a client of
-/// that replica.
+/// The latest member addresses of each catalog. The key is the federation and the address of one
+/// configured replica.
 static SEEN: Mutex<BTreeMap<(String, String), Vec<String>>> = Mutex::new(BTreeMap::new());
 
 /// Records the `members` reported to a client that is configured with `replicas`.

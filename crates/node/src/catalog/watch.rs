@@ -43,8 +43,9 @@ pub async fn watch_items(client: CatalogClient, kind: KeyKind, items: watch::Sen
     }
 }
 
-/// Lists and then watches, until the receivers are dropped or the connection is lost. The caller
-/// must then list again, because a recreated catalog restarts its revisions.
+/// Lists the items and then watches them for changes, until the receivers are dropped or the
+/// connection is lost. After a lost connection, the caller must list the items again, because the
+/// catalog may have been recreated with new revision numbers.
 async fn list_and_watch(
     client: &CatalogClient,
     filter: &Filter,

@@ -224,8 +224,10 @@ fn replica_config(credentials: &Credentials, next_lsn: Lsn, role: InitialRole) -
     }
 }
 
-/// Joins the catalog, first as a learner and then as a voter. If a voter with the same identity
-/// exists because this replica lost its disk, replaces that voter.
+/// Joins the catalog, first as a Raft learner and then as a voter.
+///
+/// If this replica has lost its disk, the catalog still lists its old node id as a voter. The new
+/// node id then replaces the old id.
 async fn join_catalog(client: CatalogClient, this_member: Member) {
     let mut logged_error = None;
     loop {

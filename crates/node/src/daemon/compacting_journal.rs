@@ -31,8 +31,8 @@ pub(super) struct OpenedState<E> {
 pub(super) enum JournalHistory {
     /// Compaction drops records once the state no longer needs them.
     Compacted,
-    /// Like `Compacted`, but first syncs the given file, which preserves the history of the dropped
-    /// records.
+    /// Like `Compacted`, but first syncs the given file. That file, such as a master's event log,
+    /// keeps the history that the dropped records contained.
     CompactedAfterSync(PathBuf),
     /// Records are never dropped. Used by a process that serves only one command.
     Whole,
@@ -204,8 +204,8 @@ fn compact<S: RecordedState>(
     let records = state.to_encoded_records();
     drop(state);
     if let Some(file) = history_file {
-        // Sync the history file before the records are dropped. Its entries for them were written
-        // while this thread read the journal.
+        // Sync the history file before the records are dropped. The history of these records was
+        // written to that file while this thread read the journal.
         File::open(file)?.sync_data()?;
     }
     compaction.write(records)

@@ -177,13 +177,14 @@ struct ParentSearch {
     foremen: watch::Receiver<KnownItems>,
     masters: watch::Receiver<KnownItems>,
     weights: watch::Receiver<KnownItems>,
+    /// The parents to which the worker is connected.
     linked: watch::Receiver<BTreeSet<Peer>>,
     idle: watch::Receiver<bool>,
     clock: Clock,
     /// When the chosen parent was first seen to be disconnected.
     unlinked_since: Option<Time>,
-    /// An unreachable parent to skip, with the time when it was abandoned and its addresses at that
-    /// time.
+    /// A parent to skip because it was unreachable: its identity, the time at which the worker gave
+    /// up on it, and the addresses that failed.
     avoided: Option<(Peer, Time, Vec<String>)>,
 }
 
@@ -423,10 +424,11 @@ pub(super) async fn open(
     (client, own_addresses)
 }
 
-/// Records in `book` which sites should have a link to the master.
+/// Records in `book` which sites should have a link to the master, so that a missing link can be
+/// reported.
 ///
-/// If the master is behind NAT, these are all sites that have been registered for a while.
-/// Otherwise, they are the sites that serve no project.
+/// Only sites that have been registered for a while are expected. If the master is behind NAT,
+/// every such site is expected. Otherwise, a site is expected only if it serves no project at all.
 async fn expect_sites(
     foremen: watch::Receiver<KnownItems>,
     own_addresses: OwnAddresses,

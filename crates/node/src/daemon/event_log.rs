@@ -2,9 +2,12 @@
 //! submitted, finished and retried.
 //!
 //! Each line carries the sequence number (LSN) of the journal record that caused it. After a crash,
-//! missing lines are regenerated from the journal, so the file only needs a sync before compaction
-//! drops records. Old lines are dropped when the log exceeds its size or age limit. Load samples
-//! are downsampled instead, and kept until they reach the age limit.
+//! missing lines are regenerated from the journal. The file therefore needs a sync only before
+//! journal compaction drops records.
+//!
+//! Old lines are dropped when the log exceeds its size or age limit. Load samples (periodic
+//! measurements of how busy the project is) are thinned out instead, and kept until they reach the
+//! age limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -456,8 +459,8 @@ fn to_line(value: &impl Serialize) -> String {
     }
 }
 
-/// The lowest control character that JSON does not escape. The others are encoded in UTF-8 as two
-/// bytes that are both greater than this value.
+/// ASCII DEL, the lowest control character that JSON does not escape. All higher control characters
+/// are encoded in UTF-8 as two bytes above this value.
 const DELETE: u8 = 0x7f;
 /// The name of the file in a master's state directory.
 pub(super) const FILE_NAME: &str = "events.jsonl";
@@ -497,7 +500,7 @@ mod tests {
                 output_dir: None,
                 mixed_input: None,
             };
-            let argv = Argv::new(&["echo", "\u{7f}"]).expect("words");
+            let argv = Argv::new(&["echo", "\u{7f}"]).expect("the arguments are valid");
             let template = Template {
                 command: Command::Noop,
                 environment: Vec::new(),
@@ -525,7 +528,7 @@ mod tests {
     }
 
     fn logged_task_ids(log: &EventLog) -> Vec<u64> {
-        let records = log.find(TaskId(1), TaskId(u64::MAX)).expect("lines");
+        let records = log.find(TaskId(1), TaskId(u64::MAX)).expect("the task records are readable");
         assert!(records.iter().all(|(task, record)| record.task == *task));
         let lines = requests::to_lines(records.values().cloned());
         assert!(lines.iter().all(|line| !line.contains(char::is_control)));
@@ -535,14 +538,14 @@ mod tests {
     #[test]
     fn finished_task_is_logged_only_once_its_record_is_durable() {
         let dir = tempfile::tempdir().expect("a directory");
-        let open = || EventLog::open(dir.path(), BYTES_MAX).expect("a log");
+        let open = || EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
         let (replies, _receiver) = tokio::sync::mpsc::channel(1);
         let (mut handle, thread) = EventLogHandle::start(
             Some(open()),
             muster_transport::runtime::stalls::Disk::of(".".as_ref()),
             replies,
         )
-        .expect("a thread");
+        .expect("the log thread starts");
 
         handle.perform(LogRequest::Add(ended_entry(3, 1..3)));
         handle.perform(LogRequest::Add(ended_entry(4, 3..5)));
@@ -556,16 +559,16 @@ mod tests {
     #[test]
     fn complete_lines_survive_a_crash() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
-        log.add(&ended_entry(3, 1..4), wall_ms()).expect("a disk");
-        log.add(&ended_entry(5, 4..6), wall_ms()).expect("a disk");
+        let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
+        log.add(&ended_entry(3, 1..4), wall_ms()).expect("the write succeeds");
+        log.add(&ended_entry(5, 4..6), wall_ms()).expect("the write succeeds");
         assert_eq!(logged_task_ids(&log), [1, 2, 3, 4, 5]);
         let path = dir.path().join("events.jsonl");
-        let mut text = fs::read(&path).expect("the file");
+        let mut text = fs::read(&path).expect("the log file is readable");
         text.truncate(text.len() - 9);
         text.extend([0; 20]);
-        fs::write(&path, text).expect("a disk");
-        let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
+        fs::write(&path, text).expect("the write succeeds");
+        let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
         assert_eq!(
             (logged_task_ids(&log), log.logged()),
             (vec![1, 2, 3, 4], Lsn(4))
@@ -574,9 +577,9 @@ mod tests {
             is_replayed: true,
             ..ended_entry(5, 4..6)
         };
-        log.add(&replayed, wall_ms()).expect("a disk");
+        log.add(&replayed, wall_ms()).expect("the write succeeds");
         assert_eq!(logged_task_ids(&log), [1, 2, 3, 4, 5]);
-        let text = fs::read_to_string(path).expect("the file");
+        let text = fs::read_to_string(path).expect("the log file is readable");
         assert_eq!(text.lines().count(), 5);
     }
 
@@ -588,7 +591,7 @@ mod tests {
             event,
             is_replayed: false,
         };
-        let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
+        let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
         for (lsn, first, count) in [(1, 1, 2), (2, 3, 5)] {
             let first = TaskId(first);
             let submitted = entry(
@@ -599,16 +602,16 @@ mod tests {
                     count,
                 },
             );
-            log.add(&submitted, wall_ms()).expect("a disk");
+            log.add(&submitted, wall_ms()).expect("the write succeeds");
         }
-        log.add(&ended_entry(3, 2..9), wall_ms()).expect("a disk");
+        log.add(&ended_entry(3, 2..9), wall_ms()).expect("the write succeeds");
         let retried = LogEvent::Retried(vec![(TaskId(3), TaskId(8))]);
-        log.add(&entry(4, retried), wall_ms()).expect("a disk");
-        let records = log.find(TaskId(1), TaskId(99)).expect("lines");
-        let reopened = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
+        log.add(&entry(4, retried), wall_ms()).expect("the write succeeds");
+        let records = log.find(TaskId(1), TaskId(99)).expect("the task records are readable");
+        let reopened = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
         assert_eq!(
             records,
-            reopened.find(TaskId(1), TaskId(99)).expect("lines")
+            reopened.find(TaskId(1), TaskId(99)).expect("the task records are readable")
         );
         let is_timed = |record: &TaskRecord| record.submitted_ms.is_some();
         assert!(records.values().all(is_timed), "{records:?}");
@@ -619,18 +622,18 @@ mod tests {
     #[test]
     fn truncation_keeps_samples_and_reader_positions() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut log = EventLog::open(dir.path(), 20_000).expect("a log");
+        let mut log = EventLog::open(dir.path(), 20_000).expect("the log opens");
         let mut sample = LoadSample::default();
         sample.add_run_time("campus", 700);
         log.append_sample(1, &sample);
         let (mut read, mut position) = (String::new(), LogPosition::default());
-        log.add(&ended_entry(1, 1..2), wall_ms()).expect("a disk");
-        let early_position = log.read_lines(position).expect("a file").end;
+        log.add(&ended_entry(1, 1..2), wall_ms()).expect("the write succeeds");
+        let early_position = log.read_lines(position).expect("the log's lines are readable").end;
 
         for task in 2..=400 {
             log.add(&ended_entry(task, task..task + 1), wall_ms())
-                .expect("a disk");
-            let lines = log.read_lines(position).expect("a file");
+                .expect("the write succeeds");
+            let lines = log.read_lines(position).expect("the log's lines are readable");
             assert!(!lines.is_restart);
             read += &lines.text;
             position = lines.end;
@@ -638,8 +641,8 @@ mod tests {
 
         assert_eq!(read.lines().count(), 401);
         assert!(logged_task_ids(&log)[0] > 200);
-        assert!(log.read_lines(early_position).expect("a file").is_restart);
-        let reopened = EventLog::open(dir.path(), 20_000).expect("a log");
+        assert!(log.read_lines(early_position).expect("the log's lines are readable").is_restart);
+        let reopened = EventLog::open(dir.path(), 20_000).expect("the log opens");
         let samples = reopened.summary.history.samples();
         assert_eq!(samples.len(), 1);
         assert_eq!(samples[0].run_ms["campus"], 700);
@@ -651,12 +654,12 @@ mod tests {
         let mut pool = PoolSummary::default();
         pool.size.workers = 2;
         for pools in [vec![pool], Vec::new()] {
-            let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
+            let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
             log.append_pools(1, &pools, Some(wall_ms()));
-            log.write().expect("a disk");
+            log.write().expect("the write succeeds");
         }
 
-        let text = fs::read_to_string(dir.path().join(FILE_NAME)).expect("the file");
+        let text = fs::read_to_string(dir.path().join(FILE_NAME)).expect("the log file is readable");
         let last = text.lines().nth(1).expect("a second line");
         assert!(last.contains(r#""workers":0"#), "{text}");
     }
@@ -664,10 +667,10 @@ mod tests {
     #[test]
     fn oversized_log_drops_its_older_half() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut log = EventLog::open(dir.path(), 4_000).expect("a log");
+        let mut log = EventLog::open(dir.path(), 4_000).expect("the log opens");
         for task in 1..=100 {
             log.add(&ended_entry(task, task..task + 1), wall_ms())
-                .expect("a disk");
+                .expect("the write succeeds");
             assert!(log.bytes <= 4_000);
         }
         let tasks = logged_task_ids(&log);

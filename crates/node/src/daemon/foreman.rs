@@ -71,8 +71,8 @@ pub struct ForemanRules {
     pub projects: ProjectRules,
 }
 
-/// Sends the site's rules to the foreman as inputs, and returns the project rules for its parent
-/// links.
+/// Starts a task that sends each change of the site's rules to the foreman's state machine. Returns
+/// a channel with the rules that say which projects the foreman may connect to.
 fn follow_rules(
     rules: crate::site_rules::RulesWatch,
     weights: watch::Receiver<KnownItems>,

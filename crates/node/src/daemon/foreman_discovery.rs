@@ -1,5 +1,5 @@
-//! Connects a foreman to the catalog as soon as a catalog is known, either at startup or when a
-//! parent announces its address.
+//! Connects a foreman to the catalog. The catalog's address is either configured at startup, or
+//! announced later by a parent (a master or foreman from which this foreman takes tasks).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,6 +43,7 @@ struct CatalogTask {
     credentials: Arc<Credentials>,
     local: Option<SocketAddr>,
     address_book: AddressBook,
+    /// The foreman's current catalog entry, as published by the driver.
     entry: watch::Receiver<Value>,
     parents: watch::Sender<Vec<Parent>>,
     weights: watch::Sender<KnownItems>,

@@ -80,7 +80,7 @@ pub(super) enum PrimaryStart {
     /// A normal start, with no known competitor for the role.
     Plain,
     TakeOver,
-    /// Promoted from standby. Holds the process number that the catalog has recorded.
+    /// Promoted from standby. Holds the random number that identifies this process in the catalog.
     Promoted(u64),
 }
 
@@ -198,8 +198,8 @@ pub(super) async fn run_primary(
     store.distrust(digests.filter(|digest| !master.state().is_referenced(*digest)));
     let master = configure(master, clock, options, owner.clone(), event_log.as_ref());
     let primary = primary_config(options, &master, &config, &role);
-    // Only a long-running master keeps a primary record in the catalog, because embedded and
-    // single-command masters get a new id at each start.
+    // Only a long-running master records in the catalog that it is the primary. A master that runs
+    // inside a program, or serves a single command, gets a new id at each start.
     let is_long_running = process.kind == MasterKind::Daemon && options.register.is_some();
     let record_catalog = catalog.as_ref().filter(|_| is_long_running);
     if let Some(catalog) = record_catalog {

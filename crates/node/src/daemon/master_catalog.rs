@@ -1,6 +1,8 @@
-//! A master's catalog operations at startup. It checks that the project's name is free and that the
-//! primary record, which names the project's current primary, allows it to start. It then registers
-//! the project.
+//! A master's catalog operations at startup.
+//!
+//! The master checks that the project's name is free. It also reads the primary record, the catalog
+//! entry that names the project's current primary master, to check that no other master has
+//! replaced it. Finally, the master registers the project.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -189,8 +189,8 @@ fn initial_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
         | (MasterStart::Plain, CopyRole::Paired | CopyRole::Mirror(_)) => Ok(MasterRole::Standby),
         (MasterStart::Plain, CopyRole::Alone) => Ok(MasterRole::Primary(PrimaryStart::Plain)),
         (MasterStart::Plain, CopyRole::Replaced(reason)) => {
-            // Clear the flag so that the next `--take-over` works. If this fails, that start just
-            // prints the advice above.
+            // Clear the flag, so that the next start with `--take-over` works. If the flag cannot
+            // be cleared, that start prints the advice above again.
             file.set_took_over(false).ok();
             Err(DaemonError::Replaced(reason))
         }

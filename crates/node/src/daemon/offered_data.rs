@@ -1,5 +1,8 @@
-//! Reads and writes offered data for a foreman, outside the event loop. Offered data are files on
-//! the site's own storage that the site makes available to tasks.
+//! Performs a foreman's local effects outside the event loop.
+//!
+//! Most of this file reads and writes offered data: files on the site's own storage that the site
+//! makes available to tasks. The other effects append to the task log and notify the thread that
+//! manages the worker pools (the pool keeper).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,8 +68,9 @@ pub(super) struct OfferedData {
 #[derive(Debug)]
 struct SharedData {
     storage: SiteStorage,
-    /// The paths of recent inputs, in two generations. When the current generation fills up, it
-    /// replaces the previous generation.
+    /// Maps the digests of recent task inputs to their paths. To bound memory, there are two
+    /// generations: when the current map (index 0) fills up, it replaces the previous map (index
+    /// 1).
     paths: Mutex<[BTreeMap<Digest, RelPath>; 2]>,
     /// The abort flag of each write.
     aborts: Mutex<BTreeMap<u64, Arc<AtomicBool>>>,
@@ -207,5 +211,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Number of input paths per generation: one for each lease that a site can hold.
+/// Number of input paths per generation. It equals the number of tasks that a site can hold at
+/// once.
 const PATHS_MAX: usize = muster_proto::limits::LEASES_PER_CHILD_MAX as usize;

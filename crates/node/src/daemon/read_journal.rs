@@ -43,8 +43,10 @@ impl StoppedMaster {
     }
 }
 
-/// Reads a foreman's spool, its durable record of results not yet acknowledged by a master, without
-/// modifying it. Returns `None` on failure, for example while the foreman compacts its journal.
+/// Reads a foreman's spool without modifying it. The spool is the durable record of the results
+/// that no master has acknowledged yet.
+///
+/// Returns `None` on failure, for example while the foreman compacts its journal.
 pub fn read_spool(state_dir: &Path) -> Option<Spool> {
     let mut spool = Spool::default();
     for record in journal::read(&state_dir.join(JOURNAL_DIR)).ok()? {

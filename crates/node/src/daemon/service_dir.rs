@@ -1,8 +1,8 @@
 //! Lets a daemon that runs as a background service signal that it is ready.
 //!
-//! Each service has a directory, and is started with that directory's lock file as its standard
-//! input, which is how the daemon finds the directory. When ready, the daemon writes its process id
-//! and address, one per line, to the file `ready` there.
+//! Each service has a directory with a lock file. The daemon is started with that lock file as its
+//! standard input, so it can find the directory through `/proc/self/fd/0`. When ready, the daemon
+//! writes its process id and address, one per line, to the file `ready` in that directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,8 @@
-//! Opens, relocates and cleans a daemon's content store, which is in the state directory or in a
-//! scratch directory. A symbolic link in the state directory records the scratch location, so a
-//! restart finds the store regardless of its environment.
+//! Opens, relocates and cleans a daemon's content store.
+//!
+//! The store is in the state directory or in a scratch directory. In the second case, a symbolic
+//! link in the state directory points to the store, so a restarted daemon finds it even without
+//! `MUSTER_SCRATCH`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -30,8 +32,8 @@ pub const STORES_DIR: &str = "stores";
 /// disk`.
 pub const OWNER_LINK: &str = "state";
 
-/// Opens a daemon's content store and lists its files. Removes each file's seal, the mark that it
-/// has been verified, so that it is verified again before use.
+/// Opens a daemon's content store and lists its files. Every file is marked as unverified
+/// (unsealed), so that its contents are checked again before use.
 pub(super) fn open_store(
     dir: &Path,
     durability: Durability,
@@ -80,8 +82,8 @@ fn allow_segments(dir: &Path) -> SmallFiles {
         .map_or(SmallFiles::Separate, |()| SmallFiles::InSegments)
 }
 
-/// Moves the store below `scratch`, unless it is already a symbolic link. Only the `needed` files
-/// are kept.
+/// Moves the store of the state directory `dir` below `scratch`, keeping only the `needed` files.
+/// Does nothing if the store has already been moved.
 ///
 /// # Errors
 /// Fails if either disk reports an error. The state directory then keeps its previous store.

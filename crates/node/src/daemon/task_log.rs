@@ -46,7 +46,8 @@ impl TaskLog {
         }
     }
 
-    /// Returns whether the site should start no more tasks, so that the queue does not fill up.
+    /// Returns whether the writer thread has fallen behind. The site should then start no more
+    /// tasks, so that no log entries are dropped.
     pub(super) fn is_behind(&self) -> bool {
         self.tasks.capacity() < QUEUED_MAX / 4 * 3
     }
@@ -158,8 +159,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join(TASK_LOG);
         let files_after = |days: u64| {
-            append(&path, b"{}\n").expect("a disk");
-            rotate(&path, wall_ms() + days * 86_400_000).expect("a disk");
+            append(&path, b"{}\n").expect("the log file is writable");
+            rotate(&path, wall_ms() + days * 86_400_000).expect("the log file is writable");
             task_log_files(dir.path()).expect("a directory").len()
         };
         assert_eq!([0, 1, 89, 91].map(files_after), [1, 2, 3, 0]);

@@ -55,6 +55,7 @@ pub struct WorkerOptions {
     pub parent: ParentSource,
     /// The resources that the worker offers.
     pub shape: Resources,
+    /// The worker's countable resources, such as licences.
     pub counted: Counted,
     /// If given, the worker publishes the state of its connection to the parent here.
     pub parent_state: Option<Arc<ParentState>>,
@@ -114,8 +115,8 @@ impl WorkerOptions {
 /// How a worker finds its parent.
 #[derive(Clone, Debug)]
 pub enum ParentSource {
-    /// A non-empty list of parent addresses to try in turn, and a list of catalog replicas to ask
-    /// if a master stops answering at those addresses.
+    /// The parent's addresses (at least one), which are tried in turn, and the catalog's addresses.
+    /// The catalog is asked for a new address if the parent is a master and stops answering.
     Address(Vec<GivenAddress>, Vec<String>),
     /// Look up a foreman at the worker's site in the catalog, or else the master of a matching
     /// project.
@@ -244,8 +245,8 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
     // them.
     server_command.args(command.get_args()).env_clear();
     if crate::host::is_in_batch_job() {
-        // Make the fork server a process group leader, which cannot leave its session. PBS finds a
-        // job's processes by their session.
+        // PBS finds a job's processes by their session. Make the fork server a process group
+        // leader, because a group leader cannot start a new session.
         server_command.process_group(0);
     }
     let fork_server = ForkServer::start(server_command, config).map_err(DaemonError::System)?;

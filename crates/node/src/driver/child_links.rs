@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use muster_proto::Peer;
 use muster_transport::endpoint::Link;
 
-/// The latest control connection of each child.
+/// The latest control connection of each child, with a generation number that distinguishes it from
+/// the child's earlier connections.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ChildLinks {
     links: Arc<Mutex<BTreeMap<Peer, (u64, Link)>>>,
@@ -37,8 +38,9 @@ impl ChildLinks {
         }
         self.with_links(|links| {
             let current = links.get(&peer).map(|(generation, _)| *generation);
-            // Refuse if another child with this name connected during the liveness check. When this
-            // child retries, that new connection is checked.
+            // Refuse `link` if yet another connection with this name was registered during the
+            // liveness check. The refused child retries, and the newer connection is then checked
+            // for liveness.
             if current.is_some() && current != previous_generation {
                 return None;
             }

@@ -73,7 +73,7 @@ pub(super) struct Driver<M, L, E, C, H> {
     journal_error: Option<String>,
     space_note: SpaceNote,
     stall_watch: StallWatch,
-    /// A master's connection to its standby and its backups.
+    /// Passes a master's journal records to its standby and to backups. `None` for other roles.
     feed: Option<Arc<MirrorFeed>>,
     submit_guard: SubmitGuard,
     store: StoreHandle,
@@ -657,8 +657,8 @@ where
             .is_none_or(|feed| feed.lock().backups == 0)
     }
 
-    /// Disconnects users if this master may have been replaced without knowing it, so that they
-    /// look up the primary in the catalog.
+    /// Disconnects users while this master cannot tell whether its standby has taken over. The
+    /// users then look up the current primary in the catalog.
     fn redirect_users(&mut self) {
         if self
             .feed
@@ -700,8 +700,8 @@ where
     fn flush(&mut self) -> Result<(), JournalLost> {
         if let Some(journal) = &mut self.journal {
             journal.flush()?;
-            // If the journal cannot be written, release everything, so that users' queries are
-            // still answered.
+            // If the journal cannot be written, stop holding back the effects that wait for it, so
+            // that users' queries are still answered.
             self.effects.release(match self.journal_error {
                 Some(_) => journal.last(),
                 None => journal.durable(),

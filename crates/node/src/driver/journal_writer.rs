@@ -190,8 +190,8 @@ impl JournalWriter {
         self.last.0 += 1;
     }
 
-    /// Passes this turn's records to the writer thread. If its queue is full, they are sent with
-    /// the next turn's records.
+    /// Passes the pending records to the writer thread. If the thread's queue is full, the records
+    /// stay pending until the next call.
     pub(crate) fn flush(&mut self) -> Result<(), JournalLost> {
         if self.pending.ends.is_empty() {
             return Ok(());
@@ -257,12 +257,14 @@ impl JournalWriter {
         self.durable() == self.last
     }
 
-    /// Returns whether so many records wait that no more input should be accepted.
+    /// Returns whether the backlog of unwritten records is so large that no more input should be
+    /// accepted.
     pub(crate) fn is_full(&self) -> bool {
         self.waiting_bytes() > PENDING_BYTES_MAX
     }
 
-    /// Returns whether so many records wait that no more tasks should start.
+    /// Returns whether the backlog of unwritten records is so large that no more tasks should
+    /// start.
     pub(crate) fn is_behind(&self) -> bool {
         self.waiting_bytes() > PENDING_BYTES_MAX / 3
     }

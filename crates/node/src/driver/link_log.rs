@@ -1,8 +1,8 @@
 //! The values of the log field `link_state`.
 //!
-//! A worker that cannot connect can only report the reason in its log. The pool that started it
-//! parses this field from the batch job's output, so the rest of each log message can be reworded
-//! freely.
+//! A worker that cannot connect can only report the reason in its log. The pool that started the
+//! worker reads that log from the batch job's output. The pool parses only the fields `link_state`
+//! and `why`, so the rest of each log message can be reworded freely.
 
 use muster_transport::endpoint::DialError;
 

@@ -169,8 +169,9 @@ impl LinkTable {
         self.links.get(&id).map(|entry| entry.link.peer())
     }
 
-    /// Returns the link's peer if it is a high-latency master or foreman that accepts files pushed
-    /// ahead of its requests.
+    /// Returns the link's peer if files should be pushed to it before it requests them. That is the
+    /// case for a master or foreman on a high-latency link, provided that its release accepts
+    /// pushed files.
     pub(super) fn distant_scheduler(&self, id: LinkId) -> Option<&Peer> {
         let LinkEntry { link, outbox, .. } = self.links.get(&id)?;
         let is_scheduler = matches!(link.peer().role, Role::Master | Role::Foreman);

@@ -44,7 +44,8 @@ pub(super) enum LinkEvent {
     },
     /// A parent reports that another process is connected under this process's name.
     NameTaken,
-    /// The given foreman serves another master that has a copy of this master's state.
+    /// The given foreman reports that it serves another master, which runs with a copy of this
+    /// master's state.
     OtherCopy(Peer),
     /// Some files of an unfinished transfer are already stored.
     Stored {
@@ -157,8 +158,8 @@ async fn write_until_exit(
     }
 }
 
-/// Upgrades a submitter to owner rights if they own the project or are a deputy, that is, an
-/// account that runs the project's standby.
+/// Gives a link the rights of the project's owner if its user is the owner or a deputy. A deputy is
+/// an account on a standby's host that may act for the owner.
 fn apply_owner_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
     // Do not upgrade a deputy on replication links, because a deputy may not appoint standbys or
     // other deputies. Those requests have their own check.

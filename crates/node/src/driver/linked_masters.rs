@@ -1,5 +1,5 @@
-//! Resolves split brain at a foreman: if it can reach two masters with the same name, it works out
-//! which has been replaced and notifies that master.
+//! Resolves split brain at a foreman. If the foreman can reach two masters with the same name, it
+//! works out which master has been replaced, and tells that master to stop.
 //!
 //! The second master is queried over a replication connection, because a second control link would
 //! supersede the first.
@@ -67,8 +67,8 @@ impl LinkedMasters {
         }
     }
 
-    /// Compares the master at `address` with the connected master of the same name, and notifies
-    /// and disconnects whichever has been replaced.
+    /// Compares the master at `address` with the connected master of the same name. The master that
+    /// has been replaced is notified and disconnected.
     pub async fn compare(&self, peer: &Peer, address: SocketAddr, credentials: &Credentials) {
         if peer.role == Role::Master && credentials.peer().role == Role::Foreman {
             // If the comparison times out, both masters keep running.
@@ -106,6 +106,7 @@ impl LinkedMasters {
         match rival_process.rank(known.process, self.clock.now().since(known.since))? {
             Ordering::Greater => current_link.close(CloseCode::OtherCopy),
             Ordering::Less => {
+                // This byte tells the rival that it has been replaced.
                 stream::write(&mut rival.sending, &[1]).await.ok()?;
                 rival.link.closed().await;
             }

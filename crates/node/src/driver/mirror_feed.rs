@@ -15,8 +15,8 @@ use muster_standby::Backlog;
 use muster_transport::endpoint::Link;
 use tokio::sync::Notify;
 
-/// Feeds the event loop's records and deletions to the standby, and limits which records the event
-/// loop may acknowledge.
+/// Passes the event loop's journal records and file deletions to the standby. Also tells the event
+/// loop up to which record it may send acknowledgements.
 #[derive(Debug)]
 pub struct MirrorFeed {
     state: Mutex<FeedState>,
@@ -45,8 +45,8 @@ pub(crate) struct FeedState {
     pub standby: Option<(String, StandbyState, Lsn)>,
     /// The time, name and key of the last host that was refused as a standby.
     pub refused: Option<(Time, String, Digest)>,
-    /// Whether the owner has revoked the last standby's permission, in which case the status does
-    /// not show it as lost.
+    /// Whether the project's owner has revoked the permission of the most recent standby. The
+    /// status then does not report that standby as lost.
     pub is_standby_denied: bool,
     /// The keys of the standby hosts whose accounts have an owner's rights.
     pub deputies: Vec<Digest>,
@@ -264,6 +264,6 @@ impl MirrorFeed {
     }
 }
 
-/// How long the status shows a refused standby or a site that excludes the project. Both repeat
-/// their requests more often than this.
+/// How long the status shows a refused standby, or a site that excludes the project. The standby
+/// and the site contact the master more often than this, so the note stays while the problem lasts.
 const REFUSAL_DISPLAY_TIME: Span = Span::secs(15);

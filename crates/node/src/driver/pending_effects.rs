@@ -60,8 +60,8 @@ impl<E> PendingEffects<E> {
         self.waiting.insert(index, (lsn, effect));
     }
 
-    /// Returns whether an effect gated on `lsn` may bypass the queue. It must not overtake a queued
-    /// effect gated on the same or an earlier record.
+    /// Returns whether an effect that waits for the record `lsn` may bypass the queue. The record
+    /// must be durable, and no queued effect may wait for the same or an earlier record.
     pub(super) fn may_skip(&self, lsn: Lsn, durable: Lsn) -> bool {
         lsn <= durable && self.waiting.front().is_none_or(|(first, _)| lsn < *first)
     }
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(
             pending.pop_durable(Lsn(2)),
             None,
-            "nothing behind a record that is not durable"
+            "no effect is released before its record is durable"
         );
         for link in [1, 3, 4] {
             assert_eq!(pending.pop_durable(Lsn(4)), Some(frame(link)));
@@ -115,9 +115,9 @@ mod tests {
         assert!(pending.is_empty());
     }
 
-    /// A record can become durable while the event loop is handling inputs. Later frames must still
-    /// queue, because an `Assign` that overtook an earlier one would arrive before the task
-    /// template that it refers to.
+    /// A record can become durable while effects for it are still queued. New effects must then
+    /// queue too. Otherwise, a frame that assigns a task could overtake the frame with the task's
+    /// template.
     #[test]
     fn new_effect_does_not_overtake_queued_effects() {
         let mut pending = PendingEffects::<u8>::default();

@@ -199,9 +199,10 @@ impl LinkRules {
         }
     }
 
-    /// Serves a new link until it closes, unless the peer is unexpected, excluded by the site's
-    /// rules, or already connected. Returns an error message if the link failed before its first
-    /// message.
+    /// Serves a new link until it closes. The link is closed at once if the peer is not the
+    /// expected parent, is excluded by the site's rules, or is already connected.
+    ///
+    /// Returns an error message if the link failed before its first message.
     async fn use_link(
         &self,
         context: &mut LinkContext,
@@ -291,8 +292,8 @@ async fn report_exclusion(address: SocketAddr, master: &Peer, credentials: &Cred
     }
 }
 
-/// How often an exclusion is reported. This is shorter than the 15 seconds for which a master
-/// displays it.
+/// How often a master is told that this site excludes its project. The master shows each report for
+/// 15 seconds, so the interval must be shorter.
 const EXCLUSION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Closes the link to a master when the catalog lists different addresses for it, which means that

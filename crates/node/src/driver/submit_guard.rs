@@ -1,5 +1,7 @@
-//! Rejects task submissions while the journal cannot be written. A submission that the state
-//! machine has already accepted is let through when a user resends it on a new link.
+//! Rejects new task submissions while the journal cannot be written.
+//!
+//! A user who reconnects resends submissions that were not acknowledged. If the state machine has
+//! already accepted such a submission, it is not rejected.
 
 use std::collections::VecDeque;
 
@@ -51,8 +53,8 @@ impl SubmitGuard {
                 first_record: Lsn(last.0 + 1),
             });
         }
-        // Cap the queue, because a submission that the state machine refuses writes no record and
-        // so may never be discarded.
+        // Cap the queue. A submission that the state machine refuses writes no journal record, so
+        // `discard_durable` may never remove its entry.
         if self.accepted.len() > SESSIONS_MAX {
             self.accepted.pop_front();
         }

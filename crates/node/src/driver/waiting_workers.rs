@@ -70,7 +70,7 @@ pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, st
     });
 }
 
-/// Simulates runs with timers, one at a time.
+/// Simulates runs (executions of a task) with timers, one run at a time.
 struct WaitingRunner {
     results: mpsc::Sender<RunnerEvent>,
     slot: Arc<Mutex<()>>,
@@ -123,7 +123,8 @@ impl LocalEffects<RunnerCommand> for WaitingRunner {
                 let event = RunnerEvent::OutputRead(read, Err(OutputUnavailable::NoFile));
                 self.results.try_send(event).ok();
             }
-            // A recall is ignored, because a queued run counts as already started.
+            // Ignore a recall, which asks to give back a run that has not started, because queued
+            // runs count as started here.
             RunnerCommand::Recall(_) | RunnerCommand::Extend(..) | RunnerCommand::FreeSpace => {}
         }
     }

@@ -11,9 +11,9 @@ use crate::task_runner::Gpus;
 /// Returns the CPUs that a worker with `cores` cores may pin tasks to, and the NUMA nodes of its
 /// GPUs.
 ///
-/// Several workers may share a host without cpusets, so each takes a host-wide lock on its CPUs.
-/// With `Pinning::OnRequest`, a worker gets CPUs only if `cores` equals the size of its affinity
-/// mask.
+/// Several workers may share a host without cpusets, so each worker takes a host-wide lock on its
+/// CPUs. With `Pinning::OnRequest`, the result is empty unless the worker uses all CPUs in its
+/// affinity mask.
 pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
     let allowed = sched_getaffinity(None).unwrap_or_else(|_| CpuSet::new());
     let allowed_cpus =

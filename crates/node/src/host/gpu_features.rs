@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-/// Returns the GPU feature names, for example `sm_80` and all earlier generations for NVIDIA's
-/// generation 8.0, or `gfx90a` for an AMD GPU.
+/// Returns the GPU feature names. An NVIDIA GPU of generation 8.0 yields `sm_80` and the names of
+/// all earlier generations. An AMD GPU yields one name, such as `gfx90a`.
 pub fn gpu_features() -> Vec<String> {
     // Run the query under `timeout`, so that a hung driver cannot keep the worker from starting.
     let mut query = Command::new("timeout");
@@ -41,8 +41,8 @@ fn nvidia_generations(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Parses `gfx_target_version 90010`: the major version, two digits for the minor version, and two
-/// for the stepping, which is shown as a hexadecimal digit. CPUs report 0.
+/// Converts an AMD device's `gfx_target_version` to its target name. For example, `90010` means
+/// major version 9, minor version 00 and stepping 10, and becomes `gfx90a`. CPUs report 0.
 fn amd_target(properties: &str) -> Option<String> {
     let mut lines = properties.lines();
     let version = lines.find_map(|line| line.strip_prefix("gfx_target_version "))?;
@@ -71,6 +71,6 @@ mod tests {
             |version: &str| amd_target(&format!("simd_count 4\ngfx_target_version {version}\n"));
         assert_eq!(amd("90010").as_deref(), Some("gfx90a"));
         assert_eq!(amd("110000").as_deref(), Some("gfx1100"));
-        assert_eq!(amd("0"), None, "a processor");
+        assert_eq!(amd("0"), None, "a CPU has no GPU target");
     }
 }

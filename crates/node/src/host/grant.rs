@@ -25,7 +25,8 @@ pub struct Grant {
     rank: Option<LocalRank>,
     /// Whether the launcher has already given each of these processes its own GPUs.
     has_bound_gpus: bool,
-    /// The node's name, if the batch system may count GPUs without assigning devices.
+    /// The node's name. It is set only for batch systems that may grant a number of GPUs without
+    /// saying which devices to use.
     pub(crate) gpu_host: Option<String>,
     /// A PBS job's remaining wall time when the grant was read.
     pub time_left: Option<Span>,
@@ -90,8 +91,8 @@ impl Grant {
         } else if allowed < cpus::online_count() {
             granted.min(allowed.max(self.requested_cores))
         } else {
-            // The process may use the whole node, so trust the grant: a site may declare more cores
-            // than a node has.
+            // The process may use all CPUs of the node, so trust the batch system's number. A site
+            // may declare more cores than a node really has.
             granted
         }
     }
@@ -119,6 +120,7 @@ impl Grant {
         }
     }
 
+    /// Returns this process's part of `0..total`, divided evenly among the processes on the node.
     fn share_of(&self, total: u32) -> std::ops::Range<u32> {
         self.rank.map_or(0..total, |LocalRank { index, count }| {
             total.saturating_mul(index).div_ceil(count)
@@ -212,8 +214,8 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
             ..Grant::default()
         });
     }
-    // Without the server, only a lower bound is known. `NCPUS` counts the threads of one rank, and
-    // the node file has a line for each rank.
+    // Without an answer from the PBS server, only a lower bound on the cores is known. `NCPUS`
+    // counts the threads of one MPI rank, and the node file has a line for each rank.
     let (hosts, mut seen) = (read_named_file(variable, "PBS_NODEFILE"), BTreeSet::new());
     let this_host = hosts.lines().filter(|host| seen.insert(*host)).nth(index);
     let ranks = hosts

@@ -151,7 +151,8 @@ fn read_output(file: &mut File) -> io::Result<String> {
 /// Prefixes of variables to remove. The Slurm variables change which jobs a command lists or
 /// cancels. The rclone variables may hold site credentials, which jobs must not inherit.
 const REMOVED_PREFIXES: [&str; 4] = ["RCLONE_", "SQUEUE_", "SCANCEL_", "SINFO_"];
-/// Variables to remove because they would make `sbatch` submit an array or block.
+/// Variables to remove because they would make `sbatch` submit a job array, or wait until the job
+/// ends.
 const REMOVED_VARIABLES: [&str; 2] = ["SBATCH_ARRAY_INX", "SBATCH_WAIT"];
 /// Time limit for one command. It is generous because large clusters' schedulers can be slow.
 const TIMEOUT: Duration = Duration::from_secs(45);

@@ -11,8 +11,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-/// A pool's directory. It holds the definition, which users edit, the state, which the managing
-/// foreman updates, and a subdirectory for each job.
+/// A pool's directory. It holds the pool's definition (edited by users), its state (updated by the
+/// foreman), and a subdirectory for each job.
 #[derive(Clone, Debug)]
 pub struct PoolDir(PathBuf);
 

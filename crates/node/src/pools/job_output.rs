@@ -1,5 +1,7 @@
-//! Reads the output of batch jobs to explain why they failed to start a worker, for example because
-//! of an error in the prolog, the user's setup script that runs before the worker.
+//! Reads the output of batch jobs to explain why they failed to start a worker.
+//!
+//! One possible cause is an error in the prolog, the user's setup script that runs before the
+//! worker.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};

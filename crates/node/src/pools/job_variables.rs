@@ -25,8 +25,8 @@ pub fn is_job_variable(name: &str) -> bool {
 
 /// Removes the current batch job's variables from a pool command's environment.
 ///
-/// `pool_variables` holds the variables saved with the pool. A local `sh -s` script keeps the job's
-/// variables, because the worker that it starts runs inside the same job.
+/// `pool_variables` holds the variables saved with the pool. Nothing is removed for the command `sh
+/// -s`, because it starts a local worker inside the current job.
 pub(super) fn remove_job_variables(
     command: &mut Command,
     line: &CommandLine,

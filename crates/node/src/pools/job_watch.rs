@@ -30,7 +30,8 @@ struct UnconnectedJob {
 }
 
 impl JobWatch {
-    /// Updates the pool with diagnoses of its jobs. Stops starting new commands after [`TIME_BUDGET_MS`].
+    /// Records in `pool` why jobs have ended or cannot connect. A diagnosis may run a batch system
+    /// command, and no new command starts after [`TIME_BUDGET_MS`].
     pub fn check_jobs(
         &mut self,
         dir: &PoolDir,
@@ -98,13 +99,15 @@ impl JobWatch {
             if now < checks.next_check_ms || is_remote && (job.is_queued() || now >= deadline) {
                 continue;
             }
-            // Skip the first remote check, because most workers connect before the second.
+            // Reading a remote job's output takes a command. Skip it at the first check, because
+            // most workers connect before the second check.
             checks.looks += u64::from(is_remote);
             let output = match (is_remote, checks.looks) {
                 (true, 1) => String::new(),
                 (true, _) => job_output(dir, definition, *number, job),
                 (false, _) => local_output(dir, definition, *number),
             };
+            // After five remote checks, the interval grows with each check, up to 30 times.
             checks.next_check_ms =
                 now + CHECK_INTERVAL_MS * checks.looks.saturating_sub(4).clamp(1, 30);
             if let Some(error) = connect_error(&output) {

@@ -1,8 +1,8 @@
 //! The pool keeper, which submits and cancels batch jobs so that workers match the waiting tasks.
 //!
 //! One thread polls the parent for tasks and workers, and each pool has a thread that runs its
-//! batch commands. The parent is a foreman in the same process, or a master if the keeper runs
-//! standalone as a factory.
+//! batch commands. The parent is normally a foreman in the same process. In a factory
+//! (`work_queue_factory`), the keeper runs on its own, and the parent is a master.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -79,8 +79,8 @@ impl PoolParent {
 
 /// The connection from the pool keeper to its own foreman, or to the master of a factory.
 pub trait ParentLink {
-    /// Reports the pools to the parent. Requests its list of workers, and enough waiting tasks to
-    /// occupy `room` more workers. Connects first if needed.
+    /// Reports the state of the pools to the parent, connecting first if needed. The answer lists
+    /// the parent's workers, and enough waiting tasks to occupy `room` more workers.
     fn ask(
         &mut self,
         parent: &PoolParent,
@@ -88,8 +88,8 @@ pub trait ParentLink {
         pools: Pools,
     ) -> impl Future<Output = Result<SiteAnswer, CommandError>>;
 
-    /// Returns a shared `Pace` if the parent signals new tasks, which lets idle pools poll less
-    /// often.
+    /// Returns the `Pace` through which the parent wakes the keeper when new tasks arrive, if the
+    /// parent can do that. Idle pools then poll less often.
     fn pace(&self) -> Option<Arc<Pace>> {
         None
     }
@@ -305,8 +305,8 @@ fn execute_plan(
     Ok(())
 }
 
-/// Submits a job. The first job, and jobs with non-default requests, get a dry run (trial) first,
-/// so that a rejection is noticed at once.
+/// Submits a job. The pool's first job, and any job with a non-default request, is first tested
+/// with a dry run (a trial), so that a rejection is noticed at once.
 fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     let name = &submitter.definition.name;
     let Some(job) = pool.jobs.get(&number).cloned() else {

@@ -66,7 +66,8 @@ impl Diagnostic for BadSnapshot {
     }
 }
 
-/// Writes a snapshot. The items of each kind are from one revision.
+/// Writes a snapshot. Each kind of item is read with its own request, so different kinds may come
+/// from different revisions of the catalog.
 pub fn snapshot(args: &SnapshotArgs) -> Result<ExitCode, CommandError> {
     let snapshot = args
         .client

@@ -17,9 +17,9 @@ pub fn pages(command: Command) -> BTreeMap<String, String> {
         .to_owned();
     for (group, commands) in GROUPS {
         write!(index, "\n## {group}\n\n| command | purpose |\n|---|---|\n")
-            .expect("a string grows");
+            .expect("writing to a `String` cannot fail");
         for (name, summary) in commands.iter().filter(|(name, _)| *name != "help") {
-            writeln!(index, "| [{name}]({name}.md) | {summary} |").expect("a string grows");
+            writeln!(index, "| [{name}]({name}.md) | {summary} |").expect("writing to a `String` cannot fail");
             let page = command
                 .find_subcommand(name)
                 .map(|subcommand| section(subcommand, "#"));
@@ -58,7 +58,7 @@ mod tests {
         let pages = super::pages(crate::command_line());
 
         let advice = "run `cargo run -- man --markdown docs/commands`";
-        let stored = fs::read_dir(&directory).expect("the reference").count();
+        let stored = fs::read_dir(&directory).expect("docs/commands is readable").count();
         assert_eq!(stored, pages.len(), "{advice}, and delete other pages");
         for (name, page) in pages {
             let stored = fs::read_to_string(directory.join(&name)).unwrap_or_default();

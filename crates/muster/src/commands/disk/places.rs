@@ -20,7 +20,8 @@ pub struct DiskPlace {
     pub purpose: DiskPurpose,
     /// The canonical path.
     pub path: PathBuf,
-    /// The parent directory, determined before symbolic links are resolved.
+    /// The parent directory, determined before symbolic links are resolved. For a daemon's file
+    /// store, this is the daemon's state directory.
     pub owner: PathBuf,
 }
 

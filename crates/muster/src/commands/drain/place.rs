@@ -42,7 +42,8 @@ pub struct ChangedDrains {
     pub known_names: Option<BTreeSet<String>>,
     /// A message that tells the user which projects the drain applies to.
     pub reach: String,
-    /// The names that foremen have drained for all projects, each with its site.
+    /// The hosts and workers that a foreman has drained for all projects, as pairs of the drained
+    /// name and the foreman's site.
     pub drained_by_sites: Vec<(String, String)>,
 }
 

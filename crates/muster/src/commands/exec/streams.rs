@@ -11,7 +11,7 @@ use muster_proto::os_text;
 use muster_transport::runtime::{BlockingTask, spawn_blocking};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mkfifoat};
 
-/// The paths that the command's process opens as its standard streams.
+/// The paths that the task opens as its standard streams.
 pub struct StreamPaths {
     /// Paths for standard input, output and error. An output stream without a path is captured in
     /// the task's result instead.
@@ -19,7 +19,8 @@ pub struct StreamPaths {
     /// The `--input` value that uploads standard input as a file, if needed.
     pub input: Option<String>,
     relays: Vec<Relay>,
-    /// Holds the FIFO open, so that buffered input survives until the process opens it.
+    /// Holds the FIFO for standard input open, so that buffered input survives until the task opens
+    /// the FIFO.
     _stdin: Option<File>,
 }
 

@@ -51,8 +51,8 @@ pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
         ))
         .into());
     }
-    // Include the site records only for this account's own key directory, because they belong to
-    // that federation.
+    // The user's site records describe the federation in the user's usual key directory. Leave them
+    // out if `--keys` names another directory.
     let deployment = if dirs::keys().is_ok_and(|account_keys| account_keys == dir) {
         Deployment::current()?
     } else {

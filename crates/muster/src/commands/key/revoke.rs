@@ -159,6 +159,7 @@ async fn offer_to_cancel(
     .map(drop)
 }
 
+/// Returns the unfinished tasks that `people` have submitted.
 async fn open_tasks_of(client: &Client, people: &[&str]) -> Result<Vec<TaskRange>, CommandError> {
     let last = client.numbering().await?.last_used;
     let all: TaskSet = (last.0 > 0)

@@ -38,7 +38,7 @@ struct Registrations {
     foremen: BTreeMap<String, Vec<String>>,
 }
 
-/// Adds a step for each daemon, and one for each fault.
+/// Probes the federation. Adds a line (a step) to the report for each daemon and for each problem.
 pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), CommandError> {
     let credentials = Arc::new(user_credentials(args.keys.clone())?);
     let replicas = args.catalog.replicas_or_joined(args.keys.as_deref());
@@ -221,7 +221,8 @@ async fn fetch_master_status(
     }
 }
 
-/// Checks whether a project without a connected standby expects one. Only an owner may list the
+/// Reports that a project has no connected standby. This is a failure if the project allows another
+/// host to be its standby, and otherwise only a warning. Only the project's owner may list the
 /// allowed hosts.
 async fn check_allowed_standbys(
     project: &str,

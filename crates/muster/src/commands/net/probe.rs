@@ -101,6 +101,7 @@ impl Probe {
                 .map_err(ProbeFailure::other)?;
         }
         let mut announced = None;
+        // Since protocol version 10, a daemon sends an `Addresses` frame, which includes its time.
         while version >= TENTH_VERSION && announced.is_none() {
             if let Frame::Addresses(addresses) =
                 frames.next(role).await.map_err(ProbeFailure::other)?
@@ -135,7 +136,8 @@ impl Probe {
         )
     }
 
-    /// Adds a step if `daemon` uses an older wire version, and another if its clock is skewed.
+    /// Adds a finding to the report `steps` if `daemon` uses an older protocol version, and another
+    /// finding if its clock is skewed.
     pub fn check_version_and_clock(&self, daemon: &str, steps: &mut Steps) {
         if self.version < VERSIONS.1 {
             let text = format!(

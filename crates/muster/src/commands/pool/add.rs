@@ -94,6 +94,7 @@ impl AddArgs {
     fn site(&self) -> Result<Site, CommandError> {
         let mut sites = self.site.sites()?;
         sites.retain(|site| site.state_dir.exists());
+        // A site's lock cannot be taken while its foreman is running.
         if sites.iter().filter(|site| site.lock().is_none()).count() == 1 {
             sites.retain(|site| site.lock().is_none());
         }

@@ -1,4 +1,5 @@
-//! Parses the recorded arguments of `muster submit` and `muster run` for a retry.
+//! Rebuilds tasks for `muster retry` from the recorded arguments of the `muster submit` or `muster
+//! run` that created them.
 
 use std::io;
 
@@ -119,8 +120,9 @@ pub(super) fn parse_arguments<T: clap::Args>(arguments: &[String]) -> Result<T, 
     args.map_err(|error| FileError::new("the arguments of the submit", io::Error::other(error)))
 }
 
-/// Whether any predecessor is at least as new as `task`. This shows that `last` or `all` now
-/// selects different tasks than in the original submit.
+/// Whether any predecessor has an ID at least as high as `task`. A task can only wait for older
+/// tasks. A newer predecessor therefore means that `--after last` or `--after all` now selects
+/// other tasks than it did originally.
 fn has_newer_predecessor(context: &SubmitContext, task: TaskId) -> bool {
     context
         .predecessors

@@ -27,14 +27,14 @@ pub struct RetrySelection {
     pub followers: TaskSet,
     /// Whether the user selected the tasks by number.
     pub is_by_number: bool,
-    /// Whether a possibly selected task had to be left out, because its record is gone or it
-    /// belongs to another person.
+    /// Whether the selection may be incomplete. A task is left out if the master no longer has its
+    /// record, or if it belongs to another person.
     pub has_gaps: bool,
 }
 
 impl RetrySelection {
-    /// Finds the tasks that `filter` (the parsed form of `text`) selects at the master `name`, and
-    /// reports skipped tasks.
+    /// Finds the tasks to retry, and prints a note about each group of skipped tasks. `text` is the
+    /// user's selector, and `filter` is its parsed form.
     ///
     /// `submitted_again` lists tasks that this computer has already resubmitted, but that the
     /// master has not marked as retried.
@@ -180,8 +180,9 @@ fn note(tasks: impl IntoIterator<Item = TaskId>, message: &str) {
     }
 }
 
-/// Removes unsuccessful tasks that a later run has superseded, by succeeding with the same command
-/// or output, or by resubmitting them in a resume.
+/// Removes the unsuccessful tasks that a later `muster run` or `muster submit` has made obsolete.
+/// The later command either succeeded with the same command line or output, or resubmitted the
+/// tasks because of a `--resume` option.
 async fn remove_superseded(
     client: &Client,
     tasks: &mut Records,

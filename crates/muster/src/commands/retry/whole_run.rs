@@ -1,9 +1,9 @@
-//! `muster retry --run`: finishes an earlier run, using this computer's record of which tasks
-//! succeeded.
+//! `muster retry --run`: finishes an earlier run, that is, one invocation of `muster run` or
+//! `muster submit`. This computer's record of the run shows which tasks have succeeded.
 //!
-//! If the run was a submit and the master received all its tasks, they are retried by number, so
-//! that dependent tasks are retried too. Otherwise, the recorded command runs again for the
-//! unfinished tasks only.
+//! For a `muster submit` whose tasks all reached the master, the unsuccessful tasks are retried by
+//! number, so that their dependents are retried too. In every other case, the recorded command is
+//! repeated for the unfinished tasks only.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -98,8 +98,8 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     })
 }
 
-/// Returns the latest task for each argument row that has not succeeded. Returns `None` if some
-/// rows were never submitted.
+/// Returns the newest task for each row of arguments that has not succeeded. A row has several
+/// tasks if it was retried. Returns `None` if some rows were never submitted.
 async fn latest_tasks(
     client: &Client,
     run: &UnfinishedRun,
@@ -159,8 +159,8 @@ fn prepare_replay(
     })
 }
 
-/// Asks the master which of the run's successful tasks had two attempts writing to the same
-/// directory at once, and warns that their files may be corrupt.
+/// Warns of successful `--in-place` tasks whose files may be corrupt, because two attempts of the
+/// task wrote to the same directory at once. The master knows which tasks are affected.
 fn warn_of_overlaps(args: &RetryArgs, run: &UnfinishedRun) -> Result<(), CommandError> {
     let (mut master, name) = (args.master.clone(), Some(run.start.master.clone()));
     (master.master, master.project) = if run.start.master.contains(':') {

@@ -105,8 +105,9 @@ impl RunArgs {
         ResultPlaces::begin(&local_path(&self.output_dir)).with_direct_dir(dir.flatten())
     }
 
-    /// Adds the settings that local workers would provide implicitly: the `--jobs` limit and, with
-    /// `--in-place`, this command's environment.
+    /// Adapts the task settings to `--all-nodes`. Workers on this host would enforce `--jobs` and
+    /// inherit this command's environment by themselves. For other nodes, the tasks must carry the
+    /// limit and, with `--in-place`, the environment.
     pub(super) fn adapt_to_nodes(&self, settings: &mut Template) {
         settings.running_max = self.tasks.jobs.or(self.tasks.array_limit());
         if self.tasks.in_place {
@@ -126,7 +127,8 @@ impl RunArgs {
         allocation.filter(Allocation::has_other_hosts)
     }
 
-    /// Refuses `--all-nodes` outside a batch job, and warns of nodes that stay idle without it.
+    /// Refuses `--all-nodes` outside a batch job. Inside a job with several nodes, warns if
+    /// `--all-nodes` is missing.
     pub(super) fn check_nodes(&self, command: &[String]) -> Result<(), NodesError> {
         let mut words = command
             .iter()

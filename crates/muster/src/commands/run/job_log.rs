@@ -1,8 +1,9 @@
 //! The `--joblog` file of `muster run`: one line per finished task, in GNU parallel's format. A
 //! resume reads it to skip finished tasks.
 //!
-//! Without `--joblog`, no log is written. A default path is still computed, because it identifies
-//! the command and may hold a log from an earlier release.
+//! Without `--joblog`, no log is written, but a default path is still computed from the directory
+//! and the command. That path identifies the command, and an earlier release may have left a log
+//! there.
 
 use std::collections::{BTreeMap, HashMap};
 use std::env;
@@ -143,8 +144,9 @@ fn one_line(command: &[String]) -> String {
     shell_quote(command)
 }
 
-/// Returns a task's exit code and signal. Both are 0 only if the task succeeded and its outputs
-/// were delivered.
+/// Returns the exit code and signal to log for a task. Both are 0 only if the task succeeded and
+/// its outputs were delivered. A cancelled or timed-out task is logged with code -1 and signal 15
+/// (SIGTERM).
 fn exit_of(task: &DeliveredTask<'_>) -> (i32, i32) {
     let failure = match &task.outcome.kind {
         OutcomeKind::Ran { ran, .. } => ran.result.as_ref().err(),
@@ -161,8 +163,8 @@ fn exit_of(task: &DeliveredTask<'_>) -> (i32, i32) {
     }
 }
 
-/// Converts a log back to plain UTF-8 if an editor saved it with a byte order mark, as UTF-16 or
-/// with other line endings, so that lines can be appended.
+/// Converts a log back to plain UTF-8, so that lines can be appended. An editor may have saved the
+/// log as UTF-16, with a byte order mark, or with other line endings.
 fn normalize_encoding(path: &Path) -> io::Result<()> {
     let mut prefix = Vec::new();
     File::open(path)?
@@ -203,6 +205,7 @@ fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, 
     else {
         return is_header_or_truncated.then_some(None).ok_or(());
     };
+    // This is how an earlier release logged a cancelled task.
     if (host, seconds, code, signal) == (":", "0.000", -1, 15) {
         return Ok(None);
     }

@@ -12,7 +12,8 @@ use crate::host_capacity::HostCapacity;
 use crate::output::warn_of_excluded_here;
 
 impl RunArgs {
-    /// Plans the local workers, and adds to the tasks any limits that the workers do not enforce.
+    /// Plans the local workers. If the workers' sizes alone would not enforce a limit such as
+    /// `--jobs`, adds that limit to the tasks in `ensemble`.
     ///
     /// # Errors
     /// Fails if a task is too large for this host, or `--exclude` rules out every worker.
@@ -68,8 +69,9 @@ impl RunArgs {
 /// Makes limits such as `--jobs` apply across tasks that request different resources.
 pub(super) fn share_limits(ensemble: &mut Ensemble) -> Result<(), SystemError> {
     if ensemble.has_row_requests() && ensemble.has_shared_limits() {
-        // Group the tasks into one submit, because the master shares a limit between task templates
-        // only within a submit.
+        // Tasks with different resource requests reach the master as separate templates. The master
+        // applies one limit to several templates only if they belong to the same submit, so give
+        // them a common submit ID.
         ensemble.join_submit(random_key().map_err(SystemError)?);
     }
     Ok(())

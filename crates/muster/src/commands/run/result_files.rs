@@ -14,7 +14,8 @@ use muster_store::publish::{self, Durability};
 /// Writes the `--results` files.
 #[derive(Debug)]
 pub struct ResultFiles {
-    /// A directory or, if the text has placeholders, the file for each task's standard output.
+    /// The value of `--results`. Without placeholders, it names a directory. With placeholders, it
+    /// names the file for each task's standard output.
     path_template: PlaceholderText,
 }
 

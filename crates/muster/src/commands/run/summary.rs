@@ -53,6 +53,7 @@ pub(super) fn print_continuation(
     number: Option<u64>,
     start: &RunStart,
 ) -> Result<(), CommandError> {
+    // An earlier run of the same command may have left results that `--resume` would accept.
     let older_results = match (number, args.planning.resumed()) {
         (Some(number), Resumed::Nothing) => count_older_results(number, &start.directory)?,
         _ => 0,

@@ -1,5 +1,8 @@
-//! `muster sand align`: aligns candidate pairs of genome reads. The pairs are split into blocks,
-//! and each block is aligned by the hidden `align-kernel` subcommand or an external program.
+//! `muster sand align`: aligns pairs of reads (sequenced DNA fragments) that may overlap. A pair is
+//! a candidate if its reads share a k-mer, a substring of k bases.
+//!
+//! The pairs are split into blocks. The program that aligns one block is called the kernel. It is
+//! either the hidden `align-kernel` subcommand or an external program.
 
 use std::fs;
 use std::path::PathBuf;
@@ -109,10 +112,10 @@ impl AlignmentArgs {
     }
 }
 
-/// Align the pairs of a list, as `muster sand align` sends it
+/// Align one block of read pairs; `muster sand align` runs this on workers
 #[derive(Args, Debug)]
 pub struct AlignKernelArgs {
-    /// The list [default: standard input]
+    /// File that lists the pairs [default: standard input]
     list: Option<PathBuf>,
     #[command(flatten)]
     options: AlignmentArgs,

@@ -1,5 +1,7 @@
-//! `muster sand filter`: finds pairs of genome reads that may overlap, because they share a k-mer
-//! (a substring of k bases, called a piece in the code).
+//! `muster sand filter`: finds pairs of reads (sequenced DNA fragments) that may overlap.
+//!
+//! Two reads may overlap if they share a k-mer, that is, a substring of k bases. The code calls a
+//! k-mer a piece.
 
 use std::fs;
 use std::path::PathBuf;

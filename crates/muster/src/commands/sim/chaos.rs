@@ -1,4 +1,6 @@
-//! `muster sim chaos`: injects random faults into simulated federations and checks the guarantees.
+//! `muster sim chaos`: injects random faults into simulated federations, and checks Muster's
+//! guarantees, for example that each task has exactly one outcome. Each random seed yields one
+//! federation and its faults.
 
 use std::ops::Range;
 

@@ -75,7 +75,7 @@ pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::Success)
 }
 
-/// One side of the comparison.
+/// The input for one side of the comparison.
 #[derive(Debug)]
 enum Entry {
     /// Saved reports, one for each seed.
@@ -115,7 +115,9 @@ fn build_sides(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, 
     Ok(sides)
 }
 
-/// Combines every variant with every setting. A scenario without variants counts as one.
+/// Returns a simulation for each combination of a scenario's variant with a set of `--set` values.
+/// A variant is a named set of overrides in the scenario file. A scenario without variants is used
+/// as it is.
 fn scenarios(source: &ScenarioSource, settings: &[Vec<Override>]) -> Result<Vec<Entry>, SimError> {
     let variants = source.variants()?;
     let variants = match variants.as_slice() {
@@ -226,8 +228,8 @@ mod tests {
     fn saved_reports_are_named_by_file_and_settings() {
         let line = serde_json::to_string(&fixture::report()).expect("a report is JSON");
         let names = |text: &str| -> Vec<String> {
-            let entries = parse_reports("dir/may.json", text).expect("reports");
-            let sides = build_sides(entries, 0, 1).expect("it ran").into_iter();
+            let entries = parse_reports("dir/may.json", text).expect("the saved reports parse");
+            let sides = build_sides(entries, 0, 1).expect("saved reports convert to sides").into_iter();
             sides.map(|side| side.name).collect()
         };
         assert_eq!(names(&line), ["may"]);
@@ -255,7 +257,7 @@ mod tests {
             (vec![&good, &truncated], "MU0605"),
             (vec![&other], "MU0605"),
         ] {
-            let error = run(&args(&scenarios)).expect_err("nothing to compare");
+            let error = run(&args(&scenarios)).expect_err("the comparison is rejected");
             assert_eq!(
                 (error.code(), error.exit_code()),
                 (code, ExitCode::Usage),

@@ -116,7 +116,7 @@ mod tests {
         let key = |table: &str, names: &str| {
             let mut keys = keys.iter();
             let found = keys.find(|key| (&*key.table, &*key.names) == (table, names));
-            found.expect("a key of the manual")
+            found.expect("the manual documents the key")
         };
         let count = key("[[master]]", "count");
         assert_eq!((&*count.bounds, &*count.default), ("1 to 1000", "1"));

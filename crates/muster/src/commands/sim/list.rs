@@ -48,10 +48,10 @@ mod tests {
     #[test]
     fn shipped_scenarios_parse_and_have_descriptions() {
         for (name, _) in SHIPPED {
-            let source = ScenarioSource::find(name).expect("it ships");
-            let about = source.scenario(&[]).expect("it makes sense").about;
+            let source = ScenarioSource::find(name).expect("the shipped scenario is found");
+            let about = source.scenario(&[]).expect("the scenario is valid").about;
             assert!(!first_sentence(&about).is_empty(), "{name}");
-            for (variant, set) in source.variants().expect("its variants are written well") {
+            for (variant, set) in source.variants().expect("the scenario's variants parse") {
                 let scenario = source.scenario(&set);
                 assert!(scenario.is_ok(), "{name} {variant}: {scenario:?}");
             }

@@ -136,6 +136,7 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
     for text in &args.seconds {
         let (category, seconds) = text.rsplit_once('=').unwrap_or(("", text));
         let seconds: Option<f64> = seconds.parse().ok().filter(|seconds| *seconds >= 0.0);
+        // `Unsupported` completes the sentence that begins with "this".
         let syntax_error = || {
             Unsupported(format!(
                 "--seconds {text}: write SECONDS or CATEGORY=SECONDS; this"
@@ -148,7 +149,7 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
         print_warnings((!is_used).then(|| format!("--seconds {text:?} is not used: there is no such rule, or the log has the time of each")));
         overrides.insert(category, (seconds.ok_or_else(syntax_error)? * 1e6) as u64);
     }
-    // The sum and count of the known run times, per category.
+    // The sum and count of the logged run times, per category. The key "" covers all rules.
     let mut totals: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for (rule, time) in &logged {
         if let Some(rule) = makeflow.rules.get(*rule as usize) {

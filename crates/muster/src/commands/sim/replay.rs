@@ -1,6 +1,7 @@
 //! `muster sim replay`: reports a real run from its master's journal, and simulates it under other policies.
 //!
-//! The scenario is built as for `sim from`, plus the tasks that appear only in the journal.
+//! The simulated scenario is built from the master's event log, as for `muster sim from`. Tasks
+//! that appear only in the journal are then added.
 
 #[cfg(test)]
 mod tests;
@@ -163,8 +164,8 @@ fn read_journal(dir: &Path, logged: &LoggedRun) -> Result<JournaledRun, CommandE
             source,
         })?);
     }
-    // Require task outcomes in the journal only if the event log has none, because compaction may
-    // have removed them all.
+    // Compaction may have removed all task outcomes from the journal. That is an error only if the
+    // event log has no outcomes either.
     if !logged.has_runs() {
         run.check_replayable().map_err(not_replayable)?;
     }

@@ -112,11 +112,11 @@ mod tests {
             ..ReportFiles::default()
         };
         files.prepare().expect("directories are made");
-        fs::write(dir.join("mine.txt"), "mine").expect("a file of the user's");
-        fs::write(dir.join("a.csv"), "a longer text of last week").expect("an old file");
+        fs::write(dir.join("mine.txt"), "mine").expect("the unrelated file is written");
+        fs::write(dir.join("a.csv"), "a longer text of last week").expect("the outdated report is written");
         let write = || vec![("a.csv", "x\r\n".to_owned())];
-        files.write(String::new, write, Vec::new).expect("written");
-        let read = |name: &str| fs::read_to_string(dir.join(name)).expect("it is there");
+        files.write(String::new, write, Vec::new).expect("the report is written");
+        let read = |name: &str| fs::read_to_string(dir.join(name)).expect("the file exists");
         assert_eq!(
             (read("a.csv").as_str(), read("mine.txt").as_str()),
             ("x\r\n", "mine")
@@ -133,7 +133,7 @@ mod tests {
             ..ReportFiles::default()
         };
         for files in [csv, ReportFiles::page(Some(home.path().to_owned()))] {
-            let error = files.prepare().expect_err("nothing can be written there");
+            let error = files.prepare().expect_err("the unwritable path is rejected");
             assert_eq!(
                 (error.code(), error.exit_code()),
                 ("MU0102", ExitCode::Failed)

@@ -128,7 +128,7 @@ fn means(
     Ok(Comparison::new(sides))
 }
 
-/// Prints a report as a line of JSON, if there is one.
+/// Prints `report` as a line of JSON. Callers pass `None` if `--json` was not given.
 pub fn print_if_json(report: Option<&RunReport>) -> Result<(), CommandError> {
     report.map_or(Ok(()), |report| print(&json_line(report)?).map(drop))
 }
@@ -215,8 +215,8 @@ mod tests {
         let command_line =
             "run million --seed 3 --set a=1,2 --set b=4 --json -o r.html --csv c --svg s";
         let matches = command.try_get_matches_from(command_line.split(' '));
-        let args = RunArgs::from_arg_matches(&matches.expect("it is a command line"));
-        let args = args.expect("it has all it needs");
+        let args = RunArgs::from_arg_matches(&matches.expect("the command line parses"));
+        let args = args.expect("all required arguments are present");
         assert_eq!((args.seed, args.json), (3, true));
         assert_eq!(args.set, ["a=1,2", "b=4"]);
     }
@@ -233,7 +233,7 @@ mod tests {
             (args("folding-at-work", &["nonsense"]), "MU0604"),
             (args("folding-at-work", &["no_such_key=1"]), "MU0603"),
         ] {
-            let error = run(&args).expect_err("it makes no sense");
+            let error = run(&args).expect_err("the invalid input is rejected");
             assert_eq!(
                 (error.code(), error.exit_code()),
                 (code, ExitCode::Usage),

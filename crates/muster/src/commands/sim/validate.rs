@@ -2,7 +2,10 @@
 //!
 //! Each workload runs twice: on real processes, and in the simulator, which is first calibrated for
 //! this host. Both runs have the same tasks, run times and files, and lose the same workers at the
-//! same times. Only the replay workload feeds results from the real run into the simulation.
+//! same times. Their makespans (total run times) are then compared.
+//!
+//! The simulation knows nothing of the real run. The exception is `LimitCase::Replay`, whose
+//! scenario is built from the real run's event log.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -13,7 +13,8 @@ use muster_proto::usage::{Budget, UsageTable, hour_of};
 use muster_report::amounts::number;
 use muster_transport::identity::Authority;
 
-/// Applies the rules to the projects and people that the foreman in `dir` or this host knows.
+/// Describes which known projects and people `rules` admit, and how much of each budget is used.
+/// The names come from the foreman's state in `dir`, and from the masters and keys on this host.
 pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
     let spool = read_spool(dir).unwrap_or_default();
     let mut projects =

@@ -143,8 +143,8 @@ fn run_at_site(session: Option<&mut Session>, request: &Request) -> Result<(), C
     })
 }
 
-/// Hands over every primary master that runs at the site, so that no project loses its newest
-/// state.
+/// Moves the primary role away from the site. A standby at the site may have taken over a project,
+/// and then holds that project's newest state.
 fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), CommandError> {
     let refuse = |project: &str| {
         SiteError::Failed(format!(
@@ -159,7 +159,8 @@ fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), Comman
         })
         .ok_or_else(|| refuse(&project))?;
     }
-    // List the standbys again. Only now that each project has a primary is `is_primary` reliable.
+    // List the standbys again, because `is_primary` is reliable only after each project's primary
+    // has answered.
     for Standby {
         project,
         is_primary,
@@ -202,7 +203,8 @@ fn running_projects(master: &MasterAddressArgs) -> Result<Vec<MasterAddressArgs>
     Ok(projects)
 }
 
-/// Stops mirroring to the site's standbys. A primary at the site refuses this, even with `--force`.
+/// Tells each project to stop mirroring its state to the site's standby. If that standby has become
+/// the primary, it rejects the request, even with `--force`.
 fn deny_standbys(
     authority: &Authority,
     site: &str,

@@ -71,8 +71,8 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     if !live.sites().is_empty() {
         text += &tables::sites(live.sites()).columns_plain();
     }
-    // Always show these tables to a foreman's operator (epoch 0), and for older masters, which
-    // report no site activity.
+    // Show these tables even without `--verbose` in two cases: the status comes from a foreman
+    // (which reports epoch 0), or from an older master that reports no site activity.
     if details.is_verbose || status.epoch == 0 || status.activity.is_none() {
         text += &link_table(&status.links);
         text += &site_table(&status.sites);
@@ -196,9 +196,9 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
                 None => format!("{}: {}", counted(count(*tasks), "task"), queue.reason),
             }),
     );
-    // Say that the remaining tasks wait for a slot only if tasks are running. Otherwise, a note
-    // gives the real cause, such as a restart. Also skip a master with wire version 8, which
-    // reports no reasons.
+    // Tasks without a listed reason are assumed to wait for a free slot. That holds only while
+    // other tasks are running; otherwise a note gives the real cause, such as a restart. Assume
+    // nothing for a master with wire version 8, which reports no reasons at all.
     let is_busy =
         phases.running > 0 && live.status.can_progress() && live.status.activity.is_some();
     let waiting_for_slot = phases.queued.saturating_sub(explained);

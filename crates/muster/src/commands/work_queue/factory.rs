@@ -178,7 +178,8 @@ pub fn factory(cli_args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError
 }
 
 impl WorkQueueFactoryArgs {
-    /// Returns the options merged with the current configuration file, or the error in that file.
+    /// Returns the options merged with the current configuration file. The outer error means that
+    /// the file is unreadable, and the inner error describes invalid contents.
     fn with_config_file(&self) -> Result<Result<WorkQueueFactoryArgs, String>, FileError> {
         let Some(path) = &self.config_file else {
             return Ok(Ok(self.clone().with_extra_options()));

@@ -75,6 +75,7 @@ fn set(args: &mut WorkQueueFactoryArgs, name: &str, value: &Value) -> Result<(),
     Ok(())
 }
 
+/// Lets JX expressions read files on this host.
 struct LocalFiles;
 
 impl External for LocalFiles {

@@ -1,5 +1,5 @@
-//! Translates the options of `work_queue_factory` into a Muster pool, which starts workers on this
-//! host or in batch jobs.
+//! Translates the options of `work_queue_factory` into a Muster pool, and runs that pool. The pool
+//! starts workers, on this host or in batch jobs, for one manager (Work Queue's term for a master).
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -138,8 +138,8 @@ impl FactoryPool {
             // letting the workflow wait forever.
             return Err(SystemError(std::io::Error::other(reason)).into());
         }
-        // Do not warn about tasks meant for the workflow's other factories. They request a resource
-        // that only those factories' workers have.
+        // A workflow can start several factories, and directs a task to one of them with a resource
+        // that only that factory's workers have. Do not warn about tasks meant for another factory.
         let is_for_other_factory = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
         Ok((!pool.misfit.is_empty() && !is_for_other_factory)
             .then(|| format!("no job is submitted for some tasks: {}", pool.misfit)))
@@ -265,8 +265,8 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
     }
 }
 
-/// Replaces a manager's loopback address with this host's external address, if the manager answers
-/// there.
+/// Returns the address at which compute nodes reach the manager. A loopback address is replaced
+/// with this host's external address, provided that the manager answers at the external address.
 async fn address_for_nodes(address: SocketAddr, keys: &Path) -> SocketAddr {
     let wildcard = any_address(address.port());
     let advertised = advertised_addresses(wildcard, &[]).into_iter().next();

@@ -1,4 +1,5 @@
-//! `work_queue_worker`: translates its options and runs `muster worker`.
+//! `work_queue_worker`: translates Work Queue's worker options and runs `muster worker`. A manager
+//! is Work Queue's term for a master.
 
 use std::env;
 use std::fs::File;
@@ -206,8 +207,9 @@ fn manager_arguments(args: &WorkQueueWorkerArgs) -> Vec<String> {
     vec![format!("--manager-name={name}")]
 }
 
-/// Returns whether `address` is an original Work Queue catalog, and prints a warning if so, because
-/// Muster's masters do not register there. It is recognised by its HTTP `Server` header.
+/// Returns whether `address` is a catalog server of the original Work Queue, judging by its HTTP
+/// `Server` header. If so, prints a warning, because Muster's masters do not register with such a
+/// server.
 fn detect_work_queue_catalog(address: &str) -> bool {
     let probe = |address| {
         let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;

@@ -1,4 +1,5 @@
-//! Stops a worker at its idle timeout, parent timeout or time limit.
+//! Stops a worker by sending it SIGTERM: after a timeout, at a deadline, or when a lock file is
+//! released.
 
 use std::time::Duration;
 use std::{fs, thread};
@@ -40,9 +41,10 @@ pub fn exit_at(clock: Clock, deadline: Time) {
     });
 }
 
-/// Sends SIGTERM to this process once the exclusive lock on `path` is released. The worker then
-/// holds a shared lock, so that the file's owner can wait for the worker to exit by locking it
-/// again.
+/// Sends SIGTERM to this process once another process releases its exclusive lock on `path`.
+///
+/// The worker then holds a shared lock until it exits. The other process can therefore wait for the
+/// worker's exit by taking the exclusive lock again.
 pub fn exit_when_unlocked(path: std::path::PathBuf) {
     spawn_thread(move || {
         if let Ok(file) = fs::File::open(path) {

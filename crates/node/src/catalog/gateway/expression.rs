@@ -19,6 +19,7 @@ pub enum Expression {
     Or(Vec<Expression>),
 }
 
+/// A comparison operator, expressed as a test of how the operands are ordered.
 type Comparison = fn(Ordering) -> bool;
 
 impl Expression {
@@ -189,7 +190,7 @@ mod tests {
     #[test]
     fn valid_filters_evaluate_and_invalid_filters_are_rejected() {
         let record = serde_json::json!({"type": "wq_master", "project": "a \"b\"", "port": 9123, "load": 0.5});
-        let record = record.as_object().expect("it is an object");
+        let record = record.as_object().expect("the record is a JSON object");
         let nest = |levels| "(".repeat(levels) + "true" + &")".repeat(levels);
         for (text, expected) in [
             // Filters sent by `vine_status` and by several releases of `work_queue_status`.

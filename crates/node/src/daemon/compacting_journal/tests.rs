@@ -38,19 +38,19 @@ async fn m6_a_failed_commit_frees_the_space_of_an_unfinished_compaction() {
     let mut errors = Vec::new();
     while !writer.is_durable() {
         let changed = tokio::time::timeout(Duration::from_secs(60), writer.changed()).await;
-        changed.expect("the disk stays full").unwrap();
+        changed.expect("the journal writer makes progress within a minute").unwrap();
         errors.extend(writer.state().error);
     }
     writer.close().await;
 
-    assert!(!errors.is_empty(), "the disk was never full");
+    assert!(!errors.is_empty(), "at least one commit fails on the full disk");
     let stored = open_journal::<Block>(&dir).unwrap().events;
     assert_eq!(stored, Vec::from_iter((0..ALL_BLOCKS).map(Block)));
 }
 
 const BLOCK_BYTES: usize = 256 << 10;
-/// Number of blocks written before the disk fills up. Freeing their compacted copy leaves enough
-/// space for the remaining blocks.
+/// Number of blocks written before the disk fills up. The unfinished compaction holds a copy of
+/// these blocks, and deleting that copy frees enough space for the remaining blocks.
 const OLD_BLOCKS: u8 = 64;
 const ALL_BLOCKS: u8 = OLD_BLOCKS + 24;
 

@@ -12,7 +12,8 @@ use muster_proto::logs::task_record::TaskRecord;
 pub(super) struct Index {
     /// Line positions in chunks, keyed by task id divided by `CHUNK_TASKS`.
     ended: BTreeMap<u64, Box<[LinePosition; CHUNK_TASKS]>>,
-    /// Maps the first task of each submission to its last task and its Unix time in milliseconds.
+    /// One entry per submission. The key is the first task. The value is the last task and the time
+    /// of the submission in Unix milliseconds.
     submits: BTreeMap<TaskId, (TaskId, u64)>,
     /// Maps each retried task to its new id.
     retried: BTreeMap<TaskId, TaskId>,

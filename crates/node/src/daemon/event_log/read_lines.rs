@@ -9,9 +9,11 @@ use muster_proto::wire::{EventLines, LogPosition};
 use super::EventLog;
 
 impl EventLog {
-    /// Returns the next chunk of lines after `position`. The position may predate a rewrite of the
-    /// file, or come from the former primary's copy. Restarts from the beginning if its line no
-    /// longer exists.
+    /// Returns the next chunk of lines after `position`, which identifies the last line that the
+    /// reader has seen.
+    ///
+    /// That line may have moved, because the file was rewritten or a standby master took over with
+    /// its own copy. If the line no longer exists, reading restarts from the beginning.
     pub(super) fn read_lines(&self, position: LogPosition) -> io::Result<EventLines> {
         let start = self.locate(position)?;
         let mut lines = EventLines {

@@ -65,8 +65,9 @@ impl LocalEffects<LogRequest> for EventLogHandle {
         } = request
             && self.disk.is_stalled()
         {
-            // Reply `Unavailable` instead of waiting for the stalled disk, because status views
-            // must be able to report the stall and can omit these summaries.
+            // Reply `Unavailable` instead of waiting for the stalled disk. Commands such as `muster
+            // status` can do without these summaries, and must not hang when they should report the
+            // stall.
             let frame = InspectReply {
                 ask: request_id,
                 answer: Answer::Unavailable,
@@ -197,9 +198,11 @@ impl EventLog {
     }
 }
 
-/// Merges the logged records in `tasks` with the master's `open` and `ended` records, and returns
-/// as many as fit in a frame. An `ended` record is used if the log lacks the task. Otherwise it
-/// only updates the fields that can change after a task finishes.
+/// Merges task records from the log (`tasks`) with records from the master's state (`open` and
+/// `ended`). Returns as many JSON lines as fit in a frame.
+///
+/// If a finished task has both records, the logged record is used. Only the fields that can change
+/// after a task has finished are taken from the master's record.
 fn merge(
     log: Option<&EventLog>,
     mut tasks: BTreeMap<TaskId, TaskRecord>,

@@ -30,11 +30,12 @@ impl Summary {
         groups
     }
 
-    /// Returns as many samples ending after `after_ms` as fit into a frame.
+    /// Returns the load samples that end after `after_ms`, limited to what fits into one frame.
     pub fn samples_after(&self, after_ms: u64) -> Vec<LoadSample> {
         let (samples, mut bytes) = (self.history.samples().iter(), 0);
         let newer_samples = samples.skip_while(|sample| sample.at_ms <= after_ms);
         let samples_in_frame = newer_samples.take_while(|sample| {
+            // Estimate the encoded size: the fixed fields, plus a name and a number per site.
             bytes += 112
                 + sample
                     .run_ms

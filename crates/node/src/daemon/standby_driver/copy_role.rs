@@ -14,15 +14,16 @@ use crate::daemon::{DaemonError, state};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::daemon) enum CopyRole {
-    /// A primary that no standby can have replaced, so it may start without the catalog.
+    /// A primary without a standby that could have taken over. It may start without asking the
+    /// catalog.
     #[default]
     Alone,
     /// A primary whose standby may be in sync, or may have taken over.
     Paired,
     /// A standby's copy. The mirror id is `None` if a snapshot was interrupted.
     Mirror(Option<MirrorId>),
-    /// A primary that has been replaced, with the reason. It must not restart, because it would
-    /// outrank its successor.
+    /// A primary that has been replaced, with the reason. It must not start again, because a
+    /// restart raises its epoch, and it would then displace the master that replaced it.
     Replaced(String),
 }
 
@@ -36,8 +37,8 @@ pub(in crate::daemon) struct RoleFile {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct RoleFileContents {
     role: CopyRole,
-    /// Fingerprint of the journal directory's inode. It distinguishes a mirror from a copy of that
-    /// mirror.
+    /// Fingerprint of the journal directory's inode. It changes if someone copies the state
+    /// directory, so that the copy is not mistaken for the original.
     location: u64,
     /// A new random value for each snapshot, because `location` may be equal on two hosts.
     nonce: u64,

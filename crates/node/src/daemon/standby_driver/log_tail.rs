@@ -63,8 +63,9 @@ impl LogTail {
         items.write(&CopyItem::LogEnd, &[])
     }
 
-    /// Sends the unsent lines up to the journal record `last`. Later lines are held back, because
-    /// after a take-over they would describe records that the standby lacks.
+    /// Sends the unsent lines up to the journal record `last`. Later lines are held back.
+    /// Otherwise, a standby that takes over could have log lines for journal records that it never
+    /// received.
     fn send_lines(&mut self, last: Lsn, items: &mut ItemWriter<impl Write>) -> io::Result<()> {
         let Some((file, sent_bytes)) = &mut self.file else {
             return Ok(());

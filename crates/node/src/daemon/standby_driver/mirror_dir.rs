@@ -69,7 +69,8 @@ impl MirrorDir {
         ))
     }
 
-    /// Commits, and returns the mirror's position if the directory holds a mirror.
+    /// Commits the journal, and returns how far the mirror has got. Returns `None` if the directory
+    /// holds no mirror.
     pub fn position(&mut self) -> io::Result<Option<MirrorPosition>> {
         let durable = self.commit()?;
         Ok(self
@@ -94,6 +95,7 @@ impl MirrorDir {
                 ));
             }
             let is_mirror = matches!(self.role.role(), CopyRole::Mirror(_));
+            // If the primary was started from a copy of the state, it may lack some of these tasks.
             if epoch < start.copy_epoch || epoch == start.epoch && !is_mirror {
                 self.archive_state(epoch)?;
             }
@@ -112,8 +114,8 @@ impl MirrorDir {
         Ok(digests)
     }
 
-    /// Stores items until the pipe closes or the disk fails. Calls `on_snapshot` after installing a
-    /// snapshot, before confirming it to the primary.
+    /// Stores the items that the primary sends, until the pipe closes or the disk fails. Calls
+    /// `on_snapshot` once a snapshot is installed, before the primary is told about it.
     pub fn receive(
         &mut self,
         start: MirrorStart,

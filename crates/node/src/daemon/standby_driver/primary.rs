@@ -1,6 +1,8 @@
-//! The primary's side of replication. Drives the `Primary` state machine, which tracks the standby
-//! and maintains the catalog's record of which master is the primary. Stops the master when it
-//! learns of a successor, that is, another process that has taken over the project.
+//! The primary's side of replication.
+//!
+//! This module drives the `Primary` state machine, which tracks the standby and maintains the
+//! catalog's record of which master is the primary. The module also stops the master when a
+//! successor appears, that is, another process that has taken over the project.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -64,6 +66,7 @@ pub(super) struct PrimaryContext {
     pub master: MasterId,
     pub epoch: AtomicU32,
     pub copy_epoch: Epoch,
+    /// The random number that identifies this process in the catalog.
     pub process: u64,
     pub took_over_at: Option<Time>,
     /// The last of the records that this process writes at startup. Every snapshot must include it.
@@ -238,8 +241,9 @@ impl PrimaryTasks {
     pub async fn end_replaced(mut self, successor: &SuccessorNotice) -> bool {
         self.tasks.stop().await;
         if matches!(successor, SuccessorNotice::Lock(_) | SuccessorNotice::Name) {
-            // Leave the role file alone: either the successor now owns the directory, or only the
-            // name was lost and no copy of this state has run.
+            // Leave the role file alone. If the lock was lost, the successor now owns the
+            // directory. If only the name was lost, no other master has run with a copy of this
+            // state.
             return false;
         }
         let replaced = CopyRole::Replaced(successor.to_string());
@@ -258,8 +262,10 @@ impl PrimaryTasks {
     }
 }
 
-/// Stops the master when the catalog reports a newer process or, if `needs_name` is set, another
-/// owner of its name. An embedded master needs no name, and waits until the name is free.
+/// Stops the master when the catalog reports a newer process of this project.
+///
+/// With `needs_name`, also stops the master when another project has taken its name. A master
+/// inside a user's program does not need the name, and waits until the name is free.
 async fn watch_for_successor(
     feed: Arc<MirrorFeed>,
     mut refusals: mpsc::Receiver<NameRefusal>,
@@ -325,7 +331,9 @@ struct PrimaryDriver {
     jobs: mpsc::Sender<Job>,
     /// For each standby link, its host and the channel to its task.
     links: BTreeMap<LinkId, (String, mpsc::Sender<LinkCommand>)>,
+    /// The reply channels of pending hand-over requests.
     hand_overs: Vec<oneshot::Sender<CopyRefusal>>,
+    /// The reply channels of pending `PrepareStop` requests.
     stops: Vec<oneshot::Sender<()>>,
     /// The standby may not take over before this time, because the owner is stopping the project.
     stopping_until: Time,
@@ -397,8 +405,9 @@ impl PrimaryDriver {
                     PrimaryInput::HandOver
                 }
             };
-            // Report a shutdown before the input. The event loop closes the standby's link only
-            // after `is_stopping` is set, so the machine sees the shutdown first.
+            // Tell the machine about a shutdown before passing it the input. The event loop closes
+            // the standby's link only after `is_stopping` is set, so the machine always learns of
+            // the shutdown before the disconnect.
             let leaving = is_stopping.borrow().then_some(PrimaryInput::Leaving);
             for input in leaving.into_iter().chain([input]) {
                 feed.change(|state| self.step(clock.now(), input, state));

@@ -157,6 +157,8 @@ impl Connection {
         Ok(write_message(send_stream, &reply.map_err(Failure::Refused)?).await?)
     }
 
+    /// Tells a foreman which master process this is. The foreman answers with a byte if another
+    /// process has replaced this master, which then stops.
     async fn identify(
         &self,
         send_stream: &mut SendStream,
@@ -316,6 +318,7 @@ impl Connection {
         changed.await.unwrap_or(Err(CopyRefusal::Disk))
     }
 
+    /// Checks that the peer's host may run a standby of this project.
     async fn check_standby(&self, host: &str, master: Option<MasterId>) -> Result<(), CopyRefusal> {
         let key = self.link.member_key().ok_or(CopyRefusal::NotOwner)?;
         if !self.is_listed() && !self.has_authority_key(key).await {

@@ -23,8 +23,8 @@ use crate::daemon::master::{MasterStart, RELATIONS, load_identity, remove_stale_
 use crate::daemon::master_roles::RoleContext;
 use crate::daemon::{DaemonError, discovery, open_acceptor, report_ready, state};
 
-/// Runs the standby. After a promotion, returns the process number that the catalog has recorded
-/// for the new primary. Returns `None` on shutdown.
+/// Runs the standby until it is promoted to primary, and then returns the random number that
+/// identifies this process in the catalog. Returns `None` on shutdown.
 pub(in crate::daemon) async fn run_standby(
     process: &mut RoleContext<'_>,
 ) -> Result<Option<u64>, DaemonError> {
@@ -74,7 +74,8 @@ pub(in crate::daemon) async fn run_standby(
         () = process.shutdown() => false,
     };
     tasks.stop().await;
-    // Wait for the writer thread to release the directory. It exits now that its pipe is closed.
+    // Wait for the follower's writer thread to release the directory. The thread exits because
+    // stopping the follower has closed its pipe.
     drop(dir.lock().await);
     if is_promoted {
         tracing::info!("the catalog has made this master the primary");

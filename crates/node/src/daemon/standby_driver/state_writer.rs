@@ -121,8 +121,9 @@ impl StateWriter {
         self.unsynced.clear();
         self.journal.commit().map_err(io::Error::other)?;
         self.journal.maintain();
-        // Compact the store, because a former primary still has segments of packed small files. If
-        // this fails, the next commit tries again.
+        // If this standby used to be the primary, its store still has segments (large files into
+        // which small files are packed). Compact them. After a failure, the next commit tries
+        // again.
         self.store.compact(CompactionNeed::Periodic).ok();
         Ok(self.journal.durable())
     }
@@ -172,8 +173,8 @@ impl StateWriter {
     }
 }
 
-/// Decodes a record. A record that fails here must not be stored, because this release could not
-/// start from it.
+/// Decodes a record. A record that cannot be decoded must not be stored, because a master of this
+/// release could not start from the resulting journal.
 fn decode_record(bytes: &[u8]) -> io::Result<MasterEvent> {
     MasterEvent::decode(bytes).map_err(io::Error::other)
 }

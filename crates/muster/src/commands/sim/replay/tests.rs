@@ -41,7 +41,7 @@ fn replay_uses_recorded_run_times_or_the_mean() {
         workers_per_site: Some(1),
         cores: None,
     };
-    let report = simulate(&run, workers, &[]).expect("a scenario");
+    let report = simulate(&run, workers, &[]).expect("the scenario is valid");
     // The single worker runs two successful tasks (2 s and 4 s), a 6 s task that fails twice, and
     // two unmeasured tasks at the mean of 4 s. The cancelled task is left out.
     let expected = 2.0 + 4.0 + 2.0 * 6.0 + 2.0 * 4.0;
@@ -65,7 +65,7 @@ fn replay_applies_worker_and_policy_overrides() {
     };
     let simulate_with = |key: &str, value: &str| {
         let set = [(key.to_owned(), value.to_owned())];
-        simulate(&run, workers, &set).expect("a scenario")
+        simulate(&run, workers, &set).expect("the scenario is valid")
     };
     let without_retries = simulate_with("retries", "0");
     assert_eq!(without_retries.assigned, 5, "nothing is tried again");
@@ -91,14 +91,14 @@ fn only_master_journals_with_outcomes_are_replayable() {
         write(&path, events);
         read_journal(&path, &LoggedRun::default())
     };
-    let run = read("whole", &events()).expect("a history");
+    let run = read("whole", &events()).expect("the complete journal is replayable");
     assert_eq!(run.ran().count(), 3);
     for (name, events, message) in [
         ("unmeasured", &events()[..2], "no task has run"),
         ("empty", &events()[..1], "no tasks were submitted"),
         ("foreman", &events()[1..], "a foreman's journal"),
     ] {
-        let error = read(name, events).expect_err("nothing to replay");
+        let error = read(name, events).expect_err("the journal is rejected");
         assert_eq!(
             (error.code(), error.exit_code()),
             ("MU0607", ExitCode::Usage)
@@ -118,11 +118,12 @@ fn all_algorithms_are_simulated_by_default() {
         seed: 0,
         json: false,
     };
+    // Each count includes the baseline simulation, which has no overrides.
     let count = |args| settings(&args).map(|settings| settings.len());
-    assert_eq!(count(args(&[], &[])).expect("all"), 7);
-    assert_eq!(count(args(&["time"], &[])).expect("one"), 2);
+    assert_eq!(count(args(&[], &[])).expect("the default options are valid"), 7);
+    assert_eq!(count(args(&["time"], &[])).expect("one algorithm is valid"), 2);
     assert_eq!(
-        count(args(&["time", "files"], &["fast_abort=2,3"])).expect("four"),
+        count(args(&["time", "files"], &["fast_abort=2,3"])).expect("two algorithms with two overrides are valid"),
         5
     );
     assert!(count(args(&[], &["nonsense"])).is_err());
@@ -154,7 +155,7 @@ fn recorded_run() -> JournaledRun {
 
 fn events() -> Vec<MasterEvent> {
     let template = Template {
-        command: Command::Exec(Argv::new(&["/bin/fit"]).expect("words")),
+        command: Command::Exec(Argv::new(&["/bin/fit"]).expect("the arguments are valid")),
         environment: Vec::new(),
         inputs: Vec::new(),
         outputs: Vec::new(),
@@ -219,5 +220,5 @@ fn write(path: &Path, events: &[MasterEvent]) {
         event.encode(&mut bytes);
         journal.append(&bytes);
     }
-    journal.commit().expect("durable");
+    journal.commit().expect("the journal is committed");
 }
