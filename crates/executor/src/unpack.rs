@@ -29,7 +29,7 @@ use muster_store::content::times_of;
 pub(super) enum UnpackError {
     /// The archive is invalid.
     Fault(ArchiveFault),
-    /// The archive exceeds one of the run's limits.
+    /// The archive exceeds one of the task's resource limits.
     Exhausted {
         resource: Resource,
         measured: u64,
@@ -37,7 +37,6 @@ pub(super) enum UnpackError {
     },
     /// The archive does not match its digest.
     Corrupt,
-    /// An IO error occurred.
     Disk(io::Error),
 }
 

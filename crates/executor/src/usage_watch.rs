@@ -11,7 +11,7 @@ use super::message::ExitReason;
 use super::orphan_guard::OrphanGuard;
 use super::process_tree;
 
-/// The limits of one run, and its measured usage.
+/// The memory limit and measured usage of one running task.
 #[derive(Debug)]
 pub(super) struct UsageWatch {
     bytes_max: Option<u64>,
@@ -24,7 +24,6 @@ pub(super) struct UsageWatch {
 }
 
 impl UsageWatch {
-    /// Starts monitoring a run.
     pub fn new(bytes_max: Option<u64>, is_enforced: bool, now: Time) -> Self {
         Self {
             bytes_max,
@@ -94,7 +93,7 @@ impl UsageWatch {
         }
     }
 
-    /// Returns the exit reason if the OOM killer has killed one of the run's processes.
+    /// Returns the exit reason if the OOM killer has killed one of the task's processes.
     pub fn exceeded_memory(&self, group: &ControlGroup) -> Option<ExitReason> {
         let limit = self.bytes_max.filter(|_| self.is_enforced)?;
         let measured = group.exceeded_memory()?;

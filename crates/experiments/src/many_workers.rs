@@ -100,6 +100,7 @@ impl ManyWorkers {
         // third while it tries TCP.
         let workers_per_process = (getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX) / 4)
             .clamp(1, WORKERS_PER_PROCESS_MAX) as u32;
+        // Without foremen, all workers connect to the master, which has index 0.
         for site in foremen.min(1)..=foremen {
             let parent = &mut self.parents[site as usize];
             parent.workers = (count + foremen - site) / foremen.max(1);

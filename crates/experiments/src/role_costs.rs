@@ -22,22 +22,23 @@ use tokio::time::sleep;
 use super::many_workers::{ByRole, ManyWorkers};
 use super::real_run::await_successes;
 
-/// The resources that one role has used. Times are CPU time per item.
+/// The resources that one role (master, foreman or worker) has used. Fields that end in `_us` or
+/// `_ns` are CPU time per item.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct RoleCosts {
     pub handshake_us: f64,
-    /// Per idle worker and second.
+    /// CPU time to keep one idle worker connected for one second.
     pub connection_us: f64,
     pub idle_worker_bytes: f64,
     /// Memory per busy worker, including its running task and the waiting tasks.
     pub busy_worker_bytes: f64,
-    /// Total CPU time during the long tasks, including the cost of connections.
+    /// Total CPU time during `measure_tasks`, including the cost of connections.
     pub seconds: f64,
-    /// Per long task, when tasks finish one at a time.
+    /// CPU time per task, when tasks finish one at a time.
     pub task_us: f64,
-    /// Per task, when many tasks finish at once.
+    /// CPU time per task, when many tasks finish at once.
     pub burst_task_us: f64,
-    /// Per task of a large batch.
+    /// CPU time per task of a large batch.
     pub batch_task_us: f64,
     pub waiting_task_bytes: f64,
     pub file_us: f64,
@@ -120,8 +121,10 @@ impl CostMeter {
         Ok(())
     }
 
-    /// Runs one round of tasks with staggered end times, then several rounds of tasks of this
-    /// length. Returns the slot utilisation from the submit until the last task started.
+    /// Measures the cost per task when tasks finish one at a time. A first round of tasks staggers
+    /// the workers' end times. In the following rounds, each task sleeps for `length`.
+    ///
+    /// Returns the slot utilisation from the submit until the last task started.
     pub async fn measure_tasks(&mut self, length: Span) -> Result<f64, CommandError> {
         let (phase, start_ms, workers) = (self.begin_phase(), wall_ms(), u64::from(self.workers));
         let rounds = (TASK_PHASE_MIN.0 / length.0)
@@ -234,8 +237,8 @@ impl CostMeter {
         })
     }
 
-    /// Submits tasks in a new category. Its run times are unknown, so workers do not prefetch at
-    /// first.
+    /// Submits tasks in a new category. The scheduler knows no run times for a new category, so
+    /// workers do not prefetch at first.
     async fn submit(
         &mut self,
         bodies: Vec<TaskBody>,
@@ -317,8 +320,8 @@ impl CostMeter {
     }
 }
 
-/// Measures the costs of a deliberately slowed master with few workers, and the share of a core
-/// that it gets.
+/// Measures the costs of a deliberately slowed master with few workers. Also measures the share of
+/// a core that this master gets.
 ///
 /// The cost of a message is measured while the master is saturated. Each task then needs two
 /// frames: its report and the next lease. Keep-alives are included in this cost, because they are

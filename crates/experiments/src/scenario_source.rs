@@ -1,4 +1,5 @@
-//! Locates a simulator scenario, either a built-in one by name or a TOML file by path.
+//! Finds and loads a simulator scenario, either a built-in one by name or a TOML file by path. Also
+//! reads the traces (tables of measured data) that the scenario refers to.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -229,8 +230,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("bad.toml");
         fs::write(&path, "about = \"x\"\nnonsense\n").expect("a file");
-        let source = ScenarioSource::find(&path.to_string_lossy()).expect("it is there");
-        let error = source.scenario(&[]).expect_err("it is nonsense");
+        let source = ScenarioSource::find(&path.to_string_lossy()).expect("the scenario file exists");
+        let error = source.scenario(&[]).expect_err("the scenario is invalid");
         let start = format!("{}: line 2: ", path.display());
         assert!(error.to_string().starts_with(&start), "{error}");
         assert_eq!(error.code(), "MU0603");

@@ -225,7 +225,8 @@ fn command_as(
     Ok(command)
 }
 
-/// Runs a command, and returns its standard output. The error contains its standard error.
+/// Runs a command, and returns its standard output. If the command fails, the returned error
+/// contains its stderr.
 fn output_of(command: &mut Command) -> io::Result<Vec<u8>> {
     let output = command.stdin(Stdio::null()).output()?;
     if output.status.success() {

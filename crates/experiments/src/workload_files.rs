@@ -51,7 +51,7 @@ mod tests {
             .args(&argv[1..])
             .current_dir(dir.path())
             .status();
-        assert!(status.expect("it starts").success());
+        assert!(status.expect("the task's command starts").success());
         let input_bytes = workload.files.expect("files").own_bytes;
         let output = fs::metadata(dir.path().join(OUTPUT)).expect("an output");
         assert_eq!(output.len(), output_bytes(input_bytes, workload.lengths[0]));

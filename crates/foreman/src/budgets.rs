@@ -26,7 +26,7 @@ impl BudgetTimer {
     }
 }
 
-/// The core time charged to a budget, and the millicores that are currently adding to it.
+/// The core time charged to a budget so far, and the millicores in use by its running attempts.
 #[derive(Default)]
 struct Spending {
     used: Span,

@@ -5,10 +5,9 @@
 //! access rules. `parents` and `children` handle the frames from the two kinds of peer, and call
 //! `attempts` to create and end leases.
 //!
-//! `offers` sums the resources of the children, limited by `site_rules`. The site accepts a task
-//! from a parent if `projects` and `master_copies` allow it to serve the task's master. `masters`
-//! stores the task's template. The result is sent over the link that `parent_links` has for that
-//! master.
+//! `offers` sums the resources of the children, within the limits of `site_rules`. `projects` and
+//! `master_copies` decide which masters the site serves. `masters` stores each master's templates,
+//! the settings that many tasks share. `parent_links` knows the link that leads to each master.
 
 pub(crate) mod children;
 pub(crate) mod master_copies;

@@ -96,8 +96,8 @@ impl Foreman {
     /// Returns the size and limits of the reserve that the site requests from its masters.
     pub(crate) fn reserve_offer(&self) -> Option<ReserveOffer> {
         let (rules, bytes) = (&self.policy.rules, self.cache.reserve_bytes_max());
-        // Round the byte limit down. It tracks the free disk space, so every stored file would
-        // otherwise trigger a new offer.
+        // Round the byte limit down to four significant bits. The limit tracks the free disk space,
+        // so every stored file would otherwise trigger a new offer to the masters.
         let unit = 1 << bytes.max(1).ilog2().saturating_sub(3);
         self.allows_reserves().then(|| ReserveOffer {
             span: rules.reserve.min(RESERVE_LIFETIME),
@@ -139,8 +139,9 @@ impl Foreman {
         });
         match spool.reserves.by_master.get(&master) {
             None => self.record_contact(now, master, out),
-            // Tolerate twice the limit. A master stays within it by sending withdrawals before
-            // additions, but the site also adds entries for the tasks that it restarts.
+            // A master never exceeds `RESERVED_TASKS_MAX`, because it sends withdrawals before
+            // additions. Allow twice as many entries, because the site adds its own entries for the
+            // tasks that it restarts.
             Some(reserve) if reserve.entries.len() > 2 * RESERVED_TASKS_MAX => {
                 return out.push(Output::Close {
                     link,

@@ -305,7 +305,8 @@ impl Foreman {
         }
     }
 
-    /// Returns the demand for a pool or child foreman that can start up to `workers` more workers.
+    /// Returns the waiting tasks to report to the pool or child foreman at `link`. `workers` is the
+    /// number of additional workers that this peer can start.
     fn demand_for(&mut self, link: LinkId, workers: u32, out: &mut Vec<Effect>) -> Demand {
         let Self { links, policy, .. } = self;
         demand::set_pool_capacity(&mut self.pools, &links.parents, policy, link, workers, out);
@@ -320,8 +321,8 @@ impl Foreman {
         )
     }
 
-    /// Answers the pools that run in the foreman's process, treating them like pools that an
-    /// operator runs over a link.
+    /// Answers the pools (which start workers) that run inside the foreman's process. They are
+    /// handled like external pools, using the pseudo link `OWN_POOLS`.
     fn answer_own_pools(&mut self, pools: Pools, capacity: u32, out: &mut Vec<Effect>) {
         self.pools.add_operator(OWN_POOLS);
         self.accept_pools(OWN_POOLS, pools);

@@ -47,9 +47,9 @@ impl Foreman {
         // 5. Send frames, which are held until the records from the earlier steps are durable.
         self.send_frames(out);
 
-        // 6. Evict files, now that the steps above have pinned what they need. Send the offer
-        //    afterwards, because it says whether the disk is still full, and must not overtake the
-        //    report of a refused task.
+        // 6. Evict files, now that the steps above have pinned what they need. Then send the site's
+        //    offer of resources, which says whether the disk is still full. The offer must also
+        //    follow any refusals sent in step 5.
         self.disk.evict_files(&mut self.cache, &self.journal, out);
         self.stage_reserves(now, out);
         self.send_offer(out);
@@ -62,7 +62,8 @@ impl Foreman {
         }
         self.backlog
             .report_if_due(now, &mut self.leases, &self.links.parents, out);
-        // This runs after the reports, so that the inventory need not list the reported attempts.
+        // This sends the parents the list of held attempts. It runs after the reports, so that the
+        // list can omit the attempts that were just reported.
         self.finish_restart(now, out);
         for (link, answer) in self.queries.take_answers(now, &self.links.children) {
             out.push(send_now(link, self.complete_answer(now, link, answer)));
@@ -159,8 +160,8 @@ impl Foreman {
             &self.config.name,
             out,
         );
-        // Send job ends before the losses, so that a master knows the cause when it requeues the
-        // tasks.
+        // Report ended batch jobs before the attempts that were lost with them, so that a master
+        // knows the cause when it requeues the tasks.
         for ended in self.job_ends.take_explained() {
             job_ends::send_job_end(links, ended, out);
         }

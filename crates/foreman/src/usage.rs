@@ -151,8 +151,8 @@ impl Foreman {
         }
     }
 
-    /// Sends a parent the usage rows for batch jobs and for its own projects. It must not see other
-    /// projects (guarantee F6).
+    /// Sends a parent the usage rows for batch jobs and for that parent's projects. A parent must
+    /// not see other projects (guarantee F6).
     pub(crate) fn send_usage(
         &self,
         link: LinkId,

@@ -34,8 +34,8 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
     results
 }
 
-/// Like [`map`], but processes the first rows sequentially, so that warnings name the first task
-/// that they apply to.
+/// Like [`map`], for the argument rows of tasks. The first rows are processed sequentially, so that
+/// a warning that applies to many tasks names the first task.
 pub(crate) fn map_rows<T: Sync, R: Send>(rows: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let (first, rest) = rows.split_at(rows.len().min(THREADS));
     let mut results = Vec::from_iter(first.iter().map(&work));

@@ -57,6 +57,7 @@ struct CatalogResults {
     lookups_per_s: f64,
     /// Latency of one lookup without other load, in milliseconds.
     lookup_ms: f64,
+    /// Number of projects that the filtered list request returned.
     listed: usize,
     list_ms: f64,
 }

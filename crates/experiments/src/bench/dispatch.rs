@@ -65,6 +65,7 @@ struct DispatchResults {
     /// Baseline: processes per second that a plain loop starts without Muster. `None` with
     /// `--null`.
     spawn_limit_per_s: Option<f64>,
+    /// `tasks_per_s` divided by `spawn_limit_per_s`.
     ratio: Option<f64>,
     /// Time from submit to outcome of one no-op task without other load, in milliseconds.
     idle_ms: IdleLatency,

@@ -39,7 +39,9 @@ struct ScaleResults {
     workers: u32,
     foremen: u32,
     task_s: f64,
+    /// Seconds from starting the workers until all are connected.
     connect_s: f64,
+    /// Slot utilisation, from 0 to 1.
     slots_busy: f64,
     /// Seconds from the restart of a killed foreman until all its workers have reconnected.
     back_after_foreman_s: Option<f64>,

@@ -70,8 +70,8 @@ struct TransferResults {
     ratio: f64,
     /// Reading, hashing and writing without a connection; absent with a simulated network.
     alone: Option<Speed>,
-    /// The CPU time of `contents` relative to `bare` and `alone` together, median of the rounds;
-    /// absent with a simulated network.
+    /// The CPU time of `contents`, divided by the sum of the CPU times of `bare` and `alone`. This
+    /// is the median of the rounds. Absent with a simulated network.
     of_parts: Option<f64>,
     /// From store to store by a local copy; absent with a simulated network.
     one_host: Option<Speed>,

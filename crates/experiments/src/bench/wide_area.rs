@@ -50,6 +50,7 @@ struct WideAreaResults {
     shape: &'static str,
     /// From the first submit to the last outcome, median of the rounds.
     seconds: f64,
+    /// The theoretical lower bound for this workload on the simulated link.
     least_seconds: f64,
     /// `seconds` relative to `least_seconds`.
     ratio: f64,

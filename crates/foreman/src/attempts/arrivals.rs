@@ -15,16 +15,16 @@ use muster_sched::{
 use crate::Effect;
 use crate::links::site_links::SiteLinks;
 
-/// The number of results that are spooled without waiting for more. In a batch of this size, the
-/// fixed cost per result is negligible.
+/// Once this many results are complete, they are spooled without waiting for more. In a batch of
+/// this size, the fixed cost per result is negligible.
 pub(crate) const SPOOL_BATCH: usize = 256;
 
 /// Results whose files are being fetched, and complete results that are not spooled yet.
 #[derive(Debug, Default)]
 pub(crate) struct SiteArrivals {
     results: BTreeMap<AttemptId, ArrivingResult>,
-    /// The attempts whose result files have all arrived, in order of completion. Entries may be
-    /// stale.
+    /// The attempts whose result files have all arrived, in order of completion. An entry is stale
+    /// if its result has since been cancelled or reported again.
     complete: Vec<AttemptId>,
     /// Delays complete results while there is other work, so that they are spooled together.
     linger: Linger,
@@ -97,8 +97,9 @@ impl SiteArrivals {
     /// Returns whether the complete results fill a batch or have waited long enough. Starts the
     /// batching delay if it is not running.
     ///
-    /// If leases are queued, a longer delay leaves no slot idle. In that case a result waits for an
-    /// eighth of its run time, provided that another result is expected within that time.
+    /// While tasks are queued at the site, delaying results leaves no slot idle. The delay is then
+    /// extended to an eighth of the first result's run time, but only if another result is expected
+    /// within that time.
     pub fn is_batch_due(&mut self, now: Time, counts: Counts) -> bool {
         let first = self
             .complete
@@ -137,8 +138,10 @@ impl SiteArrivals {
             .inspect(|result| self.fetches.cancel(attempt, result))
     }
 
-    /// Postpones the downloads of all results but one, to free disk space. Returns the already
-    /// downloaded files of the postponed results, once per result, for the caller to unpin.
+    /// Postpones the downloads of all results but one, to free disk space.
+    ///
+    /// Returns the files that were already downloaded for the postponed results. The caller must
+    /// unpin them. A file that several results share is listed once for each result.
     pub fn defer(&mut self) -> Vec<Digest> {
         let mut dropped = Vec::new();
         for attempt in self.fetches.defer() {

@@ -2,8 +2,8 @@
 //! much capacity is free. Parents use them to move tasks between sites, so that no task waits while
 //! a suitable slot is idle elsewhere (guarantee S1).
 //!
-//! Free capacity is reported as shapes: the free resources of a worker, with the number of such
-//! workers.
+//! Free capacity is reported as *shapes*. A shape is an amount of free resources and the number of
+//! workers that have it, for example "3 workers with 4 free cores each".
 
 use std::collections::BTreeMap;
 
@@ -49,8 +49,9 @@ impl BacklogReports {
         }
     }
 
-    /// Forces another report to a parent. The parent has subtracted its new leases from the
-    /// reported shapes, so it needs the shapes again even if they have not changed.
+    /// Forces a new report to a parent that has just assigned tasks. The parent subtracts those
+    /// tasks from its copy of the last report, so it needs the shapes again even if they are
+    /// unchanged here.
     pub fn note_assignment(&mut self, master: MasterId, link: LinkId) {
         if self
             .sent

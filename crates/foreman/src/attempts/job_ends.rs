@@ -1,6 +1,6 @@
-//! Tells masters which attempts were interrupted because a worker's batch job ended, and why it
-//! ended. A master uses this to fail a task that no job can finish, instead of retrying it forever
-//! (guarantee S2).
+//! Tells masters which attempts were interrupted because a worker's batch job ended, and why the
+//! job ended. If a task can never finish within a job, the master then fails the task instead of
+//! retrying it forever (guarantee S2).
 
 use muster_proto::wire::{CutAttempt, JobEnded};
 use muster_proto::{LinkId, Span, Time};

@@ -1,4 +1,6 @@
-//! The site's lease table, the stages of a lease, and the transitions between them.
+//! The site's lease table, the stages of a lease, and the transitions between them. A lease is the
+//! right to run one attempt of a task. A parent (a master or another foreman) grants the lease, and
+//! this foreman passes it on to a child.
 //!
 //! A lease is *adopted* if the foreman learned of it from a child that was already running it. A
 //! *lease ahead* was granted before the task's predecessors finished. A *speculative run* is a
@@ -44,13 +46,13 @@ pub(crate) struct SiteLeases {
     /// Tasks that did not fit on a child's disk, with a lower bound on the bytes that they need.
     pub too_large: BTreeMap<TaskKey, u64>,
     pub counts: AttemptCounts,
-    /// Runs that ended early. They are remembered because the report may not have reached the
-    /// master: a link can be dead for several seconds before the foreman notices.
+    /// Attempts that were lost or interrupted. They are remembered because the report may not have
+    /// reached the master: a link can be dead for several seconds before the foreman notices.
     pub unconfirmed: Vec<(TaskKey, Lease, EarlyEnd)>,
     /// Whether to look for stranded leases, which no child can run. Set when a lease becomes ready
     /// or may have lost its last suitable child.
     pub may_have_stranded: bool,
-    /// Whether a lease may belong to a project that was replaced.
+    /// Whether to look for leases of a project that its owner has since recreated.
     pub may_have_replaced: bool,
     /// Whether work is left over, so that the foreman needs another tick immediately.
     pub needs_turn: bool,
@@ -88,8 +90,8 @@ pub(crate) struct Lease {
 pub(crate) enum LeasedTask {
     /// A parent assigned the task, so its full definition is known.
     Assigned(AssignedTask),
-    /// A child's inventory listed the task after a restart. Only its resources and the predecessor
-    /// results that it is based on are known.
+    /// A child reported the task as running after a restart. The foreman knows only the task's
+    /// resources, and which predecessor results the task has used (the `Basis`).
     Adopted(Resources, Basis),
 }
 
@@ -111,8 +113,8 @@ pub(crate) enum LeaseStage {
     Parked,
     /// Waiting for inputs that are being fetched.
     Staging { missing: u32 },
-    /// Waiting for predecessors. `child` is set if the lease was forwarded to the child foreman
-    /// that holds them.
+    /// Waiting for predecessors. If a child foreman holds the predecessors, the lease may be
+    /// forwarded to that foreman, which is then stored in `child`.
     Waiting { child: Option<ChildId> },
     /// In the scheduler's queue.
     Ready,
@@ -198,8 +200,9 @@ impl Lease {
         Span(self.run_time(now).0.saturating_sub(saved))
     }
 
-    /// Returns whether the task may have a start interval (`--delay`), in which case the master
-    /// waits for it to start. Assumed true for an adopted lease.
+    /// Returns whether the task may be *paced*, that is, submitted with a minimum interval between
+    /// starts (`--delay`). The master waits for a start report of each paced task. An adopted lease
+    /// counts as paced, because its options are unknown.
     pub fn is_paced(&self) -> bool {
         self.assigned()
             .is_none_or(|task| task.template.start_interval.is_some())
@@ -252,8 +255,8 @@ impl SiteLeases {
             counts: AttemptCounts::default(),
             unconfirmed: Vec::new(),
             may_have_stranded: false,
-            // Check once at startup, because the spool may name a replaced project whose attempts
-            // get adopted.
+            // Check once at startup, because children may still be running attempts of a project
+            // that has been recreated.
             may_have_replaced: true,
             needs_turn: false,
         }

@@ -1,10 +1,13 @@
 //! Leases ahead: tasks that are leased to the site before their predecessors have finished. They
 //! let the site continue a chain of tasks without the master (guarantee F8).
 //!
-//! A lease ahead starts when its predecessors have succeeded at this site and their results are
-//! durable in the spool. Their outputs become its *made inputs*. If a predecessor ends in any other
-//! way, the lease goes back to the parent. The site therefore always holds a lease for each
-//! unfinished predecessor. The master decides whether the result is accepted.
+//! A lease ahead starts when all predecessors have succeeded at this site and their results are in
+//! the spool, the foreman's durable store. The predecessors' outputs become inputs of the task,
+//! called *made inputs*.
+//!
+//! If a predecessor does not succeed here, the lease ahead goes back to the parent. The site
+//! therefore always holds a lease for each unfinished predecessor. The master decides whether to
+//! accept the result of a lease ahead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +29,8 @@ use crate::{Effect, Spool};
 pub(crate) struct Successors {
     /// `(predecessor, successor)` pairs. Both tasks belong to the same master.
     waiting: BTreeSet<(TaskKey, TaskId)>,
-    /// The successors that have used each spooled result. A recall that arrives too late for the
-    /// predecessor applies to these successors.
+    /// The successors that have used each spooled result. If a parent recalls a task that has
+    /// already finished, the foreman recalls these successors instead.
     result_consumers: BTreeMap<TaskKey, Vec<AttemptId>>,
     /// Attempts that still wait for a predecessor whose lease has ended.
     orphaned: Vec<AttemptId>,
@@ -73,8 +76,8 @@ impl Successors {
         }
     }
 
-    /// Records that a lease has ended. The lease stops waiting, and leases that still wait for it
-    /// are returned to their parent.
+    /// Removes an ended lease from the waiting set. Any successors that still wait for this lease
+    /// are marked as orphaned, so that they go back to the parent.
     pub fn end_waits(&mut self, by_task: &LeaseMap, key: TaskKey, lease: &Lease) {
         if self.waiting.is_empty() {
             return;
@@ -139,8 +142,9 @@ pub(crate) fn await_predecessors(
             && (leases.by_task.contains_key(predecessor)
                 || last_spooled_success(journal.spool(), *predecessor).is_some())
     };
-    // Give the lease back if a predecessor is unknown or disk space is short. Its inputs could take
-    // the space that a predecessor needs, causing a deadlock (guarantee X7).
+    // Give the lease back if a predecessor is unknown. Also give it back if disk space is short:
+    // the task's inputs could take the space that a predecessor needs, causing a deadlock
+    // (guarantee X7).
     if leases.admission.is_limited() || !awaited.iter().all(is_known) {
         return leases.lose(cache, links, key, Loss::Returned);
     }

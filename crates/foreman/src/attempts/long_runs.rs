@@ -1,6 +1,11 @@
-//! Preserves the progress of long-running attempts. An attempt that must move is *vacated*: it is
-//! stopped after it has had a chance to save a checkpoint. An attempt that was given up with a lost
-//! child is *adopted*, that is leased again, if the child reconnects and still runs it.
+//! Preserves the progress of long-running attempts, in two situations.
+//!
+//! An attempt that must move to another host is *vacated*: it gets a chance to save a checkpoint
+//! before it is stopped.
+//!
+//! When a child disconnects, the foreman eventually gives up the child's attempts. If the child
+//! reconnects and is still running one, the foreman *adopts* that attempt by creating a lease for
+//! it.
 
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -103,9 +108,11 @@ pub(crate) fn is_worth_adopting(
         && !spool.results.contains_key(&attempt)
 }
 
-/// Either ends the lease of an earlier attempt in favor of `new`, or rejects `new`. `saved` is the
-/// run time in the new attempt's checkpoint. The losing attempt is always reported, because the
-/// parent may be adopting the earlier attempt at this moment.
+/// Decides whether the newly assigned attempt `new` replaces the attempt that is already leased.
+/// `saved` is the run time in the new attempt's checkpoint.
+///
+/// The losing attempt is always reported as evicted, because the parent may be adopting the earlier
+/// attempt at this moment.
 pub(crate) fn resolve_precedence(
     now: Time,
     leases: &mut SiteLeases,
@@ -144,7 +151,7 @@ fn may_prefer_earlier(lease: &Lease) -> bool {
         .is_none_or(|task| muster_sched::may_prefer_earlier_attempt(&task.template))
 }
 
-/// Sends the parent an inventory that lists only `held`, so that it adopts or cancels the attempt.
+/// Tells the parent that the attempt `held` is running, so that the parent adopts or cancels it.
 pub(crate) fn list_for_parent(
     parents: &ParentLinks,
     journal: &SpoolJournal,

@@ -101,8 +101,8 @@ pub(crate) fn give_up_held(
             arrivals::unpin_arrived(cache, &result);
         }
     }
-    // Keep the task registered at the child if another attempt's result is arriving over its
-    // current link.
+    // The child may have reported another attempt of this task since it reconnected. While that
+    // result is being downloaded, the child still holds the task.
     if !current.is_empty() {
         links.children.hold_without_slot(child, key);
     }

@@ -191,8 +191,7 @@ pub(crate) fn note_start(
     }
 }
 
-/// Reports the start of a task whose submit has a start interval, so that the master can start the
-/// next task.
+/// Reports the start of a paced task, so that the master can start the next task.
 pub(crate) fn report_paced_start(by_task: &LeaseMap, links: &mut SiteLinks, key: TaskKey) {
     if let Some(&Lease { attempt_no, .. }) = by_task.get(&key).filter(|lease| lease.is_paced()) {
         links.report_started(AttemptId { key, attempt_no });

@@ -56,12 +56,13 @@ impl PendingRecalls {
         }
     }
 
-    /// Gives the recalled attempts that have not started back to their parents. This runs after
-    /// placement, because a recall may arrive together with its assignment, and two idle sites
-    /// would otherwise pass a task back and forth forever.
+    /// Gives recalled attempts back to their parents, unless they have started.
     ///
-    /// A recall is forwarded to the child that holds the attempt. A task that a worker returns
-    /// waits here until the parent recalls it again.
+    /// This must run after tasks are placed on children. A task's assignment and its recall may
+    /// arrive together, and two idle sites would otherwise pass the task back and forth forever.
+    ///
+    /// If a child holds the attempt, the recall is forwarded to that child. When a worker then
+    /// returns the task, the task stays queued at this site until the parent recalls it again.
     ///
     /// If an attempt has already ended, the recall applies to the successors that have used its
     /// result.
@@ -87,8 +88,8 @@ impl PendingRecalls {
                 continue;
             };
             let is_waiting = !lease.dependencies().is_empty();
-            // A task at a worker may still be waiting for inputs, because it is assigned as soon as
-            // they begin to arrive at the site. Forward the recall in that case too.
+            // A task is assigned to a worker as soon as its inputs begin to arrive at the site, so
+            // the task may still be waiting for them. Forward the recall in that case too.
             let is_fetching = || {
                 lease
                     .assigned()

@@ -148,6 +148,7 @@ pub(crate) fn return_unstarted(
     }
 }
 
+/// Revokes a lease. If a child holds it, the child decides whether the attempt has started.
 fn return_unless_started(
     leases: &mut SiteLeases,
     cache: &mut Cache,

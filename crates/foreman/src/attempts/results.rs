@@ -62,8 +62,8 @@ impl Foreman {
             if let AttemptEnd::Ran(ran) = &mut report.end
                 && self.requeue_on_host_fault(now, child, LeasedRun { attempt, ran })
             {
-                // Flush the cancellation now, because the next tick may assign the same attempt
-                // again, to this child or to the child that ran its speculative copy.
+                // Send the cancellation now, so that it precedes any new assignment. The next tick
+                // may assign the same attempt again, even to a child that has just run it.
                 self.links.outbox.cancel(link, attempt);
                 self.links.outbox.flush_cancels(self.journal.gates(), out);
                 continue;
@@ -110,7 +110,8 @@ impl Foreman {
         self.spool_results(results, out);
     }
 
-    /// Sends an acknowledgement before any new assignments, which may include the same attempt.
+    /// Acknowledges a result immediately. The same attempt may be assigned to the child again, and
+    /// the acknowledgement must arrive first.
     fn acknowledge_at_once(&mut self, link: LinkId, attempt: AttemptId, out: &mut Vec<Effect>) {
         self.journal.hold_assignments();
         let (master, attempts) = (
@@ -124,8 +125,8 @@ impl Foreman {
         ));
     }
 
-    /// Ends the reported leases of a master that this foreman does not know. The leases exist
-    /// because the child's inventory listed the attempts as running.
+    /// Ends the leases of the reported attempts, whose master is unknown to this foreman. Such
+    /// leases were created when the child reconnected and listed the attempts as running.
     fn end_unknown_leases(&mut self, child: ChildId, frame: &Reports) {
         for report in &frame.reports {
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
@@ -324,7 +325,8 @@ impl Foreman {
             }
             let run_result = result.ran;
             let files: BTreeSet<FileRef> = run_result.files().collect();
-            // Swap the download's pins (one per distinct file) for the spool's (one per reference).
+            // Hand the cache pins over to the spool. The download pinned each distinct file once,
+            // whereas the spool pins a file each time the result lists it.
             run_result
                 .files()
                 .for_each(|file| cache.insert_pinned(file));

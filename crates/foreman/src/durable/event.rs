@@ -19,7 +19,7 @@ use super::reserves::ReserveEvent;
 /// recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SpoolEvent {
-    /// The tasks of this master arrive through this parent.
+    /// Records the parent through which a master's tasks arrive.
     Met(MasterId, Peer),
     /// Adds results. They are acknowledged to the children once this record is durable.
     Spooled(Vec<SpooledResult>),
@@ -33,7 +33,8 @@ pub enum SpoolEvent {
     Kept(MasterId, Vec<FileRef>),
     /// Files are not retained for this master any more.
     Freed(MasterId, Vec<Digest>),
-    /// A process of this master has connected, with its epoch and process number.
+    /// A master has connected. Records its epoch, and the random number that identifies its
+    /// process.
     Process(MasterId, Epoch, u64),
     /// Records which project a master belongs to.
     Project(ProjectInfo),

@@ -11,8 +11,9 @@ use crate::{Effect, Spool, SpoolEvent};
 #[derive(Debug)]
 pub(crate) struct SpoolJournal {
     spool: Spool,
-    /// Tracks the last record, and the record that assignments wait for. A task is not sent until
-    /// the records of its parent and of the receiving child are durable.
+    /// The sequence numbers of the last record, and of the record that assignments wait for. Before
+    /// a task is sent to a child, the journal must durably name both that child and the parent that
+    /// assigned the task.
     position: JournalPosition,
 }
 

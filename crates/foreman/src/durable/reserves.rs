@@ -39,14 +39,13 @@ pub enum ReserveEvent {
     Failures(Vec<(FailureLimit, u64)>),
 }
 
-/// The latest checkpoint of an attempt that the site resumes without the master. It is reported as
-/// the attempt's result unless a later run produces a result.
+/// The latest checkpoint of an attempt that the site resumes while the master is unreachable. If
+/// the resumed attempt produces no result, this checkpoint is reported instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedRun {
     /// The interrupted run. The site has the only copy of its files.
     pub ran: Arc<RunResult>,
-    /// The run time that the master does not know about, because none of the master's checkpoints
-    /// includes it.
+    /// The run time since the last checkpoint that the master knows of.
     pub unreported_time: Span,
 }
 

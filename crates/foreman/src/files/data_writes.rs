@@ -1,7 +1,8 @@
 //! Handles requests to write task outputs to the storage of this site or of a child site.
 //!
-//! A request pins its file in the cache while the driver writes it or a child foreman fetches it.
-//! Requests are not journaled, because the master retries any that go unanswered.
+//! The file to write stays pinned in the cache until the request is answered. Meanwhile, either the
+//! driver (the foreman's IO layer) writes the file, or a child foreman fetches it. Requests are not
+//! journaled, because the master retries any that go unanswered.
 
 use std::collections::BTreeMap;
 
@@ -160,7 +161,8 @@ impl SiteWrites {
         }
     }
 
-    /// Returns the file that the driver did not find in the store, although the cache lists it.
+    /// Detects a stale cache entry. Returns the request's pinned file if `answer` says that the
+    /// file is missing from the store.
     pub fn missed_file(&self, answer: &DataWritten) -> Option<Digest> {
         let pinned = self.pending.get(&answer.ask)?.pinned;
         pinned.filter(|_| answer.result == Err(WriteFailure::NoContents))

@@ -86,8 +86,9 @@ impl Foreman {
             }
             FetchCompletion::Failed(tasks) => {
                 for key in tasks {
-                    // Trust the answer that a file is absent only if it comes from the task's
-                    // master, and not for a checkpoint saved while that master was disconnected.
+                    // An answer of "file not found" is final only if it comes from the task's
+                    // master. Even the master cannot know a checkpoint that was saved while it was
+                    // disconnected.
                     let is_conclusive = inputs::is_authoritative(&links.parents, link, key)
                         && !self
                             .journal

@@ -192,7 +192,8 @@ fn is_uploading_results(parents: &ParentLinks, spool: &Spool) -> bool {
     })
 }
 
-/// Performs step 2: abandons results that can never fit, and frees the disk for one of the others.
+/// Performs step 2. Abandons the results that are larger than the disk, and then frees space to
+/// download one of the remaining results.
 fn free_space_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
     let space = cache.space();
     let sizes = leases

@@ -45,8 +45,8 @@ pub(crate) fn stage_again(leases: &mut SiteLeases, streamed_to: Vec<TaskKey>) {
     }
 }
 
-/// Refetches a file that is missing or damaged in the store, from the parent of a lease that needs
-/// it.
+/// Fetches a file again because it is missing or damaged in the store. The file comes from a parent
+/// that has assigned a task with this input.
 pub(crate) fn replace_missing_input(
     by_task: &LeaseMap,
     cache: &mut Cache,
@@ -87,9 +87,11 @@ pub(crate) fn add_input(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey
     }
 }
 
-/// Ends a lease whose input cannot be fetched. The attempt fails if the master does not have the
-/// file, and is lost otherwise. An attempt that was placed while the file was streaming fails at
-/// its worker.
+/// Ends a lease whose input cannot be fetched. If the master does not have the file, the attempt
+/// fails. After any other error, the attempt is reported as lost.
+///
+/// Does nothing if the task was already assigned to a worker while the file was streaming, because
+/// the attempt then fails at that worker.
 pub(crate) fn fail_input(
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -51,9 +51,9 @@ pub(crate) fn set_retention(
     }
 }
 
-/// Tells a reconnected master which files are retained for it, so that it can free the ones it does
-/// not need. It may have forgotten some after a restore, or its request to free them may have been
-/// lost.
+/// Tells a reconnected master which files the site retains for it, so that the master can free the
+/// unneeded files. A master that was restored from a backup may not know all of them. An earlier
+/// request to free files may also have been lost.
 pub(crate) fn send_retained(
     parents: &ParentLinks,
     journal: &SpoolJournal,

@@ -1,5 +1,8 @@
 //! Serves site data: task inputs that come from directories that a site exports, instead of from
 //! the master. A request for a child site's data is forwarded to that site.
+//!
+//! Also defines `ForemanInput`, through which the driver (the IO layer) passes lookup results and
+//! other local events to the foreman.
 
 use std::collections::BTreeMap;
 

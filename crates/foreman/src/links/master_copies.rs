@@ -1,5 +1,6 @@
 //! Decides which master process to serve when several run from copies of the same state, for
-//! example after a restore from a backup. A process replaces another only with a higher epoch.
+//! example after a restore from a backup. A new process replaces the known process only if it has a
+//! higher epoch (the master's fencing number).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +37,8 @@ impl MasterCopies {
         self.raising_epoch.remove(&link);
     }
 
-    /// Handles a master that has started from a copy of its state. Tells it to raise its epoch,
-    /// unless the epoch already outranks the previous process's.
+    /// Handles a master that has started from a copy of its state. If its epoch is too low to
+    /// replace the previous process, tells the master to raise the epoch.
     pub fn note_copy(
         &mut self,
         now: Time,
@@ -80,9 +81,9 @@ impl MasterCopies {
             SpoolEvent::Process(announced.master, announced.epoch, announced.process),
             out,
         );
-        // Hold assignments until the new epoch is durable. After a crash, tasks that the site
-        // starts without the master use the recorded epoch, and a worker that had seen a later
-        // epoch would ignore them.
+        // Hold assignments until the new epoch is durable. Otherwise a worker could see the new
+        // epoch, while this foreman crashes and reverts to the old epoch. The worker would then
+        // ignore the tasks that the site starts while the master is unreachable.
         if journal
             .spool()
             .reserves

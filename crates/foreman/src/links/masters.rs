@@ -72,8 +72,8 @@ pub(crate) fn retire_templates(
     }
 }
 
-/// Applies a master's drains and forwards them to child foremen. They are accepted from any parent,
-/// unless the master is already routed through a different one.
+/// Applies a master's drains and forwards them to child foremen. Ignores the frame if the sender is
+/// not a parent, or if the master is reached through a different parent.
 pub(crate) fn set_drains(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,

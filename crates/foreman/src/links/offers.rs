@@ -17,8 +17,8 @@ use crate::files::full_disk::DiskPressure;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 
-/// The offers of the children, and the sum over the children that are connected and not in
-/// quarantine. A change costs O(shapes of the child).
+/// Each child's offer, and the sum of the offers. Disconnected and quarantined children are left
+/// out of the sum. An update takes time linear in the number of the child's shapes.
 #[derive(Debug, Default)]
 pub(crate) struct ChildOffers {
     children: BTreeMap<ChildId, ChildOffer>,
@@ -87,8 +87,11 @@ impl ChildOffers {
         self.is_stalled
     }
 
-    /// Leaves stalled children out of the sum, unless they hold leases. Parents count those leases
-    /// against the offer, and would otherwise send nothing for the healthy children.
+    /// Leaves stalled children out of the sum.
+    ///
+    /// A stalled child that still holds leases stays in the sum, because parents subtract those
+    /// leases from the site's offer. Without that child's resources, the healthy children would
+    /// appear to be occupied.
     pub fn withhold_stalled(&mut self, sched: &Scheduler) {
         for child in self.stalled_children.clone() {
             let is_withheld = sched.lease_count(child) == 0;
@@ -121,7 +124,8 @@ impl ChildOffers {
         levels.max().unwrap_or(0)
     }
 
-    /// Returns the distinct workers with features among the connected children.
+    /// Returns the distinct connected workers that have features, which are labels that a task can
+    /// require.
     fn featured(&self) -> Vec<FeaturedWorker> {
         let connected = self.children.values().filter(|child| child.is_connected);
         let workers: BTreeSet<&FeaturedWorker> =
@@ -129,7 +133,8 @@ impl ChildOffers {
         within_offer(workers).cloned().collect()
     }
 
-    /// Returns the offered workers that have counted resources, within the size limits of an offer.
+    /// Returns the workers that offer counted (user-defined) resources. The list is truncated to
+    /// fit in an offer.
     fn counted(&self) -> Vec<(CountedWorker, u32)> {
         let mut sum: BTreeMap<&CountedWorker, u32> = BTreeMap::new();
         let offering = self
@@ -214,8 +219,9 @@ impl ChildOffers {
     fn to_offer(&self) -> Vec<(Resources, u32)> {
         let mut shapes = self.sum.clone();
         while shapes.len() > SHAPES_MAX {
-            // Count the nearest larger shape as the smallest one. This is safe, because a task that
-            // fits the smaller shape also fits the larger.
+            // Merge two shapes: report the workers of the next larger shape as if they had the
+            // smallest shape. This is safe, because a task that fits the smaller shape also fits
+            // the larger.
             let Some((smallest, count)) = shapes.pop_first() else {
                 break;
             };

@@ -1,4 +1,7 @@
 //! The connected parents, and the link over which each master is reached.
+//!
+//! This file also sends the site's *offer* (its available resources) and tracks *refusals*. After
+//! the site refuses a task, the parent sends no similar tasks until it receives another offer.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +16,8 @@ use crate::Effect;
 pub(crate) struct ParentLinks {
     /// The latest link of each connected parent.
     connected: BTreeMap<Peer, Parent>,
-    /// All links, including links that a reconnect has replaced and whose loss is not reported yet.
+    /// All links to parents. After a reconnect, this includes the old link until its loss is
+    /// reported.
     peer_by_link: BTreeMap<LinkId, Peer>,
     /// The link through which each master is reached, while its parent is connected.
     link_by_master: BTreeMap<MasterId, LinkId>,
@@ -21,9 +25,9 @@ pub(crate) struct ParentLinks {
     needs_update: bool,
     /// Whether a parent may not have the current state of the site's pools.
     needs_pools: bool,
-    /// The journal record that must be durable before the latest refusal is reported. Offers wait
-    /// for it too, so that they cannot overtake the report: a parent sends no tasks of a refused
-    /// kind until it gets a later offer.
+    /// The journal record that must be durable before the latest refusal is sent. Offers wait for
+    /// the same record. If an offer overtook the refusal, the parent would keep waiting for another
+    /// offer.
     refusal_gate: Lsn,
     /// Whether the next batch of reports includes a refusal.
     has_unsent_refusal: bool,
@@ -161,7 +165,8 @@ impl ParentLinks {
         self.has_unsent_refusal |= self.link_to(master).is_some();
     }
 
-    /// Updates `refusal_gate` if the reports that wait for `reports_gate` include a refusal.
+    /// Call this after flushing reports, with the journal record that they wait for. If one of the
+    /// reports is a refusal, later offers wait for that record too.
     pub fn end_turn(&mut self, reports_gate: Lsn) {
         if std::mem::take(&mut self.has_unsent_refusal) {
             self.refusal_gate = reports_gate;

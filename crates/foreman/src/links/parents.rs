@@ -1,7 +1,7 @@
 //! Handles the foreman's parents (masters and other foremen): accepts their assignments, and
 //! resends the site's results and leases after a reconnect.
 //!
-//! A master's *reserve* is the set of its tasks that the site may start while it is unreachable.
+//! A master's *reserve* is a set of tasks that the site may start while that master is unreachable.
 
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
@@ -58,8 +58,8 @@ impl Foreman {
         self.cache.resume_fetches(link, uses_link, out);
     }
 
-    /// Removes a parent's link. Tasks whose inputs were streaming from that parent wait for them
-    /// again.
+    /// Removes a parent's link. If an input was still streaming from that parent, the tasks that
+    /// need the input go back to waiting.
     pub(crate) fn disconnect_parent(&mut self, link: LinkId, out: &mut Vec<Effect>) {
         let streamed_to = self.cache.disconnect(link);
         inputs::stage_again(&mut self.leases, streamed_to);
@@ -146,7 +146,7 @@ impl Foreman {
     }
 
     /// Routes a master through the parent at `link`. Returns `false` if the sender is not a parent,
-    /// or if a later epoch of the master has fenced it.
+    /// or if `epoch` is older than the master's latest known epoch.
     pub(crate) fn accept_master(
         &mut self,
         link: LinkId,

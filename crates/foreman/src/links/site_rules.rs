@@ -259,8 +259,8 @@ pub(crate) fn forget_offer(
     }
 }
 
-/// Passes the children's offers to the scheduler, trimmed so that their total stays within the
-/// site's core limit.
+/// Passes the resources that children offer to the scheduler, trimmed so that their total stays
+/// within the site's core limit.
 pub(crate) fn limit_offers(
     offers: &mut ChildOffers,
     sched: &mut Scheduler,
@@ -300,8 +300,8 @@ pub(crate) fn set_offer(
     pools.set_offer(link, offer, &links.children);
 }
 
-/// Trims a list of `(worker resources, worker count)` to at most `millicores_left`, and subtracts
-/// the cores that it keeps from `millicores_left`.
+/// Trims a list of `(worker resources, worker count)` to a total of at most `millicores_left`. Then
+/// reduces `millicores_left` by that total.
 fn trim_shapes(shapes: &[(Resources, u32)], millicores_left: &mut u64) -> Vec<(Resources, u32)> {
     let mut trimmed: BTreeMap<Resources, u32> = BTreeMap::new();
     for (shape, workers) in shapes {

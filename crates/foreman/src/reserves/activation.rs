@@ -90,8 +90,8 @@ impl Foreman {
         let stored = &self.journal.spool().reserves.by_master[&master];
         let reserve = self.reserves.by_master.entry(master).or_default();
         if !std::mem::replace(&mut reserve.is_active, true) {
-            // Restore the epoch from the journal, the only source after a restart, because workers
-            // ignore assignments with an old epoch.
+            // Workers ignore assignments with an old epoch. Take the master's epoch from the
+            // journal, because a restarted foreman has no other source for it.
             if let Some((epoch, _)) = self.journal.spool().processes.get(&master) {
                 let master_state = self.links.masters.entry(master).or_default();
                 master_state.epoch = master_state.epoch.max(*epoch);
@@ -178,8 +178,10 @@ impl Foreman {
             || self.journal.spool().results.contains_key(&attempt)
     }
 
-    /// Ends the leases of entries that no child holds. If the master is back, an attempt that has run
-    /// before keeps its lease, and the master adopts it.
+    /// Ends the leases of entries that are not assigned to a child yet.
+    ///
+    /// There is one exception when the master has reconnected: an attempt that was lost or
+    /// interrupted at this site keeps its lease, which the master then takes over.
     pub(super) fn deactivate(&mut self, master: MasterId) {
         let Some(reserve) = self
             .reserves

@@ -25,9 +25,9 @@ impl Foreman {
 
     /// Counts the result of a leased attempt if it is a failure.
     ///
-    /// While the master is connected, a failure that it will retry is not counted. While it is
-    /// disconnected, every failure counts, because nothing is retried and a broken program would
-    /// otherwise use up the whole reserve.
+    /// While the master is connected, a failure is counted only if the task has no retries left.
+    /// While the master is disconnected, nothing is retried and every failure is counted. Otherwise
+    /// a broken program would use up the whole reserve.
     pub(crate) fn count_failure(
         &mut self,
         key: TaskKey,

@@ -18,7 +18,8 @@ use crate::{Effect, Foreman};
 /// The input files of one reserve. Each is `missing` or `pinned`.
 #[derive(Debug, Default)]
 pub(super) struct ReserveInputs {
-    /// The number of entries that use each template. A template's files get one reference in total.
+    /// The number of entries that use each template (settings that many tasks share). A template
+    /// adds one reference to each of its files, however many entries use it.
     templates: BTreeMap<TemplateId, u64>,
     /// Each file with its reference count.
     files: BTreeMap<Digest, (QueuedFile, u64)>,
@@ -61,8 +62,8 @@ impl Foreman {
         for (master, reserve) in &mut reserves.by_master {
             let (inputs, link) = (&mut reserve.inputs, self.links.parents.link_to(*master));
             inputs.note_finished_fetches(now, cache);
-            // While disconnected, ignore the cache limit and release files only if the disk is
-            // short of space, because they could not be fetched again.
+            // While the master is disconnected, released files could not be fetched again. In that
+            // case, ignore the cache limit and release files only if the disk is short of space.
             let must_shrink = match link {
                 Some(_) => is_disk_short || cache.is_overfull(),
                 None => is_disk_short && !reserve.is_active && now >= inputs.kept_until,

@@ -2,9 +2,10 @@
 //! Such a task is added as an *entry* to the master's reserve, the set of tasks that the site may
 //! start on its own.
 //!
-//! Only the master numbers attempts, so all runs at the site share one attempt number, and the
-//! master gets one result for them. An interrupted run's checkpoint is therefore stored separately
-//! from the final results for as long as the site may resume from it.
+//! A *run* is one execution of a task on a worker. Only the master can create attempts, so a
+//! restart at the site is another run of the same attempt. The master expects one result per
+//! attempt. An interrupted run's checkpoint is therefore kept out of the spool of final results
+//! while the site may still resume from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -88,7 +89,8 @@ impl Foreman {
         }
     }
 
-    /// Notes that a master has received the losses so far. It answers each loss with a `Reserve` frame.
+    /// Stops tracking the lost runs that were reported to `master`. Called for each `Reserve`
+    /// frame, because the master answers every loss report with such a frame.
     pub(super) fn confirm_losses(&mut self, master: MasterId) {
         self.leases
             .unconfirmed
@@ -134,8 +136,9 @@ impl Foreman {
         }
     }
 
-    /// Returns whether a reported interruption is obsolete, because the site has already resumed
-    /// from its checkpoint or has restarted the attempt with at least as much progress.
+    /// Returns whether a child's report of an interrupted run is obsolete. That is so if the site
+    /// has already resumed from the reported checkpoint. It is also so if the site has restarted
+    /// the attempt from a state with at least as much progress.
     pub(crate) fn is_outdated_interruption(
         &self,
         attempt: AttemptId,
@@ -219,8 +222,8 @@ impl Foreman {
         );
         let mut superseded_run = Some(Arc::clone(run_result));
         let earlier = self.stored_reserves().saved.get(&attempt);
-        // Compare with the last `Saved` record instead of the entry, because a crash may have kept
-        // the entry's checkpoint but lost that record.
+        // The entry and the `Saved` record are journaled separately, so a crash may have lost only
+        // the `Saved` record. Therefore compare with that record, not with the entry.
         if saved_time(run_result) > earlier.map_or(Span::ZERO, |earlier| saved_time(&earlier.ran)) {
             let unreported_time =
                 earlier.map_or(gained_time, |earlier| earlier.unreported_time + gained_time);

@@ -98,8 +98,8 @@ impl SiteReports {
         sites
     }
 
-    /// Returns a page of workers. The first page also lists the tasks of `master` that no worker
-    /// reports.
+    /// Returns a page of the worker list. The first page also lists the tasks of `master` whose
+    /// phase only the foreman knows (see `phase_at_foreman`).
     pub fn known_workers(
         &self,
         now: Time,

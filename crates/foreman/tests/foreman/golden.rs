@@ -1,4 +1,5 @@
-//! Golden-file tests that pin the encoding of each kind of foreman journal record.
+//! Golden-file tests that pin the encoding of each kind of foreman journal record. A golden file is
+//! named `KIND-NAME.SCHEMA`, for example `2-spooled.1`.
 
 use std::sync::Arc;
 

@@ -24,6 +24,7 @@ pub use muster_testkit::samples::{
 };
 use muster_testkit::samples::{input, inventory, offer, template};
 
+/// A second master, besides `MASTER`.
 pub const OTHER: MasterId = MasterId(88);
 
 pub struct Harness {
@@ -83,7 +84,7 @@ impl Harness {
         let round_trip = |event: &SpoolEvent| {
             let mut bytes = Vec::new();
             event.encode(&mut bytes);
-            SpoolEvent::decode(&bytes).expect("its own record")
+            SpoolEvent::decode(&bytes).expect("an encoded record decodes")
         };
         let harness =
             Harness::from_journal(self.now, self.journal.iter().map(&round_trip).collect());
@@ -92,7 +93,7 @@ impl Harness {
         assert_eq!(
             harness.foreman.spool(),
             &spool,
-            "the spool is the fold of the journal"
+            "replaying the journal rebuilds the foreman's state"
         );
         let mut compacted = muster_foreman::Spool::default();
         let records = spool.to_records();
@@ -155,7 +156,7 @@ impl Harness {
                 Some(_) | None => return,
             }
         }
-        panic!("the foreman never rests");
+        panic!("the foreman still has a due deadline after 1000 ticks");
     }
 
     pub fn advance(&mut self, span: Span) {

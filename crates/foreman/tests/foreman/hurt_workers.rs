@@ -1,5 +1,5 @@
 //! Tests for faulty workers. If a worker's host cannot run tasks, other workers of the site run
-//! them, and no task uses up a retry.
+//! them, and no task uses up a retry. `first(n)` is the first attempt at task `n`.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::Relation;
@@ -39,11 +39,11 @@ fn task_lost_by_a_faulty_worker_runs_on_another_worker() {
     harness.take_frames(master);
     harness.lose(faulty, first(1), Loss::HostFault);
     let frames = harness.take_frames(master);
-    assert_eq!(summarize(&frames).lost, [], "the master need not know");
+    assert_eq!(summarize(&frames).lost, [], "no loss is reported to the master");
     assert_eq!(
         last_offered_cores(&frames),
         Some(1),
-        "the hurt worker is not offered"
+        "the site's offer excludes the faulty worker"
     );
     harness.finish(healthy, first(2), &[]);
     assert_eq!(
@@ -99,7 +99,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
     assert_eq!(
         summarize(&harness.take_frames(master)).lost,
         [],
-        "it may come back"
+        "no task is lost during the worker's grace period"
     );
     harness.advance(WORKER_GRACE);
     let mut lost = summarize(&harness.take_frames(master)).lost;

@@ -64,6 +64,7 @@ fn template_is_resent_to_workers_when_its_id_is_reused() {
 
 #[test]
 fn only_a_more_recent_takeover_is_asked_to_raise_its_epoch() {
+    // The first process connects 10 s before the second, which took over `age_s` seconds ago.
     for (age_s, is_later) in [(Some(5), true), (Some(20), false), (None, false)] {
         let mut harness = Harness::new();
         let process = |epoch, process| MasterProcess {

@@ -78,8 +78,8 @@ fn successor_starts_without_the_master_once_its_predecessor_is_durable() {
         Frame::Assign(assign) => Some((assign.tasks, gate)),
         _ => None,
     });
-    let (tasks, gate) = assigned.expect("the next step");
-    assert_eq!(gate, harness.lsn(), "the spool has the result first");
+    let (tasks, gate) = assigned.expect("the successor is assigned");
+    assert_eq!(gate, harness.lsn(), "the assignment waits until the result is durable");
     let [Assigned { task, body, .. }] = &tasks[..] else {
         panic!("{tasks:?}")
     };
@@ -197,7 +197,7 @@ fn child_foreman_gets_the_successors_of_its_tasks() {
     assert_eq!(
         harness.take_summary(child_foreman).assigned,
         [],
-        "it has them"
+        "the successors are not assigned a second time"
     );
 }
 

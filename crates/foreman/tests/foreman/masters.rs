@@ -50,7 +50,7 @@ fn shared_input_is_fetched_from_the_remaining_master() {
     assert_eq!(
         harness.fetches,
         [(master_a, digest(9))],
-        "one brings it for both"
+        "the shared input is fetched from one master only"
     );
     harness.disconnect(master_a);
     assert_eq!(harness.fetches[1..], [(master_b, digest(9))]);
@@ -79,7 +79,7 @@ fn a_master_cannot_change_the_tasks_of_another() {
     assert_eq!(
         summarize(&harness.take_frames(worker)).cancelled,
         [],
-        "and the task that runs goes on"
+        "the running task is not cancelled"
     );
     harness.acknowledge(master_a, MASTER, &[first(1)]);
     assert_eq!(harness.foreman.spool().results.len(), 0);
@@ -111,7 +111,7 @@ fn a_master_reads_the_live_output_of_its_own_tasks_only() {
     }
     harness.receive(master_a, read_request(7, Some(MASTER)));
     let Some(Frame::ReadOutput(forwarded)) = harness.take_frames(worker).pop() else {
-        panic!("the worker is not asked")
+        panic!("the request was not forwarded to the worker")
     };
     let chunk = OutputChunk {
         attempt_no: first(1).1,
@@ -197,7 +197,7 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
     assert_eq!(
         summarize(&harness.take_frames(child)).assigned,
         [(TaskId(1), attempt_no(3, 1))],
-        "with the master's own numbers"
+        "the task keeps the master's attempt number"
     );
     harness.finish(child, (TaskId(1), attempt_no(3, 1)), &[]);
     assert_eq!(

@@ -1,5 +1,6 @@
-//! Tests for tasks submitted with `--delay`. The master must permit each start, including that of a
-//! speculative (duplicate) run, and waits for the foreman to report it.
+//! Tests for tasks submitted with `--delay`, a minimum interval between starts. The master must
+//! permit each start, even that of a speculative (duplicate) run. It then waits until the foreman
+//! reports the start. `first(n)` is the first attempt at task `n`.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Frame, Speculate, Started};

@@ -1,5 +1,6 @@
 //! Tests how a foreman tracks the projects of its tasks, including through a parent foreman. A
-//! project is *replaced* when its owner recreates it under the same name.
+//! project is *replaced* when its owner recreates it under the same name. `first(n)` is the first
+//! attempt at task `n`.
 
 use std::sync::Arc;
 

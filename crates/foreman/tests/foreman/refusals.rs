@@ -1,6 +1,8 @@
 //! Tests that a site gives back the tasks that it cannot run, so that they are neither stuck nor
-//! passed back and forth without explanation (guarantee M14). A refusal is reported as
-//! `Loss::NotServed`, and the site's next offer withdraws it.
+//! passed back and forth without explanation (guarantee M14).
+//!
+//! The site reports a refusal as `Loss::NotServed`. Its next offer of resources *withdraws* the
+//! refusal, which lets the master try again. `first(n)` is the first attempt at task `n`.
 
 use muster_foreman::SiteState;
 use muster_proto::outcome::Loss;

@@ -86,7 +86,7 @@ fn excess_shapes_are_merged_without_losing_workers() {
     assert_eq!(
         offer.shapes[0],
         (Resources::cores(1), 2),
-        "two of the smallest stand for one of each"
+        "the two-core worker is offered as a one-core worker"
     );
 }
 
@@ -99,7 +99,7 @@ fn a_file_that_many_tasks_need_crosses_the_link_once() {
     assert_eq!(
         summarize(&harness.take_frames(worker)).assigned,
         [],
-        "nothing goes down before its inputs are here"
+        "no task is assigned before its input arrives"
     );
     harness.finish_fetch(master, 9, FetchResult::Stored);
     let mut assigned = summarize(&harness.take_frames(worker)).assigned;
@@ -125,20 +125,20 @@ fn file_has_the_urgency_of_its_most_urgent_task() {
     assert_eq!(
         urgencies(&harness),
         [high, normal, high],
-        "another needs it"
+        "an urgent task raises the urgency of file 7"
     );
     harness.disconnect(master);
     harness.connect_parent("m1");
     assert_eq!(
         urgencies(&harness),
         [high, normal, high],
-        "another needs it now"
+        "the urgencies survive a reconnect"
     );
     harness.finish(worker, first(3), &[5]);
     assert_eq!(
         harness.urgencies[&digest(5)],
         high,
-        "and so is what comes of it"
+        "the output of an urgent task is urgent too"
     );
 }
 
@@ -153,7 +153,7 @@ fn a_result_is_acknowledged_and_reported_only_after_it_is_durable() {
     assert_eq!(
         summarize(&harness.take_frames(worker)),
         FrameSummary::default(),
-        "its file has not come"
+        "the result is not acknowledged before its file arrives"
     );
     harness.finish_fetch(worker, 5, FetchResult::Stored);
     assert!(matches!(
@@ -233,7 +233,7 @@ fn a_restarted_foreman_waits_for_its_workers_before_its_inventory_is_settled() {
     assert_eq!(
         summarize(&sent).ran,
         [first(3)],
-        "what was spooled is there"
+        "the spooled result survives the restart"
     );
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
     harness.list_held(worker, &[first(1)]);
@@ -246,7 +246,7 @@ fn a_restarted_foreman_waits_for_its_workers_before_its_inventory_is_settled() {
     assert_eq!(
         summarize(&sent).held,
         [first(1)],
-        "and the master learns that task 2 is gone"
+        "the inventory omits task 2, which no worker holds"
     );
     harness.finish(worker, first(1), &[]);
     assert_eq!(summarize(&harness.take_frames(master)).ran, [first(1)]);
@@ -346,7 +346,7 @@ fn the_attempt_of_a_lost_worker_is_reported_as_lost_and_not_repeated() {
     assert_eq!(
         summarize(&harness.take_frames(other)).assigned,
         [],
-        "attempts have one author, and it is not the foreman"
+        "only the master may start a new attempt"
     );
     let retry = (TaskId(1), attempt_no(1, 2));
     harness.assign(master, MASTER, 1, &[retry], &[]);
@@ -401,7 +401,7 @@ fn a_task_can_be_cancelled_in_every_stage() {
     assert_eq!(
         cancelled,
         [first(1), first(2)],
-        "one runs, the result of one is arriving, one was staging here"
+        "tasks 1 and 2 are cancelled; task 3 never reached the worker"
     );
     harness.finish_fetch(worker, 5, FetchResult::Stored);
     harness.finish_fetch(master, 9, FetchResult::Stored);
@@ -481,7 +481,7 @@ fn an_absent_input_fails_the_attempt_and_a_failed_fetch_loses_it() {
     assert_eq!(
         summarize(&harness.take_frames(master)).ran,
         [first(1)],
-        "a failure that more tries would not mend"
+        "an absent input is reported as a failed result"
     );
     for _ in 0..3 {
         harness.finish_fetch(master, 9, FetchResult::Failed);
@@ -503,11 +503,11 @@ fn a_task_is_placed_while_its_input_streams_and_waits_again_if_that_stops() {
     assert_eq!(
         assigned(&mut harness),
         [first(1)],
-        "it need not be here whole"
+        "task 1 is assigned while its input streams"
     );
     harness.finish_fetch(master, 9, FetchResult::Failed);
     harness.finish(worker, first(1), &[]);
-    assert_eq!(assigned(&mut harness), [], "nothing more goes ahead");
+    assert_eq!(assigned(&mut harness), [], "task 2 waits for the input again");
     harness.finish_fetch(master, 9, FetchResult::Stored);
     assert_eq!(assigned(&mut harness), [first(2)]);
 }
@@ -520,7 +520,7 @@ fn an_unplaced_attempt_is_lost_when_its_streaming_input_fails() {
     harness.take_frames(worker);
     harness.finish_fetch(master, 9, FetchResult::Absent);
     let sent = summarize(&harness.take_frames(master));
-    assert_eq!(sent.ran, [first(2)], "its input is missing");
+    assert_eq!(sent.ran, [first(2)], "task 2 fails with a missing input");
     harness.finish(worker, first(1), &[]);
     assert_eq!(summarize(&harness.take_frames(master)).ran, [first(1)]);
     harness.acknowledge(master, MASTER, &[first(1), first(2)]);
@@ -537,7 +537,7 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     assert_eq!(
         harness.forgotten,
         [digest(8)],
-        "what has come of it takes room"
+        "the partial download of file 8 is deleted"
     );
     let take_fetches = |harness: &mut Harness| std::mem::take(&mut harness.fetches);
     assert_eq!(
@@ -552,13 +552,13 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     assert_eq!(
         summarize(&harness.take_frames(worker)).assigned,
         [],
-        "nothing goes ahead now"
+        "inputs are not streamed while the disk is full"
     );
     harness.finish_fetch(master, 7, FetchResult::Stored);
     assert_eq!(
         take_fetches(&mut harness),
         [(master, digest(8))],
-        "there is room after all"
+        "file 8 is fetched once file 7 is stored"
     );
     assert_eq!(summarize(&harness.take_frames(worker)).assigned, [first(1)]);
     harness.finish_fetch(master, 8, FetchResult::Stored);
@@ -621,7 +621,7 @@ fn a_retained_output_stays_until_its_master_frees_it() {
     harness.acknowledge(master, MASTER, &[first(1)]);
     assert!(
         harness.foreman.is_idle(),
-        "it does not keep the foreman busy"
+        "a retained file does not keep the foreman busy"
     );
     let mut harness = harness.restart();
     let [SpoolEvent::Kept(MASTER, files)] = &harness.journal[harness.journal.len() - 2..][..1]
@@ -634,13 +634,13 @@ fn a_retained_output_stays_until_its_master_frees_it() {
     assert_eq!(
         harness.foreman.spool().retained.len(),
         1,
-        "it is not theirs"
+        "another master cannot free the file"
     );
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w2", 1);
     harness.advance(SETTLE);
     harness.assign(master, MASTER, 1, &[first(2)], &[107]);
-    assert_eq!(harness.fetches, [], "it is here");
+    assert_eq!(harness.fetches, [], "the retained file is not fetched");
     assert_eq!(summarize(&harness.take_frames(worker)).assigned, [first(2)]);
     send_retention(&mut harness, master, Retention::Freed);
     assert_eq!(harness.foreman.spool().retained.len(), 0);

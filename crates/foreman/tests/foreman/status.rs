@@ -1,5 +1,6 @@
 //! Tests of a foreman's answers to status and explain queries, including the parts that it collects
-//! from child foremen.
+//! from child foremen. `first(n)` is the first attempt at task `n`, and sample files are identified
+//! by small numbers.
 
 use muster_proto::Role;
 use muster_proto::limits::FAN_OUT_TIMEOUT;
@@ -56,7 +57,7 @@ fn status_reports_cache_statistics() {
     );
     harness.tick();
     let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
-        panic!("nothing is known of the file")
+        panic!("the foreman sent no explanation")
     };
     assert!(
         explanation.lines[0]
@@ -95,7 +96,7 @@ fn status_includes_child_foremen_that_reply_in_time() {
     let frames = harness.take_frames(master);
     assert!(
         !frames.iter().any(is_reply),
-        "one is still awaited: {frames:?}"
+        "the reply waits for the silent foreman: {frames:?}"
     );
     harness.advance(FAN_OUT_TIMEOUT);
     let StatusReply { sites, notes, .. } = take_status(&mut harness, master);
@@ -132,7 +133,7 @@ fn an_explanation_of_a_file_names_the_foremen_that_know_it() {
     );
     harness.tick();
     let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
-        panic!("nothing is known of the file")
+        panic!("the foreman sent no explanation")
     };
     assert_eq!(explanation.lines.len(), 2);
     assert_eq!(explanation.lines[0].to_string(), "not in the cache");
@@ -158,7 +159,7 @@ fn a_result_that_is_acknowledged_twice_unpins_its_files_once() {
     harness.receive(master, Explain { subject });
     harness.tick();
     let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
-        panic!("nothing is known of the file")
+        panic!("the foreman sent no explanation")
     };
     assert!(
         explanation.lines[0]

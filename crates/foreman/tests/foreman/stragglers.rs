@@ -1,5 +1,5 @@
 //! Tests for speculative runs: if the user enables them, a slow task is started a second time on
-//! another worker.
+//! another worker. `first(n)` is the first attempt at task `n`.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::FetchResult;
@@ -47,7 +47,7 @@ fn first_result_wins_and_the_other_run_is_cancelled() {
         assert_eq!(summary.cancelled, [first(11)]);
         harness.finish(loser, first(11), &[2]);
         let summary = summarize(&harness.take_frames(loser));
-        assert_eq!(summary.cancelled, [first(11)], "it came too late");
+        assert_eq!(summary.cancelled, [first(11)], "the second result is rejected");
         harness.finish_fetch(winner, 1, FetchResult::Stored);
         let summary = summarize(&harness.take_frames(winner));
         assert_eq!(summary.acked, [first(11)]);

@@ -3,9 +3,11 @@
 //! A [`Client`] has one control connection, and opens a bulk connection for its first file
 //! transfer. If the connection breaks or the master restarts or moves, the client reconnects and
 //! repeats its unanswered requests. Each submit still takes effect once, and each outcome is
-//! returned once. All methods return a [`ClientError`] if the master is unreachable for
-//! [`ClientOptions::reconnect_timeout`], or if a restored master lacks a task that the client has
-//! used.
+//! returned once.
+//!
+//! All methods return a [`ClientError`] if the master is unreachable for
+//! [`ClientOptions::reconnect_timeout`]. They also fail if the master was restored from a backup
+//! that lacks one of this client's tasks.
 //!
 //! `ensemble` and `queue` build the tasks, and `find_master` locates the master.
 
@@ -245,8 +247,11 @@ impl Client {
         ))
     }
 
-    /// Returns the first of `producers` (the tasks that wrote `task`'s inputs) whose outputs
-    /// differ, after a restore of the master, from the outputs that this client received.
+    /// Checks whether `task` has read inputs that differ from the files that this client
+    /// downloaded. This can happen when a master is restored from a backup and runs tasks again.
+    ///
+    /// `producers` are the tasks that wrote the inputs. Returns the first producer whose outputs
+    /// differ.
     pub(crate) fn find_diverged(&self, task: TaskId, producers: &[TaskId]) -> Option<TaskId> {
         self.outcome_digests.find_diverged(task, producers)
     }
@@ -372,9 +377,9 @@ impl Client {
 
     /// Retries failed tasks under new numbers.
     ///
-    /// A task may be paired with the number under which the user has already resubmitted it.
-    /// Returns the retried tasks with their new numbers, or `None` if the master's release does not
-    /// support retries.
+    /// Each entry of `tasks` is a failed task and, if the user has already resubmitted that task,
+    /// its new number. Returns the retried tasks with their new numbers, or `None` if the master's
+    /// release does not support retries.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -475,8 +480,8 @@ impl Client {
         self.send_request(SessionRequest::WithdrawReserves).await
     }
 
-    /// Reports the time usage of the caller's pools to the master or foreman, which shows it in its
-    /// status.
+    /// Reports the time usage of the caller's worker pools, for display in the status of the master
+    /// or foreman.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

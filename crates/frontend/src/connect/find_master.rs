@@ -1,6 +1,9 @@
 //! Finds a project's master by address, in the catalog, or on this host.
 //!
 //! Each master writes a registration file, named after its project, to the user's state directory.
+//! Its lines are the listening address, the host name, the master's state directory, the external
+//! addresses, and any configured addresses to advertise.
+//!
 //! A host that has *joined* a federation with an invitation token can also use the addresses from
 //! that token; see `joined`.
 
@@ -194,8 +197,9 @@ impl MasterLocation {
         )
     }
 
-    /// Returns the key directory to connect with: the user's, or the local authority's if the
-    /// master is embedded in a program on a joined host.
+    /// Returns the directory of the TLS keys to connect with. These are normally the user's keys.
+    /// However, a master that is embedded in a program may have its certificate from this host's
+    /// local certificate authority, and then needs that authority's keys.
     fn keys_of_master(&self) -> Option<PathBuf> {
         let name = (self.address.is_none() && self.catalog.is_none())
             .then(|| self.name().ok())
@@ -224,8 +228,8 @@ impl MasterLocation {
                 durability: muster_store::Durability::Synced,
                 role: Role::Master,
                 address,
-                // Have the client verify the project, because another master may have taken the
-                // address of a killed one.
+                // Have the client verify the project name. If the project's master was killed,
+                // another master may now be listening on the same address.
                 project: match (&self.address, &run) {
                     (None, None) => Some(self.name()?),
                     _ => None,
@@ -314,8 +318,8 @@ pub fn find_in_catalog<'a>(
     ))
 }
 
-/// Looks up a project. A replica must answer within `timeout`. If it has no leader, the lookup also
-/// waits for the election.
+/// Looks up a project. A replica must answer within `timeout`. If the catalog has no leader, the
+/// lookup also waits for the election.
 async fn find_after_election(
     catalog: Vec<String>,
     project: &str,
@@ -634,7 +638,7 @@ mod tests {
             assert_eq!(find(registered, "node7"), Ok(here), "{registered}");
         }
         assert_eq!(find("0.0.0.0:9123\nlocalhost\n", "node7"), Ok(here));
-        let error = find("127.0.0.1:9123\nnode7\n", "node8").expect_err("out of reach");
+        let error = find("127.0.0.1:9123\nnode7\n", "node8").expect_err("another host's loopback address is unreachable");
         assert!(error.contains("runs on node7"), "{error}");
         let elsewhere = "10.1.2.3:9123\nnode7\n";
         assert_eq!(

@@ -1,8 +1,9 @@
 //! Finds masters and keys on a host that has joined a federation with an invitation token.
 //!
-//! The token lists the addresses of the catalog and of the inviter's masters. If the invitation
-//! does not allow the host to run masters or workers, it runs them under a *local authority*: a
-//! separate certificate authority for this host only.
+//! The token lists the addresses of the catalog and of the inviter's masters.
+//!
+//! An invitation may not allow the host to run masters or workers in the federation. The host then
+//! runs them under a *local authority*: a separate certificate authority for this host only.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -33,8 +34,8 @@ pub fn host(keys: Option<&Path>) -> Option<JoinedHost> {
     JoinedHost::open(&key_dir.map(Path::to_owned).or_else(|| dirs::keys().ok())?).ok()?
 }
 
-/// Returns the catalog replicas known from the token, from masters and foremen, or because this
-/// account runs a replica as a service.
+/// Returns the known addresses of the catalog's replicas. They come from the token, from
+/// announcements by masters and foremen, or from a replica that this user runs as a service.
 pub fn catalog(keys: Option<&Path>) -> Option<Vec<String>> {
     let key_dir = keys.filter(|keys| !keys.as_os_str().is_empty());
     let replicas = match host(keys) {
@@ -102,8 +103,10 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
     )
 }
 
-/// Lists the projects through the ssh tunnel. Returns `None` if a site's tunnel is down, because
-/// the site may still reach a replica directly.
+/// Lists the projects through the ssh tunnel.
+///
+/// If the tunnel is down and was set up for a user's login, the list is empty. If it was set up for
+/// a site, returns `None`, because the site may still reach a catalog replica directly.
 async fn tunnelled_projects(route: &SshRoute) -> Option<Vec<String>> {
     let names = route.ask(&RouteRequest::Projects).await.ok();
     names.or_else(|| route.settings.login.is_some().then(Vec::new))
@@ -231,8 +234,8 @@ pub fn local_keys(keys: Option<&Path>) -> Option<PathBuf> {
     local.join("authority.key").exists().then_some(local)
 }
 
-/// Returns the local authority's directory for a worker whose parent is on this host, if the
-/// federation does not allow this host to run workers.
+/// Returns the local authority's key directory if a worker needs it. That is the case if the
+/// worker's `parent` runs on this host, and the invitation does not allow this host to run workers.
 pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf> {
     let lacks_worker_role = host(Some(keys)).is_some_and(|host| {
         let runs_workers = |role| matches!(role, Role::Foreman | Role::Worker);

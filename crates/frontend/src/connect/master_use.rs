@@ -3,7 +3,8 @@
 /// Whether other users share the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MasterUse {
-    /// The master has tasks of this program only, or of earlier processes that opened the same project.
+    /// All tasks on the master come from this program, or from earlier programs that opened the
+    /// same project.
     Exclusive,
     /// The master has other tasks as well.
     Shared,

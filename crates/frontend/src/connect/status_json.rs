@@ -202,8 +202,8 @@ pub fn hit_rate(cache: &CacheStatus) -> Option<f64> {
 /// Returns the number of workers below a master or foreman, at any depth.
 pub fn worker_count(status: &StatusReply) -> u64 {
     let links = || status.links.iter().filter(|link| link.is_below);
-    // Workers are all children minus the foremen, because each foreman is counted once as a child
-    // of the reporting process or of another foreman.
+    // Count the children at all levels, and subtract the foremen. Each foreman appears exactly once
+    // as a child, so only the workers remain.
     let foremen = links()
         .filter(|link| link.peer.role == Role::Foreman)
         .count()

@@ -63,8 +63,8 @@ struct Warnings {
 }
 
 impl CommandFiles {
-    /// Creates a finder. `entries` decides what is uploaded, and `syntax` how warnings spell
-    /// options.
+    /// Creates a finder. `entries` decides which paths are uploaded. `syntax` decides whether
+    /// warnings suggest command-line options or library arguments.
     pub fn new(entries: LocalEntries, syntax: Syntax) -> CommandFiles {
         CommandFiles {
             entries,
@@ -107,7 +107,9 @@ impl CommandFiles {
         search.found
     }
 
-    /// Returns the files that are specific to `row`, excluding its arguments themselves.
+    /// Returns the files that the command names only for `row`, the arguments of one task. For
+    /// example, `{}.bai` names such a file. The arguments themselves are not returned.
+    ///
     /// `sandbox_row` is the same row with paths as the task sees them.
     pub fn own(
         &self,
@@ -236,8 +238,8 @@ impl Search<'_, '_> {
         if word.starts_with('/') {
             return;
         }
-        // Look in the argument's original directory for a file whose name is derived from the
-        // argument, such as a paired file.
+        // A file name may be derived from an argument, as in `{}.bai`. Look for that file next to
+        // the argument's original path, not its sandbox path.
         let is_next_to_argument = original != word
             && self.files.entries.find(original) != LocalEntry::None
             && !(self.declared.outputs)().has_name(word);

@@ -126,8 +126,8 @@ pub struct Ensemble {
     /// The working directory and the files that earlier runs downloaded. Set only if the tasks use
     /// checkpoints.
     deliveries: Option<(PathBuf, Deliveries)>,
-    /// The output directory pattern, the working directory, and the key that signs them. Set only
-    /// if the output directory differs per task.
+    /// The output directory's pattern, the working directory, and the signer that authenticates
+    /// each task's output path. Set only if the output directory differs per task.
     per_task_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
 }
 
@@ -404,8 +404,9 @@ impl Ensemble {
         Ok(())
     }
 
-    /// Returns whether an output is known to be a directory, which several tasks may share. That is
-    /// the case if it ends in a slash, is a local directory, or the command names a path inside it.
+    /// Returns whether an output is known to be a directory, which several tasks may share. Any of
+    /// three signs is enough: the name ends in a slash, a local directory has this name, or the
+    /// command names a path below this name.
     fn is_directory(&self, name: &str, row: &Row, output_dir: &str) -> bool {
         let local_dir = local_path(output_dir).join(local_path(name));
         let dir_prefix = format!("{}/", name.trim_end_matches('/'));
@@ -468,8 +469,8 @@ impl Ensemble {
         self.note_site_inputs(input_files);
         let outputs = self.output_files(&row, Placeholders::Without)?;
         self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
-        // If there are arguments, each task carries its own command line, and the template's is
-        // used only for displaying the journal.
+        // If there are arguments, each task carries its own command line. The template's command is
+        // then only shown when the master's journal is displayed.
         let words = if self.sources.is_empty() {
             self.command_pattern.fill(&row)
         } else {
@@ -602,8 +603,8 @@ impl Ensemble {
         })
     }
 
-    /// Creates the output directories that exist locally in the sandbox too, because programs
-    /// expect to write into them.
+    /// If an output is an existing local directory, creates that directory in the sandbox too,
+    /// because the program expects to write into it.
     fn add_output_directories(
         &self,
         sandbox_files: &mut SandboxFiles,

@@ -1,8 +1,8 @@
 //! Prepares for `--in-place` tasks, which run in the user's directory instead of a sandbox.
 //!
-//! A worker on another host may see a different directory under the same path, so it looks for a
-//! *marker* first. The marker is a private directory on the same file system, outside the user's
-//! directory. Workers also record their running tasks in it.
+//! A worker on another host may see a different directory under the same path. To detect this, the
+//! worker first looks for a *marker*: a private directory on the same file system, outside the
+//! user's directory. Workers also record their running tasks in the marker.
 
 use std::env;
 use std::fs::{self, DirBuilder};

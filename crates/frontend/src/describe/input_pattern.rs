@@ -15,8 +15,8 @@ pub fn is_input_pattern(text: &str) -> bool {
     is_pattern(text) && local_path(text).symlink_metadata().is_err()
 }
 
-/// Returns the sorted matches of a pattern. Each is a full path, paired with the same path relative
-/// to the pattern's last wildcard-free directory.
+/// Returns the sorted matches of a pattern. Each match is a pair: the full path, and the part below
+/// the last directory without a wildcard. For example, `data/*/x` may yield `("data/a/x", "a/x")`.
 ///
 /// # Errors
 /// Fails if the pattern matches no path or too many paths, or a directory cannot be read.

@@ -361,9 +361,10 @@ fn relative_pattern(pattern: &str) -> String {
         .map_or_else(|| pattern.to_owned(), |rest| format!("./{rest}"))
 }
 
-/// Returns the part of a template that task digests and keys are computed from. Omits
-/// `prefers_bash`, so that tasks submitted by an earlier release are still recognised, and also the
-/// excluded hosts, the failure limit and `time_need`.
+/// Returns the part of a template from which task digests and deduplication keys are computed.
+///
+/// `prefers_bash` is omitted, so that tasks submitted by an earlier release are still recognised.
+/// The excluded hosts, the failure limit and `time_need` are omitted too.
 pub fn identity_of(template: &Template) -> Template {
     Template {
         prefers_bash: false,

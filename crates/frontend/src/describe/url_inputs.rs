@@ -30,7 +30,7 @@ pub struct FetchedFile {
 }
 
 impl UrlInputs {
-    /// Creates a cache that stores files in `dir`, removing any that an earlier process left there.
+    /// Creates a cache that stores files in `dir`. Removes any files that are already in `dir`.
     pub fn new(dir: PathBuf) -> UrlInputs {
         for leftover in fs::read_dir(&dir).into_iter().flatten().flatten() {
             // Ignore errors, because a leftover file is simply overwritten later.
@@ -65,7 +65,8 @@ impl UrlInputs {
         Ok(fetched_file)
     }
 
-    /// Returns the URLs of files fetched since the last call, if other sites may use them.
+    /// Returns the URLs fetched since the last call. Only URLs from which sites may download
+    /// directly are included.
     pub fn take_source_urls(&self) -> Vec<(FileRef, SourceUrl)> {
         std::mem::take(&mut lock(&self.source_urls))
     }

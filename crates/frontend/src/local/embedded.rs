@@ -52,9 +52,9 @@ pub struct FederationPlan {
 
 /// A running federation.
 ///
-/// It must run on a current-thread runtime whose thread outlives it: children exit with the thread
-/// that started them. Dropping the federation kills its children; [`EmbeddedFederation::stop`] lets
-/// them exit first.
+/// Use it on a current-thread runtime, and keep that thread alive, because the children exit with
+/// the thread that started them. Dropping the federation kills its children;
+/// [`EmbeddedFederation::stop`] lets them exit first.
 #[derive(Debug)]
 pub struct EmbeddedFederation {
     client: Client,

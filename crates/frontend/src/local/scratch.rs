@@ -127,8 +127,8 @@ fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Removes the unlocked scratch directories in `base`. Spares recent ones with a temporary name,
-/// which their process may be about to lock.
+/// Removes the unlocked scratch directories in `base`. A recent directory that still has its
+/// temporary name is kept, because its creator may be about to lock it.
 pub fn remove_abandoned(base: &Path) {
     let entries = fs::read_dir(base).into_iter().flatten().flatten();
     for entry in entries.take(ABANDONED_SCAN_MAX) {

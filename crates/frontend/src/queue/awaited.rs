@@ -1,8 +1,9 @@
 //! Maps a queue's task numbers to the master's task ids, in order to resolve dependencies.
 //!
-//! An application refers to tasks by their numbers in its queue. A [`Dependency`] holds these
-//! numbers instead of the master's ids until its task is submitted. If `first` is 0, `last` is
-//! already an id.
+//! An application refers to a task by the *number* that its local queue has assigned. The master
+//! assigns the task's *id* only on submission. Until then, the range `first..=last` of a
+//! [`Dependency`] holds numbers. As a special case, `first == 0` means that `last` is already an
+//! id.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,8 @@ pub(super) fn dependency_numbers(body: &TaskBody) -> impl Iterator<Item = u64> {
 }
 
 impl TaskIdMap {
-    /// Creates a map with the tasks `1..=last` of earlier processes, whose numbers equal their ids.
+    /// Creates a map for a reopened project, which already has the tasks `1..=last`. Their numbers
+    /// equal their ids.
     pub fn with_earlier(last: TaskId) -> TaskIdMap {
         let run = IdRun {
             first_id: 1,

@@ -61,8 +61,8 @@ impl CheckedOptions {
         program: &str,
     ) -> Result<CheckedOptions, CallError> {
         options.check()?;
-        // Use a persistent directory marker, because tasks may still be queued when this process
-        // exits.
+        // Workers identify the user's directory by a marker. Use a persistent marker, because tasks
+        // may still be queued when this process exits.
         let create_marker =
             || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, settings)| settings);
         let in_place = options.in_place.then(create_marker).transpose()?;
@@ -199,8 +199,8 @@ pub fn input_name(path: &str) -> Result<String, CallError> {
     Ok(name.as_str().to_owned())
 }
 
-/// Replaces each input pattern with its matches. An explicit name becomes the directory of the
-/// matches.
+/// Replaces each input pattern with its matches. If the input has an explicit name, the matches go
+/// into a directory of that name: `*.fq=data` yields `data/a.fq`.
 fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), CallError> {
     for input in std::mem::take(&mut task.inputs) {
         let text = match &input.source {

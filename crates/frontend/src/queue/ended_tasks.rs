@@ -48,8 +48,10 @@ impl OutcomeReceiver {
         self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns an error message that says why a result could not be saved and where it is kept. If
-    /// only the master has the result, also adds the task to `unsaved`.
+    /// Returns an error message that says why a result could not be saved and where it is kept.
+    ///
+    /// `fallback_dir` is `Some(Some(dir))` if the result was saved to `dir` instead. It is
+    /// `Some(None)` if only the master has the result, and the task is then added to `unsaved`.
     fn note_unsaved(
         &self,
         result: &UnplacedResult,

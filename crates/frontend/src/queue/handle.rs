@@ -413,8 +413,8 @@ impl QueueHandle {
         if stop_mode == StopMode::Ask {
             open.sites.drain(..).for_each(|sites| sites.stop(stop_mode));
         }
-        // Stop the master before killing the sites. Live sites respond at once when it closes its
-        // connections, whereas it would have to wait for killed ones.
+        // Stop the master before killing the sites. A stopping master waits for its peers to
+        // confirm that the connections are closed, which a killed site cannot do.
         drop((open.connection, open.master, open.sites, open.scratch));
     }
 
@@ -451,7 +451,8 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
             task.inputs.len()
         )));
     }
-    // Count every task in a range, because consecutive numbers need not map to consecutive ids.
+    // Count every task in a range. Tasks with consecutive numbers in this queue may not get
+    // consecutive ids at the master, so the range may have to be split.
     let counts = task
         .dependencies
         .iter()

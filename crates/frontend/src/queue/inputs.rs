@@ -25,8 +25,8 @@ use crate::describe::ensemble::generated_files::{copy_piece, write_archive};
 #[derive(Debug)]
 pub struct QueueInputs {
     hashes: HashCache,
-    /// The digests of buffer files that the client library wrote. They never go stale, because the
-    /// names are not reused.
+    /// The digests of buffer files that the client library wrote. These digests never go stale,
+    /// because the library never reuses a file name.
     library_buffers: BTreeMap<PathBuf, Digest>,
     /// The directory that holds the buffers until they are uploaded.
     dir: PathBuf,

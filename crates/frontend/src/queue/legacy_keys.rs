@@ -2,8 +2,10 @@
 //! restarted application reuse an earlier task instead of running it again.
 //!
 //! The master stores the keyed tasks of one user and category as one *submit*, a group in which
-//! each task has a row number and a digest. Existing tasks in this form can be resumed at any
-//! master, but new tasks are submitted this way only to a version 9 master.
+//! each task has a row number and a digest. The submit has its own id, the `SubmitKey`.
+//!
+//! Any master can resume existing tasks in this form. New tasks are submitted this way only to a
+//! version 9 master.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -27,8 +29,8 @@ pub(super) struct LegacyKeys {
 
 #[derive(Debug, Default)]
 struct KeyedSubmit {
-    /// The digest, id and state of each earlier task whose result has not been collected, indexed
-    /// by the key bits of the digest.
+    /// The digest, id and state of each earlier task whose result has not been collected. The index
+    /// is the part of the digest that hashes the task's key (see `digest_of`).
     earlier: BTreeMap<u64, (u64, TaskId, KnownState)>,
     next_row: u64,
 }
@@ -40,8 +42,8 @@ pub(super) enum EarlierTask {
     None,
     /// The earlier task is reused.
     Continued(TaskId),
-    /// The earlier task is replaced, because it failed, has different options, or depended on an
-    /// earlier run of a predecessor.
+    /// The earlier task is replaced. It has failed, its options differ, or one of its predecessors
+    /// has since been submitted again.
     Replaced(TaskId),
 }
 
@@ -144,8 +146,9 @@ impl KeyedSubmit {
     }
 }
 
-/// Returns the key of the submit for a template's keyed tasks. As for unkeyed tasks, a template
-/// with a concurrency or rate limit gets a separate submit for each set of options.
+/// Returns the id of the submit that holds a template's keyed tasks. Concurrency and rate limits
+/// apply per submit, so a template with such a limit gets a separate submit for each set of
+/// options.
 fn submit_key(template: &Template) -> SubmitKey {
     let mut bytes = format!("keyed tasks of {}", template.category).into_bytes();
     if template.running_max.is_some() || template.start_interval.is_some() {
@@ -160,8 +163,10 @@ fn submit_key(template: &Template) -> SubmitKey {
 }
 
 /// Returns the digest of a keyed task. The high bits hash the key, and the low bits hash the
-/// command and options. Inputs are left out, because what was a predecessor's output may be a local
-/// file on the next run.
+/// command and options.
+///
+/// Inputs are left out. An input that first came from a predecessor may be a local file when the
+/// application runs again.
 fn digest_of(task: &PendingTask) -> Option<u64> {
     let (key, body) = (task.key.as_ref()?, &task.body);
     let options = Template {

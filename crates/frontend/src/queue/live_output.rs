@@ -120,8 +120,9 @@ async fn read_task(
                     | OutputUnavailable::Unknown,
                 ) => return Ok(progress),
             };
-            // Stop if the task has ended, so that its final output is not overwritten. It cannot
-            // end between this check and the write, because there is no `await` in between.
+            // Stop if the task has ended, so that its final output is not overwritten. The task
+            // cannot be marked as ended between this check and the write, because there is no
+            // `await` in between.
             if !state.is_open(task.id) {
                 return Ok(Vec::new());
             }

@@ -77,8 +77,10 @@ impl MapRows {
         }
     }
 
-    /// Records downloaded results, each paired with its queue number. Like [`MapRun::add_results`],
-    /// returns where the results that could not be written (`unplaced`) are kept.
+    /// Adds downloaded results, each paired with its queue number, to the maps' records.
+    ///
+    /// `unplaced` lists the files that could not be written. For each affected task, returns the
+    /// directory in which they were saved instead, or `None` if only the master has them.
     pub(super) async fn add_results(
         &self,
         client: &Client,

@@ -24,13 +24,14 @@ pub struct NewTask {
     pub command: Vec<String>,
     pub inputs: Vec<NewInput>,
     pub outputs: Vec<NewOutput>,
-    /// The tasks to wait for, by their numbers in the queue. If `first` is 0, `last` is the
-    /// master's id of one task.
+    /// The tasks to wait for, as ranges `first..=last` of their numbers in the queue. As a special
+    /// case, `first == 0` means that `last` is a task's id at the master.
     pub dependencies: Vec<Dependency>,
     /// Application data that is returned with the outcome, even to a restarted process.
     pub note: Option<String>,
-    /// An idempotency key. The master reuses an earlier task with this key if that task is
-    /// unchanged. The key is kept until the result is taken and the queue is closed.
+    /// An idempotency key. If an earlier task has this key and the same definition, the master
+    /// reuses that task. The key is kept until the application has taken the result and closed the
+    /// queue.
     pub key: Option<String>,
 }
 

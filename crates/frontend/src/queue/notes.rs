@@ -151,8 +151,9 @@ impl QueueNotes {
         }
     }
 
-    /// Prints the failures since the last summary. After `SUMMARIES_MAX` summaries, the rest waits
-    /// until the queue closes, so that an application that runs one task at a time is not flooded.
+    /// Prints the failures since the last summary. After `SUMMARIES_MAX` summaries, further
+    /// failures are printed only when the queue closes. Otherwise an application that runs one task
+    /// at a time would print a summary for every failure.
     pub fn summarize(&self, is_closing: bool) {
         let notes = &mut *self.lock();
         if notes.failures.1 > 0 && (is_closing || notes.summaries < SUMMARIES_MAX) {

@@ -35,11 +35,12 @@ pub struct EndedTask {
 pub struct QueueTaskRecord {
     /// The task's number in the queue.
     pub number: u64,
-    /// The submit time in milliseconds since 1970; 0 if an earlier process submitted the task.
+    /// The submit time in milliseconds since 1970. It is 0 if the task was submitted before the
+    /// application was restarted.
     pub submitted_ms: u64,
     /// When the outcome arrived, in milliseconds since 1970.
     pub finished_ms: u64,
-    /// The application's note, if an earlier process submitted the task.
+    /// Data that the application attached to the task. It survives a restart of the application.
     pub note: Option<String>,
     /// The tasks whose outputs this task received as inputs.
     pub producers: Vec<muster_proto::TaskId>,
@@ -52,8 +53,9 @@ pub struct DownloadedFiles {
     /// The outputs that are kept at their site, each as a name and a reference that other tasks can
     /// use as an input.
     pub site_outputs: Vec<(String, String)>,
-    /// Metadata for readers of `site_outputs`: the names of the executable outputs, and the
-    /// references of the archives with symbolic links and empty directories.
+    /// What is needed to recreate the layout of `site_outputs`. The list has the name of each
+    /// executable output, followed by a reference to each archive of symbolic links and empty
+    /// directories.
     pub site_layout: Vec<String>,
     /// Declared outputs that were not returned.
     pub missing: Vec<String>,
@@ -106,7 +108,7 @@ impl EndedTask {
         })
     }
 
-    /// Whether an earlier process submitted the task.
+    /// Whether the task was submitted before the application was restarted.
     pub fn is_earlier(&self) -> bool {
         self.record.submitted_ms == 0
     }

@@ -127,8 +127,9 @@ impl MasterSettings {
         let state_dir = self.kept.clone().unwrap_or_else(|| scratch.join("master"));
         let catalog = match (&self.catalog[..], &self.register) {
             ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
-            // Skip the catalog if the master had to fall back to this host's local keys, which the
-            // catalog does not accept.
+            // If the user's keys do not allow running a master, `keys` comes from a certificate
+            // authority for this host only. Skip the catalog then, because it would reject these
+            // keys.
             _ if self
                 .keys
                 .as_deref()

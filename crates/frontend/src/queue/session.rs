@@ -408,9 +408,10 @@ impl QueueSession<'_> {
         (!is_free).then_some("another open task of this queue has the same key")
     }
 
-    /// Cancels superseded tasks that have wire version 9 keys. A queue with its own master returns
-    /// their outcomes, like any outcome from an earlier process. At a shared master the outcomes
-    /// are dropped.
+    /// Cancels earlier tasks that new tasks with the same keys replace (see `legacy_keys`).
+    ///
+    /// If the queue has its own master, the application still receives the outcomes of the
+    /// cancelled tasks. At a shared master, these outcomes are dropped.
     async fn discard(&self, mut tasks: Vec<TaskId>) -> Result<(), QueueError> {
         tasks.sort_unstable();
         for ranges in to_ranges(tasks.iter().copied()).chunks(RANGES_MAX) {
@@ -504,8 +505,8 @@ impl QueueSession<'_> {
         let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
         let buffers: Vec<Digest> = batch.iter().flat_map(|task| task.buffers.clone()).collect();
         if batch[0].key.is_some() {
-            // Acknowledge first, because the master resends the result for a reused key only after
-            // its previous delivery was acknowledged.
+            // A key may match a task whose result was already delivered. The master sends that
+            // result again only after the first delivery is acknowledged, so acknowledge first.
             self.acknowledge_accepted().await?;
         }
         match self.send_batch(batch, &mut position.legacy_keys).await {
@@ -564,8 +565,8 @@ impl QueueSession<'_> {
         let cause_of =
             |task: &PendingTask| task.files.iter().find_map(|(digest, _)| unsent.get(digest));
         for task in std::mem::take(batch) {
-            // Retry with this task's own paths, because the changed file may have been another
-            // task's copy of the same contents.
+            // Files with equal contents are uploaded once, so the file that changed may belong to
+            // another task. Retry with this task's own paths.
             let task_error = match cause_of(&task) {
                 Some(cause) if cause.changed_path().is_some() => {
                     send_inputs(&self.client, &task.files, &[])
@@ -600,9 +601,9 @@ impl QueueSession<'_> {
 
     /// Receives outcomes and downloads their files. Returns only with an error.
     async fn receive_outcomes(&self) -> Result<(), QueueError> {
-        // With dormant tasks (keyed tasks of an earlier process that nobody waits for), watch only
-        // specific tasks, as on a shared master. Otherwise their unacknowledged outcomes would
-        // block the stream.
+        // Dormant tasks are keyed tasks from before the application's restart, for which nobody
+        // waits. Their outcomes are never acknowledged and would block the stream. If there are
+        // any, watch only specific tasks, as on a shared master.
         let watch_mode = if self.has_dormant_tasks {
             MasterUse::Shared
         } else {

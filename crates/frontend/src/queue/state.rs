@@ -1,9 +1,11 @@
 //! The state that the application's threads share with the connection thread.
 //!
-//! A task has a *number* in the queue, and an *id* once the master has accepted it. It is *open*
-//! until its outcome arrives. The application *takes* the outcome and then *accepts* it, after
-//! which it is acknowledged to the master. *Earlier* tasks were submitted by a previous process for
-//! the same project. A task's optional *key* lets it reuse the result of an earlier task.
+//! A task has a *number* in the queue, and an *id* once the master has received it. A task is
+//! *open* until its outcome arrives. The application *takes* the outcome, processes it, and then
+//! *accepts* it. Only accepted outcomes are acknowledged to the master.
+//!
+//! *Earlier* tasks were submitted by an earlier process, that is, before the application was
+//! restarted. A task with a *key* can reuse the result of an earlier task with the same key.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write as _};
@@ -147,8 +149,9 @@ struct StateFields {
     earlier_untaken: u64,
     /// The earlier tasks whose outcomes this queue waits for.
     earlier: BTreeMap<TaskId, LoggedSubmission>,
-    /// Earlier tasks with keys. They move to `earlier` only if the application waits for results
-    /// before it has submitted a keyed task.
+    /// Earlier tasks with keys, for which the queue does not wait yet. If the application first
+    /// waits for results, these tasks move to `earlier`. If it first submits a keyed task, this map
+    /// is cleared.
     dormant: BTreeMap<TaskId, LoggedSubmission>,
     /// The tasks whose results the application has taken, and whose keys are released on close.
     /// `None` if all keys are to be kept.
@@ -480,8 +483,9 @@ impl QueueState {
         !self.lock().watched.is_empty()
     }
 
-    /// Returns the watched tasks to poll: the `running` tasks, the first waiting tasks, which
-    /// usually start next, and a rotating window of tasks after `last_polled`.
+    /// Returns the tasks whose live output is polled next. There are three groups: the `running`
+    /// tasks; the first waiting tasks, which usually start next; and a rotating window of the
+    /// waiting tasks after `last_polled`.
     pub(super) fn watched_tasks(&self, running: &[u64], last_polled: u64) -> Vec<WatchedTask> {
         let state = self.lock();
         let waiting_after = |number: u64| {

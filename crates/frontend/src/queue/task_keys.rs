@@ -107,11 +107,11 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     })
 }
 
-/// Returns a copy of `template` that belongs to the submit (the master's task group) for its
-/// category's keyed tasks.
+/// Returns a copy of `template` with its submit set. A submit is a group of tasks at the master,
+/// and all keyed tasks of one category share a submit.
 ///
-/// Tasks with a concurrency or rate limit get one submit per set of options, so that they share the
-/// limit with the tasks of earlier processes.
+/// Concurrency and rate limits apply per submit. Tasks with such a limit get one submit per set of
+/// options, so they share the limit with tasks from before the application's restart.
 pub(super) fn in_keyed_submit(template: &Template) -> Template {
     let has_limits = template.running_max.is_some() || template.start_interval.is_some();
     let options = has_limits.then(|| options_of(template));

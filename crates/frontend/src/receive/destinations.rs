@@ -103,9 +103,11 @@ impl OutputDestination {
 
     /// Returns the local path for the returned file `name`.
     ///
-    /// A file goes to `self.path`, and the contents of a directory go below it. For a pattern,
-    /// `self.path` replaces the directories before the first wildcard. If `self.path` ends with the
-    /// same wildcards, they are dropped first.
+    /// A file goes to `self.path`, and the contents of a directory go below that path.
+    ///
+    /// For a pattern, `self.path` replaces the directories before the first wildcard. For example,
+    /// with the pattern `out/*/stats` and the path `/to`, `out/a/stats` goes to `/to/a/stats`. The
+    /// path `/to/*/stats` has the same effect.
     pub(crate) fn path_of(&self, name: &str) -> Option<PathBuf> {
         let path = self.path.as_deref()?;
         let relative_to = |dir: &str| {

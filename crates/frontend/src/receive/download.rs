@@ -33,9 +33,9 @@ pub struct TaskStreams {
 /// Downloads the outputs of `outcomes` to their `destinations`, and large streams to `streams_dir`.
 /// `places` decides which existing files may be overwritten.
 ///
-/// An output that cannot be written is recorded in `places` and does not block other outputs. The
-/// same applies to a file that the master has lost and, for a library client, to any file that does
-/// not arrive.
+/// If an output cannot be written, or the master has lost it, the failure is recorded in `places`
+/// and the other downloads continue. For a library client, a failed transfer is recorded in the
+/// same way.
 ///
 /// # Errors
 /// Fails if the master cannot be reached or refuses the request or, for the CLI, if a transfer

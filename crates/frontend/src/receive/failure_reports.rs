@@ -266,9 +266,12 @@ fn excerpt(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Returns the text that distinguishes failures with the same cause: the `excerpt_lines` lines, and the
-/// preceding lines with their digits removed. If nothing is shown, uses the last line of standard
-/// output, where the program may have printed its error.
+/// Returns the text by which failures with the same cause are compared. It consists of the last
+/// lines of stderr with their digits removed, followed by `excerpt_lines`, the excerpt that the
+/// user sees.
+///
+/// If the excerpt is empty, the last line of stdout is used instead, because the program may have
+/// printed its error there.
 fn compared_lines(outcome: &Outcome, excerpt_lines: &str) -> String {
     let (stream, count): (&[u8], _) = match &outcome.kind {
         OutcomeKind::Ran { ran, .. } if ran.result == Err(Failure::Cancelled) => (&[], 0),

@@ -38,8 +38,9 @@ use crate::receive::result_places::{ResultPlaces, UnplacedResult};
 pub(super) struct FileTransfers {
     pub options: ClientOptions,
     pub address: Arc<MasterAddress>,
-    /// Uploaded files that no acknowledged submit refers to yet. A standby receives files only with
-    /// their submit, so they must be uploaded again after a failover.
+    /// Uploaded files whose tasks the master has not acknowledged yet. The master copies a file to
+    /// its standby only once the tasks are submitted, so these files must be uploaded again after a
+    /// failover.
     unsubmitted: std::sync::Mutex<BTreeMap<Digest, PathBuf>>,
     clock: Clock,
     connection: Mutex<Option<(Link, Option<LocalStore>)>>,
@@ -58,12 +59,12 @@ impl FileTransfers {
         }
     }
 
-    /// See [`Client::sent_file_bytes`](super::Client::sent_file_bytes).
+    /// Returns the number of file bytes uploaded so far.
     pub(super) fn sent_bytes(&self) -> u64 {
         self.uploads.sent_bytes.load(Ordering::Relaxed)
     }
 
-    /// See [`Client::put_files`](super::Client::put_files).
+    /// Uploads the `files` that the master does not have.
     pub(super) async fn put(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
         if self.address.can_move() {
             self.lock_unsubmitted().extend(files.iter().cloned());
@@ -131,7 +132,7 @@ impl FileTransfers {
         Ok(())
     }
 
-    /// See [`Client::put_source_urls`](super::Client::put_source_urls).
+    /// Sends the master the source URLs of large files, so that sites can download them directly.
     pub(super) async fn put_source_urls(
         &self,
         sources: &[(FileRef, SourceUrl)],
@@ -157,14 +158,15 @@ impl FileTransfers {
         Ok(())
     }
 
-    /// See [`Client::get_files`](super::Client::get_files).
+    /// Downloads `files` below `root`, and stops at the first error.
     pub(super) async fn get(&self, root: &Path, files: &[ResultFile]) -> Result<(), ClientError> {
         let places = Arc::default();
         let mut download = Download::new(root, &places, files, Durability::Unsynced).await?;
         self.receive(&mut download).await
     }
 
-    /// See [`Client::get_results`](super::Client::get_results).
+    /// Downloads task results below `root`. A result that is missing or cannot be written is
+    /// recorded in `places`, and the download continues.
     pub(super) async fn get_results(
         &self,
         root: &Path,

@@ -77,13 +77,13 @@ impl IdentityCheck {
         Ok(())
     }
 
-    /// Like `accept`, but for an older master without incarnations. Derives the numbering from its
-    /// first status reply.
+    /// Like `accept`, but for an older master without incarnations. Derives the numbering from that
+    /// master's first status reply.
     pub fn accept_earlier_release(&self, status: &StatusReply) -> Result<(), ClientError> {
         let mut state = self.lock();
-        // Treat a take-over as a loss of tasks, because the new master reuses the numbers of lost
-        // tasks. A take-over shows as a jump in the epoch. Half the usual jump is enough, because
-        // the standby's copy may be several restarts behind.
+        // After a standby takes over, it may reuse task numbers, so treat the client's tasks as
+        // lost. A take-over raises the epoch by `TAKE_OVER_EPOCHS`. Test for only half of that,
+        // because the standby may have started from a slightly older epoch.
         let is_take_over = |known_epoch| status.epoch.abs_diff(known_epoch) >= TAKE_OVER_EPOCHS / 2;
         if state.earlier_release_epoch.is_some_and(is_take_over)
             && let Some(TaskIdentity { task, .. }) = state.last_identity()

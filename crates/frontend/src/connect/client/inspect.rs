@@ -61,9 +61,9 @@ impl Client {
         }
     }
 
-    /// Returns the first page of the tasks in a range that may be in `phase`, in order. Use
-    /// [`TaskPlaces`](crate::connect::task_places::TaskPlaces) to filter out the tasks that are
-    /// not.
+    /// Returns the first page of the tasks in a range that are in `phase`, in order. The page may
+    /// also include tasks in other phases. Use
+    /// [`TaskPlaces`](crate::connect::task_places::TaskPlaces) to filter those out.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

@@ -111,8 +111,8 @@ async fn join_copy(copy: BlockingTask<()>) {
     }
 }
 
-/// Copies a file if the store has enough free space for it and for the `arriving_bytes` of other
-/// threads.
+/// Copies a file into the store if there is enough free space. `arriving_bytes` is the total size
+/// of the copies that are in progress on all threads.
 fn copy_to_store(
     store: &ContentStore,
     digest: Digest,

@@ -18,6 +18,7 @@ pub(super) struct OutcomeDigests(Mutex<Digests>);
 struct Digests {
     /// A digest of each recent task's outputs. Tasks without outputs are omitted.
     by_task: BTreeMap<TaskId, u64>,
+    /// The tasks whose outputs have changed since the last call to `take_changed`.
     changed: TaskSet,
     /// All tasks whose outputs have ever changed, and the tasks that read the new outputs.
     diverged: TaskSet,

@@ -222,8 +222,10 @@ impl<'a> OutcomeWatch<'a> {
         })
     }
 
-    /// Resubscribes so that no stale frame can signal the end of the stream. A master of wire
-    /// version 8 has no other way to report that an outcome is gone.
+    /// Discards the frames of earlier subscriptions, and subscribes again.
+    ///
+    /// This is for a master of wire version 8, which cannot be asked for taken tasks. The only sign
+    /// of them is a frame that reports no open tasks, so that frame must not be stale.
     async fn flush_and_resubscribe(&mut self) -> Result<(), ClientError> {
         self.needs_resubscribe = true;
         self.client.watch(Vec::new()).await?;

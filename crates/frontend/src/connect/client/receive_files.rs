@@ -137,8 +137,8 @@ impl<'a> Download<'a> {
             .iter()
             .take_while(|file| file.direct_path.is_none());
         let candidates = &self.remaining[..stored_files.take(PACK_FILES).count()];
-        // Only large files can be copied from a local store. The master packs small files into
-        // segment files, so they are downloaded over the connection.
+        // Only large files can be copied from the store of a master on this host. The store packs
+        // small files together, so small files are downloaded over the connection.
         let large_count = candidates
             .iter()
             .take_while(|file| file.bytes() > SMALL_FILE_BYTES_MAX)
@@ -348,7 +348,8 @@ enum ReceivedFile {
     Written(Box<TempFile>),
 }
 
-/// Writes and publishes files. Returns their results, up to the first file that cannot be created.
+/// Writes and publishes files, and returns one `io::Result` per file. Stops after the first file
+/// that cannot be created.
 fn write_batch(
     root: &DownloadDir,
     received_files: Vec<(ResultFile, ReceivedFile)>,

@@ -42,8 +42,8 @@ pub(super) struct Uploads {
     /// The offset at which an upload was last resumed. A change shows that retries make progress.
     pub resumed_at: AtomicU64,
     can_resume: AtomicBool,
-    /// Allows only one offered file at a time, because its sender consumes all of the master's
-    /// range requests.
+    /// Allows only one offered file at a time. The task that sends an offered file reads every
+    /// range request on the connection, so two such tasks would take each other's requests.
     offer_lock: tokio::sync::Mutex<()>,
 }
 
@@ -68,8 +68,8 @@ pub(super) async fn send_missing(
         OutgoingFile::from_path(*digest, path)
     })
     .await?;
-    // Copy only large files into a local store. Small files are kept in segment files, to which
-    // only the master can append.
+    // Copy only large files into a local store. The store appends small files to shared segment
+    // files, which only the master can write.
     let is_large = |file: &OutgoingFile| file.bytes > SMALL_FILE_BYTES_MAX;
     if let Some(local_store) = local_store
         && outgoing.iter().any(is_large)
@@ -316,8 +316,8 @@ async fn send_ranges(
         }
         Ok::<(), TransferFailure>(())
     };
-    // If a range's stream breaks, keep waiting for the answer: the master monitors the transfer,
-    // and its answer says why it stopped.
+    // If the stream of one range breaks, keep waiting for the master's answer, which says why the
+    // transfer stopped.
     let mut ack = Vec::new();
     tokio::select! {
         Err(failure @ (TransferFailure::Permanent(_) | TransferFailure::Connection(TransferError::Stalled))) = send => return Err(failure),

@@ -49,8 +49,8 @@ pub(super) enum SessionRequest {
     Pools(Pools),
     /// Make the master forget a lost site. The request has no reply.
     ForgetSite(ForgetSite),
-    /// Make a master that is about to stop withdraw the tasks that sites may start without it. The
-    /// request has no reply.
+    /// Make the master withdraw the reserves before it stops. Reserves are tasks that sites may
+    /// start while the master is unreachable. The request has no reply.
     WithdrawReserves,
 }
 
@@ -59,7 +59,7 @@ pub(super) enum SessionRequest {
 pub(super) enum ReplySender {
     /// The reply to the submit with this sequence number.
     Submitted(u64, oneshot::Sender<Result<Vec<TaskRange>, SubmitRefusal>>),
-    /// Confirms that keys were released.
+    /// Confirms that task keys, which deduplicate submitted tasks, were released.
     Released(oneshot::Sender<()>),
     /// The number of cancelled tasks.
     Cancelled(oneshot::Sender<u64>),
@@ -388,8 +388,8 @@ impl Session {
         self.answer_submit(submitted.sequence, result);
     }
 
-    /// Handles the reply to a submit of tasks with keys. A key may match an existing task, so the
-    /// outcomes are forwarded even if they were delivered before.
+    /// Handles the reply to a submit of tasks with deduplication keys. A key may match a task whose
+    /// outcome was already delivered. Forget that delivery, so that the outcome is forwarded again.
     fn answer_keyed_tasks(&mut self, keyed: KeyedTasks) {
         for task in &keyed.tasks {
             self.delivered.remove(*task);
@@ -648,8 +648,8 @@ impl Session {
             .encode(bytes);
         }
         if outcomes.outcomes.is_empty() && !was_empty {
-            // An empty frame with no open tasks means that no outcomes are left. This frame is
-            // empty only because of the filter above, so keep the count positive.
+            // The subscriber takes an empty frame with `open == 0` to mean that no outcomes are
+            // left. This frame is empty only because of the filter above, so keep `open` positive.
             outcomes.open = outcomes.open.max(1);
         }
         let is_empty = outcomes.outcomes.is_empty();

@@ -1,7 +1,9 @@
 //! Submits and updates tasks, and queries earlier submits.
 //!
-//! A *submit* is a set of tasks that a user submitted together. A *template* holds the settings
-//! that tasks share, and a *row* is a task's position in the submit's parameter table.
+//! A *submit* is a set of tasks that a user submitted together, and is identified by its *submit
+//! key*. A *task key* identifies a single task, so that submitting the task again does not run it
+//! twice. A *template* holds the settings that tasks share, and a *row* is a task's position in the
+//! submit's parameter table.
 
 use std::sync::Arc;
 
@@ -177,8 +179,9 @@ impl Client {
 
     /// Returns a copy of `template` with this client's submit key.
     ///
-    /// A template with a concurrency or rate limit gets a separate key for each set of options, so
-    /// that its tasks share the limit even if other tasks are submitted in between.
+    /// Concurrency and rate limits apply per submit key. If the template has such a limit, the key
+    /// also depends on the template's options. All tasks with the same options then share one
+    /// limit, even if other tasks are submitted in between.
     pub(crate) fn with_submit_key(&self, template: &Template) -> Template {
         let mut bytes = self.session_key.to_le_bytes().to_vec();
         if template.running_max.is_some() || template.start_interval.is_some() {
@@ -252,8 +255,9 @@ impl Client {
         if self.identity.version() >= muster_proto::wire::TENTH_VERSION {
             return Ok(());
         }
-        // Count two more capabilities as supported. A worker that cannot match directory patterns
-        // fails the task itself, and checkpoints keep the behaviour of the master's release.
+        // Do not reject tasks for these two capabilities. If a worker cannot match directory
+        // patterns, that worker fails the task. Checkpoints work as they did in the master's
+        // release.
         let supported = capabilities_of(self.identity.version())
             | Capabilities::DIRECTORY_PATTERNS
             | Capabilities::SNAPSHOTS;

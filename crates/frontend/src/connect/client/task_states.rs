@@ -137,8 +137,8 @@ impl Client {
         Ok(states)
     }
 
-    /// Returns the `tasks` that are open or have undelivered outcomes, or `None` if the master's
-    /// release does not report this.
+    /// Returns the `tasks` that are unfinished or have undelivered outcomes, or `None` if the
+    /// master's release does not report this.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -170,8 +170,11 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the `tasks` that other users submitted. Only needed for wire version 8 or earlier,
-    /// where a master sends the project's owner everybody's outcomes. Otherwise the set is empty.
+    /// Returns the `tasks` that other users submitted, so that the caller can ignore their
+    /// outcomes.
+    ///
+    /// A master of wire version 8 or earlier sends the outcomes of all users to the project's
+    /// owner. Later masters filter the outcomes, so the result is empty for them.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

@@ -162,8 +162,8 @@ impl DownloadDir {
     }
 
     /// On a network file system, warms the kernel's cache by looking up the target names in
-    /// parallel. Later lookups would run one at a time, because creating a file locks its
-    /// directory.
+    /// parallel. Otherwise each lookup would happen while its file is created, which locks the
+    /// directory, so the lookups would run one at a time.
     pub(crate) fn prefetch_names<'a>(&self, files: impl Iterator<Item = &'a ResultFile>) {
         if self.is_remote {
             let paths = Vec::from_iter(files.map(|file| path_of(&file.target.name)));
@@ -184,7 +184,7 @@ impl DownloadDir {
     }
 
     /// Closes published files. On a network file system, also refreshes their cached attributes in
-    /// parallel, because the run record then reads them sequentially.
+    /// parallel, because the command later reads the attributes one by one to record its results.
     pub(crate) fn close(&self, files: Vec<TempFile>) {
         if self.is_remote {
             parallel_files::consume(files, |file| {
@@ -574,11 +574,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path().join("results");
         assert_eq!(
-            place(&root, "a/b/run", b"#!", true).expect("placed"),
+            place(&root, "a/b/run", b"#!", true).expect("the file is written"),
             WriteResult::Written
         );
         assert_eq!(
-            place(&root, "a/data", b"1", false).expect("placed"),
+            place(&root, "a/data", b"1", false).expect("the file is written"),
             WriteResult::Written
         );
         assert_eq!(fs::read(root.join("a/b/run")).expect("a file"), b"#!");
@@ -594,14 +594,14 @@ mod tests {
     #[test]
     fn digest_mismatch_keeps_the_existing_file() {
         let dir = tempfile::tempdir().expect("a directory");
-        place(dir.path(), "out", b"old", false).expect("placed");
+        place(dir.path(), "out", b"old", false).expect("the file is written");
         let root = open(dir.path()).expect("a root");
         let mut file = root
             .create_file(&result("out", false))
             .expect("a temporary file");
         file.write(b"forged").expect("written");
         assert_eq!(
-            file.finish(digest(b"true")).expect("judged"),
+            file.finish(digest(b"true")).expect("the digest is checked"),
             WriteResult::DigestMismatch
         );
         drop(
@@ -621,7 +621,7 @@ mod tests {
         symlink("../scratch/file", root.join("file")).expect("a link");
         symlink(&scratch, root.join("dir")).expect("a link");
         for (name, target_name) in [("file", "file"), ("dir/other", "other")] {
-            let placed = place(&root, name, b"new", false).expect("placed");
+            let placed = place(&root, name, b"new", false).expect("the file is written");
             assert_eq!(placed, WriteResult::Written);
             assert_eq!(fs::read(scratch.join(target_name)).expect("a file"), b"new");
         }
@@ -665,13 +665,13 @@ mod tests {
             };
             let mut file = root.create_file(&file).expect("a temporary file");
             file.write(text.as_bytes()).expect("written");
-            file.finish(digest(text.as_bytes())).expect("placed");
+            file.finish(digest(text.as_bytes())).expect("the file is written");
         };
         place(1, "log", "one");
         place(2, "log", "two");
         place(3, "log", "one");
         assert_eq!((read("log"), read("log.t2")), ("one".into(), "two".into()));
-        assert!(!dir.path().join("log.t3").exists(), "the same contents");
+        assert!(!dir.path().join("log.t3").exists(), "an identical result gets no separate file");
         // Write until the timestamp advances, because the file system's clock only ticks every few
         // milliseconds.
         let edit = || {
@@ -695,7 +695,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let mut bytes = vec![0; 4 << 20];
         bytes[2 << 20] = 1;
-        place(dir.path(), "sparse", &bytes, false).expect("placed");
+        place(dir.path(), "sparse", &bytes, false).expect("the file is written");
         let metadata = fs::metadata(dir.path().join("sparse")).expect("a file");
         assert_eq!(metadata.len(), bytes.len() as u64);
         assert!(

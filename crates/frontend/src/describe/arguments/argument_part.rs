@@ -50,8 +50,8 @@ impl ArgumentPart {
         found.unwrap_or((text, ArgumentPart::Whole))
     }
 
-    /// Like `of`, for a path that the user typed as `typed_path` but that is called `value` in the
-    /// task's sandbox.
+    /// Like `of`, for a file whose path differs in the task's sandbox. `typed_path` is the path
+    /// that the user typed, and `value` is the path in the sandbox.
     ///
     /// Edits apply to the typed path. If an edit changes only the file name, the result is placed
     /// next to `value` in the sandbox.

@@ -23,7 +23,8 @@ pub(super) struct ComputedWords {
     /// The words whose parts are all known.
     words: Vec<CommandWord>,
     /// Globs and operands of file tests (`-f`) that could not be fully expanded, with `*` for each
-    /// unknown part. They matter because a missing file causes no error there.
+    /// unknown part. If their files are not uploaded, the script may silently behave differently
+    /// instead of failing.
     pub unknown_patterns: Vec<String>,
     /// The variables that are used before the script sets them.
     pub unassigned: BTreeSet<String>,
@@ -107,7 +108,8 @@ impl KnownVariables<'_> {
         }
     }
 
-    /// Returns a word with a star for each unknown part, if the rest of it looks like a path.
+    /// Converts `word` to a glob with `*` for each unknown part, for example `$dir/a.fq` to
+    /// `*/a.fq`. Returns `None` if the result does not look like a path.
     fn pattern_of(&mut self, word: &Word) -> Option<String> {
         let text = if word.parts.contains(&DOLLAR) {
             text_of(self.fill(word, &[vec![STAR]]).first()?)

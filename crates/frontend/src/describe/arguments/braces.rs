@@ -33,7 +33,8 @@ pub(super) enum Doubt {
     Name(String),
     /// A valid argument position directly after a character class, as in `[0-9]{2}`.
     Repetition,
-    /// `${name}`, where the column with this index has exactly that name.
+    /// `${name}`, which is a shell variable, although a column has the same name. Holds the
+    /// column's index.
     Variable(usize),
     /// A column name with a Python-style format, as in `{name:.2f}`.
     Format,
@@ -240,8 +241,8 @@ pub fn join_expressions(words: Vec<String>) -> Vec<String> {
     joined
 }
 
-/// Returns whether `text` contains a placeholder that a plain argument list would fill. Unsupported
-/// Perl expressions count too.
+/// Returns whether `text` would contain a placeholder if the command had a single unnamed argument
+/// list. Unsupported Perl expressions count as placeholders too.
 pub fn has_list_placeholder(text: &str, has_plus: bool) -> bool {
     let list = ArgumentSources::new(vec![Column::unnamed(Vec::new()).into()]);
     let mut list = list.unwrap_or_default();

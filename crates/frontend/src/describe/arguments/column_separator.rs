@@ -44,13 +44,14 @@ impl ColumnSeparator {
         ColumnSeparator { text, pattern }
     }
 
-    /// Returns the separator for these entries, and an optional warning. A pattern that every entry
-    /// contains verbatim, such as ` | `, is matched literally.
+    /// Returns the separator to use for these entries, and an optional warning. If every entry
+    /// contains the separator's exact text, for example ` | `, the text is matched literally
+    /// instead of as a regular expression.
     pub fn for_entries(&self, entries: &[String]) -> (ColumnSeparator, Option<String>) {
         let literal = ColumnSeparator::literal(&self.text);
         let is_in_every_entry = entries.iter().all(|entry| entry.contains(&self.text));
-        // A separator that ends in a quantifier stays a pattern, because ` +` also occurs verbatim
-        // in aligned columns of signed numbers.
+        // A separator that ends in a quantifier stays a pattern. For example, ` +` means "one or
+        // more spaces" even in the entry `a  +1.5`.
         if self.pattern.is_none() || !is_in_every_entry || self.text.ends_with(['+', '*']) {
             return (self.clone(), None);
         }

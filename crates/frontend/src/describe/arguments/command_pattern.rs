@@ -103,9 +103,11 @@ impl CommandPattern {
         self.words.iter().all(|word| word.script.is_none())
     }
 
-    /// Returns whether the command would see the wrong directory for an argument. This happens if
-    /// the argument's path differs in the sandbox, and the command uses its directory other than as
-    /// a path prefix.
+    /// Returns whether the command would see the wrong directory name for an argument.
+    ///
+    /// A file may have a different path in the task's sandbox (`sandbox_row`) than the path that
+    /// the user typed (`row`). Building a path, as in `{//}/x`, still works then. Using the
+    /// directory name itself, as in `echo {//}` or with `dirname`, does not.
     pub fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
         let is_dirname = |word: &Word| word.literal().as_deref() == Some("dirname");
         self.words
@@ -146,8 +148,8 @@ impl CommandPattern {
             .filter_map(|word| Some((&word.text, word.script.as_ref()?)))
     }
 
-    /// Checks that the arguments in `rows` can be substituted safely. Iterates over the rows only
-    /// if a placeholder is somewhere that cannot be quoted.
+    /// Checks that the arguments in `rows` can be substituted safely. The rows are read only if a
+    /// placeholder is in a position that does not allow quoting, such as `$(( ))`.
     ///
     /// # Errors
     /// Fails for the first argument that the shell would read as code.

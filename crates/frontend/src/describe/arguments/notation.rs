@@ -198,9 +198,9 @@ impl NotationChecker<'_> {
     }
 }
 
-/// Finds a shell operator that is a separate word, or is placed where GNU parallel users put
-/// operators, as in `>{}.out` and `{};`. Elsewhere the same characters belong to a pattern or to
-/// code.
+/// Finds a shell operator in `word`. The operator must stand alone, or in a position that is
+/// typical of GNU parallel commands, as in `>{}.out` and `{};`. In other positions, the same
+/// characters are assumed to be part of a pattern or of code.
 fn find_operator(word: &str) -> Option<&'static str> {
     const OPERATORS: [&str; 17] = [
         "2>&1", ">&2", "&>>", "2>>", "<<<", "&>", "2>", "1>", ">>", "||", "&&", "|&", ">", "<",
@@ -224,7 +224,8 @@ fn find_operator(word: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns the words of a word or script, with `{}` for each placeholder.
+/// Splits a script into its shell words, with `{}` for each placeholder. Any other argument is
+/// returned as a single word.
 fn outline_words(word: &PatternWord) -> Vec<String> {
     let text_of = |word: &Word| {
         let text = |part: &WordPart| match part {

@@ -40,8 +40,8 @@ pub(super) enum Position {
     All(usize),
     /// The argument at this index.
     At(usize),
-    /// The maximum argument count, and a position counted from the end, where 1 is the last
-    /// argument.
+    /// `FromEnd(width, n)` is the `n`th argument from the end, in a row of at most `width`
+    /// arguments. For example, `{-1}` is the last argument.
     FromEnd(usize, usize),
 }
 
@@ -105,8 +105,11 @@ impl PlaceholderText {
         })
     }
 
-    /// Expands the text to a path on this host. `{//}` and `{+/}` use the original `row`, because
-    /// `sandbox_row` has only the base name of a file outside the current directory.
+    /// Expands the text to a path on the user's computer.
+    ///
+    /// `row` has the paths as typed, and `sandbox_row` has the paths in the task's sandbox. The
+    /// directory placeholders `{//}` and `{+/}` use `row`, because a file from outside the current
+    /// directory keeps only its base name in the sandbox.
     pub fn fill_local(&self, row: &Row, sandbox_row: &Row) -> String {
         self.fill_by(|placeholder| {
             placeholder.values(if placeholder.is_directory() {

@@ -181,7 +181,7 @@ impl Parser<'_> {
 
     fn end_word(&mut self) {
         let mut word = std::mem::take(&mut self.word);
-        // Carry the flag over the spaces between `>` and the file name.
+        // Keep `is_overwritten` set across the spaces between `>` and the file name.
         self.word.is_overwritten =
             word.is_overwritten && word.parts.is_empty() && self.peek(0) == Some(' ');
         match word.literal().as_deref() {

@@ -33,8 +33,8 @@ impl Variables {
         Variables { dialect, values }
     }
 
-    /// Returns the script text that replaces one placeholder with the arguments `values`.
-    /// A task must not run if [`check_value`] refuses one of them.
+    /// Returns the script text that replaces one placeholder with the arguments `values`. The text
+    /// is safe to run only if [`check_value`] accepts every value.
     pub(super) fn substitute(&mut self, values: &[String], context: Context) -> String {
         if values.iter().all(|value| is_plain(value)) {
             return values.join(" ");
@@ -138,7 +138,7 @@ mod tests {
             match token {
                 Token::Character(character) => filled.push(character),
                 Token::Placeholder => {
-                    let context = contexts.next().expect("one for each placeholder");
+                    let context = contexts.next().expect("each placeholder has a context");
                     filled += &variables.substitute(&[value.to_owned()], context);
                 }
             }

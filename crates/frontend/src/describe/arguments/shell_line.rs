@@ -30,8 +30,8 @@ impl Shell {
         self.chosen.is_empty()
     }
 
-    /// Returns the arguments that precede a shell command. The default is `sh -c`, which a worker
-    /// replaces if the task's template prefers bash.
+    /// Returns the arguments that precede a shell command. The default is `sh -c`. The worker runs
+    /// bash instead of `sh` if the task's settings prefer bash.
     pub fn words(&self) -> Vec<String> {
         let mut arguments = self.chosen.clone();
         arguments.extend(arguments.is_empty().then(|| "sh".to_owned()));

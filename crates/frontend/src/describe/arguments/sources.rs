@@ -371,8 +371,8 @@ impl ArgumentSources {
         self.orders = vec![RowOrder::Listed(rows)];
     }
 
-    /// Removes the tasks at the positions `skipped`, then puts the removed tasks listed in
-    /// `appended` at the end. Tasks keep their numbers.
+    /// Removes the tasks at the positions `skipped`. The positions that are also in `appended` are
+    /// moved to the end instead. Tasks keep their numbers.
     pub fn skip(&mut self, skipped: BTreeSet<u64>, appended: Vec<u64>) {
         self.orders.push(RowOrder::Skipping {
             kept: self.len() - skipped.len() as u64,

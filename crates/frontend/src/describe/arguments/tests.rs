@@ -1,4 +1,5 @@
-//! Tests for expanding a command and its argument lists into tasks.
+//! Tests for expanding a command and its argument lists (*sources*) into tasks. The syntax is GNU
+//! parallel's, and `e` stands for any program.
 
 use std::io;
 
@@ -9,14 +10,14 @@ fn expand_line(line: &[&str]) -> Vec<Vec<String>> {
     let line: Vec<String> = line.iter().map(|&word| word.to_owned()).collect();
     let (command, groups) = split_command_line(&line, &mut read_fake_file, &Column::parse_lines)
         .expect("a command with sources");
-    let sources = ArgumentSources::new(groups).expect("few tasks");
+    let sources = ArgumentSources::new(groups).expect("the task count fits in a u64");
     expand_command(&command, &sources)
 }
 
 fn expand_command(command: &[String], sources: &ArgumentSources) -> Vec<Vec<String>> {
     let pattern = CommandPattern::new(command, sources).or_appending(sources);
     (0..sources.len())
-        .map(|index| pattern.fill(&sources.row(index).expect("a row below the length")))
+        .map(|index| pattern.fill(&sources.row(index).expect("the row index is in range")))
         .collect()
 }
 
@@ -49,7 +50,7 @@ fn without_a_placeholder_the_argument_is_appended() {
     assert_eq!(
         expand_line(&["echo", "{#}", ":::", "a"]),
         [["echo", "1"]],
-        "a number is a placeholder as well"
+        "the task number counts as a placeholder"
     );
 }
 
@@ -376,14 +377,14 @@ fn table(text: &str) -> ArgumentSources {
         ..TableOptions::default()
     };
     let (group, _) = read_table("t.csv", text, &options, &["a"]).expect("a table");
-    ArgumentSources::new(vec![group]).expect("few rows")
+    ArgumentSources::new(vec![group]).expect("the row count fits in a u64")
 }
 
 #[test]
 fn arrays_are_generated_lazily() {
     let parse_array = |text: &str| -> Vec<String> {
         let sources =
-            ArgumentSources::new(vec![Column::parse_array(text).expect(text).into()]).expect("few");
+            ArgumentSources::new(vec![Column::parse_array(text).expect(text).into()]).expect("the array length fits in a u64");
         (0..sources.len())
             .filter_map(|index| sources.row(index))
             .map(|row| row.values.concat())
@@ -407,7 +408,7 @@ fn arrays_are_generated_lazily() {
     let huge: Group = Column::parse_array("0-18446744073709551614")
         .expect("a range")
         .into();
-    let sources = ArgumentSources::new(vec![huge.clone()]).expect("as many as there are numbers");
+    let sources = ArgumentSources::new(vec![huge.clone()]).expect("u64::MAX tasks are allowed");
     let last = sources.row(sources.len() - 1).map(|row| row.values);
     assert_eq!(last, Some(vec!["18446744073709551614".to_owned()]));
     assert!(ArgumentSources::new(vec![huge.clone(), huge]).is_err());
@@ -418,7 +419,7 @@ fn invalid_command_lines_are_reported() {
     let error_message = |line: &[&str]| {
         let line: Vec<String> = line.iter().map(|&word| word.to_owned()).collect();
         split_command_line(&line, &mut read_fake_file, &Column::parse_lines)
-            .expect_err("a mistake")
+            .expect_err("the command line is invalid")
             .to_string()
     };
     assert!(error_message(&[]).contains("no command"));

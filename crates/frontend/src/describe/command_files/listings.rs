@@ -46,7 +46,8 @@ impl Listings {
         is_listed.then(|| fs::metadata(self.base.join(local_path(path))).ok())?
     }
 
-    /// Returns the entries of `start`'s directory whose paths begin with `start`.
+    /// Returns the paths that complete the prefix `start`. For example, `data/a` may yield
+    /// `data/a1.txt` and `data/ab`.
     pub(crate) fn starting_with(&self, start: &str) -> Vec<String> {
         let (directory, prefix) = start.split_at(start.rfind('/').map_or(0, |offset| offset + 1));
         self.select(directory, prefix, |_| true)

@@ -111,9 +111,11 @@ fn read_argument_file(file: &str) -> Result<String, InvalidArguments> {
     })
 }
 
-/// Returns whether to read arguments from standard input. It must be a pipe, and the command must
-/// have a placeholder or a list option. Otherwise the pipe may be meant for another reader, such as
-/// an enclosing shell loop.
+/// Returns whether to read arguments from standard input.
+///
+/// Standard input must be a pipe. The command must also expect arguments, which shows in a
+/// placeholder or in an option such as `--colsep`. Otherwise the pipe may be meant for another
+/// reader, such as an enclosing shell loop.
 fn takes_standard_input(spec: &EnsembleSpec, command: &[String]) -> Result<bool, InvalidArguments> {
     let stdin = io::stdin();
     let Ok(stat) = rustix::fs::fstat(&stdin) else {

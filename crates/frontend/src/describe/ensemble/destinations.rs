@@ -10,8 +10,8 @@ use crate::describe::arguments::Row;
 use crate::describe::task_options::{InvalidOption, parse_destinations};
 
 impl Ensemble {
-    /// Returns the destinations of the task at `position`, or none if they are invalid. Submitting the
-    /// task reports that error.
+    /// Returns the destinations of the task at `position`. If they are invalid, returns an empty
+    /// list; the error is reported when the task is submitted.
     pub(crate) fn destinations_at(&self, position: u64) -> Vec<SiteDestination> {
         let row = self
             .has_destinations()

@@ -1,7 +1,8 @@
 //! Direct inputs: a shortcut for runs whose workers are all on this host.
 //!
-//! An input that only one task reads is copied to a staging directory, from which the worker moves
-//! it. All other inputs go through the file stores of the master and the worker.
+//! An input that only one task reads is copied to a staging directory, and the worker moves the
+//! copy into the task's sandbox. All other inputs go through the file stores of the master and the
+//! worker.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs;
@@ -35,8 +36,9 @@ impl Ensemble {
         let staging = DirectInputs::create(dir)?;
         let dir = staging.dir.clone();
         self.settings.direct_dir = Some(os_text::encode(dir.as_os_str().as_bytes()).into_owned());
-        // Stage inputs only if tasks are not retried, because a second attempt needs the original
-        // contents even if the user has since changed the file.
+        // The first attempt consumes the staged copy. A second attempt would need the same
+        // contents, but the user may have changed the original file by then. Therefore stage inputs
+        // only if tasks are not retried.
         let policy = &self.settings.policy;
         if policy.retries == 0 && policy.fast_abort_percent.is_none() {
             self.direct_inputs = Some(Mutex::new(staging));
@@ -93,8 +95,8 @@ pub(super) struct DirectInputs {
 }
 
 impl DirectInputs {
-    /// Creates the directory `dir`. Returns `None` if its disk is remote or nearly full, because
-    /// only the stores can wait for free space.
+    /// Creates the directory `dir`. Returns `None` if its disk is remote or nearly full. Unlike the
+    /// file stores, staging cannot wait for free space.
     fn create(dir: &Path) -> Option<DirectInputs> {
         let dir = std::path::absolute(dir).ok()?;
         fs::create_dir(&dir).ok()?;

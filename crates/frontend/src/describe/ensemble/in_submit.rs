@@ -1,5 +1,8 @@
-//! The metadata that a master stores about a submit (the tasks that a user submitted together): its
-//! key, its output directories, and the digests by which a resumed run recognises its tasks.
+//! The metadata that a master stores about a *submit*, the tasks that a user submitted together.
+//!
+//! The metadata consists of the submit's key (its unique id), the output directories, and a digest
+//! of each task. A resumed command uses the digests to recognise tasks that it has already
+//! submitted.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,8 +28,8 @@ impl Ensemble {
         self.settings.submit
     }
 
-    /// Attaches the output directory `dir`, relative to the working directory `base`, to the tasks,
-    /// so that the master stores it.
+    /// Adds the output directory `dir` to the tasks' settings, so that the master stores it. `dir`
+    /// is relative to the working directory `base`.
     pub fn keep_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
         if dir.has_placeholders() {
             self.per_task_output_dirs = Some((dir.clone(), base, signer));
@@ -46,8 +49,8 @@ impl Ensemble {
         TaskDigests::of(&self.settings.without_changeable_options()).digest(&TaskBody::default())
     }
 
-    /// Returns the options of the task at `position` that can be changed after submission. Leaves the
-    /// concurrency limit unchanged unless `--jobs` was given.
+    /// Returns the options of the task at `position` that can be changed after submission. The
+    /// concurrency limit is included only if `--jobs` was given.
     pub(crate) fn changeable_options(&self, position: u64) -> TaskChanges {
         let row_template = self
             .request_of(position)
@@ -141,8 +144,10 @@ impl TaskDigests<'_> {
     }
 }
 
-/// Returns the names and digests of inputs. Skips the empty archives of output directories, because
-/// other tasks may have created those directories in the meantime.
+/// Returns the names and digests of inputs.
+///
+/// An output directory that exists locally is sent as an empty archive. These archives are skipped,
+/// so that a task's digest does not change when another task creates the directory.
 fn input_digests<'a>(
     inputs: impl Iterator<Item = &'a InputFile>,
     outputs: &[&[OutputFile]],

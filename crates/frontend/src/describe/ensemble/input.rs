@@ -64,8 +64,8 @@ impl InputOption {
         InputOption { splits }
     }
 
-    /// Parses `PATH` or `PATH=NAME`. Both parts may contain `=`, so each task uses the longest path
-    /// that exists.
+    /// Parses `PATH` or `PATH=NAME`. Both parts may contain `=`, so `a=b=c` could name the path
+    /// `a=b=c`, `a=b` or `a`. All splits are kept, and each task uses the longest path that exists.
     pub(super) fn parse(
         kind: InputOptionKind,
         text: &str,
@@ -93,8 +93,8 @@ impl InputOption {
         path.has_placeholders() || name.as_ref().is_some_and(PlaceholderText::has_placeholders)
     }
 
-    /// Returns the input as a command word, if it is a path or pattern whose files keep their
-    /// names.
+    /// Returns the input as if the command had named it. Returns `None` unless it is a plain
+    /// `--input` path or glob without `=NAME`.
     pub(super) fn as_word(&self, row: &Row) -> Option<CommandWord> {
         let only_split = Some(&self.splits[0])
             .filter(|split| split.kind == InputOptionKind::Path && self.splits.len() == 1)?;
@@ -110,8 +110,8 @@ impl InputOption {
         shortest.file_path(row)
     }
 
-    /// Returns whether the input matches one of the predecessors' outputs in `predecessor_files`, and no local
-    /// file.
+    /// Returns whether this input comes only from tasks that this task depends on. That is the case
+    /// if no local file matches the input, but one of the outputs in `predecessor_files` does.
     pub(super) fn is_only_from_predecessors(
         &self,
         row: &Row,
@@ -213,7 +213,8 @@ impl InputOption {
             .filter_map(|split| Some((split, split.file_path(row)?)));
         let paths: Vec<(&SplitInput, String)> = paths.collect();
         let local_split = paths.iter().find(|(_, path)| local_path(path).exists());
-        // Try only splits with a name, because each missing path costs another request to the site.
+        // Skip the first split, which has no `=NAME`, because each missing path costs another
+        // request to the site.
         let find_remote = || {
             paths.iter().skip(1).find(|(_, path)| {
                 FileRef::of_reference(path).is_some()

@@ -17,7 +17,7 @@ use crate::TaskRange;
 pub enum TaskDependency {
     /// Every task has this dependency.
     Common(Dependency),
-    /// Each task waits for the task at the same position in these ranges.
+    /// The nth task of the ensemble waits for the nth task in these ranges (`--after-each`).
     Each(Vec<TaskRange>),
 }
 
@@ -96,8 +96,8 @@ impl Ensemble {
         })
     }
 
-    /// Stops waiting for `tasks` to succeed. Used when later runs have already delivered their
-    /// results.
+    /// Stops waiting for `tasks` to succeed. Used when these predecessors have been run again under
+    /// new numbers, and the results are already downloaded.
     pub fn skip_predecessors(&mut self, tasks: TaskSet) {
         self.skipped_predecessors = tasks;
     }

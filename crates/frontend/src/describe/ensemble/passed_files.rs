@@ -1,8 +1,12 @@
 //! Infers which files a task should get from the tasks that it depends on, its *predecessors*.
 //!
-//! A file is *passed* if the command or `--input` names it, and a direct or indirect predecessor
-//! declares it as an output. The task then gets that output instead of a stale local copy. The
-//! declared outputs come from this computer's records of earlier runs.
+//! For example, one command (a *step*) declares the output `a.bam`, and a dependent step runs
+//! `samtools index a.bam`. The second task then gets the first task's output instead of a stale
+//! local copy.
+//!
+//! Such a file is called *passed*. The command or `--input` must name the file, and a direct or
+//! indirect predecessor must declare it as an output. The declared outputs come from this
+//! computer's records of earlier steps.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
@@ -228,8 +232,8 @@ impl Ensemble {
                 .chain(self.command_pattern.shared_words())
                 .collect()
         };
-        // Also search the predecessors of other tasks. The two steps may have different argument
-        // lists, so any of them may write the file.
+        // With `--after-each`, the two steps may have different argument lists. A file may then be
+        // written by another task's predecessor, so search those predecessors too.
         let command_words = if passed.writers.is_empty() {
             Vec::new()
         } else {
@@ -253,8 +257,8 @@ impl Ensemble {
         })
     }
 
-    /// Warns if an option renames, unpacks or takes a byte range of a local file that a predecessor
-    /// will overwrite.
+    /// Warns if a task will get a stale local file. Files cannot be passed to an option that
+    /// renames or unpacks them, or that takes a byte range.
     fn warn_of_converted(&self, indexes: &[&OutputIndex], row: &Row) {
         for path in self
             .inputs

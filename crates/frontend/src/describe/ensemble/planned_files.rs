@@ -1,5 +1,8 @@
 //! Lists the files that tasks would upload, without hashing them. Previews, warnings and change
 //! detection use this *plan*.
+//!
+//! An *ensemble* is the set of tasks that one command expands to, and a *row* is the arguments of
+//! one task.
 
 use std::cell::OnceCell;
 use std::sync::PoisonError;
@@ -139,7 +142,7 @@ impl Ensemble {
         parallel_files::map(&arguments, |argument| self.files.entries().find(argument));
     }
 
-    /// Returns the files that the words without placeholders name.
+    /// Returns the files that all tasks share: those that the command names without placeholders.
     pub(super) fn find_shared_files(&self, command: &CommandPattern) -> Vec<NamedFile> {
         let first = self.sources.row(0).unwrap_or_else(Row::empty);
         let declarations = Declarations {
@@ -149,7 +152,7 @@ impl Ensemble {
         self.files.shared(command, &declarations)
     }
 
-    /// Returns the files that the words with placeholders name.
+    /// Returns the files that the command names through placeholders, for one row.
     pub(super) fn find_row_files(&self, row: &Row, sandbox_row: &Row) -> Vec<NamedFile> {
         let declarations = Declarations {
             outputs: &|| self.declared_outputs(),

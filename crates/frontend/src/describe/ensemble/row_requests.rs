@@ -66,8 +66,9 @@ impl Ensemble {
         self.row_options.iter().flat_map(to_arguments).collect()
     }
 
-    /// Returns the size of the shared task settings (the template), which the master stores again
-    /// whenever consecutive rows have different requests.
+    /// Returns the extra bytes that the master may need per task for per-row requests. The master
+    /// stores another copy of the shared settings whenever a row's request differs from the
+    /// previous row's.
     pub fn row_request_bytes(&self) -> u64 {
         if self.has_row_requests() {
             self.settings.weight() as u64

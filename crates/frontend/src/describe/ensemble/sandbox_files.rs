@@ -64,7 +64,8 @@ impl SandboxFiles {
         }
     }
 
-    /// Calls `add`, and records the files that it adds as named by an option.
+    /// Calls `add`, and marks the added files as explicit: an option such as `--input` has named
+    /// them.
     pub(super) fn add_explicit(
         &mut self,
         add: impl FnOnce(&mut SandboxFiles) -> Result<(), EnsembleError>,

@@ -32,9 +32,11 @@ impl Ensemble {
         Ok(())
     }
 
-    /// If one saved file of an unsuccessful task is uploaded, adds that task's other saved files.
+    /// If the inputs include one saved file of an unsuccessful task, adds that task's other saved
+    /// files too.
     ///
-    /// If any of these files has changed or is missing, only files named by an option are uploaded.
+    /// If one of the other files has changed or is missing, the set is unusable. The saved file is
+    /// then removed from the inputs, unless an option such as `--input` names it.
     pub(super) fn complete_saved_files(
         &self,
         sandbox_files: &mut SandboxFiles,
@@ -59,8 +61,8 @@ impl Ensemble {
                 continue;
             }
             let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
-            // A renamed file makes the set unusable. A saved file gets its task id as an extension
-            // if an older, complete result already has its name.
+            // A saved file is downloaded under another name, such as `out.t7`, if an older,
+            // complete result already has its name. Such a renamed file makes the set unusable.
             let is_renamed =
                 |path: &Path| path.extension() == Some(saved.source.task.to_string().as_ref());
             if files

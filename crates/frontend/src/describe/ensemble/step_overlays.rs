@@ -186,8 +186,8 @@ impl Ensemble {
             .any(|input| normalize(&input.source).is_empty())
     }
 
-    /// Returns the dependencies that bring the input directories of a row up to date. The outputs
-    /// in `predecessor_files` are already taken from predecessors.
+    /// Returns the dependencies that bring one task's input directories up to date. Leaves out the
+    /// outputs in `predecessor_files`, which the task already gets.
     pub(super) fn directory_updates(
         &self,
         row: &Row,
@@ -217,8 +217,8 @@ impl Ensemble {
                 }
                 for name in names {
                     let path = join(&task.output_dir, name);
-                    // A directory needs an overlay too. As an ordinary dependency it would replace
-                    // the local directory, which may hold other results.
+                    // An output directory needs an overlay too. An ordinary dependency would
+                    // replace the whole local directory, which may hold other results.
                     needs_overlays |= is_pattern(name)
                         || local_path(&path).is_dir()
                         || named_outputs.insert(path, (id, name)).is_some();
@@ -258,8 +258,8 @@ impl Ensemble {
         }
         for input in self.shared_plan().into_iter().chain(self.row_plan(row)) {
             let path = normalize(&input.source);
-            // Update the whole sandbox if the input is `.`, or is an earlier result that a step
-            // with `--output .` may rewrite.
+            // Update the whole sandbox if the input is `.`. Also do so if the input is a previously
+            // downloaded result, because a pending step with `--output .` may rewrite that file.
             if path.is_empty()
                 || self.steps.has_pending_directory && self.passed_files.is_earlier_result(&path)
             {

@@ -30,7 +30,8 @@ pub struct TaskIdentities {
 }
 
 impl TaskIdentities {
-    /// Tasks up to this number keep their identity when they are reordered.
+    /// The first this many tasks keep their identity if the user reorders the arguments. The
+    /// identity of a later task includes its number.
     pub const MOVABLE_MAX: u64 = 1_000_000;
 
     /// Prepares to compute identities. `spec.filled_texts` holds the output directory, followed by

@@ -1,8 +1,8 @@
 //! Fingerprints the local files that tasks use, so that a resumed run can tell which tasks are out
 //! of date.
 //!
-//! This covers uploaded files, and also files that are used *in place* (without a copy), because
-//! the task runs in the user's directory or the path is absolute.
+//! This covers uploaded files, and also files that are used *in place* (without a copy). A file is
+//! used in place if its path is absolute, or if the task runs in the user's directory.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
@@ -50,8 +50,9 @@ impl TaskVersions {
         }
     }
 
-    /// Returns the files of the task at `position`, or the shared files if `position` is `None`. Inputs at
-    /// sites still need [`Ensemble::add_site_digests`].
+    /// Returns the fingerprinted files of the task at `position`, or the shared files if `position`
+    /// is `None`. Inputs in a site's storage get their fingerprints later, from
+    /// [`Ensemble::add_site_digests`].
     pub fn read(&mut self, ensemble: &Ensemble, position: Option<u64>) -> FileSet {
         let mut set = self.find(ensemble, position);
         self.add_fingerprints(ensemble, &mut set);
@@ -166,8 +167,8 @@ impl TaskVersions {
         set
     }
 
-    /// Returns the input paths that all tasks share or that the first tasks read, without opening
-    /// them.
+    /// Returns the paths of the shared inputs, and of the inputs of the first `CHECKED_ROWS_MAX`
+    /// tasks. Does not open the files.
     pub(crate) fn input_paths(&self, ensemble: &Ensemble) -> BTreeSet<String> {
         let tasks = (0..ensemble.task_count().min(super::CHECKED_ROWS_MAX)).map(Some);
         let paths_of = |position: &Option<u64>| {

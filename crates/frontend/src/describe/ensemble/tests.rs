@@ -10,7 +10,7 @@ use crate::describe::sandbox_name::SandboxName;
 
 /// Builds an ensemble from a command line in which `@` stands for `dir`.
 fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
-    let dir = dir.to_str().expect("a directory with a name in text");
+    let dir = dir.to_str().expect("the directory's path is UTF-8");
     let mut arguments = line.iter().map(|word| word.replace('@', dir));
     let mut spec = EnsembleSpec::default();
     while let Some(option) = arguments.next().filter(|word| word != "--") {
@@ -24,7 +24,7 @@ fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
                 let (name, url) = value.split_once('=').expect("a name and a URL");
                 spec.options.url.push((name.to_owned(), url.to_owned()));
             }
-            _ => panic!("{option} is no option here"),
+            _ => panic!("the test helper does not support {option}"),
         }
     }
     spec.command = arguments.collect();
@@ -113,10 +113,10 @@ fn file_argument_is_uploaded_under_its_sandbox_name() {
     assert_eq!(prepared.files, [(expected, dir.path().join("a.dat"))]);
     let second_batch = ensemble
         .tasks(&mut input_files, 0..1)
-        .expect("the first once more");
+        .expect("the first task is prepared again");
     assert_eq!(
         second_batch.files, prepared.files,
-        "each part has its files"
+        "each batch lists the files that its tasks need"
     );
 }
 
@@ -184,7 +184,7 @@ fn files_with_the_same_base_name_do_not_collide() {
     let line = ["--input", "@/p/x=one", "--input", "@/q/x=one", "--", "true"];
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
     let error = ensemble.template(&mut InputFiles::default());
-    let error = error.expect_err("one name for two").to_string();
+    let error = error.expect_err("two inputs cannot have the same name").to_string();
     assert!(error.contains("as one"), "{error}");
 }
 
@@ -242,7 +242,7 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
             let matching_input = inputs.iter().find(|input| input.file.digest == *digest);
             match matching_input.expect("an input").kind {
                 InputKind::Archive => {
-                    let mut archive = tar::Archive::new(fs::File::open(path).expect("a pack"));
+                    let mut archive = tar::Archive::new(fs::File::open(path).expect("the archive opens"));
                     (*digest, archive.entries().expect("an archive").count())
                 }
                 InputKind::Data | InputKind::Program | InputKind::File(_) => (*digest, 0),
@@ -261,7 +261,7 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
     assert_eq!(
         uploads.values().sum::<usize>(),
         FILES + 2,
-        "each small file once"
+        "each small file is in exactly one archive"
     );
     assert!(
         (8..40).contains(&uploads.len()),
@@ -271,7 +271,7 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
     assert_eq!(
         send(&digests_of(&uploads)).1,
         0,
-        "the same files, the same contents"
+        "unchanged files produce identical archives"
     );
     fs::write(file(700), "changed").expect("a file");
     let (uploads, new_count) = send(&digests_of(&uploads));
@@ -280,7 +280,7 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
     let (_, new_count) = send(&digests_of(&uploads));
     assert!(
         new_count <= 2,
-        "a file that is gone changes its archive, and the time of its directory"
+        "a deletion changes only the file's and the directory's archives"
     );
 }
 
@@ -330,11 +330,11 @@ fn escaping_or_conflicting_outputs_are_rejected() {
         ensemble.template(&mut InputFiles::default())?;
         ensemble.tasks(&mut InputFiles::default(), 0..2).map(|_| ())
     };
-    prepare("{}.out", ".").expect("one for each");
-    prepare("{//}.out", ".").expect_err("the same for two");
-    prepare("./{}.out", ".").expect("one for each");
-    prepare("*.out", ".").expect("who knows");
-    prepare("out", "{}").expect("a directory for each");
+    prepare("{}.out", ".").expect("each task has its own output name");
+    prepare("{//}.out", ".").expect_err("both tasks have the same output name");
+    prepare("./{}.out", ".").expect("each task has its own output name");
+    prepare("*.out", ".").expect("patterns are not checked for conflicts");
+    prepare("out", "{}").expect("each task has its own output directory");
     for (output, output_dir) in [
         ("out", "."),
         ("/tmp/{}", "."),
@@ -354,7 +354,7 @@ fn plain_command_is_one_task_with_program_name_as_category() {
     assert_eq!(template.category, "true");
     assert_eq!((ensemble.task_count(), template.inputs.len()), (1, 0));
     let tasks = ensemble.tasks(&mut files, 0..1).expect("one task").value;
-    assert!(tasks[0].argv.is_empty(), "the template's command");
+    assert!(tasks[0].argv.is_empty(), "the task uses the template's command");
 }
 
 #[test]
@@ -376,7 +376,7 @@ fn files_named_by_a_script_or_option_are_uploaded_once() {
     let mut input_files = InputFiles::default();
     let template = ensemble
         .template(&mut input_files)
-        .expect("its files")
+        .expect("the template is built")
         .value;
     let names = |inputs: &[InputFile]| -> Vec<String> {
         let name = |input: &InputFile| os_text::display(input.name.as_str()).into_owned();

@@ -8,8 +8,8 @@ use muster_proto::os_text;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PassedVariables {
     None,
-    /// All variables except the ones that describe a process's location and resources, because a
-    /// task gets its own values for them.
+    /// All variables except those that describe this process's location and resources, such as
+    /// `PWD` and `CUDA_VISIBLE_DEVICES`. A task gets its own values for these.
     AllButOwn,
     /// All variables, as if the task were started from this shell.
     All,

@@ -1,8 +1,9 @@
 //! Moves direct outputs to their destinations. A direct output is a file that a local worker left
 //! in the command's temporary directory instead of sending it to the master.
 //!
-//! A file is renamed only if the result is the same as creating the file at its destination.
-//! Otherwise it is copied, so that it inherits the directory's group and access control list.
+//! A file that is created in a directory can inherit the directory's group and access control list,
+//! but a renamed file does not. Where that would make a difference, the output is copied instead of
+//! renamed.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -71,7 +71,7 @@ fn hostile_entries_cannot_redirect_a_result_into_protected_files() {
             }
             Err(error) => {
                 assert_eq!(expected, Expected::Refused, "{case}: {error}");
-                assert_eq!(names(&results), paths_before, "{case}: nothing is left");
+                assert_eq!(names(&results), paths_before, "{case}: no temporary file is left");
             }
         }
         protected.assert_untouched(case);
@@ -245,7 +245,7 @@ fn check_temp_files() {
     assert_eq!(write_result, WriteResult::DigestMismatch);
     assert!(
         results.join("d/out").is_symlink(),
-        "what was there is there"
+        "the existing symbolic link is kept"
     );
     protected.assert_untouched(TEMP_FILE_CASES[0]);
 

@@ -165,6 +165,7 @@ impl Layout {
         self.rows.iter().find(|row| row.fields.len() != self.width)
     }
 
+    /// Returns the sort key (has a name that the command uses, has usable columns, is rectangular).
     fn rank(&self) -> (bool, bool, bool) {
         let is_rectangular = self.ragged_row().is_none();
         // Rank several ragged columns above a single column, so that a ragged table is reported as
@@ -280,8 +281,9 @@ fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
     (row.fields.iter()).any(|field| names.contains(&field.text.to_lowercase()))
 }
 
-/// Counts the leading title rows: comments whose width differs from the table's, or mostly empty
-/// rows above a clear header.
+/// Counts the title rows at the top of the table. Mostly empty rows are titles if a clear header
+/// follows them. Otherwise, the only titles are comments whose field count differs from the
+/// table's.
 fn count_titles(rows: &[Record]) -> usize {
     let width = rows.last().map_or(0, |row| row.fields.len());
     let is_comment = |row: &&Record| row.is_comment() && row.fields.len() != width;

@@ -9,6 +9,7 @@ use crate::describe::arguments::ArgumentSources;
 
 #[test]
 fn unambiguous_tables_are_read_without_warnings() {
+    // Each case: the table, the columns that the command uses, and the rows joined by `|`.
     for (text, names, expected) in [
         ("a,b\n1,10\n2,20\n3,30\n", "a", "1 10|2 20|3 30"),
         ("1,10\n2,20\n3,30\n", "1 2", "1 10|2 20|3 30"),
