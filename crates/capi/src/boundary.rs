@@ -1,4 +1,5 @@
-//! Stops panics from unwinding into C, and blocks the application's signals on library threads.
+//! Helpers for functions that C calls. They stop panics from unwinding into C, block the
+//! application's signals on library threads, and check arguments.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
@@ -22,7 +23,8 @@ pub fn catch_panic<T, E: From<CallError>>(call: impl FnOnce() -> Result<T, E>) -
     })
 }
 
-/// Runs `start` with signals blocked. Threads that it starts keep them blocked, so the program's handlers run on its own threads.
+/// Runs `start` with all signals blocked. New threads inherit the signal mask, so the application's
+/// signal handlers never run on a thread that `start` spawns.
 pub fn without_signals<T>(start: impl FnOnce() -> T) -> T {
     struct Restore(libc::sigset_t);
     impl Drop for Restore {

@@ -21,7 +21,7 @@ fn headers_match_the_sources() {
 fn check_header(name: &str, dir: &str, module: &str, files: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut config =
-        Config::from_file(root.join(format!("cbindgen/{name}.toml"))).expect("its settings");
+        Config::from_file(root.join(format!("cbindgen/{name}.toml"))).expect("the header's cbindgen configuration is valid");
     config.language = cbindgen::Language::C;
     config.include_guard = Some(format!("{}_H", name.to_uppercase()));
     config.autogen_warning =
@@ -40,7 +40,7 @@ fn check_header(name: &str, dir: &str, module: &str, files: &str) {
         .generate()
         .expect("the sources are valid")
         .write(&mut bytes);
-    let mut header = String::from_utf8(bytes).expect("a text");
+    let mut header = String::from_utf8(bytes).expect("the generated header is UTF-8");
     for (generated, replacement) in REPLACEMENTS {
         header = header.replace(generated, replacement);
     }

@@ -3,7 +3,10 @@
 //! The directory changes only by applying commands in log order, and it never reads a clock. Even a
 //! lease expires through a command, which the leader proposes. Every command gets a reply, even a
 //! malformed one, and every collection is bounded. Each change updates a hash of the state, so that
-//! replicas can detect divergence (guarantee C7).
+//! replicas can detect divergence (C7 in `docs/reference/guarantees.md`).
+//!
+//! The *revision* counts the changes to the whole directory, and an item's *version* counts the
+//! changes to that item. The *command version* determines which commands are accepted.
 
 mod claims;
 mod keys;
@@ -59,7 +62,8 @@ pub struct Directory {
     item_bytes: u64,
     /// The sum of the hashes of all items and sessions.
     hash_sum: u64,
-    /// The latest changes, for watches. Not part of the state: a restored snapshot starts without them.
+    /// The most recent changes, for clients that watch the directory. Snapshots do not include
+    /// them.
     changes: VecDeque<Change>,
 }
 
@@ -450,7 +454,8 @@ impl Directory {
     }
 }
 
-/// The version of the item after a command, or the reason for its refusal.
+/// The item's version after a command (0 if there is no item), or the reason why the command was
+/// refused.
 type CommandResult = Result<u64, Refusal>;
 
 fn require_allowed(is_allowed: bool) -> Result<(), Refusal> {

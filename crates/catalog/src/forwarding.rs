@@ -137,8 +137,9 @@ impl CatalogReplica {
         }
     }
 
-    /// Converts a local request id to its wire number, or back. Mixing in `process_run` keeps a
-    /// response to an earlier process of this replica from matching a current request.
+    /// Converts a local request id to its wire number, or back. `process_run` is a random number
+    /// chosen at startup. Mixing it in prevents a late response from before a restart from matching
+    /// a new request.
     fn wire_request_number(&self, request: RequestId) -> u64 {
         request.0 ^ self.process_run
     }

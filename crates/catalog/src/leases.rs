@@ -16,6 +16,7 @@ use crate::directory::{Directory, token_key};
 #[derive(Debug, Default)]
 pub(crate) struct RegistrationLeases {
     deadlines: BTreeSet<(Time, Key)>,
+    /// The deadline and the last seen renewal count of each leased item.
     by_key: BTreeMap<Key, (Time, u64)>,
 }
 

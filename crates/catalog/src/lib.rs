@@ -7,10 +7,10 @@
 //! journal records, client responses, and messages. A message's gate says which journal record must
 //! be durable before the message is sent.
 //!
-//! Nothing is acknowledged to a replica before it is durable here, nor to a client before it is
-//! durable on a majority. Reads are linearizable unless the client asks for a stale read. One round
-//! of heartbeats confirms all reads that arrived in the same tick. Every request has a deadline and
-//! gets a response.
+//! A replica acknowledges an entry to another replica only once the entry is on its own disk. A
+//! client gets an acknowledgement only once a majority has the entry on disk. Reads are
+//! linearizable unless the client asks for a stale read. One round of heartbeats confirms all reads
+//! that arrived in the same tick. Every request has a deadline and gets a response.
 //!
 //! Links, frames and client retries are in `muster-node`.
 //!
@@ -65,8 +65,8 @@ pub struct Config {
     pub peer: Peer,
     /// Seeds the randomised election timeouts.
     pub seed: u64,
-    /// Drawn at random at each start of the process. It is part of read ids, so that responses to an earlier process
-    /// are ignored.
+    /// A random number chosen at each start of the process. Read ids include this number, so that
+    /// responses to reads from before a restart are ignored.
     pub process_run: u64,
     /// The sequence number of the journal's last record, or `Lsn(0)` for a new journal. It can
     /// exceed the record count, because a rewritten journal does not start at 1.
@@ -216,8 +216,8 @@ pub struct CatalogReplica {
     lsn: Lsn,
     /// The last durable record.
     durable: Lsn,
-    /// The record that stores the vote that made this replica leader. Its messages as leader are
-    /// held until this record is durable.
+    /// The last journal record at the time this replica became leader. The leader sends no messages
+    /// until this record, and therefore its own vote, is durable.
     leader_gate: Lsn,
     unsynced_readies: VecDeque<UnsyncedReady>,
     links: BTreeSet<NodeId>,
@@ -227,8 +227,8 @@ pub struct CatalogReplica {
     forwarding: Forwarding,
     reads: PendingReads,
     leases: RegistrationLeases,
-    /// Internal commands waiting to be proposed, each with the request, if any, to answer once it
-    /// is applied.
+    /// Commands that the catalog itself has issued and not yet proposed. If a command has a request
+    /// id, that request is answered when the command is applied.
     internal_commands: Vec<(Option<RequestId>, CatalogCommand)>,
     pending_change: Option<PendingChange>,
     /// Recent `(log index, state hash)` pairs, to compare with the leader's hashes.

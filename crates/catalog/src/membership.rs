@@ -1,9 +1,10 @@
 //! Raft membership changes. Only one change runs at a time. A new member joins as a learner, and
 //! the set of voters changes through joint consensus.
 //!
-//! The Raft library silently turns an invalid change into an empty entry. A request is therefore
-//! answered only after the entry with its id is committed and applied, and after any joint
-//! configuration has been left. A new leader completes a joint change that its predecessor started.
+//! The Raft library silently turns an invalid change into an empty entry. Each change therefore
+//! carries an id, and the client is answered only after an entry with that id has been applied. If
+//! the change needs a joint configuration, the answer also waits until the catalog has left that
+//! configuration. A new leader completes a joint change that its predecessor started.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,8 @@ pub(crate) struct PendingChange {
     id: ChangeId,
 }
 
-/// Identifies a change by the proposer's node id, its `process_run` and the request id.
+/// Identifies a change: the proposer's node id, the random number that the proposer chose at
+/// startup (`process_run`), and the request id.
 type ChangeId = (NodeId, u64, u64);
 
 /// The contents of a membership entry.
@@ -129,7 +131,7 @@ impl CatalogReplica {
     }
 
     /// Returns whether a peer may request this change. Users may request any change. A replica may
-    /// only add itself, which includes replacing its own lost storage.
+    /// only add or promote itself, or replace its old node id after losing its storage.
     pub(crate) fn may_change_membership(
         &self,
         requester: &Peer,
@@ -275,8 +277,8 @@ impl CatalogReplica {
             return self.halt(HaltReason::Removed, out);
         }
         if self.is_leader() && !self.raft_node.raft.promotable() {
-            // Step down after losing the vote. Otherwise the library would continue to lead, and
-            // panic at the next commit.
+            // Step down, because this replica is no longer a voter. Otherwise the library would
+            // continue to lead, and panic at the next commit.
             let term = self.raft_node.raft.term;
             self.raft_node.raft.become_follower(term, 0);
         }
@@ -287,9 +289,11 @@ impl CatalogReplica {
         self.needs_tick = true;
     }
 
-    /// Answers a completed change after one more entry is committed. A replica with that entry on its disk also knows
-    /// that the change is committed. Otherwise, if the disks of the old majority were lost, restarted replicas could
-    /// still wait for that majority.
+    /// Arranges the reply to the client that requested a now completed change.
+    ///
+    /// The reply waits until one more entry, a dummy `CheckHash`, is committed. Storing that entry
+    /// also records on each replica's disk that the change is committed. Without this record, a
+    /// restarted replica could wait for the old majority, whose disks may be gone.
     fn answer_change(
         &mut self,
         entry: &MembershipEntry,

@@ -20,7 +20,8 @@ pub(crate) struct PendingReads {
     waiting: Vec<RequestId>,
     /// Unconfirmed rounds, oldest first.
     rounds: VecDeque<ReadRound>,
-    /// Confirmed reads, with the entry that must be applied first.
+    /// The reads of each confirmed round, with the log index that must be applied before answering
+    /// them.
     confirmed: Vec<(u64, Vec<RequestId>)>,
     /// The number of the last round.
     last_round: u64,
@@ -74,7 +75,7 @@ impl CatalogReplica {
         });
     }
 
-    /// Returns the id of a read round, unique over nodes, processes and rounds.
+    /// Returns the id of a read round. The id is unique across replicas and restarts.
     fn read_context(&self, number: u64) -> Vec<u8> {
         [self.id.0, self.process_run, number]
             .iter()
@@ -96,7 +97,7 @@ impl CatalogReplica {
         }
     }
 
-    /// Answers the reads whose entry is applied.
+    /// Answers the confirmed reads whose log index has been applied.
     pub(crate) fn answer_reads(&mut self, out: &mut Vec<ReplicaOutput>) {
         let applied = self.applied.0;
         let (due, later) = std::mem::take(&mut self.reads.confirmed)

@@ -1,8 +1,9 @@
 //! Processes the Raft library's `Ready` states: writes the journal records, then sends the messages
 //! that depend on them, then applies the committed entries.
 //!
-//! One sync of the journal may cover several `Ready` states; the library is told of each once it is
-//! durable.
+//! A `Ready` state is a batch of work that the library hands to the application. One journal sync
+//! may make several batches durable. This file also compacts the log and compares state hashes with
+//! the leader.
 
 use muster_proto::catalog::CatalogCommand;
 use muster_proto::catalog::NodeId;
@@ -207,8 +208,9 @@ impl CatalogReplica {
         for raft_message in messages {
             let node = NodeId(raft_message.to);
             if !self.links.contains(&node) {
-                // Drop the message. The Raft library must be told about a lost snapshot, so make
-                // the snapshot time out immediately. It detects other losses itself.
+                // Drop the message, because there is no link. The Raft library detects lost
+                // messages itself, except for snapshots. Make a snapshot time out immediately, so
+                // that its loss is reported.
                 if raft_message.get_msg_type() == MessageType::MsgSnapshot {
                     self.outgoing_snapshots.insert(node, now);
                 }
@@ -283,8 +285,8 @@ impl CatalogReplica {
         self.entry_applied(index, term, Some(reply), out);
     }
 
-    /// If `proposal` carries the leader's state hash, compares it with the local hash at the same
-    /// index, and returns a reason to halt if they differ (guarantee C7).
+    /// Checks the leader's state hash in a `CheckHash` proposal against the local hash at the same
+    /// log index. Returns a reason to halt if the hashes differ (guarantee C7).
     fn find_divergence(&self, proposal: &Proposal) -> Option<HaltReason> {
         let CatalogCommand::CheckHash {
             index,

@@ -107,13 +107,13 @@ impl Requests {
         assert_eq!(
             self.by_id.len(),
             self.deadlines.len(),
-            "every question has one deadline"
+            "every request has one deadline"
         );
         let deadlines_match = self
             .deadlines
             .iter()
             .all(|(at, id)| self.by_id.get(id).is_some_and(|(until, _)| until == at));
-        assert!(deadlines_match, "every deadline is of a question");
+        assert!(deadlines_match, "every deadline belongs to a request");
     }
 
     /// Rebuilds a command that is not proposed yet as a request to forward to the leader.
@@ -179,7 +179,8 @@ impl CatalogReplica {
             let response = Response::Error(RequestError::Busy);
             return out.push(ReplicaOutput::Respond { request, response });
         }
-        // Allow time for the response to reach the client.
+        // Respond after 7/8 of the client's timeout at the latest, so that the response arrives in
+        // time.
         let timeout = timeout.0.min(ASK_WAIT_MAX.0);
         let until = now + Span(timeout - timeout / 8);
         match operation {
@@ -377,8 +378,8 @@ impl CatalogReplica {
         }
     }
 
-    /// Answers the request that was proposed at `index`. If the applied entry has a different term,
-    /// it has overwritten the proposal, which was therefore not applied.
+    /// Answers the request that was proposed at `index`. A different `term` means that another
+    /// leader has overwritten the proposal, so the request's command was not applied.
     pub(crate) fn entry_applied(
         &mut self,
         index: u64,
@@ -404,8 +405,8 @@ impl CatalogReplica {
         self.requests.respond(request, response, out);
     }
 
-    /// Answers requests whose entries a snapshot covers with `OutcomeUnknown`, because a snapshot
-    /// does not report their results.
+    /// Answers `OutcomeUnknown` to all requests proposed up to `snapshot_index`. A snapshot has
+    /// replaced their log entries, and does not say what their results were.
     pub(crate) fn entries_superseded_by_snapshot(
         &mut self,
         snapshot_index: u64,

@@ -35,9 +35,10 @@ pub(crate) fn is_valid_message(
     replica: &ValidationContext,
 ) -> bool {
     let is_read = matches!(message.body, MessageBody::ReadIndex { .. });
-    // The sender must be the node that the link authenticated, and the receiver must be this node,
-    // not its id from before a wipe. Only reads may have term 0, which the library treats as a
-    // local message. Very high terms would overflow in later elections.
+    // The sender must be the node that the link authenticated. The receiver must be this replica's
+    // current id, which changes when its storage is wiped. Only reads may have term 0, because the
+    // library treats a message with term 0 as local. Very high terms would overflow in later
+    // elections.
     message.from == from
         && message.to == replica.id
         && from != replica.id
@@ -120,8 +121,8 @@ fn is_valid_position(index: u64, term: u64) -> bool {
     (index == 0) == (term == 0) && index <= COUNT_MAX && term <= COUNT_MAX
 }
 
-/// Returns whether entries follow the previous one without gaps, with terms that never decrease or
-/// exceed the sender's.
+/// Returns whether `entries` have consecutive indexes after `previous_index` and fit the size
+/// limits. Their terms must never decrease, or exceed the sender's `term`.
 fn are_valid_entries(
     entries: &[Entry],
     previous_index: u64,
@@ -189,7 +190,8 @@ fn is_context_of(context: &[u8], node: NodeId) -> bool {
 /// The largest accepted term or index. Real values never get near it, and the sum of two does not
 /// overflow.
 pub(crate) const COUNT_MAX: u64 = 1 << 60;
-/// The length of a read id, which consists of the node id, its `process_run` and the round number.
+/// The length of a read id, which the Raft library calls a context. It consists of three `u64`
+/// values: the node id, a random number chosen at startup, and a counter.
 pub(crate) const CONTEXT_BYTES: usize = 24;
 /// The maximum number of follower read requests pending at a leader. Each request covers all reads
 /// that the follower received in one tick.

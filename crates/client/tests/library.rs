@@ -337,6 +337,6 @@ fn local_options(dir: &Path) -> LocalOptions {
 fn expect_failure(outcome: Option<Outcome>) -> FailureKind {
     match outcome {
         Some(Err(Error::Task(failure))) => failure.kind(),
-        other => panic!("a task has failed, but the outcome is {other:?}"),
+        other => panic!("expected a failed task, got {other:?}"),
     }
 }

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 
-/// Returns the state directory of the foreman for `site`. If `site` is `None`, the user must have
-/// exactly one foreman to choose.
+/// Returns the state directory of the foreman for `site`. If `site` is `None`, returns the
+/// directory of the user's only foreman, and fails if there are several.
 pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
     let foremen = dirs::state()?.join("foremen");
     let entries = fs::read_dir(&foremen).into_iter().flatten().flatten();

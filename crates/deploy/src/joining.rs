@@ -75,8 +75,8 @@ pub fn join_with_free_name(
     result
 }
 
-/// Returns `USER-HOST`, which is unlikely to be taken, or just the host name if that is not a valid
-/// name.
+/// Returns `USER-HOST`, which is unlikely to be taken. Falls back to the host name if `USER-HOST`
+/// is not a valid name.
 fn default_name() -> String {
     let host = host_name();
     let login = std::env::var("USER").unwrap_or_default();

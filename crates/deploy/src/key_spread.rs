@@ -39,7 +39,7 @@ pub struct Spread {
 type Target = (String, Vec<String>);
 
 impl Spread {
-    /// Sends the list, and prints who has confirmed it.
+    /// Sends the key list, and reports which processes have confirmed receiving it.
     ///
     /// # Errors
     /// Fails if the keys cannot be read.
@@ -81,8 +81,9 @@ impl Spread {
         };
         timeout(CONFIRMATION_TIMEOUT, wait_for_hosts).await.ok();
         spread.report(authority, &hosts);
-        // Find the hosts that may run a master that was not reached. Having the master role is not
-        // enough to tell, because the host may have no project, for example if it runs a standby.
+        // Record the hosts that may run a master that this command did not reach. A host with the
+        // master role need not have a project: it may only run a standby. Include such a host only
+        // if the catalog gave no project list, or if a master at the host's site did not confirm.
         let master_prefix = |host: &JoinedMember| format!("{}/master/", host.peer.site);
         let has_unconfirmed_master = |host: &JoinedMember| {
             spread

@@ -29,8 +29,8 @@ impl ParentLink for ClientLink {
             None => connect(parent.near_address(), parent.role, &parent.keys).await?,
         };
         client.report_pools(pools).await?;
-        // Query the workers before the demand, so that a task that a worker has taken no longer
-        // counts as waiting.
+        // Query the workers first and the demand second. Otherwise a task that starts between the
+        // two queries would still be counted as waiting.
         let mut children = client.status().await?.links;
         children.retain(|link| link.is_below);
         // Assume no demand if the master is too old to report it.

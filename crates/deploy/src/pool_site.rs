@@ -41,8 +41,8 @@ impl Site {
         pools_of(&self.state_dir)
     }
 
-    /// Locks the site's pools. Returns `None` if the lock is taken, as it is while the foreman
-    /// runs.
+    /// Locks the site's pools. Returns `None` if another process, usually the running foreman,
+    /// holds the lock.
     pub fn lock(&self) -> Option<DirLock> {
         DirLock::acquire(&self.pools()).ok()
     }

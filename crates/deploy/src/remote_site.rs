@@ -72,8 +72,8 @@ impl HelperCommand {
     }
 }
 
-/// The options of `muster site add` that are saved on the host where it ran. Pool and data options
-/// are saved at the site instead.
+/// The options of `muster site add` that are saved on the user's host. Pool and data options are
+/// saved at the site instead.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SiteRecord {

@@ -1,8 +1,9 @@
 //! Recovers from the loss of a federation's first host, the one that holds the signing key, by
 //! moving its duties to a new host.
 //!
-//! `muster key backup` saves a [`Deployment`] with the key, and `muster key restore` writes its site
-//! records. The first `muster up` of each project then finishes the replacement.
+//! `muster key backup` saves a [`Deployment`] together with the key. On the new host, `muster key
+//! restore` recreates the site records from that backup. The first `muster up` of each project then
+//! finishes the replacement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -35,9 +36,10 @@ pub struct Deployment {
     pub sites: BTreeMap<String, SiteRecord>,
     /// The sites that have a tunnel.
     tunnels: BTreeSet<String>,
-    /// The addresses of the other catalog replicas. Empty unless they form a majority without this
-    /// host.
+    /// The addresses of the catalog replicas on other hosts. Empty unless those replicas form a
+    /// majority on their own.
     replicas: Vec<String>,
+    /// The catalog replica on the host that wrote the backup.
     own_replica: Option<Peer>,
     /// The projects whose masters run as services. After a restore, only the projects that still
     /// have to be moved to this host.
@@ -150,8 +152,10 @@ pub fn finish(manager: Manager, project: &str) -> Result<Vec<Step>, CommandError
     Ok(steps)
 }
 
-/// Copies the project from the standby that has taken over, or else takes over from a restored
-/// backup. Afterwards the master can start without `--standby` or `--take-over`.
+/// Moves a project's state to this host. If another host's master has taken over, the local master
+/// copies the state by running as a standby. Otherwise the local master takes over from a restored
+/// backup. The temporary service is then removed, so that the master can start without `--standby`
+/// or `--take-over`.
 fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     let (master, location) = (
         Daemon::master(project)?.on_this_host()?,
@@ -184,8 +188,8 @@ fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     Daemon::master(project)?.uninstall()
 }
 
-/// Removes the lost host from the allowed standbys. A backup lists the host that wrote it as an
-/// allowed standby, so `muster net check` would report that host as missing.
+/// Removes the lost host from the allowed standbys. Each backup lists its source host as an allowed
+/// standby, and `muster net check` would report that host as missing.
 fn deny_lost_host(master: &MasterLocation) -> Result<(), CommandError> {
     let members = Authority::open_or_create(&dirs::keys()?)?.members()?;
     if let (_, Reply::StandbyHosts(keys)) =

@@ -13,6 +13,8 @@ pub enum Step {
     CatalogAdopted {
         service: String,
     },
+    /// The site may hold `hours` of tasks to run while its master is unreachable. `rules` is the
+    /// path of the site's rules file.
     ReserveSet {
         hours: u32,
         rules: String,
@@ -26,6 +28,7 @@ pub enum Step {
         description: String,
         before: Option<String>,
     },
+    /// The site has no worker pool. `is_requested` is set if the user chose `--pool none`.
     NoPool {
         is_requested: bool,
     },
@@ -53,6 +56,7 @@ pub enum Step {
     ReplicaRemoved,
     /// The data that a removed site offered was left on its disk.
     DataLeft(Vec<String>),
+    /// The state directory of a removed site was left on its disk.
     StateLeft {
         dir: String,
     },

@@ -196,14 +196,16 @@ fn with_former_keys(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Creates a custom state or key directory, and registers it so that all of this user's workers
-/// hide it. Without a usable home directory, only the worker that uses the directory hides it.
+/// hide it from tasks. Registration needs a usable home directory. If registration fails, only the
+/// worker that uses `dir` hides it.
 pub fn register_hidden_dir(dir: &Path) {
     if dirs::create_private(dir).is_ok() {
         register_hidden(dir);
     }
 }
 
-/// Registers a credentials file or an existing directory, so that this user's workers hide it.
+/// Registers a credentials file or an existing directory, so that this user's workers hide it from
+/// tasks. The registry is a directory of symbolic links.
 pub fn register_hidden(path: &Path) {
     let (Some(links), Ok(dir)) = (links_dir(), std::path::absolute(path)) else {
         return;
@@ -240,8 +242,8 @@ fn ssh_pools_dir() -> Option<PathBuf> {
     Some(cache?.join("muster/pools"))
 }
 
-/// Returns the directory under `base` in which this user's batch job workers on this host keep
-/// their state.
+/// Returns the state directory under `base` for workers that run in batch jobs. Each user and host
+/// gets a separate directory.
 pub fn jobs_below(base: &Path) -> PathBuf {
     dirs::own_below(base).with_extension(format!("jobs-{}", muster_node::daemon::host_name()))
 }

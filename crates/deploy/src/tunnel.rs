@@ -1,6 +1,8 @@
-//! Tunnels that carry connections to masters and catalog replicas over ssh, for a site or a person
-//! without direct network access. The first host is the one on which `muster site add` ran; the
-//! agent and the relay are the processes at the remote end of the ssh session.
+//! Tunnels that carry connections to masters and catalog replicas over ssh. A tunnel serves either
+//! a site or a person without direct network access.
+//!
+//! In the diagram, the "first host" is where `muster site add` ran. The "agent" and the "relay" are
+//! the `muster` processes at the remote end of the ssh session.
 //!
 //! ```text
 //! site:    foreman ──> entrance, in the agent ══ ssh ══> resolver, on the first host ──> daemon

@@ -1,6 +1,7 @@
 //! Compares every file in one set with every file in another set.
 //!
-//! The pairs form a table, which is split into blocks. Each block is computed either by a local
+//! The pairs form a table: the first set's files (its members) are the columns, and the second
+//! set's are the rows. The table is split into blocks. Each block is computed either by a local
 //! thread or by a `muster` process on a worker. Results are appended to the output file as they
 //! arrive, so repeating the command resumes an interrupted run.
 
@@ -171,6 +172,7 @@ fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
         let result = String::from_utf8_lossy(result).replace(char::from(NEWLINE_PLACEHOLDER), "\n");
         cells[first * width + second] = Some(result);
     }
+    // In a symmetric comparison, fill each missing cell (a, b) from its mirror (b, a).
     let [in_second, in_first] = sets.places_in_other();
     for index in (0..cells.len()).filter(|_| is_symmetric) {
         if let (None, Some(first), Some(second)) = (
@@ -340,7 +342,9 @@ impl Run<'_> {
         WorkflowJob::of_block(command, inputs, "allpairs")
     }
 
-    /// Appends a result, escaping continuation lines that could be mistaken for another result.
+    /// Appends a result, which may have several lines. For matrix output, line breaks become
+    /// `NEWLINE_PLACEHOLDER`. Otherwise, a later line that looks like the start of another result
+    /// is indented by one space.
     fn write_result(&self, result: &[u8], text: &mut Vec<u8>) {
         let writes_matrix = self
             .options

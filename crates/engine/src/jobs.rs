@@ -104,7 +104,8 @@ pub enum JobSource {
     Path(PathBuf),
     /// In memory. Only for inputs.
     Bytes(Arc<[u8]>),
-    /// An output of the job with this number, under the same name. Only for inputs of remote jobs.
+    /// The output that has the same file name in the job with this number. Only inputs of jobs that
+    /// run on workers can have this source.
     Made(u64),
 }
 
@@ -123,7 +124,7 @@ pub enum WorkflowJobEvent {
 pub enum Skipped {
     /// A job that produces one of the inputs failed.
     Dependency,
-    /// The job ran, but an earlier process received its outcome.
+    /// The job ran, but its outcome was already delivered to an earlier run of the workflow.
     Delivered,
 }
 

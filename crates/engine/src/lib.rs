@@ -8,8 +8,8 @@
 //! | overlaps of a genome's reads | [`sand::filter::run`], [`sand::align::run`] |
 //!
 //! Each `run` function takes its options, a [`Place`] that says where jobs run, and a [`Reporter`]
-//! for messages. All of them can resume after an interruption. The logic that needs no IO is in
-//! `muster-workflow` and `muster-sand`.
+//! for messages. Every kind of workflow can resume after an interruption. The logic that needs no
+//! IO is in `muster-workflow` and `muster-sand`.
 //!
 //! # Where to change what
 //!

@@ -170,8 +170,8 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     }
 }
 
-/// Runs the rules that are not logged as complete. Returns `None` if completed rules became
-/// outdated during the pass, in which case another pass is needed.
+/// Makes one pass over the workflow, running the rules that are not logged as complete. Returns
+/// `None` if another pass is needed, because completed rules became outdated during this pass.
 fn run_pass(
     options: &MakeflowOptions,
     makeflow: &Makeflow,

@@ -91,9 +91,9 @@ impl Place {
         } else {
             (None, Some(name))
         };
-        // Prefer the catalog, because only it knows whether a standby has taken over. Fall back to
-        // a master on this host if no catalog was given explicitly and the default catalog does not
-        // list the project.
+        // Prefer the catalog, because only the catalog knows whether a standby has taken over. Use
+        // a local master directly only if the user named no catalog, and the default catalog does
+        // not list the project.
         let has_local_master = self.catalog.is_none()
             && project.as_ref().is_some_and(|name| {
                 projects_here().is_ok_and(|local_projects| local_projects.contains(name))

@@ -70,9 +70,11 @@ impl ResultWriter {
         ))
     }
 
-    /// Discards `previous_results` if any of the files from which they were computed
-    /// (`used_inputs`) has changed. The old results are saved as `FILE.outdated`. `sources` lists
-    /// all files that this run reads.
+    /// Discards `previous_results` if one of their input files has changed, and saves them as
+    /// `FILE.outdated`.
+    ///
+    /// `used_inputs` lists the files from which the previous results were computed. `sources` lists
+    /// all files that this run reads; their fingerprints are recorded for the next run.
     ///
     /// # Errors
     /// Fails if the file cannot be copied or emptied.

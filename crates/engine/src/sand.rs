@@ -1,5 +1,6 @@
-//! Finds and aligns overlapping genome reads, like the SAND assembly tools. The steps are
-//! `compress`, `filter` and `align`.
+//! Finds and aligns overlapping reads, like the SAND genome assembly tools. A read is a short DNA
+//! sequence from a sequencing machine. The steps are `compress`, which is in this file, `filter`
+//! and `align`.
 //!
 //! Filtering and alignment are divided into blocks, which are computed by local threads or by
 //! `muster` processes on workers. The results are written in block order.
@@ -20,8 +21,8 @@ use muster_sand::reads::{ReadsError, read_fasta, write_packed};
 /// Converts FASTA reads to SAND's compressed format. Returns the number of reads, and how many of
 /// them were renamed to make their names unique.
 ///
-/// The files default to standard input and output. With `name_part`, only that part of a
-/// comma-separated name is kept, counted from 0.
+/// The files default to standard input and output. `name_part` shortens comma-separated read names
+/// to one part: for example, `Some(1)` turns `a,b,c` into `b`.
 ///
 /// # Errors
 /// Fails if the input is invalid, or a file cannot be used.

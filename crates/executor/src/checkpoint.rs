@@ -20,7 +20,7 @@ use crate::message::{FinishedRun, RunSpec};
 pub(crate) use layout::Layout;
 pub(crate) use named_state::{NamedState, named_outputs};
 
-/// The parts of a snapshot that are not already among the outputs in the run's result.
+/// The parts of a snapshot that the attempt's ordinary outputs do not cover.
 #[derive(Debug, Default)]
 pub(crate) struct SavedFiles {
     /// Outputs that the user receives only if the task succeeds, and undeclared files that the next
@@ -87,10 +87,10 @@ fn store_bytes(store: &ContentStore, bytes: &[u8]) -> io::Result<Option<FileRef>
     Ok(Some(FileRef { digest, bytes }))
 }
 
-/// Wraps the layout or an output stream as an input of the next attempt. `name` only appears in
-/// messages.
+/// Wraps the encoded `Layout` (file metadata) or an output stream as an input of the next attempt.
+/// `name` only appears in messages.
 fn to_snapshot_input(name: &str, file: FileRef) -> InputFile {
-    let name = RelPath::new(&format!("(checkpoint's {name})")).expect("plain words are a path");
+    let name = RelPath::new(&format!("(checkpoint's {name})")).expect("the fixed name is a valid path");
     InputFile {
         name,
         file,

@@ -9,8 +9,9 @@ use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, Timespec, Timestamps};
 
 /// Detects whether a directory has changed since it was last found clean.
 ///
-/// Marking backdates the directory's mtime, so a later change is visible even if the file system's
-/// clock is coarse. A task that backdates the mtime again changes the ctime.
+/// Marking sets the directory's mtime to a past time, so any later change gives a different mtime
+/// even if the file system's clock is coarse. A task cannot hide a change by resetting the mtime,
+/// because doing so changes the ctime.
 #[derive(Debug, Default)]
 pub(super) struct CleanMark(Option<Attributes>);
 
@@ -77,23 +78,23 @@ mod tests {
 
     #[test]
     fn directory_change_invalidates_mark() {
-        let base = tempfile::tempdir().expect("a directory");
+        let base = tempfile::tempdir().expect("the directory is created");
         let parent = rustix::fs::openat(CWD, base.path(), OFlags::RDONLY, Mode::empty());
-        let parent = parent.expect("open");
+        let parent = parent.expect("the parent directory opens");
         let dir = base.path().join("dir");
-        fs::create_dir(&dir).expect("a directory");
+        fs::create_dir(&dir).expect("the directory is created");
         let mut mark = CleanMark::default();
-        assert!(!mark.is_valid(parent.as_fd(), c"dir"), "never marked");
+        assert!(!mark.is_valid(parent.as_fd(), c"dir"), "a mark that was never set is invalid");
         let changes: [&dyn Fn(); 4] = [
-            &|| fs::write(dir.join("file"), "").expect("a file"),
-            &|| fs::remove_file(dir.join("file")).expect("removed"),
+            &|| fs::write(dir.join("file"), "").expect("the file is written"),
+            &|| fs::remove_file(dir.join("file")).expect("the file is removed"),
             &|| {
-                fs::write(dir.join("file"), "").expect("a file");
-                fs::remove_file(dir.join("file")).expect("removed");
+                fs::write(dir.join("file"), "").expect("the file is written");
+                fs::remove_file(dir.join("file")).expect("the file is removed");
             },
             &|| {
                 fs::rename(&dir, base.path().join("moved")).expect("moved");
-                fs::create_dir(&dir).expect("a directory");
+                fs::create_dir(&dir).expect("the directory is created");
             },
         ];
         for (index, change) in changes.iter().enumerate() {
@@ -103,8 +104,8 @@ mod tests {
             assert!(!mark.is_valid(parent.as_fd(), c"dir"), "{index}");
         }
         mark.set(parent.as_fd(), c"");
-        assert!(mark.is_valid(parent.as_fd(), c""), "the directory itself");
-        fs::write(base.path().join("beside"), "").expect("a file");
+        assert!(mark.is_valid(parent.as_fd(), c""), "an empty name marks the parent directory");
+        fs::write(base.path().join("beside"), "").expect("the file is written");
         assert!(!mark.is_valid(parent.as_fd(), c""));
     }
 }

@@ -1,6 +1,6 @@
-//! Moves a task's output files from its sandbox into the content store. Files are listed separately
-//! in the run's result up to a limit. The remaining files, symbolic links and empty directories go
-//! into one tar archive, called the pack.
+//! Moves a task's output files from its sandbox into the content store after a run (one execution
+//! of the task). Up to a limit, each file is listed separately in the run's result. The remaining
+//! files, symbolic links and empty directories go into one tar archive, called the pack.
 //!
 //! All processes of the task have exited by then, so files do not change while they are read. The
 //! files are untrusted, so no symbolic link is followed out of the sandbox. Unmodified inputs are
@@ -225,11 +225,12 @@ impl Collector<'_> {
         }
         let found_before = self.collected_names.len() + self.links.len();
         let mut pending = vec![];
-        // Staged inputs do not satisfy a declaration unless the task has written something there.
+        // If the declared directory or pattern covers only unmodified inputs, the output is
+        // reported as missing.
         let mut had_inputs = false;
         let entry = match self.open_subdirectory(split_name(name.as_str()).0) {
-            // Skip the literal lookup and search by pattern, so that a directory that is really
-            // called `*` does not hide the other matches.
+            // A parent directory in the name has a wildcard, so search by pattern. A literal lookup
+            // could find a directory that is really called `*`, and miss the other matches.
             _ if glob::name_to_prepare(output).parts().count() < name.parts().count() => {
                 Err(MissingReason::Absent)
             }
@@ -383,7 +384,8 @@ impl Collector<'_> {
             return Ok(());
         }
         if output.location == OutputLocation::Site || self.sources.staged.contains(&bytes) {
-            // Treat the directory like an unchanged input, because only dependent tasks need it.
+            // Record the directory with the unchanged inputs, which are collected for dependent
+            // tasks but not delivered to the user.
             self.unchanged
                 .extend((!output.is_whole_directory()).then(|| (name.clone(), output.location)));
             return Ok(());
@@ -500,8 +502,9 @@ impl Collector<'_> {
         self.sources.staged.is_unchanged(&name.as_bytes(), stat)
     }
 
-    /// Collects a regular file, either separately or packed if there are many files. Small files
-    /// are packed first; large files are packed when their names no longer fit into the result.
+    /// Collects a regular file, either separately or in the pack. Small files are packed once the
+    /// result has `SEPARATE_FILES_MAX` outputs. Large files are packed only when the result has no
+    /// space for more names.
     fn collect_file(
         &mut self,
         dir: BorrowedFd<'_>,
@@ -562,8 +565,8 @@ impl Collector<'_> {
         ReturnedFile::new(name.clone(), file, output.location).with_attributes(attributes)
     }
 
-    /// Collects the symbolic links that were found. A link stays a link if its target is returned
-    /// too. Otherwise it is replaced by the target's contents.
+    /// Collects the symbolic links that were found. A link is kept as a link if its target is
+    /// returned too. Any other link is replaced by a copy of its target.
     fn collect_links(&mut self) -> Result<(), ExitReason> {
         for link in std::mem::take(&mut self.links) {
             if self.collected_names.contains(&link.name) {
@@ -631,8 +634,8 @@ impl Collector<'_> {
         Ok(Ok(()))
     }
 
-    /// Returns the attributes of an output. Default permissions are reported without the task's
-    /// umask, because the user's umask is applied on delivery.
+    /// Returns the attributes of an output. If the file has the default permissions for the task's
+    /// umask, the mode is reported as 666 or 777. The user's own umask is then applied on delivery.
     fn attributes_of(&self, stat: &Stat) -> FileAttributes {
         let (mode, umask) = (stat.st_mode & 0o777, self.sources.umask.as_raw_mode());
         let is_default = |default: &u32| mode == default & !umask;

@@ -1,9 +1,9 @@
 //! Manages one cgroup per worker slot, to limit task memory and to divide CPU time among slots. The
 //! slot's supervisor process joins the cgroup, and the tasks that it starts inherit it.
 //!
-//! cgroup v1 has one hierarchy per controller, and v2 has a single hierarchy. A slot gets a cgroup
-//! only if this user may create one. Otherwise memory use is polled, and CPU time is not
-//! controlled.
+//! cgroup v1 has one hierarchy per controller, and v2 has a single, "unified" hierarchy. A slot
+//! gets a cgroup only if this user may create one. Otherwise memory use is polled, and CPU time is
+//! not controlled.
 
 use std::fs::{self, File};
 use std::io;
@@ -206,7 +206,8 @@ pub(super) fn clean_up_groups() {
 /// processes in a cgroup that enables controllers for its children.
 ///
 /// Does nothing unless the cgroup is delegated to Muster, for example by `systemd-run --scope -p
-/// Delegate=yes`: either systemd has marked it, or all its processes run this executable.
+/// Delegate=yes`. A cgroup counts as delegated if systemd has marked it so, or if all its processes
+/// run this executable.
 fn prepare_unified_parent() {
     let Some(current_group) = unified_parent().or_else(|| current_group_directory("")) else {
         return;
@@ -397,10 +398,10 @@ mod tests {
             ),
             (Version::Second, "memory.max", "memory.events"),
         ] {
-            let group = tempfile::tempdir().expect("a directory");
-            fs::write(group.path().join(limit), "").expect("written");
-            fs::write(group.path().join(events), "low 0\noom_kill 3\n").expect("written");
-            let memory = MemoryControl::open(group.path(), version).expect("the files are there");
+            let group = tempfile::tempdir().expect("a temporary directory is created");
+            fs::write(group.path().join(limit), "").expect("the control file is written");
+            fs::write(group.path().join(events), "low 0\noom_kill 3\n").expect("the control file is written");
+            let memory = MemoryControl::open(group.path(), version).expect("the control files open");
             let mut slot = ControlGroup {
                 memory: Some(memory),
                 has_tried_memory_setup: true,
@@ -409,8 +410,8 @@ mod tests {
             assert!(slot.limit_memory(Some(200 << 20)));
             let written_limit = fs::read_to_string(group.path().join(limit)).expect("read");
             assert_eq!(written_limit, (208_u64 << 20).to_string());
-            assert_eq!(slot.exceeded_memory(), None, "earlier tasks do not count");
-            fs::write(group.path().join(events), "low 0\noom_kill 4\n").expect("written");
+            assert_eq!(slot.exceeded_memory(), None, "OOM kills of earlier tasks are ignored");
+            fs::write(group.path().join(events), "low 0\noom_kill 4\n").expect("the control file is written");
             assert_eq!(slot.exceeded_memory(), Some(208 << 20));
         }
     }

@@ -110,9 +110,10 @@ impl DiskQuota {
             let path = |end: &[u8]| Some([level.path.as_deref()?, name.to_bytes(), end].concat());
             if kind != FileType::Directory {
                 match rustix::fs::statat(dir, &name, AtFlags::SYMLINK_NOFOLLOW) {
-                    // In an overlay sandbox, a character device (a whiteout) marks a removed input.
-                    // Credit the input's size, because renaming an input leaves both a whiteout and
-                    // a copy.
+                    // In an overlayfs sandbox, a character device (a whiteout) marks a removed
+                    // input. Subtract the input's size from the usage. Otherwise renaming an input
+                    // would count against the quota, because a rename leaves a whiteout and a full
+                    // copy.
                     Ok(stat) if file_type(&stat) == FileType::CharacterDevice => {
                         usage.removed_input_bytes +=
                             path(b"").map_or(0, |removed| sandbox.lower_bytes(&removed));
@@ -204,8 +205,8 @@ fn file_id(stat: &Stat) -> FileId {
 
 /// The minimum time between two checks.
 const CHECK_INTERVAL: Span = Span::secs(1);
-/// The pause after each check, as a multiple of the check's duration. A large sandbox therefore
-/// costs 2 % of one CPU.
+/// The pause after each check, as a multiple of the check's duration. Checking a large sandbox
+/// therefore uses about 2 % of one CPU.
 const PAUSE_FACTOR: u64 = 50;
 /// The maximum directory depth. Each level holds a file descriptor.
 const DEPTH_MAX: usize = 256;

@@ -116,8 +116,8 @@ impl Restriction {
         }
     }
 
-    /// Returns whether the task should also be prevented from signalling processes other than its
-    /// own, on kernels that support this.
+    /// Returns whether the task may send signals only to its own processes, on kernels that can
+    /// enforce this.
     pub fn scopes_signals(&self) -> bool {
         self.protection != Protection::Namespace
     }

@@ -66,7 +66,7 @@ pub enum UserNamespace {
 pub struct ForkServer {
     config: ForkServerConfig,
     running: Mutex<RunningServer>,
-    /// Declared after `running`, so that it is dropped after the process that it started.
+    /// Declared after `running`, so that the starter is dropped after the fork server process.
     starter: ProcessStarter,
 }
 
@@ -187,8 +187,9 @@ impl ForkServer {
         write_result
     }
 
-    /// Recreates missing directories, and restarts the fork server if it has died and has not been
-    /// restarted since `generation`.
+    /// Recreates missing directories, and restarts a dead fork server. `generation` is the
+    /// generation that the caller saw fail. If the generation has changed since, another caller has
+    /// already done the restart.
     fn repair(&self, generation: u32) -> io::Result<()> {
         let slots = self.config.state_dir.join("slots");
         create_directory(&slots)?;
@@ -283,7 +284,7 @@ impl ForkServer {
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         assert!(
             ancillary.push(SendAncillaryMessage::ScmRights(&fds)),
-            "there is space for one"
+            "the ancillary buffer fits one file descriptor"
         );
         rustix::net::sendmsg(
             running.process.link(),

@@ -77,8 +77,8 @@ impl Supervisor {
     /// supervisor can finish the cleanup if the fork server itself is killed halfway through.
     fn kill(&self) {
         // Stop the supervisor first, so that it neither records the task as failed nor starts the
-        // next task. It may have exited already. The fork server inherits any processes missed
-        // here.
+        // next task. Errors are ignored, because the supervisor may have exited already. Any
+        // process missed here is reparented to the fork server, which kills it later.
         let _ = rustix::process::kill_process(self.pid, Signal::STOP);
         let _ = process_tree::kill_descendants(self.pid);
         let _ = rustix::process::kill_process(self.pid, Signal::KILL);
@@ -92,6 +92,7 @@ struct ForkServerLoop {
     _alive_writer: OwnedFd,
     alive_reader: OwnedFd,
     supervisors: BTreeMap<u32, Supervisor>,
+    /// In a batch job, suspends and resumes the tasks together with the job.
     relay: Option<SuspensionRelay>,
     /// `uid` and `gid` are read in advance, because a process in a new user namespace cannot read
     /// them until they are mapped.
@@ -104,9 +105,9 @@ struct ForkServerLoop {
 
 impl ForkServerLoop {
     fn new() -> io::Result<Self> {
-        // This process must outlive the worker to kill its tasks, which it does when the socket
-        // closes. Request SIGCONT on the worker's death, in case this process is stopped at that
-        // moment.
+        // The fork server must outlive the worker, because it kills the worker's tasks when the
+        // socket closes. Request SIGCONT on the worker's death, in case the fork server is stopped
+        // at that moment.
         rustix::process::set_parent_process_death_signal(Some(Signal::CONT))?;
         sys::ensure_own_proc()?;
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;

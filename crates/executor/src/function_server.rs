@@ -1,4 +1,5 @@
-//! Function servers: long-lived processes that stay in a slot and handle one call after another.
+//! Function servers: long-lived processes that stay in a worker slot and handle one function call
+//! after another. Each call is one run (one execution of a task).
 //!
 //! A server's standard input is a bidirectional socket; `docs/internals/servers.md` specifies the
 //! protocol. A server is as untrusted as a task, so the server and all its descendants are killed
@@ -22,7 +23,8 @@ use super::sys::{self, StandardStream};
 pub(super) struct FunctionServer {
     pid: Pid,
     link: UnixStream,
-    /// This field and the next three identify the runs that the server can handle.
+    /// The server can handle a run only if the run matches this field, `argv`, `software` and
+    /// `environment`.
     shared: Arc<SharedSpec>,
     argv: Argv,
     software: Option<Digest>,

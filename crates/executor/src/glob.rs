@@ -13,9 +13,9 @@ use muster_proto::task::{OutputFile, OutputNeed};
 /// Returns the `OutputNeed` that a client sends for an output pattern. Patterns are optional, which
 /// means that they may match nothing.
 ///
-/// A pattern with a wildcard directory, such as `out/*/stats`, is nevertheless sent as `Present`.
-/// Older workers expand wildcards only in the last component, so with `Optional` they would
-/// silently drop the files. With `Present`, they fail the task instead.
+/// The exception is a pattern with a wildcard directory, such as `out/*/stats`, which is sent as
+/// `Present` (must exist). Older workers expand wildcards only in the last component. With
+/// `Optional` they would silently drop the files, whereas with `Present` they fail the task.
 pub fn declared_need(pattern: &str) -> OutputNeed {
     if has_wildcard_directory(pattern) {
         OutputNeed::Present
@@ -40,9 +40,9 @@ pub fn has_wildcard_directory(name: &str) -> bool {
         .is_some_and(|(directory, _)| is_pattern(directory))
 }
 
-/// Returns the path whose parent directories are created before the task starts. A pattern is cut
-/// off after its first `*` or `?`. Brackets do not cut it off, because they are common in real
-/// directory names such as `run[1]`.
+/// Returns the path whose parent directories are created before the task starts. A pattern is
+/// truncated after its first `*` or `?`, so `out/*/stats` becomes `out/*`. Brackets are kept,
+/// because they are common in real directory names such as `run[1]`.
 pub(super) fn name_to_prepare(output: &OutputFile) -> RelPath {
     let name = output.name.as_str();
     name.find(['*', '?'])

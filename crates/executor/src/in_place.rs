@@ -29,8 +29,8 @@ impl UserDirectory {
     /// Returns whether the directory's disk or quota is full.
     pub fn is_full(&self) -> bool {
         muster_store::FileSystem::of(&self.dir).is_ok_and(|file_system| {
-            // The check writes a probe file. On a network file system that file is visible, so
-            // write it in the marker, where tasks do not see it.
+            // The check writes a probe file. On a network file system, tasks could see that file in
+            // the user's directory, so write it in the marker directory instead.
             file_system
                 .find_lack_of_space(if file_system.is_remote() {
                     &self.marker

@@ -38,8 +38,8 @@ pub(super) enum LargeFiles {
 }
 
 impl<'a> InputTree<'a> {
-    /// Returns the run's input directories that are worth caching: those that are large and do not
-    /// overlap with another archive or with another task's output.
+    /// Returns the run's input directories that are worth caching. A directory must be large, and
+    /// its path must not overlap with another archive or with an input that another task produces.
     pub fn find_all(run: &'a RunSpec) -> Vec<Self> {
         let mut archives: BTreeMap<&RelPath, Vec<&InputFile>> = BTreeMap::new();
         for input in run
@@ -87,7 +87,7 @@ impl<'a> InputTree<'a> {
         total_bytes(&self.archives).saturating_add(total_bytes(&self.files))
     }
 
-    /// Returns a digest of the tree's parts and of its destination `destination`.
+    /// Returns a digest of the tree's parts and of `destination`.
     pub fn digest(&self, destination: &RelPath) -> Digest {
         let parts = (destination, &self.archives, &self.files);
         let encoded = postcard::to_stdvec(&parts).expect("inputs can be encoded");

@@ -20,9 +20,10 @@ use super::sys::{self, Fork};
 /// The worker's and the fork server's process groups. Set only in a batch job.
 static JOB_GROUPS: OnceLock<[Pid; 2]> = OnceLock::new();
 
-/// Detaches the fork server from the terminal, normally by starting a new session. In a batch job,
-/// the worker makes the fork server a process group leader, so `setsid` fails and the fork server
-/// stays in the job's session.
+/// Detaches the fork server from the terminal, normally by starting a new session.
+///
+/// In a batch job, the fork server must stay in the job's session. The worker arranges this by
+/// making the fork server a process group leader, for which `setsid` fails.
 pub(super) fn leave_terminal() {
     if rustix::process::setsid().is_ok() {
         return;

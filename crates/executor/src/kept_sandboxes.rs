@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn finds_newest_sandbox_and_removes_expired_ones() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("the directory is created");
         let later = wall_ms() + 1_000_000;
         for name in [
             "3-5".to_owned(),
@@ -113,12 +113,12 @@ mod tests {
             format!("3-{}", later - 1),
             "other".to_owned(),
         ] {
-            fs::create_dir(dir.path().join(name)).expect("a directory");
+            fs::create_dir(dir.path().join(name)).expect("the directory is created");
         }
         remove_expired(dir.path());
         let found = find_kept_sandbox(dir.path(), 3);
         assert_eq!(found, Some(dir.path().join(format!("3-{later}"))));
         assert_eq!(find_kept_sandbox(dir.path(), 4), None);
-        assert_eq!(fs::read_dir(dir.path()).expect("a list").count(), 3);
+        assert_eq!(fs::read_dir(dir.path()).expect("the directory can be listed").count(), 3);
     }
 }

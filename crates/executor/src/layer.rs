@@ -2,9 +2,11 @@
 //!
 //! The inputs are hard-linked from the store into a directory next to the sandbox, called the
 //! layer. An overlay mount uses the layer as its lower directory and the sandbox as its upper
-//! directory, so the first write to an input copies it into the sandbox. Unpacked input directories
-//! that the slots share (trees) are additional lower directories. The mount exists only in the slot
-//! supervisor's mount namespace, so it disappears with the supervisor.
+//! directory, so the first write to an input copies it into the sandbox.
+//!
+//! A *tree* is an input directory that the worker has unpacked once for all its slots. Trees are
+//! additional lower directories. The mount exists only in the mount namespace of the slot's
+//! supervisor process, and disappears with that process.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;

@@ -10,10 +10,10 @@
 //! one task after another. One execution of a task is called a *run* in this crate.
 //!
 //! The supervisor is a subreaper, so all of a task's processes stay its descendants, even a daemon
-//! in its own session. It kills them when the task ends or the fork server dies. The fork server
-//! kills them when the worker or the supervisor dies. If the supervisor and the fork server are
-//! killed at once, the kernel kills the task's process groups (`orphan_guard`). No PID namespace is
-//! used.
+//! in its own session. The supervisor kills the task's processes when the task ends or the fork
+//! server dies. The fork server kills the task's processes when the worker or the supervisor dies.
+//! If the supervisor and the fork server are killed at once, the kernel kills the task's process
+//! groups (`orphan_guard`). No PID namespace is used.
 //!
 //! The worker exchanges [`ToSupervisor`] and [`FromSupervisor`] messages with each supervisor over
 //! a stream socket. A supervisor trusts these messages, but not the files that a task leaves in its

@@ -60,16 +60,16 @@ mod tests {
     use super::*;
 
     fn file(name: &str) -> OutputSource {
-        OutputSource::File(RelPath::new(name).expect("a good name"))
+        OutputSource::File(RelPath::new(name).expect("the name is a valid relative path"))
     }
 
     #[test]
     fn reads_a_bounded_chunk_from_the_requested_offset() {
-        let slot = tempfile::tempdir().expect("a directory");
+        let slot = tempfile::tempdir().expect("a temporary directory is created");
         let contents: Vec<u8> = (0..OUTPUT_CHUNK_BYTES_MAX + 10).map(|n| n as u8).collect();
-        fs::write(slot.path().join("out"), &contents).expect("written");
+        fs::write(slot.path().join("out"), &contents).expect("the file is written");
         let read_from =
-            |from| read_output(slot.path(), &OutputSource::Stdout, from).expect("it is there");
+            |from| read_output(slot.path(), &OutputSource::Stdout, from).expect("the output can be read");
         assert_eq!(
             read_from(0),
             (0, contents[..OUTPUT_CHUNK_BYTES_MAX].to_vec())
@@ -82,29 +82,29 @@ mod tests {
 
     #[test]
     fn rejects_symlinks_and_special_files() {
-        let temp_dir = tempfile::tempdir().expect("a directory");
+        let temp_dir = tempfile::tempdir().expect("a temporary directory is created");
         let secret = temp_dir.path().join("secret");
-        fs::write(&secret, "secret").expect("written");
+        fs::write(&secret, "secret").expect("the file is written");
         let slot = temp_dir.path().join("0");
         let sandbox = slot.join("box");
-        fs::create_dir_all(sandbox.join("dir")).expect("made");
-        fs::write(sandbox.join("dir/log"), "step 1").expect("written");
-        symlink(&secret, sandbox.join("link")).expect("linked");
-        symlink(temp_dir.path(), sandbox.join("away")).expect("linked");
-        symlink("dir", sandbox.join("near")).expect("linked");
-        symlink(&secret, slot.join("err")).expect("linked");
-        rustix::fs::mkfifoat(CWD, sandbox.join("pipe"), rustix::fs::Mode::RWXU).expect("made");
-        let chunk = read_output(&slot, &file("dir/log"), 5).expect("it is there");
+        fs::create_dir_all(sandbox.join("dir")).expect("the sandbox entry is created");
+        fs::write(sandbox.join("dir/log"), "step 1").expect("the file is written");
+        symlink(&secret, sandbox.join("link")).expect("the symbolic link is created");
+        symlink(temp_dir.path(), sandbox.join("away")).expect("the symbolic link is created");
+        symlink("dir", sandbox.join("near")).expect("the symbolic link is created");
+        symlink(&secret, slot.join("err")).expect("the symbolic link is created");
+        rustix::fs::mkfifoat(CWD, sandbox.join("pipe"), rustix::fs::Mode::RWXU).expect("the sandbox entry is created");
+        let chunk = read_output(&slot, &file("dir/log"), 5).expect("the output can be read");
         assert_eq!(chunk, (5, b"1".to_vec()));
         for name in ["link", "away/secret", "near/log", "pipe", "dir", "none"] {
             assert!(
                 read_output(&slot, &file(name), 0).is_err(),
-                "{name} is seen"
+                "reading {name} must fail"
             );
         }
         assert!(
             read_output(&slot, &OutputSource::Stderr, 0).is_err(),
-            "a link is followed"
+            "a stream that is a symbolic link must be rejected"
         );
     }
 }

@@ -34,8 +34,8 @@ pub const RUNS_QUEUED_MAX: usize = 1_024;
 pub enum ToSupervisor {
     /// Sets the shared settings for all following runs, until the next `Shared` message.
     Shared(Arc<SharedSpec>),
-    /// Start this run when all earlier ones have ended. Answered by one [`FinishedRun`], in the same order unless
-    /// cancelled or recalled.
+    /// Start this run when all earlier runs have ended. Each run is answered by one
+    /// [`FinishedRun`]. Answers arrive in order, except for runs that are cancelled or recalled.
     Run(Box<RunSpec>),
     /// Terminate this run, or drop it if it has not started. Ignored if it has already ended.
     Cancel {
@@ -114,8 +114,8 @@ pub struct RunSpec {
     pub software: Option<InputFile>,
     /// Files placed from the content store before the program starts.
     pub inputs: Vec<InputFile>,
-    /// Where the small inputs are in the worker's segment files, each of which holds many small
-    /// objects.
+    /// The location of each small input in the worker's store. The store packs many small files
+    /// into one segment file.
     pub small_inputs: Vec<(Digest, EntryLocation)>,
     /// The maximum total size of the outputs returned in [`FromSupervisor::SmallOutputs`].
     pub small_output_bytes_max: u64,
@@ -287,10 +287,10 @@ pub struct FinishedRun {
     pub outputs: Vec<ReturnedFile>,
     /// A sample of the files that the run wrote but that were not collected.
     pub dropped_files: Vec<DroppedFile>,
-    /// For a run in the user's directory, this host's resource limits that are lower than the
-    /// user's.
+    /// The resource limits that are lower on the worker's host than in the user's shell. Set only
+    /// for a run in the user's directory.
     pub lower_limits: Vec<LowerLimit>,
-    /// Required outputs that are not among `outputs`, and files of any output that could not be collected.
+    /// The outputs that are required but absent, or that exist but could not be collected.
     pub missing: Vec<MissingOutput>,
     /// Inputs that the program overwrote although they were read-only. They have been removed from
     /// the store.
@@ -399,7 +399,7 @@ pub enum ExitReason {
     },
     /// An input archive cannot be unpacked.
     BadArchive { name: RelPath, fault: ArchiveFault },
-    /// This input is unavailable, for example because the task that should produce it did not.
+    /// This input is unavailable, for example because an earlier task did not produce it.
     InputMissing(RelPath),
     /// The run's function server cannot run on this host.
     ServerRefused,
@@ -438,7 +438,7 @@ pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
     let mut buffer =
-        postcard::to_extend(message, std::mem::take(out)).expect("a vector takes any message");
+        postcard::to_extend(message, std::mem::take(out)).expect("serializing into a Vec cannot fail");
     let length = buffer.len() - start - HEADER_BYTES;
     assert!(
         length <= FRAME_BYTES_MAX,
@@ -502,7 +502,7 @@ mod tests {
 
     #[test]
     fn messages_are_decoded_from_chunks_of_any_size() {
-        let argv = Argv::new(&["echo", "a b"]).expect("words");
+        let argv = Argv::new(&["echo", "a b"]).expect("the arguments are valid");
         let messages = [
             ToSupervisor::Run(Box::new(RunSpec::new(7, argv))),
             ToSupervisor::Cancel {
@@ -525,7 +525,7 @@ mod tests {
             for chunk in bytes.chunks(size) {
                 decoder.push(chunk);
                 while let Some(message) =
-                    decoder.next_message::<ToSupervisor>().expect("well formed")
+                    decoder.next_message::<ToSupervisor>().expect("the frame decodes")
                 {
                     decoded.push(message);
                 }

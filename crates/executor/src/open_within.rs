@@ -98,15 +98,15 @@ mod tests {
 
     #[test]
     fn fallback_behaves_like_openat2() {
-        let outside = tempfile::tempdir().expect("a directory");
+        let outside = tempfile::tempdir().expect("a temporary directory is created");
         let root = outside.path().join("box");
-        fs::create_dir_all(root.join("a/b")).expect("directories");
-        fs::write(root.join("a/b/file"), "x").expect("a file");
-        fs::write(outside.path().join("secret"), "x").expect("a file");
-        symlink("a/b/file", root.join("inner")).expect("a link");
-        symlink("../secret", root.join("outer")).expect("a link");
-        symlink("a", root.join("dir")).expect("a link");
-        let dir = fs::File::open(&root).expect("the directory");
+        fs::create_dir_all(root.join("a/b")).expect("the directories are created");
+        fs::write(root.join("a/b/file"), "x").expect("the file is written");
+        fs::write(outside.path().join("secret"), "x").expect("the file is written");
+        symlink("a/b/file", root.join("inner")).expect("the symbolic link is created");
+        symlink("../secret", root.join("outer")).expect("the symbolic link is created");
+        symlink("a", root.join("dir")).expect("the symbolic link is created");
+        let dir = fs::File::open(&root).expect("the sandbox directory opens");
         let (no_links, no_mounts) = (ResolveFlags::NO_SYMLINKS, ResolveFlags::NO_XDEV);
         let beneath = ResolveFlags::BENEATH;
         for path in [
@@ -132,7 +132,7 @@ mod tests {
             }
         }
         // The fallback also refuses to cross a mount point.
-        let root = fs::File::open("/").expect("the root");
+        let root = fs::File::open("/").expect("the root directory opens");
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let result = open_and_check(root.as_fd(), "proc", flags, no_mounts);
         assert_eq!(result.map(|_| ()), Err(Errno::XDEV));

@@ -76,8 +76,8 @@ impl<'a> OrphanGuard<'a> {
 
     /// Registers the groups of these processes, and forgets the groups that have ended.
     pub fn register_groups(&mut self, processes: &[Pid]) {
-        // Probe each group instead of relying on `processes`. That list may miss a live group, and
-        // dropping the group's entry would kill it.
+        // Probe each group instead of relying on `processes`, which may miss a live group. Dropping
+        // a live group's `KillOnClose` would kill the group.
         self.other_groups.retain(|group, _| {
             Pid::from_raw(*group).is_some_and(|group| test_kill_process_group(group).is_ok())
         });
@@ -97,7 +97,7 @@ impl<'a> OrphanGuard<'a> {
     }
 }
 
-/// A pipe that makes the kernel send SIGKILL to a process group when it is closed.
+/// A pipe whose closing makes the kernel send SIGKILL to a process group.
 ///
 /// Both ends use signal-driven IO, with SIGKILL in place of SIGIO. Closing either end makes the
 /// other end ready, which triggers the signal. The kernel holds a reference to the group itself, so

@@ -11,8 +11,8 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
 use rustix::process::Pid;
 
-/// Returns the filters among `processes`: processes that directly or indirectly read the output of
-/// a process that handles SIGTERM, and that have no state of their own to save.
+/// Returns the filters among `processes`. A process that handles SIGTERM is assumed to save a
+/// checkpoint. A filter is any other process that is downstream of such a process in a pipeline.
 pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
     if processes.len() < 2 {
         return Vec::new();

@@ -1,8 +1,10 @@
-//! Places a run's inputs in its sandbox. Large inputs may be hard links into the content store, so
-//! this module also checks afterwards whether the task has overwritten them.
+//! Places the inputs of a run (one execution of a task) in the sandbox. Large inputs may be hard
+//! links into the content store, so this module also checks afterwards whether the task has
+//! overwritten them.
 //!
-//! A made input is another task's output. A direct input comes from a `muster` command on the same
-//! host, bypassing the store. A tree is a large input directory that is unpacked once and reused.
+//! A *made input* is another task's output. A *direct input* comes from a `muster` command on the
+//! same host, bypassing the store. A *tree* is a large input directory that is unpacked once and
+//! reused.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -256,11 +258,12 @@ impl Sandbox {
     /// Checks the linked inputs that may have been modified since `staged_ms`, a wall-clock time.
     /// Removes corrupt files from the store, and returns their digests.
     ///
-    /// A task that runs as root or changes the permissions can write to a linked file, and then
-    /// delete its link. The check therefore looks at the store's files, not at the sandbox. It
-    /// costs two system calls per file, one of which repairs the permissions. A file is hashed only
-    /// if the store no longer considers it verified (sealed), and its metadata has changed or is
-    /// too recent to be trusted.
+    /// A task can write to a linked file if it runs as root or changes the permissions. The task
+    /// may then delete its link, so this check looks at the store's files, not at the sandbox.
+    ///
+    /// The check costs two system calls per file, one of which repairs the permissions. Files that
+    /// the store still considers verified ("sealed") are not hashed. Other files are hashed if
+    /// their metadata has changed, or if their timestamp is too recent to reveal a change.
     pub fn find_corrupted_inputs(&mut self, store: &ContentStore, staged_ms: u64) -> Vec<Digest> {
         let links = &mut self.store_links;
         let modified_links = links
@@ -366,9 +369,11 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Places an input for a task that runs as root, and so can write through any hard link. The
-    /// task gets an exclusive link to the store's file. It gets a private copy instead if the file
-    /// is in use, if earlier tasks overwrote it, or if it is a data file shared with other stores.
+    /// Places an input for a task that runs as root, and so can write through any hard link.
+    /// Normally the task gets the only link to the store's file.
+    ///
+    /// The task gets a private copy in three cases: the file is in use, an earlier task overwrote
+    /// the file, or the file is data that other stores share.
     fn place_exclusively(
         &mut self,
         store: &ContentStore,
@@ -548,7 +553,8 @@ pub(super) fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
     }
 }
 
-/// The maximum number of digests in `StoreLinks::overwritten`. Each costs at most one copy.
+/// The maximum number of digests in `StoreLinks::overwritten`. Each recorded digest causes at most
+/// one private copy.
 const OVERWRITTEN_MAX: usize = 1_024;
 
 /// How far file timestamps can lag behind the clock: one kernel tick at 100 Hz.

@@ -1,4 +1,5 @@
-//! Private copies of large inputs, which a slot reuses from one attempt to the next.
+//! Private copies of large inputs, which a worker slot reuses from one run (one execution of a
+//! task) to the next.
 //!
 //! Tasks get copies because they may modify their inputs, and because each input keeps its original
 //! permissions and modification time. Copying a large file every time would take longer than most
@@ -29,8 +30,8 @@ pub(super) struct PrivateCopies {
     slot: OwnedFd,
     dir: OwnedFd,
     copies: BTreeMap<CopyKey, PrivateCopy>,
-    /// Keys of the copies that were removed after a single use. A copy that is requested again
-    /// counts as reused.
+    /// The copies that were removed after a single use. If such a copy is needed again, it is
+    /// marked as reused and then kept.
     used_once: BTreeSet<CopyKey>,
     run_count: u64,
 }
@@ -131,7 +132,7 @@ impl PrivateCopies {
     }
 
     /// Removes the copies that the last run has changed, then evicts the least recently used copies
-    /// until the limits are met. Afterwards, empty the sandbox and call
+    /// until the limits are met. The caller must then empty the sandbox and call
     /// [`record_attributes`](Self::record_attributes).
     pub fn reclaim(&mut self) -> io::Result<()> {
         if self.copies.is_empty() {
@@ -172,8 +173,8 @@ impl PrivateCopies {
         Ok(())
     }
 
-    /// Removes the copies that were used by only one earlier run. Most inputs are never reused, and
-    /// memory that is freed promptly is cheaper to fill again.
+    /// Removes the copies that only one earlier run has used. Most inputs are never reused, and
+    /// freeing their memory promptly makes the next copy cheaper to write.
     fn remove_used_once(&mut self) -> io::Result<()> {
         if self.used_once.len() > USED_ONCE_MAX {
             self.used_once.clear();

@@ -80,8 +80,8 @@ pub(super) fn signal_trees(roots: Vec<Pid>, signal: Signal) -> io::Result<()> {
 /// Sends SIGTERM once to each descendant of this process, and resumes stopped descendants.
 ///
 /// All processes are listed before the first signal, so a process started by a signal handler is
-/// not signalled. Processes in `spared` are skipped; if there are any, the rest are signalled
-/// individually.
+/// not signalled. The processes in `spared` get no signal. If `spared` is not empty, signals go to
+/// single processes instead of whole groups.
 pub(super) fn terminate_descendants(spared: &[Pid]) -> io::Result<()> {
     let mut seen_keys = BTreeSet::new();
     let mut targets = Vec::new();
@@ -188,11 +188,12 @@ impl ProcessTable {
         Ok(self.visit_trees(self.list_children(root)?, visit))
     }
 
-    /// Visits `roots` and their descendants, each before its children are listed. Returns them all.
+    /// Calls `visit` for `roots` and their descendants, and returns all visited processes. Each
+    /// process is visited before its children are listed.
     fn visit_trees(&self, roots: Vec<Pid>, mut visit: impl FnMut(Pid)) -> Vec<Pid> {
         let mut processes = roots;
-        // Visit the newest roots first, to catch a process that forks and exits in a loop before it
-        // is gone.
+        // Visit the newest roots first. A process that forks and exits in a loop lives only
+        // briefly, so it must be reached quickly.
         processes.iter().rev().copied().for_each(&mut visit);
         let mut index = 0;
         while let Some(&process) = processes.get(index) {
@@ -257,17 +258,17 @@ mod tests {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("a shell");
-        let mut lines = BufReader::new(shell.stdout.take().expect("a pipe")).lines();
-        let grandchild = parse_pid(&lines.next().expect("a line").expect("text"));
+            .expect("the shell starts");
+        let mut lines = BufReader::new(shell.stdout.take().expect("stdout is piped")).lines();
+        let grandchild = parse_pid(&lines.next().expect("the grandchild prints its PID").expect("text"));
         let expected = [Pid::from_child(&shell), grandchild.expect("a PID")];
 
         for table in [ProcessTable::open(), ProcessTable::take_snapshot()] {
             let processes = table.and_then(|table| table.visit_descendants(getpid(), |_| {}));
-            let mut processes = processes.expect("listed");
+            let mut processes = processes.expect("the descendants are listed");
             processes.retain(|process| expected.contains(process));
             assert_eq!(processes, expected);
         }
-        shell.wait().expect("it exits at the end of its input");
+        shell.wait().expect("the shell exits when stdin closes");
     }
 }

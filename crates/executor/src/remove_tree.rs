@@ -198,7 +198,7 @@ fn unlink(parent: BorrowedFd<'_>, name: &CStr) -> Result<(), Errno> {
 }
 
 /// Opens a directory and gives its owner the permissions needed to empty it. Returns `None` if
-/// `name` is missing, or if it is not a directory, in which case it is unlinked.
+/// `name` is missing. If `name` is not a directory, unlinks it and returns `None`.
 fn open_for_removal(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<Option<OwnedFd>> {
     let fd = loop {
         match open(parent, name, OFlags::RDONLY) {
@@ -278,12 +278,12 @@ mod tests {
     fn a_deep_tree_is_removed_without_following_links() {
         let base = std::env::temp_dir().join(format!("muster-sweep-{}", std::process::id()));
         let top = base.join("top");
-        fs::create_dir_all(&top).expect("a directory");
-        fs::write(base.join("kept"), "kept").expect("a file");
+        fs::create_dir_all(&top).expect("the directory is created");
+        fs::write(base.join("kept"), "kept").expect("the file is written");
         let mut dir = rustix::fs::openat(CWD, &top, OFlags::RDONLY, Mode::empty()).expect("open");
         for depth in 0..3 * DEPTH_MAX {
-            rustix::fs::symlinkat("../kept", &dir, "link").expect("a link");
-            rustix::fs::symlinkat(&base, &dir, "way out").expect("a link");
+            rustix::fs::symlinkat("../kept", &dir, "link").expect("the symbolic link is created");
+            rustix::fs::symlinkat(&base, &dir, "way out").expect("the symbolic link is created");
             rustix::fs::mkdirat(&dir, "empty", Mode::RWXU).expect("mkdir");
             rustix::fs::mkdirat(&dir, "down", Mode::RWXU).expect("mkdir");
             let next =
@@ -296,10 +296,10 @@ mod tests {
         remove_tree(&top).expect("removed");
         assert!(!top.exists());
         assert_eq!(
-            fs::read_to_string(base.join("kept")).expect("still there"),
+            fs::read_to_string(base.join("kept")).expect("the link target outside the tree survives"),
             "kept"
         );
-        remove_tree(&top).expect("nothing to remove");
+        remove_tree(&top).expect("removing a missing tree succeeds");
         remove_tree(&base).expect("removed");
     }
 }

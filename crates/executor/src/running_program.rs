@@ -37,8 +37,8 @@ pub(super) struct RunningProgram {
     pub killed_processes: Vec<String>,
     /// Whether the supervisor also received an external SIGTERM.
     pub has_external_sigterm: bool,
-    /// Whether the task ran a shell pipeline with filters, such as `tee`, which an external SIGTERM
-    /// would kill before they have written all output.
+    /// Whether the task ran a shell pipeline with filters such as `tee`. An external SIGTERM kills
+    /// the filters before they have written all output.
     pub has_filters: bool,
     /// Whether any of the task's processes was killed or has crashed.
     has_crashed: bool,
@@ -122,10 +122,12 @@ impl RunningProgram {
         }
     }
 
-    /// Gives the task's remaining processes a grace period if an external SIGTERM has ended the
-    /// program. A batch system signals all processes of a job, so a task's shell may be dead before
-    /// the worker's stop request arrives. They also get the grace period if `will_resume` is set,
-    /// because the next attempt continues from what they save.
+    /// Called after the main program has exited. Gives the task's remaining processes a grace
+    /// period in two cases.
+    ///
+    /// First, an external SIGTERM ended the program. A batch system signals all processes of a job,
+    /// so the task's shell may die before the worker's stop request arrives. Second, `will_resume`
+    /// is set, so the next attempt needs the state that the remaining processes save.
     pub fn stop_if_terminated(&mut self, will_resume: bool) {
         // If the supervisor got SIGTERM too, the whole job was signalled, so the remaining
         // processes need no second signal.
@@ -142,8 +144,9 @@ impl RunningProgram {
         }
     }
 
-    /// Returns the grace period of a program that exceeds a disk limit. It is zero if the program
-    /// keeps writing after SIGTERM, or if it overlaps another attempt.
+    /// Returns the grace period for a stop that `PeriodicWork` requests. There is no grace period
+    /// if disk usage keeps growing after SIGTERM, or if another attempt of the task is using the
+    /// same directory.
     pub fn grace_over_limit(&self, new_reason: &ExitReason) -> Span {
         if *new_reason == ExitReason::Overlapped {
             return Span::ZERO;

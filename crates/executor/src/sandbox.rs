@@ -38,7 +38,8 @@ use super::slot_trees::{SLOT_TREES_DIR, SlotTrees, TreeDirectories};
 use super::staged_files::{LowerTree, StagedFiles};
 use super::streams::{STDERR_FILE, STDOUT_FILE};
 
-/// The sandbox of a slot. Its working directory is also the supervisor's, which programs inherit.
+/// The sandbox of a slot. The supervisor process stays in the sandbox's working directory, so the
+/// programs that it starts begin there.
 pub(super) struct Sandbox {
     /// The directory of the slot, which holds the sandbox and the streams.
     pub(super) slot: OwnedFd,
@@ -423,8 +424,8 @@ impl Sandbox {
             })?;
         }
         if has_entries {
-            // Later tasks will probably leave files too, so a clean mark would cost more than it
-            // saves.
+            // Do not mark the root as clean. Later tasks will probably leave files too, so the mark
+            // would cost more than it saves.
             return remove_tree::remove_contents(self.root.as_fd());
         }
         self.clean_root.set(self.slot.as_fd(), SANDBOX_DIR);

@@ -65,8 +65,8 @@ fn create_link(base: &Path, target: &Path) -> io::Result<PathBuf> {
     Ok(link)
 }
 
-/// Returns a name prefix that is specific to this mount namespace. It protects links from other
-/// namespaces, which can look dangling here although they are in use.
+/// Returns a link name prefix that is specific to this mount namespace. Only links with this prefix
+/// are cleaned up, because a link from another namespace can look dangling while it is in use.
 fn namespace_prefix() -> String {
     let namespace = fs::metadata("/proc/self/ns/mnt").map_or(0, |metadata| metadata.ino());
     format!("{PREFIX}{:04x}", namespace & 0xffff)

@@ -196,8 +196,9 @@ impl<'a> SlotSupervisor<'a> {
     fn serve(&mut self) -> io::Result<()> {
         loop {
             while let Some(run) = self.queue.pop_front() {
-                // If the result is logged, write even small outputs to disk, because a logged
-                // result is useless without its files.
+                // A result that is logged for crash recovery is useless without its files. Set the
+                // in-memory limit to 0 for such a run, so that even small outputs are written to
+                // disk.
                 let is_logged = run.call.is_none() && self.results.is_open();
                 self.store.begin_attempt(
                     &run.small_inputs,
@@ -215,8 +216,8 @@ impl<'a> SlotSupervisor<'a> {
                     encode(&FromSupervisor::SmallOutputs(outputs), &mut self.unsent);
                 }
                 self.disarm_if_childless()?;
-                // Do not log function calls, because recovery matches results by command line, and
-                // a call has none of its own.
+                // Do not log function calls. Recovery identifies results by command line, and all
+                // calls share the server's command line.
                 if run.call.is_none() {
                     self.results.add(run.program(), &finished);
                 }
@@ -280,8 +281,9 @@ impl<'a> SlotSupervisor<'a> {
             Ok(()) => self.prepare_software(run)?,
             Err(reason) => Err(reason),
         };
-        // Arm the guard as late as possible. Until a program starts, the supervisor may die with
-        // the fork server. From here on it must survive the fork server to kill the task.
+        // Arming the guard lets the supervisor survive the fork server, so that it can kill the
+        // task. Arm it as late as possible, because there is nothing to kill until a program
+        // starts.
         self.guard.arm()?;
         let start_result = software.and_then(|software| {
             let checkpoint_before = self.begin_checkpointed_attempt(run, self.sandbox.dir())?;

@@ -131,7 +131,8 @@ impl SlotTrees {
         })
     }
 
-    /// Moves trees out of the sandbox if the attempt left their directories unchanged.
+    /// Moves the trees out of the sandbox for later reuse. A tree is left behind if the attempt has
+    /// added or removed any of its entries.
     ///
     /// All of the task's processes must be dead. Older idle trees are evicted while the total
     /// exceeds `bytes_max`.

@@ -11,8 +11,9 @@
 //!          DIGEST.complete  exists while the environment is usable
 //! ```
 //!
-//! Locks are never upgraded or waited for. A slot that cannot get one lock releases the other and
-//! retries later, so slots cannot deadlock. The kernel releases the locks of a slot that dies.
+//! A slot never upgrades a lock or blocks on one. Unpacking needs both the `.lock` and the
+//! `.unpack` lock. A slot that cannot get both releases what it holds and retries later, so slots
+//! cannot deadlock. The kernel releases the locks of a slot that dies.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;

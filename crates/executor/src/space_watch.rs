@@ -37,7 +37,8 @@ impl SpaceWatch {
             .is_some_and(|space| space.is_short() && space.free_bytes <= 2 * self.lost_bytes)
     }
 
-    /// Returns whether free space fell enough that a "disk full" message may refer to this disk.
+    /// Returns whether free space has fallen significantly. Only then is a task's "disk full"
+    /// message attributed to this disk.
     pub fn has_shrunk(&self) -> bool {
         self.has_shrunk
     }
@@ -52,8 +53,8 @@ impl SpaceWatch {
         }
     }
 
-    /// Records a measurement. Returns whether the disk was probably full since the previous
-    /// measurement, which is assumed if space was running out and has now increased.
+    /// Records a measurement. Returns true if space was running out and has now increased, which
+    /// suggests that the disk filled up in between.
     pub fn add(&mut self, now: Time, space: DiskSpace) -> bool {
         let (free_before, free) = (self.last.unwrap_or(space).free_bytes, space.free_bytes);
         let has_recovered = self.is_running_out() && free > free_before;

@@ -48,8 +48,8 @@ pub(super) struct FileStamp {
     mode: u32,
     bytes: i64,
     modified: (i64, i64),
-    /// The ctime. `None` for hard-linked files, because changes to their other links also update
-    /// it.
+    /// The ctime. `None` for a hard-linked file, because adding or removing any of its links also
+    /// changes the ctime.
     changed: Option<(i64, i64)>,
 }
 
@@ -141,8 +141,8 @@ impl StagedFiles {
         self.restored.contains(name)
     }
 
-    /// Returns the sorted inputs below `dir` that were deleted, or that changed from or to a
-    /// directory.
+    /// Returns the sorted names of the inputs below `dir` that the task has deleted. This includes
+    /// a file that became a directory, and a directory that became a file.
     pub fn find_deleted(&self, dir: BorrowedFd<'_>) -> Vec<RelPath> {
         let is_directory = |mode| FileType::from_raw_mode(mode) == FileType::Directory;
         let deleted = self.inputs.iter().filter(|(name, staged)| {

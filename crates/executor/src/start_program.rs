@@ -157,8 +157,9 @@ impl ProgramStarter {
         args.collect()
     }
 
-    /// Returns variables that point a restricted task to private key and state directories. The
-    /// task may run Muster itself, but the user's real directories are hidden from it.
+    /// Returns `MUSTER_KEYS` and `MUSTER_STATE` for a task with restricted file access. The task
+    /// may itself run `muster`, but cannot see the user's real directories. The variables therefore
+    /// point into the slot's temporary directory.
     fn private_directory_variables(&self, run: &RunSpec) -> Vec<(&'static str, String)> {
         let names = [
             ("MUSTER_KEYS", "muster-keys"),
@@ -259,8 +260,8 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
             if number == 0
                 && let Some(position) = path.strip_prefix("/proc/").and_then(read_file_offset)
             {
-                // Continue at the other process's file offset. Ignore errors, because pipes and
-                // terminals cannot seek.
+                // The path names another process's descriptor, so continue at that process's file
+                // offset. Ignore errors, because pipes and terminals cannot seek.
                 let _ = rustix::fs::seek(&stream, SeekFrom::Start(position));
             }
             Ok(stream)

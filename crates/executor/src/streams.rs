@@ -159,9 +159,9 @@ pub(super) fn is_truncated(stream: &CapturedStream, run: &RunSpec) -> bool {
         || stream.file.is_none() && stream.bytes > stream.tail.len() as u64
 }
 
-/// Returns whether a stream exceeds the run's limit, or is large and bigger than the remaining free
-/// space on the disk that holds `fd`. This keeps a task that prints endlessly from filling the
-/// disk.
+/// Returns whether a stream exceeds the run's limit. A stream above `STREAM_BYTES_MAX` is also too
+/// long if it is larger than the free space on the disk that holds `fd`. This keeps a task that
+/// prints endlessly from filling the disk.
 fn is_too_long(bytes: u64, run: &RunSpec, fd: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(bytes > run.stream_bytes_max || bytes > STREAM_BYTES_MAX && bytes > free_bytes(fd)?)
 }

@@ -56,8 +56,8 @@ pub(super) fn enter_mount_namespace(confinement: Confinement) -> Mounts {
     rustix::mount::mount_change("/", flags).map_or(Mounts::None, |()| mounts)
 }
 
-/// Ensures that `/proc` belongs to this process's PID namespace. After `unshare --pid` it does not,
-/// and signals would go to the wrong processes.
+/// Ensures that `/proc` belongs to this process's PID namespace. After `unshare --pid`, `/proc`
+/// still shows the outer namespace's PIDs, and signals would go to the wrong processes.
 pub(super) fn ensure_own_proc() -> io::Result<()> {
     let our_pid = std::process::id().to_string();
     if std::fs::read_link("/proc/self").is_ok_and(|target| target.as_os_str() == our_pid.as_str()) {

@@ -52,7 +52,8 @@ fn worker_process() {
     let Some(index) = argv.iter().position(|arg| arg == WORKER) else {
         return;
     };
-    let confinement = CONFINEMENTS[argv[index + 6].parse::<usize>().expect("an index")];
+    // After `WORKER` come the directory, marker and confinement index, each preceded by `--skip`.
+    let confinement = CONFINEMENTS[argv[index + 6].parse::<usize>().expect("the confinement index is a number")];
     let world = World::at(PathBuf::from(&argv[index + 2]), confinement);
     let mut supervisor = world.supervisor(0);
     supervisor.start(&task_with_daemons(&argv[index + 4]));
@@ -61,7 +62,7 @@ fn worker_process() {
     supervisor.receive();
 }
 
-/// The strongest confinement, and the default for an unprivileged user.
+/// Two confinements to test: the strongest, and the default for an unprivileged user.
 const CONFINEMENTS: [Confinement; 2] = [Confinement::MountNamespace, Confinement::Subreaper];
 
 /// Returns every confinement that is available to the current user.
@@ -125,8 +126,8 @@ impl World {
             user_namespace,
             cache_bytes_max: 1 << 30,
         };
-        let store = ContentStore::open(&config.store_dir).expect("a store");
-        let fork_server = ForkServer::start(fork_server, config).expect("a fork server");
+        let store = ContentStore::open(&config.store_dir).expect("the content store opens");
+        let fork_server = ForkServer::start(fork_server, config).expect("the fork server starts");
         Self {
             fork_server,
             store,
@@ -138,7 +139,7 @@ impl World {
         Supervisor::new(
             self.fork_server
                 .start_supervisor(slot, UserNamespace::AsConfigured)
-                .expect("a supervisor"),
+                .expect("the supervisor starts"),
         )
     }
 
@@ -146,16 +147,16 @@ impl World {
     fn sandbox(&self, slot: u32) -> PathBuf {
         self.root
             .canonicalize()
-            .expect("the root")
+            .expect("the test directory exists")
             .join(format!("slots/{slot}/box"))
     }
 
     /// Stores `contents`, and returns them as an input called `name`.
     fn input(&self, name: &str, contents: &str) -> InputFile {
         let path = self.root.join("incoming");
-        fs::write(&path, contents).expect("a file");
+        fs::write(&path, contents).expect("the file is written");
         let digest = Digest(*blake3::hash(contents.as_bytes()).as_bytes());
-        self.store.adopt(&path).expect("adopted");
+        self.store.adopt(&path).expect("the file moves into the store");
         let _ = fs::remove_file(&path);
         InputFile {
             name: rel_path(name),
@@ -172,7 +173,7 @@ impl World {
         let path = self.root.join("outgoing");
         self.store
             .checkout(digest, &path, CheckoutMode::Copy, FileUse::Data)
-            .expect("placed");
+            .expect("the file is copied out of the store");
         let contents = fs::read(&path).expect("contents");
         fs::remove_file(&path).expect("removed");
         contents
@@ -230,7 +231,7 @@ impl Supervisor {
     fn receive(&mut self) -> Option<FromSupervisor> {
         let mut bytes = [0; 4096];
         loop {
-            if let Some(arg) = self.decoder.next_message().expect("well formed") {
+            if let Some(arg) = self.decoder.next_message().expect("the frame decodes") {
                 return Some(arg);
             }
             match self.link.stream.read(&mut bytes) {
@@ -250,7 +251,7 @@ impl Supervisor {
                 *finished
             }
             Some(FromSupervisor::CopiesKept(_)) => self.receive_result(),
-            other => panic!("{other:?} and not an end"),
+            other => panic!("expected a finished run, got {other:?}"),
         }
     }
 
@@ -272,11 +273,11 @@ fn create_test_dir(name: &str) -> PathBuf {
 }
 
 fn rel_path(name: &str) -> RelPath {
-    RelPath::new(name).expect("a name")
+    RelPath::new(name).expect("the name is a valid relative path")
 }
 
 fn exec(argv: &[&str]) -> RunSpec {
-    let mut run = RunSpec::new(1, Argv::new(argv).expect("words"));
+    let mut run = RunSpec::new(1, Argv::new(argv).expect("the arguments are valid"));
     run.environment
         .push(("PATH".into(), "/usr/bin:/bin".into()));
     run
@@ -315,7 +316,7 @@ fn task_with_daemons(marker: &str) -> RunSpec {
     run
 }
 
-/// Waits until all processes of [`daemons`] have started.
+/// Waits until all processes of `task_with_daemons` have started.
 fn wait_for_daemons(sandbox: &Path, marker: &str) {
     wait_until("the daemons live", || {
         ["a", "b", "c", "d"]
@@ -324,7 +325,7 @@ fn wait_for_daemons(sandbox: &Path, marker: &str) {
     });
     assert!(
         find_marked_processes(marker).len() >= 4,
-        "their mark is seen"
+        "all four processes have the marker"
     );
 }
 
@@ -335,7 +336,7 @@ fn wait_for_file(path: &Path) {
 
 /// Sends a signal to a process that the test has started.
 fn send_signal(process: Pid, signal: Signal) {
-    rustix::process::kill_process(process, signal).expect("it lives");
+    rustix::process::kill_process(process, signal).expect("the process is still alive");
 }
 
 /// Returns a unique string by which a test can find its processes.
@@ -382,7 +383,7 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
         }
         pause(&self_pidfd);
     }
-    panic!("never: {description}");
+    panic!("timed out waiting until {description}");
 }
 
 fn pause(self_pidfd: &OwnedFd) {

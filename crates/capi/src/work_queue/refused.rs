@@ -1,4 +1,8 @@
 //! Work Queue functions that are unnecessary or unsupported in Muster.
+//!
+//! An unsupported function calls `refuse`, which prints a warning and sets `errno`. The first
+//! argument of `refuse` is the function's name. The second is either the explanation, or a key
+//! under which `refuse` looks up the explanation.
 
 use std::ffi::c_int;
 

@@ -1,4 +1,7 @@
 //! The functions of `work_queue.h` that configure a queue.
+//!
+//! The helper `with` locks the queue's manager and runs a closure. If the closure fails, `with`
+//! prints the error under the given function name, sets `errno` and returns `None`.
 
 use std::ffi::{c_char, c_int};
 use std::fs;

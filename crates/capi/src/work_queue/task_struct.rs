@@ -176,6 +176,7 @@ impl work_queue_task {
         ] = [bytes; 4];
     }
 
+    /// Fills in the time fields. Transfers are not timed, so they appear to take no time.
     fn set_times(&mut self, end: u64, run: u64) {
         let start = end.saturating_sub(run).max(self.time_when_submitted);
         [

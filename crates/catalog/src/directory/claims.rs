@@ -8,6 +8,9 @@ use muster_proto::{Epoch, MasterId, Peer, Role, Span};
 use super::{CommandResult, Directory, require_allowed};
 
 impl Directory {
+    /// Registers and claims the project name `key`. If another master has claimed the name, the new
+    /// claim succeeds only if `replaces` is set, both claims have the same owner, and the other
+    /// master has no standby in sync.
     pub(super) fn claim(
         &mut self,
         requester: &Peer,
@@ -52,6 +55,7 @@ impl Directory {
         Ok(version)
     }
 
+    /// Removes a project's registration and claim at the request of its master.
     pub(super) fn release(
         &mut self,
         requester: &Peer,

@@ -34,7 +34,8 @@ impl Directory {
         CommandReply::Done { revision, version }
     }
 
-    /// Removes the members that are not in `nodes`, and adds `new` if it is in `nodes`.
+    /// Updates the member entries after a membership change. `nodes` lists all current members, and
+    /// the entries of other nodes are removed. `new` gets an entry only if `nodes` lists it.
     pub(crate) fn set_members(
         &mut self,
         requester: &Peer,

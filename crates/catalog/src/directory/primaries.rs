@@ -1,5 +1,6 @@
-//! Primary records. For a master that has a standby, the record says which process is the primary
-//! and whether the standby is in sync. It outlives the lease on the project's name.
+//! Primary records. A master with a standby runs as two processes. The master's record says which
+//! process is the primary and whether the standby is in sync. The record remains after the lease on
+//! the project's name has expired.
 //!
 //! The catalog only provides compare-and-swap on the record's version. The rules for who may write
 //! which record are in `muster-standby`.
@@ -56,8 +57,8 @@ impl Directory {
         Some(record)
     }
 
-    /// If there are already `PRIMARIES_MAX` records, evicts the oldest one whose master holds no
-    /// project name and has no standby in sync.
+    /// Evicts the oldest unused record if there are already `PRIMARIES_MAX` records. A record is
+    /// unused if its master holds no project name and has no standby in sync.
     fn evict_primary_if_full(&mut self) -> Result<(), Refusal> {
         if self
             .count_by_kind

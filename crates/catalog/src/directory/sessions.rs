@@ -20,6 +20,7 @@ pub(super) struct Session {
     pub(super) owner: Peer,
     /// The log index of the session's last command.
     pub(super) last_used: u64,
+    /// The client's sequence number for the last command.
     pub(super) seq: u64,
     pub(super) reply: CommandReply,
 }

@@ -93,7 +93,7 @@ impl Directory {
                 item.created <= item.changed,
                 "{key:?} changed before it was created"
             );
-            assert!(item.changed <= self.revision, "{key:?} is of the future");
+            assert!(item.changed <= self.revision, "{key:?} changed after the current revision");
         }
         let sessions_by_use: BTreeSet<(u64, u64)> = self
             .sessions
@@ -104,7 +104,7 @@ impl Directory {
         assert_eq!(
             owner_entries.collect::<BTreeSet<_>>(),
             sessions_by_use,
-            "every session has its owner"
+            "sessions_by_owner lists every session"
         );
         for session in &self.sessions {
             sum = sum.wrapping_add(hash_of(&session));
@@ -113,7 +113,7 @@ impl Directory {
         assert_eq!(self.item_bytes, bytes, "the bytes follow from the items");
         assert_eq!(
             self.sessions_by_use, sessions_by_use,
-            "the order of use follows from the sessions"
+            "sessions_by_use matches the sessions"
         );
         let nonzero_counts = self.count_by_kind.iter().filter(|(_, count)| **count > 0);
         assert!(

@@ -25,7 +25,8 @@ impl Directory {
         }
     }
 
-    /// Returns one page of the matching items, in order of names. Costs O(items of the kind).
+    /// Returns one page of the matching items, sorted by name and starting after the name `after`.
+    /// `age` tells the client how stale the page may be. Costs O(items of the kind).
     pub fn list(&self, filter: &Filter, after: Option<&str>, limit: u32, age: Span) -> ItemPage {
         let key = |name: &str| Key {
             kind: filter.kind,
@@ -72,8 +73,8 @@ impl Directory {
     /// list is complete.
     ///
     /// # Errors
-    /// Fails if the changes are no longer kept. The error is the first revision after which all
-    /// changes are available.
+    /// Fails if some of the changes have been discarded. The error is the lowest value of `since`
+    /// that is still accepted.
     pub fn changes(
         &self,
         since: Revision,

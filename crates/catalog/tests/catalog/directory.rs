@@ -125,7 +125,7 @@ fn expect_refusal(reply: &CommandReply) -> Refusal {
         CommandReply::SessionOpened { .. }
         | CommandReply::Done { .. }
         | CommandReply::Granted { .. } => {
-            panic!("{reply:?} is no refusal")
+            panic!("expected a refusal, got {reply:?}")
         }
     }
 }
@@ -354,7 +354,7 @@ fn c10_retry_is_applied_once_and_evicted_session_is_refused() {
     assert_eq!(
         expect_refusal(&late),
         Refusal::AlreadySuperseded,
-        "it is still known"
+        "the first user's session was not evicted"
     );
     for number in 0..CATALOG_SESSIONS_MAX {
         fixture.open_session(&identity(Role::User, &format!("u{number}")));
@@ -629,7 +629,7 @@ fn change_feed_is_complete_or_reports_compaction() {
         let (changes, complete_through) = fixture
             .directory
             .changes(since, &filter)
-            .expect("all are kept");
+            .expect("no change has been discarded yet");
         assert!(
             changes
                 .iter()
@@ -641,6 +641,7 @@ fn change_feed_is_complete_or_reports_compaction() {
         }
         since = complete_through;
     }
+    // One in seven of the 3,000 changes is to `n3`.
     assert_eq!(change_count, 429);
     for _ in 0..CHANGES_KEPT_MAX {
         fixture.run(&user(), put("other", b"", Precondition::Any));
@@ -648,7 +649,7 @@ fn change_feed_is_complete_or_reports_compaction() {
     let oldest = fixture
         .directory
         .changes(Revision(0), &filter)
-        .expect_err("they are gone");
+        .expect_err("the oldest changes were discarded");
     assert_eq!(oldest, Revision(3_000));
     assert!(fixture.directory.changes(oldest, &filter).is_ok());
 }
@@ -659,7 +660,7 @@ fn c5_a_damaged_snapshot_is_refused() {
     fixture.run(&user(), put("a", b"1", Precondition::Any));
     fixture.run(&master("fold"), register("fold", 1));
     let bytes = fixture.directory.to_snapshot();
-    let restored = Directory::from_snapshot(&bytes).expect("it is whole");
+    let restored = Directory::from_snapshot(&bytes).expect("an undamaged snapshot decodes");
     restored.check();
     assert_eq!(restored.hash(), fixture.directory.hash());
     assert_eq!(restored.to_snapshot(), bytes);
@@ -741,7 +742,7 @@ fn random_commands_keep_two_directories_equal_and_consistent() {
                 original.directory.check();
                 // Round-trip through a snapshot, which must not change later behaviour.
                 replica.directory = Directory::from_snapshot(&original.directory.to_snapshot())
-                    .expect("it is whole");
+                    .expect("an undamaged snapshot decodes");
             }
             assert_eq!(original.directory.hash(), replica.directory.hash());
         }

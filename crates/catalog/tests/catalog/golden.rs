@@ -158,7 +158,7 @@ fn proposals(command_version: u16) -> Vec<u8> {
         .filter(|command| command.version() == command_version);
     let proposals = commands.enumerate().map(proposal);
     proposals
-        .flat_map(|proposal| postcard::to_allocvec(&proposal).expect("plain data"))
+        .flat_map(|proposal| postcard::to_allocvec(&proposal).expect("the sample serializes"))
         .collect()
 }
 
@@ -327,7 +327,7 @@ fn messages() -> Vec<u8> {
     };
     let messages = std::iter::successors(Some(append), next_body).map(message);
     messages
-        .flat_map(|message| postcard::to_allocvec(&message).expect("plain data"))
+        .flat_map(|message| postcard::to_allocvec(&message).expect("the sample serializes"))
         .collect()
 }
 
@@ -345,7 +345,7 @@ fn forwarded_messages() -> Vec<u8> {
         number: 300,
         response: Box::new(muster_proto::catalog::Response::MembershipChanged),
     };
-    postcard::to_allocvec(&(forward, response)).expect("plain data")
+    postcard::to_allocvec(&(forward, response)).expect("the sample serializes")
 }
 
 fn sample_records() -> Vec<(&'static str, CatalogRecord)> {

@@ -40,7 +40,7 @@ impl Victim {
         let others = others.collect();
         let entries = world.entries(host);
         let lsn = world.hosts[host].last_record();
-        let node = world.hosts[host].replica.take().expect("it is up");
+        let node = world.hosts[host].replica.take().expect("the replica is running");
         let now = world.now;
         Self {
             node,
@@ -67,7 +67,7 @@ impl Victim {
             last_lsn: Lsn(0),
             compact_entries: 50,
         };
-        victim.node = CatalogReplica::new(Time(victim.now), config, Vec::new()).expect("it is new");
+        victim.node = CatalogReplica::new(Time(victim.now), config, Vec::new()).expect("a replica starts from an empty journal");
         victim.lsn = 0;
         victim
     }
@@ -86,7 +86,7 @@ impl Victim {
                 }
                 ReplicaOutput::Send { message, .. } => {
                     self.sent += 1;
-                    let bytes = postcard::to_allocvec(&message).expect("plain data");
+                    let bytes = postcard::to_allocvec(&message).expect("the message serializes");
                     assert!(bytes.len() < 1 << 20, "a message fits a frame");
                 }
                 ReplicaOutput::Halt(_) => self.halted = true,
@@ -112,6 +112,7 @@ impl Victim {
         let (from, message) = generator.message();
         self.feed(ReplicaInput::Message { from, message });
         self.now += rng.below(20_000);
+        // Interleave ticks, journal syncs and reconnects with the forged messages.
         match rng.below(8) {
             0..=2 => self.feed(ReplicaInput::Tick),
             3 => {
@@ -365,6 +366,7 @@ impl MessageGenerator<'_> {
     }
 }
 
+/// Feeds up to 400 forged messages, stopping if the replica halts. Returns how many were fed.
 fn fuzz(victim: &mut Victim, seed: u64) -> usize {
     let mut rng = Rng::new(seed);
     let mut forged_count = 0;
@@ -383,7 +385,7 @@ fn c9_forged_messages_do_not_panic_a_leader_or_follower() {
     let (mut forged_count, mut sent) = (0, 0);
     for seed in 0..150 {
         let mut world = formed(seed % 7, 3, CatalogMutant::None);
-        let leader = world.current_leader().expect("there is one");
+        let leader = world.current_leader().expect("the catalog has a leader");
         let host = if seed % 2 == 0 {
             leader
         } else {
@@ -395,7 +397,7 @@ fn c9_forged_messages_do_not_panic_a_leader_or_follower() {
     }
     assert!(
         forged_count > 20_000 && sent > 10_000,
-        "{forged_count} lies, {sent} answers"
+        "only {forged_count} forged messages and {sent} replies"
     );
 }
 
@@ -407,5 +409,5 @@ fn c9_forged_messages_do_not_panic_a_joining_replica() {
         let mut victim = Victim::joiner(&mut world, seed + 99);
         forged_count += fuzz(&mut victim, seed);
     }
-    assert!(forged_count > 20_000, "{forged_count} lies");
+    assert!(forged_count > 20_000, "only {forged_count} forged messages");
 }

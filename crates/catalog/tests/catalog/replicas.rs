@@ -29,7 +29,7 @@ pub fn formed(seed: u64, hosts: usize, mutant: CatalogMutant) -> CatalogWorld {
             .for_each(|_| operator.wake(&mut world));
         world.responses.clear();
     }
-    assert!(operator.is_membership_durable(&world), "they come together");
+    assert!(operator.is_membership_durable(&world), "the replicas form a catalog within 20 s");
     world
 }
 
@@ -82,7 +82,7 @@ fn values(response: Option<Response>) -> Vec<Value> {
 }
 
 fn write(world: &mut CatalogWorld, session: u64, seq: u64, value: u8) -> Option<Response> {
-    let leader = world.current_leader().expect("there is one");
+    let leader = world.current_leader().expect("the catalog has a leader");
     let command_id = Some(CommandId { session, seq });
     world.request_and_wait(
         leader,
@@ -96,7 +96,7 @@ fn single_replica_serves_without_an_election_timeout() {
     let mut world = CatalogWorld::new(1, 1, CatalogMutant::None, GOOD);
     world.start_all();
     let session = open_session(&mut world, 0, &user());
-    assert!(world.now < 200_000, "no election is waited for");
+    assert!(world.now < 200_000, "a single replica needs no election timeout");
     assert!(matches!(
         write(&mut world, session, 1, 7),
         Some(Response::Applied(CommandReply::Done { version: 1, .. }))
@@ -116,7 +116,7 @@ fn single_replica_serves_without_an_election_timeout() {
 #[test]
 fn every_replica_answers_reads_and_only_the_leader_takes_commands() {
     let mut world = formed(2, 3, CatalogMutant::None);
-    let leader = world.current_leader().expect("there is one");
+    let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     write(&mut world, session, 1, 7);
     for host in 0..3 {
@@ -143,7 +143,7 @@ fn every_replica_answers_reads_and_only_the_leader_takes_commands() {
 #[test]
 fn c3_minority_reports_no_quorum_and_serves_stale_reads() {
     let mut world = formed(3, 3, CatalogMutant::None);
-    let leader = world.current_leader().expect("there is one");
+    let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     write(&mut world, session, 1, 7);
     advance_time(&mut world, SECOND);
@@ -156,7 +156,7 @@ fn c3_minority_reports_no_quorum_and_serves_stale_reads() {
     assert_eq!(read, Some(Response::Error(RequestError::NoQuorum)));
     assert!(
         world.now - started_at < 5 * SECOND,
-        "before the client gives up"
+        "the error arrives before the client's timeout"
     );
     let command = world.request_and_wait(
         leader,
@@ -166,7 +166,7 @@ fn c3_minority_reports_no_quorum_and_serves_stale_reads() {
     assert_eq!(
         command,
         Some(Response::Error(RequestError::NoQuorum)),
-        "it was never proposed"
+        "the command was never proposed"
     );
     let Some(Response::Found(found)) =
         world.request_and_wait(leader, &user(), get(1, Freshness::Stale))
@@ -183,7 +183,7 @@ fn c3_minority_reports_no_quorum_and_serves_stale_reads() {
 #[test]
 fn uncommitted_command_has_an_unknown_outcome_and_can_be_retried() {
     let mut world = formed(4, 3, CatalogMutant::None);
-    let leader = world.current_leader().expect("there is one");
+    let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     (0..3)
         .filter(|host| *host != leader)
@@ -204,7 +204,7 @@ fn c2_writes_resume_within_five_seconds_of_losing_a_minority() {
     for seed in 0..10 {
         let hosts = [3, 5][seed as usize % 2];
         let mut world = formed(seed, hosts, CatalogMutant::None);
-        let leader = world.current_leader().expect("there is one");
+        let leader = world.current_leader().expect("the catalog has a leader");
         let session = open_session(&mut world, leader, &user());
         assert!(write(&mut world, session, 1, 7).is_some());
         for lost in 0..hosts / 2 {
@@ -228,7 +228,7 @@ fn c2_writes_resume_within_five_seconds_of_losing_a_minority() {
 #[test]
 fn a_lease_expires_unless_it_is_renewed() {
     let mut world = formed(5, 3, CatalogMutant::None);
-    let leader = world.current_leader().expect("there is one");
+    let leader = world.current_leader().expect("the catalog has a leader");
     let key = |name: &str| Key {
         kind: KeyKind::Project,
         name: name.to_owned(),
@@ -263,7 +263,7 @@ fn a_lease_expires_unless_it_is_renewed() {
             session: sessions[0],
             seq,
         });
-        let leader = world.current_leader().expect("there is one");
+        let leader = world.current_leader().expect("the catalog has a leader");
         assert!(
             world
                 .request_and_wait(
@@ -288,7 +288,7 @@ fn a_lease_expires_unless_it_is_renewed() {
             &user(),
             CatalogOperation::Query(query, Freshness::Linearizable),
         ) else {
-            panic!("a list");
+            panic!("expected a list of projects");
         };
         assert_eq!(found.items.len(), 1);
         assert_eq!(found.items[0].key, key("kept"));
@@ -329,16 +329,16 @@ fn paused_catalog_keeps_registrations() {
     };
     assert!(
         is_registered(&world),
-        "it may have been renewed all the while"
+        "the lease timer restarts after the pause"
     );
     advance_time(&mut world, 10 * SECOND);
-    assert!(!is_registered(&world), "it was not");
+    assert!(!is_registered(&world), "the lease expires without a renewal");
 }
 
 #[test]
 fn watch_waits_for_a_change_and_delivers_it() {
     let mut world = formed(6, 3, CatalogMutant::None);
-    let leader = world.current_leader().expect("there is one");
+    let leader = world.current_leader().expect("the catalog has a leader");
     let follower = (leader + 1) % 3;
     let session = open_session(&mut world, leader, &user());
     let filter = Filter {
@@ -348,7 +348,7 @@ fn watch_waits_for_a_change_and_delivers_it() {
     let since = world.hosts[follower]
         .replica
         .as_ref()
-        .expect("it is up")
+        .expect("the replica is running")
         .directory()
         .revision();
     let idle_response = world.request_and_wait(
@@ -397,7 +397,7 @@ fn watch_waits_for_a_change_and_delivers_it() {
 #[test]
 fn invalid_membership_change_is_refused() {
     let mut world = formed(7, 3, CatalogMutant::None);
-    let leader = world.current_leader().expect("there is one");
+    let leader = world.current_leader().expect("the catalog has a leader");
     let (leader_id, other) = (
         world.hosts[leader].storage,
         world.member_of((leader + 1) % 3),
@@ -438,7 +438,7 @@ fn invalid_membership_change_is_refused() {
 #[test]
 fn removing_the_leader_elects_a_new_one() {
     let mut world = formed(8, 3, CatalogMutant::None);
-    let leader = world.current_leader().expect("there is one");
+    let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     let leader_id = world.hosts[leader].storage;
     assert_eq!(
@@ -450,7 +450,7 @@ fn removing_the_leader_elects_a_new_one() {
         Some(Response::MembershipChanged)
     );
     advance_time(&mut world, 5 * SECOND);
-    let next = world.current_leader().expect("there is another");
+    let next = world.current_leader().expect("a new leader is elected");
     assert_ne!(world.hosts[next].storage, leader_id);
     assert!(matches!(
         write(&mut world, session, 1, 7),
@@ -485,7 +485,7 @@ fn oversized_command_and_unsupported_version_are_not_proposed() {
 #[test]
 fn c7_states_are_compared_every_thousand_entries() {
     let mut world = formed(10, 3, CatalogMutant::None);
-    let leader = world.current_leader().expect("there is one");
+    let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     for seq in 1..=1_200 {
         let operation =
@@ -525,7 +525,7 @@ fn c7_diverged_replica_halts() {
         CatalogOperation::Command(None, wrong_hash),
     );
     assert_eq!(response, None);
-    let violation = world.violation.expect("the world has seen it stop");
+    let violation = world.violation.expect("the simulator reports that the replica halted");
     assert!(
         violation.contains("after entry 1000 the state hashes to"),
         "{violation}"
@@ -536,14 +536,14 @@ fn c7_diverged_replica_halts() {
 fn c1_paused_leader_serves_no_stale_read() {
     for seed in 0..20 {
         let mut world = formed(seed, 3, CatalogMutant::None);
-        let old = world.current_leader().expect("there is one");
+        let old = world.current_leader().expect("the catalog has a leader");
         let session = open_session(&mut world, old, &user());
         write(&mut world, session, 1, 7);
         world.hosts[old].paused_until = world.now + 8 * SECOND;
         // The read waits in the socket of a replica that still believes it is the leader.
         let read = world.request(old, &user(), Span::secs(5), get(1, Freshness::Linearizable));
         advance_time(&mut world, 5 * SECOND);
-        let next = world.current_leader().expect("there is another");
+        let next = world.current_leader().expect("a new leader is elected");
         assert_ne!(next, old);
         assert!(matches!(
             write(&mut world, session, 2, 8),
@@ -600,7 +600,7 @@ fn new_replica_receives_a_large_snapshot_despite_loss_and_duplication() {
     }
     assert!(
         operator.is_membership_durable(&world),
-        "it follows and votes"
+        "the new replica catches up and becomes a voter"
     );
     let hashes = [0, 1].map(|host: usize| {
         world.hosts[host]

@@ -80,7 +80,8 @@ impl Queue {
         Ok(Queue::new(handle, None))
     }
 
-    /// Reads the inputs of a task and submits it. It is sent to the master in the background.
+    /// Reads the inputs of a task and submits the task, which is sent to the master in the
+    /// background.
     ///
     /// If the future is dropped before it is ready, the task may still be submitted.
     ///

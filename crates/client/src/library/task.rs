@@ -333,12 +333,12 @@ impl Task {
     /// Gives the task a unique key, so that a restarted application does not repeat the work.
     ///
     /// If the master already has a task of yours with the same key and category, you get that
-    /// task's outcome. The earlier task is replaced instead if it failed, if its command or input
-    /// contents differ, if a predecessor runs again, or if it is still open and has different
-    /// options.
+    /// task's outcome. The new task runs instead if the earlier task failed, or had a different
+    /// command or input contents. The new task also runs if one of its dependencies runs again, or
+    /// if the earlier task is still open and has different options.
     ///
-    /// The key stays valid until you have received the outcome of the task or of a successor, and
-    /// have closed or dropped the queue without a panic.
+    /// The key is released when you close or drop the queue without a panic. This happens only if
+    /// you have received the outcome of the task, or of a task that depends on it.
     pub fn key(self, key: &str) -> Task {
         self.with("key", text(key))
     }
@@ -355,8 +355,9 @@ impl Task {
         self.with("speculate", number(multiple))
     }
 
-    /// Declares that the task changes something besides its outputs. The task and its successors
-    /// then start only after the master has recorded their predecessors' outcomes.
+    /// Declares that the task changes something besides its outputs. The task then starts only
+    /// after the master has recorded the outcomes of its dependencies. The same rule applies to
+    /// tasks that depend on this task.
     pub fn side_effects(self) -> Task {
         self.with("side_effects", OptionValue::Flag(true))
     }

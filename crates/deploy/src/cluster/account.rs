@@ -44,8 +44,8 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
     }
 }
 
-/// Returns whether this account knows `name` only as a site that it has joined, so that `name`
-/// cannot be one of its own projects.
+/// Returns whether `name` refers to a site that this account has joined, rather than to one of the
+/// account's own projects.
 pub fn is_only_site(name: &str) -> Result<bool, CommandError> {
     if site_keys::selected().is_some_and(|site| site.name == name) {
         return Ok(true);

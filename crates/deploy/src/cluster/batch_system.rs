@@ -94,6 +94,8 @@ fn has_variable(signs: &Signs) -> bool {
     env::var_os(signs.variable).is_some_and(|value| !value.is_empty())
 }
 
+/// Returns whether a batch system is set up on this host, judging by its environment variable, its
+/// configuration file or an error that indicates an outage.
 fn is_configured(signs: &Signs, error_text: &str) -> bool {
     has_variable(signs)
         || signs.file.is_some_and(|file| Path::new(file).exists())

@@ -1,5 +1,8 @@
 //! Installs a master, foreman or catalog replica as a service (a process that systemd or cron keeps
 //! running), and starts or restarts it with the requested arguments.
+//!
+//! One Unix account can hold several sets of keys: its own, and a set for each site that it hosts.
+//! Daemons that use different keys must not share a service name or a state directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,8 +36,8 @@ pub struct Daemon {
     service: String,
     pub state_dir: PathBuf,
     default_port: u16,
-    /// A separate `MUSTER_STATE` directory. It is set if the default service name and state
-    /// directory are already in use with different keys, by another site or by the account itself.
+    /// The daemon's own `MUSTER_STATE` directory. Set only if a daemon with different keys already
+    /// uses the default service name and state directory.
     separate_state: Option<PathBuf>,
     /// The existing service, which the user may have installed with other options.
     pub installed: Option<ServiceDefinition>,
@@ -135,8 +138,8 @@ impl Daemon {
                     && !is_certified_by_site(&self.state_dir)
             }
         };
-        // The account's own master cannot be moved aside, because commands look for it only in the
-        // default directory.
+        // The account's own master cannot use a separate directory, because commands look for that
+        // master only in the default directory.
         if is_taken && site.is_none() && self.role == "master" {
             return Err(ClusterError::StandbyOfSite(self.name).into());
         }
@@ -274,8 +277,8 @@ impl Daemon {
     }
 
     /// Starts or restarts the service, unless it is already running as `desired` describes. A
-    /// service that runs on another login node is left alone if its arguments match, and is an
-    /// error otherwise.
+    /// service on another login node is never changed, so the call fails if that service has
+    /// different arguments.
     pub fn converge(
         &self,
         manager: Manager,

@@ -25,6 +25,9 @@ pub fn plan(
     let saved: Option<(PoolChoice, Vec<String>)> =
         private_file::read(&site.state_dir.join(STOPPED_FILE))?;
     let (system, mut arguments) = saved.map_or_else(|| current_options(site, choice), Ok)?;
+    // `auto` keeps the previous batch system, unless the pool was local and batch options are now
+    // given. Choosing another system discards the previous pool options, but keeps the data
+    // options.
     if choice == PoolChoice::Auto
         && (system != PoolChoice::Local
             || !given
@@ -69,6 +72,7 @@ pub fn forget(site: &Site) -> Result<(), CommandError> {
     Ok(private_file::remove(&site.state_dir.join(STOPPED_FILE))?)
 }
 
+/// Reconstructs the site's `--pool` value and other options from its foreman and pool.
 fn current_options(
     site: &Site,
     choice: PoolChoice,

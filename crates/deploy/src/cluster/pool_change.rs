@@ -34,8 +34,8 @@ impl PoolChange {
             .filter(is_reusable)
             .map_or(PoolChangeKind::New, |existing| {
                 target.id.clone_from(&existing.id);
-                // Count this as a resume, so that a pool whose jobs were rejected tries again. The
-                // user may have fixed the cause.
+                // Increment `resumed`, so that the foreman submits jobs again even if the batch
+                // system rejected earlier jobs. The user may have fixed the cause.
                 target.resumed = existing.resumed + 1;
                 classify_change(existing, &target)
             });

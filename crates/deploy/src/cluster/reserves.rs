@@ -1,8 +1,8 @@
 //! Configures a site's reserve when the site is added, and withdraws it when work is stopped.
 //!
-//! A reserve is a stock of waiting tasks, with their inputs, that a site may start while its master
-//! is unreachable. Unless it is withdrawn, the site keeps starting tasks after the master has
-//! stopped.
+//! A reserve is a stock of waiting tasks, with their inputs, that a site may start while the master
+//! is unreachable. Unless the reserve is withdrawn, the site keeps starting tasks after the master
+//! has stopped.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
@@ -104,8 +104,9 @@ pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Makes this host's foreman drop its reserves, so that it does not run those tasks after a
-/// restart.
+/// Makes the local foreman drop its reserves, so that the reserved tasks do not run after a
+/// restart. A temporary stop order closes the site until the reserves are gone, for at most five
+/// seconds.
 pub fn drop_at_site(site: &Site) -> Result<(), FileError> {
     let dir = &site.state_dir;
     let is_empty = || read_spool(dir).is_none_or(|spool| spool.reserved_count() == 0);

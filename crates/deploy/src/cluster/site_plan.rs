@@ -35,7 +35,8 @@ pub enum SiteKind {
     /// Created by `muster up` for a project. The site and its pool are named after the project.
     /// Without a batch system, the workers run on this host.
     OfProject,
-    /// A site that joined by invitation. Its pool requires a batch system and is named after it.
+    /// A site that joined by invitation. By default it gets a pool only if the host has a batch
+    /// system. The pool is named after the batch system.
     Joined,
 }
 
@@ -167,9 +168,9 @@ impl SitePlan {
                 change.definition(),
             );
             if !site.state_dir.join("port").exists() {
-                // The foreman has never run, so remove the directories that the check created, or
-                // they would be mistaken for a site. `remove_dir` leaves non-empty directories
-                // alone.
+                // There is no `port` file, so the foreman has never run. Remove the directories
+                // that the check created, because they would be mistaken for a site. `remove_dir`
+                // leaves non-empty directories alone.
                 fs::remove_dir(site.pools()).ok();
                 fs::remove_dir(&site.state_dir).ok();
             }

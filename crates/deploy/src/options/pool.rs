@@ -140,6 +140,7 @@ impl PoolOptions {
             queue_time_ms: to_ms(self.max_queue_time),
             time_limit_ms: self.time_limit.map(to_ms),
             idle_ms: self.idle_timeout.map_or(IDLE_DEFAULT_MS, to_ms),
+            // Distinguishes an explicit timeout that equals the default from an omitted option.
             has_idle_timeout: self.idle_timeout.map(to_ms) == Some(IDLE_DEFAULT_MS),
             cores_milli: self.cores.map(|cores| cores.div_ceil(1_000) * 1_000),
             memory_bytes: self.memory,
@@ -215,8 +216,8 @@ impl PoolOptions {
     }
 }
 
-/// Queries the size of a compute node, for batch systems in which a job must state that size to get
-/// a whole node.
+/// Queries the size of a compute node. Some batch systems allocate a whole node only if the job
+/// asks for all of the node's resources.
 fn node_size(definition: &Definition) -> Option<Resources> {
     let output = run_command(&definition.node_size_command()?, &definition.environment);
     let size = output.result().ok().and_then(Definition::smallest_node);

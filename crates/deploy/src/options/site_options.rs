@@ -18,8 +18,9 @@ pub struct SiteOptions {
     pub pool: PoolOptions,
 }
 
-/// Unparsed [`SiteOptions`]. They stay as text because the paths in them can only be checked at the
-/// site. The arguments are grouped by option, for example `--cores=4` under the key `--cores`.
+/// [`SiteOptions`] as the user typed them. Parsing is deferred because paths can only be checked on
+/// the site's host. The arguments are grouped by option, for example `--cores=4` under the key
+/// `--cores`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct GivenOptions {
     named: BTreeMap<String, Vec<String>>,
@@ -136,8 +137,8 @@ impl FromArgMatches for GivenOptions {
     }
 }
 
-/// Captures the [`GivenOptions`] without declaring any arguments, for a command that already
-/// declares [`SiteOptions`].
+/// Gives a command access to its site options as unparsed text. This type declares no arguments, so
+/// the command must also declare [`SiteOptions`].
 #[derive(Debug)]
 pub struct AsGiven(pub GivenOptions);
 
@@ -222,7 +223,7 @@ mod tests {
         {
             assert!(
                 option == "--for-me" || lines.concat().contains(&option),
-                "{option} is not tried"
+                "no test line covers {option}"
             );
         }
     }

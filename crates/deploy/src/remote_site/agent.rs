@@ -54,8 +54,9 @@ enum Stage {
     Hop,
 }
 
-/// Runs the agent. It first re-executes itself with a login shell's environment, and then hops to
-/// the login node that runs the site's foreman if that is a different node.
+/// Runs the agent after two start-up stages. In the `Login` stage, the agent re-executes itself
+/// with a login shell's environment. In the `Hop` stage, it continues over ssh on another login
+/// node if the site's foreman runs there.
 pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
     if !args.after.contains(&Stage::Login) {
         let mut command = Command::new(env::current_exe().map_err(DaemonError::System)?);
@@ -153,6 +154,8 @@ fn send(message: &impl Serialize) -> Result<(), FileError> {
     protocol::send(&mut io::stdout(), message).map_err(super::stdout_error)
 }
 
+/// Validates the requested setup. For a new replica or standby, also opens the daemon's port so
+/// that the user's host can test whether the port is reachable.
 fn check(
     site: &Site,
     spec: &Wanted,
@@ -205,7 +208,8 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Joins the federation with each invitation token whose role this account does not have yet.
+/// Joins the federation. `tokens` holds `(role, invitation)` pairs, and roles that this account
+/// already has are skipped.
 fn join(site: &Site, spec: &Wanted, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
     let _waiting = Waiting::for_event("the site to connect to the federation");
     let (dir, mut steps) = (dirs::keys().map_err(CommandError::from)?, Vec::new());

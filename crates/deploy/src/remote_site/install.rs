@@ -1,5 +1,6 @@
-//! Installs this release of `muster` on a remote host over ssh, and starts it there. It runs either
-//! as the agent, which sets up a site, or as the relay, which is the remote end of a user's tunnel.
+//! Installs this release of `muster` on a remote host over ssh, and starts it there. The remote
+//! process is either the agent, which sets up a site, or the relay, which is the remote end of a
+//! user's tunnel.
 //!
 //! A shell script first asks the installed executable for its release, and requests an upload only
 //! if that differs. Each script is a single line, because there is no way to quote a line break
@@ -105,14 +106,14 @@ fn run_script(
         .spawn()
         .map_err(ssh_error)?;
     let (mut replies, host) = (
-        BufReader::new(child.stdout.take().expect("it is piped")),
+        BufReader::new(child.stdout.take().expect("the streams of ssh are piped")),
         ssh.host.clone(),
     );
     let mut state = protocol::receive(&mut replies);
     if state == Some(ScriptState::NeedsProgram) {
         notify(&Notice::Uploading { host: host.clone() });
         // Ignore a broken pipe: the host may refuse the upload early, and its reply says why.
-        io::copy(&mut program, child.stdin.as_mut().expect("it is piped")).ok();
+        io::copy(&mut program, child.stdin.as_mut().expect("the streams of ssh are piped")).ok();
         state = protocol::receive(&mut replies);
     }
     if state == Some(ScriptState::Installed) {
@@ -132,8 +133,9 @@ pub(super) fn ssh_error(error: io::Error) -> SiteError {
 
 const RELAY_PATH: &str = "$HOME/.local/libexec/muster-relay";
 
-/// Defines the script's helper functions: `say` prints a `ScriptState`, `fits` checks an
-/// executable's release, and `link` links `$old` to a matching executable.
+/// Defines the script's helper functions. `say` prints a `ScriptState`. `fits` checks whether an
+/// executable has the required release. `link` makes the install path, `$old`, a symbolic link to
+/// an executable that has that release.
 ///
 /// The script's arguments are the CPU architecture, the executable's size in bytes, and the
 /// release.

@@ -23,8 +23,8 @@ pub fn select(site: &Site) -> Result<(), CommandError> {
         .iter()
         .any(|member| member.role == Role::Foreman && member.site == site.name);
     if SiteKeys::find(&site.name).is_some() || !has_joined {
-        // Register the account's key directory as hidden. The site's workers must hide it from
-        // tasks, but do not know the account's `MUSTER_KEYS`.
+        // Tasks must not read the account's keys. The site's workers do not know where those keys
+        // are, so add the directory to the list of paths that workers hide.
         crate::task_protection::register_hidden_dir(&dirs::keys()?);
         SiteKeys::named(&site.name)?.select();
     }
@@ -51,8 +51,8 @@ pub fn check_federation(site: &Site, federation: &str) -> Result<(), CommandErro
     Ok(())
 }
 
-/// Saves the site's tunnel settings, and the host and project names by which later commands find
-/// the site's keys.
+/// Saves the site's tunnel settings. Also records the host and project names, which later commands
+/// use to find the site's keys.
 pub fn describe(spec: &Wanted) -> Result<(), CommandError> {
     let keys = dirs::keys()?;
     match &spec.route {

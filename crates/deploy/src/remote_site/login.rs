@@ -89,9 +89,9 @@ fn read_login_environment(program: &Path) -> Option<(Variables, ProcessSettings)
     environment
 }
 
-/// Returns `login_path` plus the directories of `original_path` that the profile removed, as
-/// Debian's `/etc/profile` does. They are inserted after the directories that the profile
-/// prepended.
+/// Adds back the `PATH` directories that the login profile removed, as Debian's `/etc/profile`
+/// does. Directories that the profile prepended stay first. For example, the login path `new:a` and
+/// the original path `old:a` give `new:old:a`.
 fn merge_paths(login_path: &str, original_path: &str) -> String {
     let (mut merged, original_path) = (
         Vec::from_iter(login_path.split(':')),

@@ -1,8 +1,9 @@
 //! Tests whether a port at a site is reachable from outside, before a catalog replica or standby
 //! master is started on it.
 //!
-//! The site answers every probe with a random number. The port is probed over both TCP and UDP, and
-//! one answer is enough because the daemons can use either.
+//! The site chooses a random number, reports it over ssh, and answers every probe with it. The port
+//! is probed over both TCP and UDP. One correct answer is enough, because the daemons can use
+//! either protocol.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -22,6 +23,7 @@ pub struct Listening {
     /// The addresses that the daemon would register.
     pub addresses: Vec<String>,
     pub port: u16,
+    /// The random number that the site sends in answer to a probe.
     number: [u8; 8],
 }
 

@@ -262,7 +262,8 @@ pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
     Ok(steps)
 }
 
-/// Removes the replica, and the keys if only this site uses them.
+/// The last step of a removal. Removes the catalog replica, and also the keys if only this site
+/// uses them.
 pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
     crate::cluster::joined_site::forget(site)?;
     let (catalog, mut steps) = (Daemon::catalog()?, Vec::new());
@@ -296,8 +297,8 @@ pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
     Ok(steps)
 }
 
-/// How often to check a drain's progress. It exceeds the two seconds at which a foreman rereads its
-/// `StopOrder`.
+/// How often to check a drain's progress. This is longer than the two-second interval at which a
+/// foreman rereads its `StopOrder`.
 const POLL_INTERVAL: Duration = Duration::from_millis(2_500);
 const MESSAGE_INTERVAL: Span = Span::secs(30);
 /// How long a drain may stay blocked. This is enough for a newly started foreman to reach its

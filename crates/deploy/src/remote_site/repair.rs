@@ -99,8 +99,8 @@ fn repair(
     Ok(session?.ask(&Request::Repair(addresses))?)
 }
 
-/// Waits for the sites that are expected to connect, and returns the sites that have reached the
-/// master.
+/// Waits for the running sites to connect to the master, and returns the connected sites. A site
+/// whose repair failed may be running anyway, so it is given `RECONNECT_TIME` to connect.
 fn wait_for_sites(
     location: &MasterLocation,
     results: &BTreeMap<String, Result<Repaired, String>>,

@@ -43,7 +43,7 @@ impl Session {
                 .spawn()
         };
         let mut child = spawn().map_err(install::ssh_error)?;
-        let replies = BufReader::new(child.stdout.take().expect("it is piped"));
+        let replies = BufReader::new(child.stdout.take().expect("the streams of ssh are piped"));
         let mut session = Session {
             host: ssh.host.clone(),
             ssh: child,
@@ -66,7 +66,7 @@ impl Session {
 
     /// Sends a request, and returns the agent's answer.
     pub fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, SiteError> {
-        protocol::send(self.ssh.stdin.as_mut().expect("it is piped"), request)
+        protocol::send(self.ssh.stdin.as_mut().expect("the streams of ssh are piped"), request)
             .map_err(|_| self.ended_error())?;
         let answer: Result<T, Failure> =
             protocol::receive(&mut self.replies).ok_or_else(|| self.ended_error())?;

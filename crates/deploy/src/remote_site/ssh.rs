@@ -30,6 +30,7 @@ enum Sharing {
     AsConfigured,
     /// Uses the `ControlPath` from the user's ssh configuration.
     UsersSocket(String),
+    /// Uses a control socket in Muster's state directory.
     OwnSocket(String),
 }
 
@@ -177,7 +178,8 @@ impl Ssh {
         )
     }
 
-    /// Closes the shared connection when its last session ends, unless it is the user's.
+    /// Makes the shared connection close after its last session. A connection on the user's own
+    /// `ControlPath` is left open.
     pub fn close(&self) {
         if matches!(self.sharing, Sharing::OwnSocket(_)) {
             self.control(&["stop"]);
@@ -199,9 +201,9 @@ impl Ssh {
         Ok(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
-    /// Builds a command that fails instead of asking for a password, using an askpass script that
-    /// kills `ssh`. `BatchMode` is not enough, because it does not apply to a jump host's `ssh`,
-    /// which would send empty passwords.
+    /// Builds a command that fails instead of asking for a password: its askpass script kills
+    /// `ssh`. `BatchMode` is not enough, because the separate `ssh` process for a jump host ignores
+    /// that option and would send empty passwords.
     fn without_prompts(&self, line: SshLine, arguments: &[String]) -> io::Result<Command> {
         let script = private_dir()?.join("askpass");
         if !script.exists() {

@@ -29,6 +29,7 @@ pub struct ServiceDefinition {
     /// The `muster` executable, which gets `words` as its arguments.
     program: PathBuf,
     words: Vec<String>,
+    /// The service's working directory.
     directory: PathBuf,
     environment: Variables,
     /// The umask and resource limits. `None` for a service from an earlier release, which stored
@@ -293,9 +294,8 @@ impl ServiceDefinition {
         if !self.place.join(FILE).exists() {
             std::process::exit(0);
         }
-        // Pass the lock to the service as its standard input. Any other descriptor would be
-        // inherited by the workers that it starts, which would keep the lock after the service
-        // exits.
+        // Pass the lock to the service as standard input. The service's workers would inherit any
+        // other descriptor, and would then hold the lock after the service has exited.
         let input = match lock.duplicate() {
             Ok(file) => file,
             Err(error) => return DaemonError::System(error).into(),
@@ -316,8 +316,9 @@ impl ServiceDefinition {
         DaemonError::System(self.command().stdin(input).exec()).into()
     }
 
-    /// Returns how many times to try the lock. The limit is higher if the holder is not the service
-    /// but a command that is checking on it, which can hold the lock for seconds on a busy disk.
+    /// Returns how many times to try the lock. Commands also take the lock to check whether the
+    /// service runs, and may hold it for seconds on a busy disk. The limit is therefore higher
+    /// unless the holder is the service itself.
     fn lock_attempts(&self, holder: Option<&LockHolder>) -> u32 {
         let expected_suffix = format!("\0{}\0", self.words.join("\0"));
         let is_service = |holder: &LockHolder| {
@@ -412,7 +413,7 @@ pub fn all(dir: Option<&Path>) -> Result<Vec<ServiceDefinition>, CommandError> {
     service_paths.into_iter().map(read).collect()
 }
 
-/// Reads the services of the selected site, or else the account's own services.
+/// Reads the services that use the same keys as this process.
 pub fn of_current_keys() -> Result<Vec<ServiceDefinition>, CommandError> {
     Ok(all(None)?
         .into_iter()

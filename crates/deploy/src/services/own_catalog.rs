@@ -29,8 +29,8 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
         if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
             let address = master.last_address();
             manager.replace(&master, &master)?.wait_until_ready()?;
-            // If the master came back on a different port, its foreman can no longer reach it to
-            // learn about the catalog, so restart the foreman too.
+            // If the master's port has changed, restart the foreman too. The foreman knows only the
+            // old port, so it cannot learn about the catalog from the master.
             if master.last_address() != address
                 && let Some(foreman) =
                     super::find_here(&super::foreman_name(&master.name()[MASTER_PREFIX.len()..]))?

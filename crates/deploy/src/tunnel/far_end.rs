@@ -3,8 +3,9 @@
 //! In a site's tunnel, it accepts connections from the site's processes and forwards them through
 //! the session. In a user's tunnel, it is a relay that opens TCP connections on the user's behalf.
 //!
-//! In both cases it sends a `Hello` and waits for [`Start`], which is sent only if the host's sshd
-//! allows forwarding. From then on, standard input and output carry the multiplexed connections.
+//! In both cases the remote end sends `Hello` and waits for [`Start`]. The local end sends `Start`
+//! only if the remote host's sshd allows forwarding. From then on, standard input and output carry
+//! the multiplexed connections.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -71,8 +72,8 @@ pub fn run_relay() -> io::Result<()> {
         }))
 }
 
-/// Keeps the forwarded port in the port file until the session ends. Only tunnels set up by release
-/// 0.5 use this.
+/// Writes the forwarded port to a file for local processes, and removes the file when the session
+/// ends. Only tunnels set up by release 0.5 use this.
 pub fn hold_port_forward(port: u16) -> Result<(), CommandError> {
     let path = super::legacy::port_file()?;
     private_file::write(&path, &port)?;

@@ -91,7 +91,8 @@ impl TunnelState {
         self.failed_logins >= FAILED_LOGINS_MAX
     }
 
-    /// Resets the state, except for the failures that limit further attempts.
+    /// Returns the state for a restarted keeper. Failed logins and a ban on forwarding are
+    /// remembered, because they limit further attempts.
     pub fn for_restart(self) -> TunnelState {
         let reason = if self.needs_login() || self.is_forbidden {
             self.reason
@@ -214,7 +215,7 @@ impl Keeper<'_> {
             .stdin
             .take()
             .zip(child.stdout.take())
-            .expect("both are piped");
+            .expect("stdin and stdout of ssh are piped");
         let Some(hello) = protocol::receive_unbuffered::<Hello>(&mut input) else {
             return Ok(());
         };
@@ -305,8 +306,9 @@ impl Keeper<'_> {
 }
 
 const STATE_FILE: &str = "tunnel.json";
-/// The number of possibly failed logins after which the keeper gives up, because computing centres
-/// lock accounts after three or more failures. An explicit rejection reaches the limit at once.
+/// The keeper gives up after this many attempts that may have been failed logins, because computing
+/// centres lock accounts after three or more failures. After an explicit rejection, the keeper
+/// gives up at once.
 const FAILED_LOGINS_MAX: u32 = 2;
 const BACKOFF_MIN: Duration = Duration::from_secs(2);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);

@@ -105,7 +105,8 @@ impl KnownDaemons {
             .collect()
     }
 
-    /// Returns the addresses from options and invitations.
+    /// Returns the addresses from options and invitations. Unless `destination` is a project, the
+    /// catalog replicas are included.
     pub fn given(&self, destination: &Destination) -> Vec<String> {
         if matches!(destination, Destination::Project(_)) {
             self.given.clone()
@@ -115,8 +116,8 @@ impl KnownDaemons {
     }
 }
 
-/// Appends a loopback address for each port in `addresses`. This still reaches a daemon on the ssh
-/// host after that host's address has changed.
+/// Appends a loopback address for each port in `addresses`. A daemon that runs on the ssh server is
+/// then reachable even if the server's own address has changed.
 pub fn with_loopback(addresses: Vec<String>) -> Vec<String> {
     let mut loopback = BTreeSet::from_iter(
         addresses

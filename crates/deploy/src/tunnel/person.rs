@@ -72,6 +72,7 @@ pub fn join_through(
         // contents aside.
         port.map(|port| private_file::write(&route::port_file(keys), &port))
             .transpose()?;
+        // Save twice: first without projects, then with the projects that the new keys can list.
         save_route(keys, settings(&[], Vec::new()))?;
         save_route(keys, settings(&[], joined::projects(Some(keys))))?;
         Ok(joined)

@@ -113,8 +113,8 @@ impl Resolver {
             self.known().given(destination),
         ];
         if matches!(destination, Destination::Catalog | Destination::Authority) {
-            // Try local daemons first, because this host has the federation's key and its replica
-            // is the nearest.
+            // Try local daemons first. The resolver's host holds the federation's signing key, and
+            // a local catalog replica is the nearest.
             sources.rotate_left(1);
         }
         for addresses in sources {
@@ -133,7 +133,7 @@ impl Resolver {
     }
 
     /// Connects by address, for tunnels set up by release 0.5. An unknown address is assumed to be
-    /// a former address of this host, and is matched by port.
+    /// a former address of the local host, so the local daemon with the same port is used.
     pub async fn connect_by_address(&self, requested: SocketAddr) -> Option<TcpStream> {
         self.read_files().await;
         self.watch_catalog().await;

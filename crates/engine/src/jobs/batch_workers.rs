@@ -14,7 +14,8 @@ use muster_proto::text::shell::quote;
 /// Name prefix of the custom resources that tie jobs to the workers of one factory.
 pub const OPTIONS_RESOURCE: &str = "options-";
 
-/// The factories of a workflow. Dropping this waits until they have cancelled their batch jobs.
+/// The factories of a workflow. Dropping this value waits until the factories have cancelled their
+/// batch jobs. A factory stops when its standard input is closed.
 #[derive(Debug)]
 pub struct BatchWorkers {
     system: String,
@@ -32,8 +33,8 @@ pub struct BatchWorkers {
 #[derive(Debug)]
 struct Factory {
     process: Child,
-    /// A resource of which each worker has one unit, so that it runs only this factory's jobs, one
-    /// at a time.
+    /// A custom resource that ties jobs to this factory. Each of the factory's workers has one
+    /// unit, and each job requests one unit, so a worker runs one job at a time.
     counted: Counted,
     open_jobs: usize,
 }

@@ -85,8 +85,9 @@ impl Blocks {
         })
     }
 
-    /// Returns whether no further event will come. After an interrupt, the caller must still
-    /// receive [`BlockEvent::Interrupted`], or it would mistake partial results for complete ones.
+    /// Returns whether all started blocks have ended without an interrupt. After an interrupt this
+    /// stays false, so that the caller receives [`BlockEvent::Interrupted`] and does not mistake
+    /// partial results for complete ones.
     pub fn is_finished(&self) -> bool {
         self.running == 0 && !self.is_interrupted()
     }
@@ -195,5 +196,5 @@ fn compute_blocks(
 
 /// The default limit on blocks submitted to workers at once.
 const REMOTE_MAX: usize = 1_000;
-/// How long `next` waits before it returns so that the caller can show progress.
+/// How long `next` waits for an event. The timeout lets the caller update its progress display.
 const EVENT_TIMEOUT: Duration = Duration::from_millis(500);

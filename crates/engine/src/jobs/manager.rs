@@ -411,6 +411,7 @@ fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
         // Download destinations must be absolute.
         let path = std::path::absolute(local_path).map_err(SystemError)?;
         let mut declared = NewOutput::required(name, path);
+        // Keep the output at the worker's site on success, and download it only on failure.
         if job.staying.contains(&output.there) {
             outputs.push(NewOutput {
                 name: declared.name.clone(),
@@ -503,8 +504,8 @@ fn to_job_end(ended: EndedTask) -> JobEnd {
         Some(Failure::TimeLimit) => Some("ran longer than its time limit".to_owned()),
         _ => ended.error.as_ref().map(ToString::to_string),
     };
-    // Treat an unreadable stream as empty. That happens only if it was deleted with the job's
-    // directory.
+    // Treat an unreadable stream as empty. A stream is unreadable only if its file was deleted with
+    // the job's directory.
     let read = |stream: &muster_frontend::StreamContents| stream.read().unwrap_or_default();
     let mut stderr = read(&ended.downloaded.stderr);
     for name in &ended.downloaded.left_out {

@@ -1,9 +1,9 @@
-//! Adopts the tasks that an interrupted run of a workflow left at a separate master, so that their
-//! rules are not submitted again.
+//! Reuses ("adopts") the tasks of an interrupted workflow run. A separately running master keeps
+//! such tasks, so their rules need not be submitted again.
 //!
-//! A task is adopted only if its key, a hash of its command, variables and input files, is
-//! unchanged. All other tasks are removed from the workflow's log before any rule starts, so a
-//! logged task never depends on a result that has since been replaced.
+//! Each task has a key: a hash of its command, variables and input files. A task is adopted only if
+//! its key is unchanged. All other tasks are removed from the workflow's log before any rule
+//! starts, so a logged task never depends on a result that has since been replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -32,11 +32,11 @@ struct AdoptedTask {
 }
 
 impl Engine<'_> {
-    /// Adopts the rules that an earlier run submitted and whose outputs are not downloaded yet, and
-    /// cancels that run's other tasks.
+    /// Adopts the reusable tasks of an earlier run, and cancels the others. Only tasks whose
+    /// outputs have not been downloaded yet are considered.
     ///
-    /// Then submits the remaining rules ahead of time, wherever the master can track their
-    /// dependencies. Rejects a workflow that exceeds the master's capacity.
+    /// Then submits the remaining rules without waiting for their inputs, if the master can track
+    /// their dependencies. Fails if the workflow has more tasks than the master can accept.
     pub fn adopt_rules(&mut self) -> Result<(), CommandError> {
         let logged = self.log.take_tasks();
         let Some(master) = self.options.place.master() else {
@@ -57,7 +57,8 @@ impl Engine<'_> {
             .map(|(rule, entry)| (*rule, entry.task))
             .collect();
         self.skip_unneeded_rules();
-        // Plan first, because a file's consumers determine whether it stays at its site.
+        // Plan the submissions first. Whether an output stays at the worker's site depends on where
+        // the rules that read it will run.
         let planned = self.plan_ahead();
         let jobs = adopted.iter().map(|(number, adopted)| {
             let mut job = WorkflowJob {
@@ -85,8 +86,8 @@ impl Engine<'_> {
         self.submit_planned(planned)
     }
 
-    /// Skips rules that would recreate garbage-collected files whose consumers are all complete or
-    /// adopted.
+    /// Skips rules whose outputs were garbage-collected and are not needed again. An output is not
+    /// needed if every rule that reads it is complete or adopted.
     fn skip_unneeded_rules(&mut self) {
         for number in self.graph.order().into_iter().rev() {
             let is_done_or_adopted =
@@ -195,8 +196,9 @@ impl Engine<'_> {
             else {
                 continue;
             };
-            // A master restored from a backup may rerun a producer whose outputs were already
-            // downloaded. So adopt a restored task only if its producers are adopted too.
+            // A master that was restored from a backup may rerun a task whose outputs were already
+            // downloaded. A task from that backup is therefore adopted only if the tasks that
+            // produce its inputs are adopted too.
             let is_restored = Some(task.task) <= last_restored_task;
             let is_producer_unchanged = |producer: &u32| {
                 let has_run = self.statuses[*producer as usize] != RuleStatus::Outdated;
@@ -262,6 +264,7 @@ impl Engine<'_> {
         self.graph.maker_of(self.makeflow, input.file).is_none()
     }
 
+    /// Returns a file's name in the job's sandbox.
     pub fn name_there<'a>(&'a self, input: &'a RuleFile) -> &'a str {
         let renamed = input.name_there.as_deref();
         renamed.unwrap_or_else(|| self.makeflow.name(input))

@@ -116,9 +116,9 @@ fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandErr
     Ok(())
 }
 
-/// Removes the log, but keeps the entries for tasks that may still be at a master. Their keys
-/// (hashes of their inputs) are overwritten, so that the next run cancels the tasks instead of
-/// reusing them.
+/// Removes the log, except for the entries of unfinished tasks, which a master may still hold. Each
+/// such entry gets an invalid key (normally a hash of the task's inputs), so that the next run
+/// cancels the task instead of reusing it.
 fn remove_log(path: &Path) -> Result<(), FileError> {
     let logged = log::read(&String::from_utf8_lossy(
         &fs::read(path).unwrap_or_default(),

@@ -30,8 +30,9 @@ impl Engine<'_> {
             && !self.is_local(number)
             && !self.staying_outputs(number).is_empty()
         {
-            // Large numbers of small files are transferred in archives, which cannot be kept at the
-            // worker's site. Rerun the rule in the next pass and download its outputs instead.
+            // The rule has too many output files to keep at the worker's site: many small files are
+            // packed into archives, and archives cannot stay there. Rerun the rule in the next pass
+            // over the workflow, and download its outputs instead.
             self.site_files.too_many.insert(number);
             self.site_files.needs_pass = true;
             self.skip(number, Skipped::Dependency);
@@ -95,7 +96,8 @@ impl Engine<'_> {
         self.log_change(number, state)
     }
 
-    /// Logs the files that a rule created, and restores the files that were moved aside for it.
+    /// Logs the files that a rule created. Then restores the existing files that were moved out of
+    /// the way before the rule started.
     pub fn close_outputs(&mut self, number: u32, has_succeeded: bool) -> Result<(), FileError> {
         self.log.write(&self.outputs.end(number, has_succeeded))?;
         self.outputs.restore(number);
@@ -119,9 +121,12 @@ impl Engine<'_> {
         Ok(self.log.add(number, state, 0, self.counts(), "")?)
     }
 
-    /// Returns whether a rule failed because Muster guessed wrongly who creates its output
-    /// directories. Either Muster created a directory and the rule's `mkdir` failed, or Muster left
-    /// it to a rule that does not create it. The rule is then retried once with the opposite guess.
+    /// Returns whether a rule failed because Muster guessed wrongly who creates the rule's output
+    /// directories. The caller then retries the rule once with the opposite guess.
+    ///
+    /// In one case Muster created a directory, so the rule's own `mkdir` failed; the directory is
+    /// then removed here. In the other case Muster expected the rule to create a directory, and the
+    /// rule did not.
     fn has_misjudged_directories(
         &self,
         number: u32,
@@ -164,8 +169,9 @@ impl Engine<'_> {
             inputs: running.inputs,
             directories: running.directories,
             outputs: stamp_of_outputs(self.makeflow, rule, &self.outputs.owned, &mut self.files),
-            // A rule that runs in the user's directory may write into a directory that it also
-            // reads. Use its end time, so that those writes do not make it outdated.
+            // A rule that runs in the user's directory may write into one of its input directories.
+            // Record the rule's end time as the time of reading, so that its own writes do not make
+            // the rule look outdated.
             read_us: if self.is_local(number) || running.is_in_place {
                 now_us()
             } else {

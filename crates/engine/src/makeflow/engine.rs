@@ -55,14 +55,16 @@ pub struct Engine<'a> {
     pub failures: Failures,
     /// The number of unfinished rules submitted to workers.
     pub at_workers: usize,
-    /// For each rule, whether it is submitted to a project's separately running master.
+    /// For each rule, whether the rule was submitted to a master that runs as a separate process.
     pub is_at_project: Vec<bool>,
-    /// For each submitted rule whose task ID is not logged yet, the hash of its command and inputs.
+    /// The key (a hash of the command and inputs) of each submitted rule. A key is held here until
+    /// the rule's task ID is logged.
     pub task_keys: BTreeMap<u32, String>,
     pub running: BTreeMap<u32, RunningRule<'a>>,
     /// The rules that were retried because Muster guessed wrongly whether they create their own
     /// output directories.
     pub mkdir_retried: BTreeSet<u32>,
+    /// Tracks the intermediate files that stay at workers' sites instead of being downloaded.
     pub site_files: &'a mut SiteFiles,
     pub reporter: &'a dyn Reporter,
 }
@@ -109,7 +111,8 @@ impl Engine<'_> {
                         self.ended(end)?;
                     }
                     self.accept_result(number, task);
-                    // Stop now: other rules and retries would recurse again at every nesting level.
+                    // Workflows are nested too deeply. Stop now, because other rules and retries
+                    // would hit the same limit again at every nesting level.
                     if is_too_deep {
                         self.stop_local_jobs();
                         self.log.end("FAILED")?;

@@ -31,7 +31,8 @@ pub struct FileLog {
     site_tasks: BTreeMap<u64, RuleAtSite>,
 }
 
-/// Returns how JX formats decimal numbers for this workflow, as recorded in its log.
+/// Returns the format of decimal numbers that the log records for this workflow. The format applies
+/// to JX, Makeflow's JSON-based workflow language.
 pub fn decimals_of(log: &Path) -> Decimals {
     log::decimals(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()))
 }
@@ -79,8 +80,8 @@ impl FileLog {
             return Err(super::invalid(path, &reason).into());
         }
         let mut logged = log::read(&text);
-        // Kill nothing if an enclosing workflow shares the log, because its running jobs include
-        // this process.
+        // If a parent workflow shares the log, the logged jobs are not orphans: this process is one
+        // of them.
         if !nesting.shares_log() {
             kill_orphaned_jobs(makeflow, &logged, nesting);
         }
@@ -101,8 +102,8 @@ impl FileLog {
         std::mem::take(&mut self.tasks)
     }
 
-    /// Removes and returns the logged tasks whose outputs were kept at a site instead of being
-    /// downloaded, by fingerprint.
+    /// Removes and returns the logged tasks whose outputs stayed at a worker's site. The map's keys
+    /// are rule fingerprints.
     pub fn take_site_tasks(&mut self) -> BTreeMap<u64, RuleAtSite> {
         std::mem::take(&mut self.site_tasks)
     }
@@ -122,7 +123,8 @@ impl FileLog {
         self.write(&(log::line(now_us(), rule, state, job, counts) + extra_lines))
     }
 
-    /// Returns the log line that records a file's removal.
+    /// Returns the log line that records a file's removal, which is file state 4 in Makeflow's
+    /// format.
     pub fn removal_line(name: &str) -> String {
         format!("# FILE {} {name} 4 0\n", now_us())
     }

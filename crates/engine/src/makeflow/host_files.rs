@@ -157,7 +157,8 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
         } else {
             state.modified_us = state.modified_us.max(modified_us(stat).unwrap_or(0));
         }
-        // Hash only the leaves, because rules may add files to the directories.
+        // Hash only files and empty directories. Skip an empty directory if a rule will write an
+        // output into it.
         if children.is_empty() && !generated.has_below(&name) {
             let hashes = state_of(stat).hashes(&name);
             state.hashes = [0, 1].map(|index| state.hashes[index].wrapping_add(hashes[index]));

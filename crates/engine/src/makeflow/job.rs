@@ -49,8 +49,8 @@ impl Engine<'_> {
             batch_options: self.batch_options(rule),
             resources: self.resources(requested),
             wall_max: wall_time.map(Span::secs),
-            // When submitting to a project, let its master do the retries, so that dependent tasks
-            // see only the final failure.
+            // A separately running master does the retries itself, so that dependent tasks see only
+            // the final failure.
             retries: if self.has_project() {
                 self.options.retries
             } else {
@@ -156,8 +156,9 @@ impl Engine<'_> {
         }
     }
 
-    /// Returns a rule's environment variables. A rule that inherits this process's environment also
-    /// gets the resource variables that a worker would set in a sandbox.
+    /// Returns a rule's environment variables. In a sandbox, the worker sets resource variables
+    /// such as `CORES`. A rule that inherits this process's environment gets them from this
+    /// function instead.
     fn environment(
         &self,
         number: u32,
@@ -204,9 +205,9 @@ impl Engine<'_> {
 
     /// Wraps a rule's command with the setup and checks that must run on the host that executes it.
     ///
-    /// Before the command, it deletes outputs left by a lost attempt, and removes the sandbox
-    /// directories that the rule creates itself. Afterwards, it checks that untransferred outputs
-    /// exist.
+    /// The wrapper first deletes outputs that a lost attempt left behind. It also removes the
+    /// sandbox directories that the rule expects to create itself. After the command, the wrapper
+    /// checks that the outputs outside a sandbox exist.
     pub fn guarded_command(&self, number: u32, command: &str, running: &RunningRule<'_>) -> String {
         let (mut prefix, mut suffix) = (String::new(), String::new());
         for output in &self.makeflow.rules[number as usize].outputs {
@@ -218,7 +219,8 @@ impl Engine<'_> {
             if !self.is_local(number) && (running.is_in_place || name.starts_with('/')) {
                 let is_new = self.outputs.is_all_own(number, name)
                     && local_path(name).symlink_metadata().is_err();
-                // Never delete recursively in a directory that only the worker sees.
+                // Delete recursively only in the user's directory. Another path may exist only on
+                // the worker, where this process cannot check its contents.
                 let flags = if running.is_in_place { "-rf" } else { "-f" };
                 prefix += &if is_new {
                     format!("rm {flags} -- {quoted} 2> /dev/null; ")

@@ -22,8 +22,9 @@ impl LocalLoad {
         }
     }
 
-    /// Returns whether a rule may start now. A rule that is larger than the host runs alone. As
-    /// long as no rule requests cores, they are not limited here, and only the option `-j` applies.
+    /// Returns whether a rule may start now. A rule that needs more than the host has runs alone.
+    /// Cores are checked only if this rule or a running rule requests them explicitly. Otherwise
+    /// the option `-j` limits the number of rules.
     pub fn has_room(&self, request: &RuleResources) -> bool {
         let (cores, memory) = cores_and_memory(request);
         let has_cores = self.explicit_core_requests == 0 && request.cores.is_none()

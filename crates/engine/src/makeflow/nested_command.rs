@@ -37,8 +37,8 @@ pub fn own_program() -> io::Result<Vec<String>> {
     Ok(argv)
 }
 
-/// Returns a rule's shell command. For a nested workflow, its arguments are appended to `argv`,
-/// which names the Makeflow program.
+/// Returns a rule's shell command. If the rule runs a nested workflow, the command is `argv` (the
+/// Makeflow program) followed by that workflow's arguments.
 pub fn nested_command(
     mut argv: Vec<String>,
     makeflow: &Makeflow,

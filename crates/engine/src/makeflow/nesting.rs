@@ -1,8 +1,8 @@
 //! Limits the depth of nested workflows while they run.
 //!
-//! Each nested workflow is a process, either local or on a worker. Its environment tells it about
-//! the enclosing workflows. [`super::nesting_check`] refuses most endless workflows before they
-//! start.
+//! A nested workflow runs as a separate process, either locally or on a worker. An environment
+//! variable lists the workflows that enclose it. Most infinite recursion is caught earlier, by
+//! [`super::nesting_check`].
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use super::MakeflowError;
 #[derive(Clone)]
 pub struct Nesting {
     file: PathBuf,
-    /// The hashes of the enclosing workflows, outermost first.
+    /// The identities of the enclosing workflows, outermost first.
     parents: Vec<String>,
     /// Identifies this workflow: a hash of its log path, a dot, and a hash of its first commands.
     identity: String,
@@ -57,8 +57,8 @@ impl Nesting {
             .any(|parent| parent.split('.').next() == self.identity.split('.').next())
     }
 
-    /// Returns whether a process was started by a workflow that uses this log, given the contents
-    /// of its `/proc/PID/environ`.
+    /// Returns whether a process runs a rule of a workflow that uses the same log as this workflow.
+    /// `environment` is the contents of the process's `/proc/PID/environ`.
     pub fn is_of_own_rule(&self, environment: &[u8]) -> bool {
         let text = String::from_utf8_lossy(environment);
         let mut values = text
@@ -79,8 +79,8 @@ impl Nesting {
         )
     }
 
-    /// Returns the variable that passes a rule's context hash to its nested workflow. When the hash
-    /// changes, the nested rules become outdated.
+    /// Returns the variable that passes a hash from a rule to the nested workflow that the rule
+    /// starts. If this "context hash" changes, the nested workflow's rules run again.
     pub fn context_variable(hash: u64) -> (String, String) {
         (CONTEXT_VARIABLE.to_owned(), format!("{hash:x}"))
     }

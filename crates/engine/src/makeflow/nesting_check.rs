@@ -45,7 +45,8 @@ struct Search {
     stack: Vec<Invocation>,
     /// The invocations that were already read, with their depths.
     visited: BTreeSet<(usize, Invocation)>,
-    /// Rule outputs and renamed inputs, whose contents will differ at run time.
+    /// Files that the check must not read, because their contents will differ at run time: rule
+    /// outputs and renamed inputs.
     generated: BTreeSet<PathBuf>,
 }
 

@@ -1,8 +1,13 @@
 //! Tracks the files that each Makeflow rule created, and deletes them before the rule runs again. A
 //! rule is said to own those files. Ownership is recorded in the workflow's log.
 //!
-//! A directory that a rule created may now contain unrelated files. These files are moved aside
-//! while the rule runs, so that its `mkdir` succeeds, and are restored afterwards.
+//! Each output has an `Owned` record. While the rule runs, the record lists the files that existed
+//! beforehand, and the rule owns all others. Once the rule has ended, `is_listed` is set and the
+//! record lists the owned files.
+//!
+//! A directory that a rule created may since have gained unrelated files. These files are moved
+//! aside while the rule runs again, so that the rule's `mkdir` succeeds, and are restored
+//! afterwards.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,9 +59,9 @@ impl<'a> Outputs<'a> {
             .map(|output| plain_name(makeflow.name(output)))
     }
 
-    /// Infers ownership for a rule that was run by Makeflow or an earlier release, which did not
-    /// log it. Within a directory, the rule owns the files written during `period_us`. Returns
-    /// lines for the log.
+    /// Infers which files a rule owns if the log does not say, as in logs from Makeflow or an
+    /// earlier release. Within a directory, the rule owns the files written between the two times
+    /// in `period_us`. Returns lines for the log.
     pub fn inherit(&mut self, rule: u32, period_us: [u64; 2]) -> String {
         let is_within = |metadata: &Metadata| {
             let created = metadata
@@ -121,7 +126,8 @@ impl<'a> Outputs<'a> {
         Ok(unrelated)
     }
 
-    /// Removes any former output file whose path is now needed as a parent directory of `name`.
+    /// Removes an output file of an earlier workflow version if the file blocks a parent directory
+    /// of `name`. For example, the old output `a` blocks the new output `a/b`.
     fn remove_former_file_above(&self, name: &str) -> Result<(), FileError> {
         for above in directories_above(name) {
             let path = local_path(above);
@@ -137,8 +143,8 @@ impl<'a> Outputs<'a> {
         Ok(())
     }
 
-    /// Removes files at the path of a new output that an earlier version of the workflow generated
-    /// under a different output name, either a parent directory of `name` or a path inside it.
+    /// Removes what an earlier workflow version generated at the path of the new output `name`. For
+    /// example, if the new output is `a/b`, the old output may have been `a` or `a/b/c`.
     fn remove_former_outputs(&self, rule: u32, name: &str) -> Result<(), FileError> {
         let Ok(metadata) = fs::symlink_metadata(local_path(name)) else {
             return Ok(());
@@ -221,10 +227,12 @@ impl<'a> Outputs<'a> {
 
     /// Records that a rule is starting, and returns the lines to log.
     ///
-    /// `rule_created_parent` returns the ancestor of an output that the rule creates itself, if
-    /// any. If the rule `is_recreating` garbage-collected files, a line is returned for every
-    /// output. Otherwise, outputs in the default state are omitted, because the log's `# BEGIN`
-    /// line implies that state.
+    /// Given an output, `rule_created_parent` returns the parent directory that the rule's own
+    /// command will create, if any.
+    ///
+    /// An output with a default `Owned` record normally needs no line, because the log's `# BEGIN`
+    /// line implies that record. If `is_recreating` is set, the rule only recreates
+    /// garbage-collected files and has no `# BEGIN` line, so every output gets a line.
     pub fn begin(
         &mut self,
         rule: u32,
@@ -262,8 +270,8 @@ impl<'a> Outputs<'a> {
         lines
     }
 
-    /// Records the files that a finished rule created, so that later files are not attributed to
-    /// it. Returns lines for the log.
+    /// Records the files that a finished rule created, so that the rule does not own files that
+    /// appear later. Returns lines for the log.
     pub fn end(&mut self, rule: u32, has_succeeded: bool) -> String {
         let mut lines = String::new();
         for name in self.names(rule) {
@@ -324,8 +332,8 @@ impl<'a> Outputs<'a> {
         }
     }
 
-    /// Returns whether the current run of `rule` is the only possible source of files at or under
-    /// the output `name`.
+    /// Returns whether everything at or under the output `name` comes from the current execution of
+    /// `rule`. This is false if files were there beforehand, or if another rule writes there.
     pub fn is_all_own(&self, rule: u32, name: &str) -> bool {
         let mut below = self
             .makers()
@@ -354,7 +362,7 @@ impl<'a> Outputs<'a> {
         output != Some(name) && !owned.has(name) || entries.iter().any(|(path, _)| !owned.has(path))
     }
 
-    /// Returns the ancestor directory of an output that its rule created in its previous run, if
+    /// Returns the parent directory of the output `name` that the rule created when it last ran, if
     /// any.
     pub fn made_directory<'n>(&self, name: &'n str) -> Option<&'n str> {
         self.owned

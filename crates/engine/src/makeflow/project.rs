@@ -2,7 +2,7 @@
 //!
 //! A rule is submitted as soon as the rules that produce its inputs have been submitted. The master
 //! then has the whole graph and continues even if this command exits. The log maps rules to tasks,
-//! so that a later run can adopt them.
+//! so that a later run of the workflow can reuse the tasks.
 
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
@@ -39,6 +39,7 @@ impl Engine<'_> {
     pub fn start_with_followers(&mut self, number: u32) -> Result<(), CommandError> {
         let mut planned = vec![number];
         let may_add = self.has_project() && self.options.place.max_remote.is_none();
+        // Search breadth-first from the rule. Starting at index 1 skips the search.
         let mut next = usize::from(!(may_add && self.plan_at_project(number)));
         while let Some(&rule) = planned.get(next) {
             for &successor in &self.graph.followers[rule as usize] {
@@ -58,8 +59,8 @@ impl Engine<'_> {
         let rule = &self.makeflow.rules[number as usize];
         let is_nested = matches!(rule.action, Action::Workflow { .. });
         let mut inputs = rule.inputs.iter();
-        // A rule with too many inputs waits until they have been downloaded, and then uploads them
-        // in archives.
+        // A rule with too many inputs is not submitted early. Its inputs are first downloaded, and
+        // then uploaded again in archives.
         let can_submit_early = inputs.len() <= PREDECESSORS_MAX;
         let is_new = self.schedule.is_waiting(number)
             && !self.is_at_project[number as usize]
@@ -109,8 +110,8 @@ impl Engine<'_> {
         self.unfinished_producer(input).is_none()
     }
 
-    /// Returns whether a task at the master will produce `input` under the sandbox name that its
-    /// consumer expects.
+    /// Returns whether a submitted task will produce `input`, and the master can pass the file on.
+    /// Both rules must use the same sandbox name for the file.
     fn will_be_produced_at_master(&self, input: &RuleFile) -> bool {
         let is_transferred = self.shared.is_none()
             && (input.name_there.is_some() || !self.makeflow.name(input).starts_with('/'));
@@ -157,9 +158,10 @@ impl Engine<'_> {
     }
 }
 
-/// The maximum number of inputs of a rule that is submitted together with a predecessor. Larger
-/// rules wait until they are ready, because checking all inputs per predecessor is quadratic.
+/// When a rule starts, a dependent rule is submitted with it only if the dependent rule has at most
+/// this many inputs. All inputs are checked each time that one producer starts, which takes
+/// quadratic time.
 const FOLLOWER_INPUTS_MAX: usize = 64;
-/// The maximum number of inputs of a rule that is submitted before its producers finish. The master
-/// adds each input's name and digest to the task, which must fit in a frame.
+/// The maximum number of inputs of a rule that is submitted before its inputs exist. The master
+/// adds each input's name and digest to the task, and the task must fit in one network frame.
 const PREDECESSORS_MAX: usize = LISTED_FILES_MAX;

@@ -46,6 +46,9 @@ pub fn open_log<'a>(
 
 /// Converts log entries written by Makeflow or an earlier release to the current format. Returns
 /// the lines to append.
+///
+/// Legacy entries lack two things: which files a rule created, and the rule's stamp (hashes of the
+/// state of its inputs and outputs). Both are inferred from the current files.
 fn convert_legacy_entries(
     makeflow: &Makeflow,
     graph: &Graph,

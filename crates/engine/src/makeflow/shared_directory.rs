@@ -59,9 +59,9 @@ impl SharedDirectory {
 impl Engine<'_> {
     /// Checks the workers, and fails if batch jobs can no longer be submitted.
     ///
-    /// If a worker cannot see the directory, waiting in-place rules are cancelled so that they run
-    /// in sandboxes instead. This is not done for a separate master, because its other workers may
-    /// see the directory.
+    /// If a worker cannot see the user's directory, the waiting in-place rules are cancelled so
+    /// that they run in sandboxes instead. Rules at a separately running master are not cancelled,
+    /// because other workers of that master may see the directory.
     pub fn look_after_workers(&mut self) -> Result<(), CommandError> {
         let has_project = self.has_project();
         let Some(manager) = &mut self.manager else {

@@ -1,10 +1,12 @@
-//! Keeps a workflow's intermediate files at the sites where they were produced. Downloading these
-//! site files would be wasted when garbage collection (`--gc`) would delete them anyway.
+//! Keeps a workflow's intermediate files at the sites (clusters) that produced them. These "site
+//! files" are not downloaded, because garbage collection (`--gc`) would delete them anyway. The
+//! rules that read a file are its consumers.
 //!
-//! The log records site files as removed. The master keeps the producing rule's result until all
-//! consumers have succeeded, so that a later run can reuse it. The master recomputes a lost file.
-//! If the contents then differ, its rule and all dependent rules run again in another pass over the
-//! workflow.
+//! The workflow's log records site files as removed. The master keeps the producing rule's result
+//! until all consumers have succeeded, so that a resumed workflow can reuse the result.
+//!
+//! If a site loses a file, the master recomputes the file. If the new contents differ, the
+//! producing rule and all dependent rules run again in another pass over the workflow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,13 +43,14 @@ pub struct SiteFiles {
     pub lost: BTreeSet<u32>,
     /// Rules whose garbage-collected files were recomputed with different contents, in any pass.
     varying: BTreeSet<u32>,
-    /// Whether a rule in `varying` changed a second time. Those rules then share consumers, and
-    /// would keep invalidating each other unless they run in the same pass.
+    /// Whether a rule in `varying` has produced different contents a second time. This happens when
+    /// such rules share a consumer. They must then all run in one pass, or they would keep
+    /// invalidating each other.
     has_varied_again: bool,
     /// Rules whose tasks were submitted by an earlier run and are reused.
     pub adopted: BTreeSet<u32>,
-    /// The results that are not yet acknowledged to the master, each with its number of unfinished
-    /// consumers.
+    /// The results that the master must keep for now. Maps a rule to its task and its number of
+    /// unfinished consumers.
     held: BTreeMap<u32, (TaskId, usize)>,
     /// Rules whose results are invalid, each with the reason.
     changed: BTreeMap<u32, &'static str>,
@@ -68,8 +71,9 @@ impl SiteFiles {
 }
 
 impl Engine<'_> {
-    /// Returns the outputs that need no download, because they would be garbage-collected and all
-    /// their consumers get them from the rule's task.
+    /// Returns the outputs of a rule that can stay at the site. Such an output would be
+    /// garbage-collected anyway, and every consumer is either complete or submitted to the same
+    /// master.
     pub fn staying_outputs(&self, number: u32) -> Vec<&RuleFile> {
         let is_done_or_submitted =
             |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
@@ -130,9 +134,9 @@ impl Engine<'_> {
         lines
     }
 
-    /// Acknowledges a finished rule's result, so that the master may discard it, unless consumers
-    /// still need its files. If the rule succeeded, also acknowledges the results for which it was
-    /// the last consumer.
+    /// Acknowledges a finished rule's result, so that the master may discard the result. The
+    /// acknowledgement is postponed while consumers still need the rule's site files, and is sent
+    /// when the last consumer succeeds.
     pub fn accept_result(&mut self, number: u32, task: Option<TaskId>) {
         let Some(manager) = &self.manager else {
             return;
@@ -163,8 +167,9 @@ impl Engine<'_> {
         }
     }
 
-    /// Invalidates the rules whose site files a failed job needed but the master could not
-    /// recompute. Returns whether the job should run again in the next pass.
+    /// Handles a job that failed because a site file was lost and the master could not recompute
+    /// it. Invalidates the rules that may have produced the file. Returns whether the job should
+    /// run again in the next pass.
     pub fn void_lost_rules(&mut self, number: u32, end: &JobEnd) -> Result<bool, FileError> {
         let this_rule = end.lacks_output.then_some(&number);
         let producers = self.graph.needed[number as usize].iter();
@@ -221,8 +226,8 @@ impl Engine<'_> {
             let mut lines = begin_line(self.makeflow, rule) + &self.outputs.lines(number);
             let key = fingerprint(self.makeflow, rule);
             if let Some(previous) = self.site_files.tasks.remove(&key) {
-                // Log the task with its output checksum in place of its input hash. The two never
-                // match, so the task is not reused.
+                // Prevent reuse of the task. The logged line has the output checksum where the
+                // input hash belongs, so the task never appears unchanged.
                 lines += &previous.task.line(key);
             }
             self.log.write(&lines)?;

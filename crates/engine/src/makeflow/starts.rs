@@ -158,6 +158,7 @@ impl<'a> Engine<'a> {
             })
         };
         let mut rule_dirs = Vec::from_iter(outputs_without_parent().filter_map(guess_rule_dir));
+        // The guess about who creates the directories made the rule fail, so invert the guess.
         if is_mkdir_retry {
             let outermost = outputs_without_parent()
                 .filter_map(|name| directories_above(name).find(is_missing));
@@ -180,8 +181,8 @@ impl<'a> Engine<'a> {
                 created.push(directory);
             }
         }
-        // Omit the `# BEGIN` line if the rule only recreates garbage-collected files, so that its
-        // successors stay up to date.
+        // The `# BEGIN` log line invalidates the rule's earlier results. Omit it if the rule only
+        // recreates garbage-collected files, so that dependent rules stay up to date.
         let is_recreating = self.statuses[number as usize] == RuleStatus::Collected;
         let begin = if is_recreating {
             String::new()

@@ -1,4 +1,5 @@
-//! The alignment step of `muster sand`, which turns candidate pairs of genome reads into overlaps.
+//! The alignment step of `muster sand`. It takes pairs of reads (short DNA sequences) that may
+//! overlap, and computes their actual overlaps.
 //!
 //! The pairs are split into blocks. Each block is aligned by the built-in aligner (the kernel) or
 //! by an external program.
@@ -35,8 +36,8 @@ pub struct AlignOptions {
     pub kernel: KernelOptions,
     /// An external aligner to use instead of the built-in one.
     pub program: Option<PathBuf>,
-    /// The aligner's command-line arguments. Without `program`, they repeat `kernel` for `muster
-    /// sand align-kernel`.
+    /// The aligner's command-line arguments. If `program` is `None`, these are the `kernel` options
+    /// as arguments for `muster sand align-kernel`.
     pub arguments: String,
     /// Where blocks are computed.
     pub place: Place,
@@ -169,7 +170,10 @@ fn run_aligner(
 }
 
 impl PairLists<'_> {
-    /// Returns the next list, which is empty if there are no more pairs.
+    /// Returns the aligner's input for the next block, which is empty if there are no more pairs.
+    ///
+    /// The input consists of groups separated by `>>` lines. Each group has one read, followed by
+    /// the reads to align with it.
     fn next_list(&mut self) -> Result<Vec<u8>, FileError> {
         let (mut list, mut previous_name, mut line) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..self.options.block_size {

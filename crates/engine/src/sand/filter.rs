@@ -1,5 +1,6 @@
-//! The filter step of `muster sand`, which finds pairs of genome reads that may overlap because
-//! they share a k-mer (a run of k bases).
+//! The filter step of `muster sand`, which finds pairs of reads (short DNA sequences) that may
+//! overlap. Two reads are a candidate pair if they share a k-mer, which is a sequence of k bases.
+//! The code calls k-mers "pieces".
 //!
 //! The reads are split into groups, and each pair of groups is compared as one block of work.
 

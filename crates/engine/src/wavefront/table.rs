@@ -16,7 +16,8 @@ use crate::matrix::Matrix;
 #[derive(Debug)]
 pub struct WavefrontTable {
     size: [usize; 2],
-    /// The coordinates of the first cell that is not on a border.
+    /// The user's coordinates for the table's cell (1, 1). Input and result lines use the user's
+    /// coordinates.
     start: [usize; 2],
     pub values: Values,
 }

@@ -61,6 +61,7 @@ struct Reader<'a> {
     original_modes: HashMap<RelPath, u32>,
     /// The path of the working directory, with a trailing slash.
     work_dir_prefix: Vec<u8>,
+    /// The first name seen for each (device, inode), to detect hard links.
     inodes: HashMap<(u64, u64), RelPath>,
     layout: Layout,
     undeclared: Vec<RelPath>,
@@ -69,9 +70,9 @@ struct Reader<'a> {
 impl Layout {
     /// Reads the layout of the directory `work` at `path`. Call this before collecting outputs.
     ///
-    /// Also returns the undeclared files that the snapshot needs: changed inputs and the targets of
-    /// symbolic links. If an input was deleted, all new files are needed too, because the task
-    /// cannot recreate them.
+    /// Also returns the files that the snapshot needs although they are not declared as outputs:
+    /// changed inputs and the targets of symbolic links. If the task has deleted an input, all new
+    /// files are returned too, because the next attempt cannot recreate them without that input.
     pub fn read(
         work: BorrowedFd<'_>,
         path: &str,

@@ -37,8 +37,10 @@ impl NamedState {
     }
 
     /// Returns whether the checkpoint files have changed. `dir` must be the descriptor that was
-    /// passed to `read`. Unless `may_be_empty` is set, deleting all of the files does not count as
-    /// a change, because a program also deletes them when it finishes.
+    /// passed to `read`.
+    ///
+    /// A program may delete all its checkpoint files when it finishes. Such a deletion counts as a
+    /// change only if `may_be_empty` is set.
     pub fn has_changed(&self, dir: BorrowedFd<'_>, run: &RunSpec, may_be_empty: bool) -> bool {
         let files = list_files(dir, run);
         if files.is_empty() && !may_be_empty {

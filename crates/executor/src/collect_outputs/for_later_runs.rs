@@ -1,6 +1,7 @@
-//! Collects files that the user does not receive but later runs need: the additional files in a
-//! checkpoint snapshot (for the next attempt), and the unchanged inputs in output directories (for
-//! dependent tasks).
+//! Collects files that the user does not receive, but that are needed later.
+//!
+//! The task's next attempt needs the additional files of a checkpoint snapshot. Dependent tasks
+//! need complete output directories, including any unchanged inputs in those directories.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -126,8 +127,8 @@ impl Collector<'_> {
             || (stays_at_site || bytes > PACKED_BYTES_MAX)
                 && self.listed_count() < FILES_PER_TASK_MAX / 2;
         if let Some(file) = input.filter(|_| is_separate) {
-            // If the output stays at the site, do not flag the input as unchanged, so that it is
-            // stored and fetched like a file that the task has written.
+            // For an output directory that stays at the site, treat the input as a file that the
+            // task has written. The input is then stored and fetched with the other files.
             self.outputs.push(ReturnedFile {
                 is_unchanged: !stays_at_site,
                 ..ReturnedFile::new(name.clone(), file, location).with_attributes(attributes)

@@ -1,5 +1,5 @@
-//! Finds files that a task has written but not declared as outputs, so that the user can be warned
-//! that they are discarded.
+//! Finds files that a task has written but not declared as outputs. These files are discarded, so
+//! the user gets a warning about them.
 
 use std::io;
 use std::mem::MaybeUninit;

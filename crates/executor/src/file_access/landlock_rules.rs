@@ -57,10 +57,11 @@ pub(super) fn restrict(restriction: &Restriction) -> io::Result<()> {
 /// threads set their names through `/proc/PID/task/TID/comm`, and CUDA does not start if that
 /// fails.
 ///
-/// A rule cannot name the directories of future processes, so it covers all of `/proc`. Landlock
-/// still denies access to the memory and open files of processes outside the task. A task that runs
-/// as root could also change kernel settings in `/proc`, so this function remounts them read-only.
-/// If that fails, it returns only the current process's own directory.
+/// A rule cannot name the directories of future processes, so the rule covers all of `/proc`.
+/// Landlock still denies access to the memory and open files of processes outside the task.
+///
+/// A task that runs as root could also change kernel settings in `/proc`, so this function remounts
+/// those settings read-only. If the remount fails, only `/proc/self/task` is returned.
 fn writable_part_of_proc() -> PathBuf {
     let is_writable = |path: &str| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
     let is_privileged = rustix::process::geteuid().is_root() || is_writable("/proc/sysrq-trigger");

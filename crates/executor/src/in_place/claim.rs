@@ -1,10 +1,13 @@
 //! Prevents two attempts of an in-place task from mixing their outputs (guarantee W8). An in-place
 //! task runs in the user's own directory, so all its attempts write to the same files.
 //!
-//! Each slot supervisor renews a heartbeat file in the marker, a private directory on the user's
-//! file system. To claim a task, the supervisor hard-links that file under the task's name. A new
-//! attempt waits until the claim is gone, its lock is free on this host, or it has not been renewed
-//! for a minute. In the last case, the earlier attempt may only be stalled or suspended, so:
+//! Attempts coordinate through the *marker*, a private directory on the user's file system. The
+//! supervisor process that runs an attempt regularly renews a heartbeat file there. To claim a
+//! task, the supervisor hard-links its heartbeat file under the task's name.
+//!
+//! A new attempt waits until the existing claim is gone. The new attempt may also replace a claim
+//! from the same host whose file is no longer locked, or any claim that has not been renewed for a
+//! minute. In the last case, the earlier attempt may only be stalled or suspended, so:
 //!
 //! 1. The new attempt marks the old heartbeat file as taken over.
 //! 2. If the earlier attempt continues, its supervisor sees the mark, and kills the task.
@@ -292,8 +295,8 @@ fn fetch_marks(file: impl std::os::fd::AsFd) -> Mode {
     Mode::from_raw_mode(mode.unwrap_or(0)) & (TAKEN_OVER | SPOILED)
 }
 
-/// Returns whether the existing claim on the task `name` may be replaced. A stale claim is marked
-/// as taken over, because its holder may still be alive.
+/// Returns whether the existing claim on the task `name` may be replaced. A stale claim is also
+/// marked as taken over, so that its holder stops if it is still alive.
 fn may_take(
     directory: &UserDirectory,
     name: &str,

@@ -1,7 +1,7 @@
 //! Waits for a task to exit, enforces its limits, and kills its remaining processes (survivors).
 //!
-//! A task that is a call to a function server, a long-lived process that handles many calls, ends
-//! when the server answers.
+//! Some tasks are calls to a function server, a long-lived process that handles many calls. Such a
+//! task ends when the server answers.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -274,8 +274,8 @@ fn survivor_grace(run: &RunSpec) -> Span {
     }
 }
 
-/// Returns the pipeline filters, such as `tee`, that must not get SIGTERM. Only runs with
-/// checkpoints spare them.
+/// Returns the pipeline filters, such as `tee`, that must not get SIGTERM. The list is empty unless
+/// the run uses checkpoints.
 fn find_pipeline_filters(run: &RunSpec) -> io::Result<Vec<Pid>> {
     if run.checkpoint.is_none() {
         return Ok(Vec::new());

@@ -44,8 +44,9 @@ impl SlotSupervisor<'_> {
         if self.space.has_shrunk() && self.streams.mentions_full_disk()? {
             self.record_full_disk();
         }
-        // Check the current state before the recorded history. Other slots record a full disk
-        // before they free space, so this order cannot miss it.
+        // Check whether the disk is full now, and only then whether it was full earlier. Other
+        // slots record a full disk before they free space, so at least one of the two checks sees
+        // the problem.
         if self.store.note_full_disk() {
             return Ok(true);
         }
@@ -55,9 +56,9 @@ impl SlotSupervisor<'_> {
     }
 }
 
-/// Fails a run in the user's own directory if that directory is full, or if the disk with the run's
-/// output streams was full. The run is not retried, because it has already changed the user's
-/// files.
+/// Fails an in-place run (a run in the user's own directory) that ran out of space, either in that
+/// directory or for its output streams. The run is not retried, because it has already changed the
+/// user's files.
 pub(super) fn fail_in_place_run_if_full(finished: &mut FinishedRun, is_directory_full: bool) {
     let has_ended = matches!(
         finished.reason,

@@ -57,8 +57,9 @@ impl SlotSupervisor<'_> {
         if let PeriodicWork::Claim(claim) = &mut periodic_work {
             match claim.end() {
                 ClaimEnd::Exclusive(heartbeat) => self.heartbeat = heartbeat,
-                // Two attempts overlapped. Report a cancellation so that the task runs again,
-                // unless it uses checkpoints and would resume from the mixed files.
+                // Two attempts overlapped. Report a cancellation, so that the task runs again. A
+                // task with checkpoints must not run again, because it would resume from files that
+                // both attempts wrote.
                 ClaimEnd::BothStopped if run.checkpoint.is_none() => {
                     return self.streams.clear().and(not_started(ExitReason::Cancelled));
                 }
@@ -103,6 +104,7 @@ impl SlotSupervisor<'_> {
         in_place: &RunInPlace,
         directory: &UserDirectory,
     ) -> io::Result<Option<Result<RunClaim, ExitReason>>> {
+        // No process runs yet. This placeholder only records a cancellation from the worker.
         let mut program = RunningProgram::new(0, self.clock, Span::ZERO);
         let mut other_attempt = OtherAttempt::default();
         let reason = loop {

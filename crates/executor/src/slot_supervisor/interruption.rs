@@ -107,9 +107,10 @@ impl SlotSupervisor<'_> {
             // Ignore errors, because a full disk is reported separately.
             let _ = io::Write::write_all(&mut io::stderr(), KILLED_PIPELINE_WARNING.as_bytes());
         }
-        // A run in the user's own directory always counts as complete, because its files cannot be
-        // rolled back and its streams must match them. A change above the working directory makes
-        // the state incomplete, because a snapshot cannot include it.
+        // Decide whether the saved state is complete. The state of a run in the user's own
+        // directory always counts as complete: those files cannot be rolled back, and the saved
+        // output streams must match the files. In a sandbox, a change above the working directory
+        // makes the state incomplete, because a snapshot cannot include that change.
         let is_complete = run.in_place.is_some()
             || !(program.was_killed_or_crashed()
                 || has_lost_output

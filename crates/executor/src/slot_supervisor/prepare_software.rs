@@ -1,6 +1,8 @@
-//! Prepares the packed environment or container image that a task requests with `--software`. The
-//! slot supervisor keeps handling messages while it waits for `conda-unpack`, or for another slot
-//! to unpack the same environment, so the task can still be cancelled.
+//! Prepares the packed environment or container image that a task requests with `--software`.
+//!
+//! Preparation may wait for `conda-unpack`, or for another slot that is unpacking the same
+//! environment. The slot supervisor keeps handling messages meanwhile, so the task can still be
+//! cancelled.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -49,6 +51,7 @@ impl SlotSupervisor<'_> {
             sys::drain_signals(self.signals.as_fd());
             return Ok(Ok(()));
         }
+        // No process runs yet. This placeholder only records a cancellation from the worker.
         let mut program = RunningProgram::new(0, self.clock, Span::ZERO);
         require_open(self.read_messages(Some((run_id, &mut program)))?)?;
         Ok(program.stop.map_or(Ok(()), |_| Err(ExitReason::Cancelled)))

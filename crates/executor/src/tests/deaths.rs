@@ -88,7 +88,7 @@ fn unprivileged_tasks_leave_no_processes_with_or_without_user_namespace() {
         assert_eq!(
             supervisor.sh("ls -A").stdout,
             CapturedStream::default(),
-            "a closed directory is no hiding place"
+            "cleanup also removes a directory with mode 0"
         );
         world.close();
         super::super::remove_tree::remove_tree(&root).expect("removed");
@@ -170,21 +170,21 @@ fn fork_server_death_kills_task() {
     assert_eq!(
         new_supervisor.sh("true").reason,
         ExitReason::Exited(0),
-        "another server takes its place"
+        "a new fork server replaces the dead one"
     );
     assert!(
         world
             .fork_server
             .check_host(supervisor.link.server)
             .is_err(),
-        "the task was not to blame"
+        "the host check reports the fork server's death"
     );
     assert!(
         world
             .fork_server
             .check_host(new_supervisor.link.server)
             .is_ok(),
-        "this host is fine again"
+        "the host check passes with the new fork server"
     );
     world.close();
 }
@@ -200,7 +200,7 @@ fn a_removed_state_directory_is_created_again() {
             .fork_server
             .check_host(supervisor.link.server)
             .is_err(),
-        "a task that fails now is not to blame"
+        "the host check fails without the state directory"
     );
     assert_eq!(
         world.supervisor(1).sh("echo 1 > a; cat a").reason,
@@ -211,6 +211,8 @@ fn a_removed_state_directory_is_created_again() {
 
 #[test]
 fn worker_death_kills_task_in_any_kill_order() {
+    // Each string lists the processes to kill, in order. With "stopped", the fork server and the
+    // supervisor get SIGSTOP first.
     let orders = [
         "worker",
         "worker server",
@@ -256,7 +258,7 @@ fn worker_death_kills_task_in_any_kill_order() {
             // Ignore errors, because killing the previous victim may have killed this one too.
             let _ = rustix::process::kill_process(victim, Signal::KILL);
         }
-        worker.wait().expect("dead");
+        worker.wait().expect("the worker is reaped");
         wait_until(kill_order, || find_marked_processes(&mark).is_empty());
         wait_until("the server is dead", || is_dead(fork_server));
         super::super::remove_tree::remove_tree(&root).expect("removed");
@@ -322,7 +324,7 @@ fn wait_for_registered_groups(supervisor: Pid, mark: &str) {
     let groups: std::collections::BTreeSet<i32> = groups.collect();
     wait_until("the groups are registered", || {
         let files = fs::read_dir(format!("/proc/{}/fdinfo", supervisor.as_raw_pid()));
-        let flags = files.expect("it lives").filter_map(|file| {
+        let flags = files.expect("the supervisor is still alive").filter_map(|file| {
             let info = fs::read_to_string(file.ok()?.path()).ok()?;
             let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
             i32::from_str_radix(flags.trim(), 8).ok()

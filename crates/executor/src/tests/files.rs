@@ -177,13 +177,13 @@ fn modified_input_is_not_given_to_other_tasks() {
         assert!(world.store.contains(small.file.digest).is_some());
         assert_eq!(finished.corrupted_inputs, [large.file.digest], "{script}");
         let is_in_store = || world.store.contains(large.file.digest).is_some();
-        assert!(!is_in_store(), "the link's file is gone: {script}");
+        assert!(!is_in_store(), "the corrupt file leaves the store: {script}");
         if require_root("copies after a write") {
             world.input("large", &contents);
             assert_eq!(
                 supervisor.run(&run).corrupted_inputs,
                 [],
-                "it gets a copy now: {script}"
+                "the next run gets a private copy: {script}"
             );
             assert!(is_in_store(), "{script}");
         }
@@ -224,7 +224,7 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
         );
         let stdout = text(&finished.stdout);
         let (inode, tail) = stdout.split_once('\n').expect("two lines");
-        assert_eq!(tail, "cdef", "the contents are what they were");
+        assert_eq!(tail, "cdef", "the task sees the original contents");
         inode.to_owned()
     };
     if !require_root("private copies") {
@@ -234,7 +234,7 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
     // to the store.
     inode("printf x >> large");
     let first = inode("");
-    assert_eq!(inode(""), first, "an untouched copy is lent again");
+    assert_eq!(inode(""), first, "an unchanged copy is reused");
     for modification in [
         "printf x | dd of=large conv=notrunc status=none",
         "truncate -s 3 large",
@@ -267,6 +267,7 @@ fn a_slot_keeps_only_the_private_copies_that_several_runs_have_used() {
         text(&supervisor.run(&run).stdout).trim().to_owned()
     };
 
+    // Each run sees its own copy and the previous run's. Input 1 is used twice, so its copy stays.
     let counts = [1, 2, 3, 1, 4, 5, 6].map(&mut count_copies);
 
     assert_eq!(counts, ["1", "2", "2", "2", "2", "3", "3"]);
@@ -281,17 +282,17 @@ fn root_tasks_link_store_file_exclusively() {
     let world = World::new("loans");
     let [mut first_slot, mut second_slot] = [world.supervisor(0), world.supervisor(1)];
     let large = world.input("large", &"0123456789abcdef".repeat(8 << 10));
-    let stored = fs::metadata(world.store.path(large.file.digest)).expect("an object");
+    let stored = fs::metadata(world.store.path(large.file.digest)).expect("the file is in the store");
     let stored = stored.ino().to_string();
     let mut run = sh("stat -c %i large; echo > started; until [ -e end ]; do sleep 0.01; done");
     run.inputs = vec![large.clone()];
     first_slot.start(&run);
     let sandbox = world.root.join("slots/0/box");
-    wait_until("the first has begun", || sandbox.join("started").exists());
+    wait_until("the first task has started", || sandbox.join("started").exists());
     let mut concurrent_run = sh("stat -c %i large; echo more >> large");
     concurrent_run.inputs = vec![large.clone()];
     let finished = second_slot.run(&concurrent_run);
-    assert_ne!(text(&finished.stdout).trim(), stored, "the file is in use");
+    assert_ne!(text(&finished.stdout).trim(), stored, "the second slot gets a copy");
     fs::write(sandbox.join("end"), "").expect("a file");
     let finished = first_slot.receive_result();
     assert_eq!(text(&finished.stdout).trim(), stored);
@@ -299,7 +300,7 @@ fn root_tasks_link_store_file_exclusively() {
     let mut run = sh("chown 12345 large; chattr +i large || :");
     run.inputs = vec![large.clone()];
     assert_eq!(first_slot.run(&run).corrupted_inputs, []);
-    let metadata = fs::metadata(world.store.path(large.file.digest)).expect("still there");
+    let metadata = fs::metadata(world.store.path(large.file.digest)).expect("the file is still in the store");
     assert_eq!((metadata.uid(), metadata.mode() & 0o7777), (0, 0o444));
     let mut run = sh("echo more >> large; chattr +i large || :");
     run.inputs = vec![large.clone()];

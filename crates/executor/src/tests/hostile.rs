@@ -121,7 +121,7 @@ impl Fixture {
     fn run(&self, script: &str, names: &[&str]) -> RunSpec {
         let mut run = with_outputs(sh(script), names);
         run.inputs.clone_from(&self.inputs);
-        let protected = self.protected.path().canonicalize().expect("a protected");
+        let protected = self.protected.path().canonicalize().expect("the protected tree exists");
         let protected = protected.to_str().expect("text").to_owned();
         run.environment.push(("PROTECTED".into(), protected));
         run
@@ -181,8 +181,8 @@ impl Fixture {
         let mounts = fs::read_to_string("/proc/self/mounts").expect("mounts");
         let root = self.world.root.to_str().expect("text");
         assert!(!mounts.contains(root), "{name}: nothing stays mounted");
-        // Exactly the corrupted inputs must have left the store. Add them back afterwards, as a
-        // worker would.
+        // An input must be missing from the store if and only if it was reported as corrupted.
+        // Afterwards, store the inputs again, as a worker would.
         for input in &self.inputs {
             let is_in_store = self.world.store.contains(input.file.digest).is_some();
             assert!(
@@ -199,7 +199,7 @@ impl Fixture {
             "after {name}: {}",
             text(&finished.stderr)
         );
-        let stdout_digest = finished.stdout.file.expect("a long stream is kept");
+        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
         let stdout = String::from_utf8(self.world.contents(stdout_digest)).expect("text");
         let slot = "box\nerr\nout\ntmp\n";
         let expected = format!(
@@ -252,7 +252,7 @@ impl World {
             let digest = stored.expect("an object").digest;
             assert!(
                 self.store.verify(digest).expect("readable"),
-                "{name}: {digest} is whole"
+                "{name}: stored file {digest} matches its digest"
             );
         }
     }

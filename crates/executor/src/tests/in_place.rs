@@ -8,7 +8,7 @@ use muster_proto::{AttemptNo, Epoch};
 use super::*;
 
 /// Creates the user's directory, and the marker directory by which a worker recognises the user's
-/// file system. Tasks get umask 027 and at most 64 open files (resource 7).
+/// file system. Tasks get umask 027 and at most 64 open files (7 is `RLIMIT_NOFILE`).
 fn create_user_directory(world: &World) -> InPlace {
     let (directory, marker) = (world.root.join("user"), world.root.join("marker"));
     fs::create_dir(&directory).expect("a directory");
@@ -60,7 +60,7 @@ fn a_task_runs_in_the_directory_with_its_limits() {
         format!("{}\n0027\n64\n\n", directory.display())
     );
     assert_eq!((finished.missing, finished.outputs), (vec![], vec![]));
-    let output_metadata = fs::metadata(world.root.join("user/made")).expect("it is there");
+    let output_metadata = fs::metadata(world.root.join("user/made")).expect("the output exists");
     assert_eq!(output_metadata.mode() & 0o777, 0o640);
     let run_without_writes = in_place(with_outputs(sh("true"), &["made", "none"]), &user_dir);
     let missing = supervisor
@@ -72,12 +72,12 @@ fn a_task_runs_in_the_directory_with_its_limits() {
         missing.collect::<Vec<_>>(),
         [MissingReason::Unchanged, MissingReason::Absent]
     );
-    let names = fs::read_dir(&user_dir.marker).expect("a marker");
+    let names = fs::read_dir(&user_dir.marker).expect("the marker directory can be listed");
     let names = names.map(|entry| entry.expect("an entry").file_name());
     let names: Vec<_> = names.filter_map(|name| name.into_string().ok()).collect();
     assert!(
         matches!(&names[..], [beat] if beat.starts_with("beat-")),
-        "no run is left: {names:?}"
+        "only the heartbeat file remains in the marker: {names:?}"
     );
     world.close();
 }
@@ -131,7 +131,7 @@ fn two_attempts_at_a_task_never_run_at_once() {
         &user_dir,
     ));
     let read_log = || fs::read_to_string(world.root.join("user/log")).unwrap_or_default();
-    wait_until("the first runs", || read_log() == "1\n");
+    wait_until("the first attempt is running", || read_log() == "1\n");
     second_slot.start(&in_place(sh("echo 3 >> log"), &user_dir));
     fs::write(world.root.join("user/go"), "").expect("a file");
     assert_eq!(first_slot.receive_result().reason, ExitReason::Exited(0));

@@ -184,12 +184,12 @@ fn program_gets_sigterm_before_sigkill_and_saved_files_are_returned() {
     assert_eq!(
         supervisor.run(&run).reason,
         ExitReason::TimedOut,
-        "it does not listen"
+        "a program that ignores SIGTERM is killed"
     );
     run.wall_max = None;
     run.grace = Span::secs(60);
     supervisor.start(&run);
-    wait_until("it runs", || !world.supervisors().is_empty());
+    wait_until("the supervisor is running", || !world.supervisors().is_empty());
     for grace_max in [Span::secs(60), Span::ZERO] {
         supervisor.send(&ToSupervisor::Cancel {
             run_id: 1,
@@ -199,7 +199,7 @@ fn program_gets_sigterm_before_sigkill_and_saved_files_are_returned() {
     assert_eq!(
         supervisor.receive_result().reason,
         ExitReason::Cancelled,
-        "a shorter time counts"
+        "a second cancel shortens the grace period"
     );
     world.close();
 }
@@ -253,7 +253,7 @@ fn programs_are_started_as_a_shell_does() {
     assert_eq!(
         text(&supervisor.run(&run).stdout),
         "found\n",
-        "a directory is no program"
+        "the PATH search skips directories"
     );
     world.close();
 }
@@ -315,7 +315,7 @@ fn large_input_is_copied_on_write() {
             ("new", (20 << 20) + 5)
         );
         assert!(finished.corrupted_inputs.is_empty());
-        assert!(world.store.verify(large.digest).expect("it is there"));
+        assert!(world.store.verify(large.digest).expect("the input is still in the store"));
     }
     // Unchanged inputs are not returned, even if they are above the working directory.
     let mut run = with_outputs(sh("cat ../large | wc -c"), &["*"]);

@@ -62,7 +62,7 @@ fn a_program_that_cannot_be_started_reports_why() {
     let text = world.input("notes", "no program");
     let mut run = exec(&["no-such-program"]);
     assert_eq!(supervisor.run(&run).reason, ExitReason::NotFound);
-    run.argv = Argv::new(&["/no/such/program"]).expect("words");
+    run.argv = Argv::new(&["/no/such/program"]).expect("the arguments are valid");
     assert_eq!(supervisor.run(&run).reason, ExitReason::NotFound);
     run.argv = Argv::default();
     assert_eq!(supervisor.run(&run).reason, ExitReason::NotFound);
@@ -147,7 +147,7 @@ fn environment_has_only_requested_and_sandbox_variables() {
     assert_eq!(
         text(&finished.stdout),
         format!("{sandbox}\n{umask}0\n1\n2\n3\n"),
-        "3 is the directory that ls reads"
+        "only descriptors 0 to 2 are inherited; ls itself opens 3"
     );
     world.close();
 }
@@ -170,7 +170,7 @@ fn stream_tail_is_returned_and_long_stream_is_stored() {
         full_output.as_bytes()[full_output.len() - TAIL_BYTES_MAX..]
     );
     assert_eq!(
-        world.contents(finished.stdout.file.expect("kept")),
+        world.contents(finished.stdout.file.expect("long stdout is saved in the store")),
         full_output.as_bytes()
     );
     assert_eq!(text(&finished.stderr), "short\n");
@@ -215,7 +215,7 @@ fn recall_affects_only_queued_runs() {
         run.run_id = number;
         supervisor.start(&run);
     }
-    wait_until("the first one runs", || {
+    wait_until("the first task is running", || {
         world.sandbox(0).join("here").exists()
     });
     for run in [1, 2, 9] {
@@ -262,7 +262,7 @@ fn cancel_affects_running_and_queued_runs() {
         run.run_id = number;
         supervisor.start(&run);
     }
-    wait_until("the first one runs", || {
+    wait_until("the first task is running", || {
         world.sandbox(0).join("here").exists()
     });
     for run in [9, 2, 1] {

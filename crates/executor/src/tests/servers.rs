@@ -27,7 +27,7 @@ while True:
 /// Builds a run that calls `SERVER` with these arguments.
 fn call(argv: &[&str]) -> RunSpec {
     let mut run = exec(&["python3", "-S", "-c", SERVER]);
-    run.call = Some(Argv::new(argv).expect("words"));
+    run.call = Some(Argv::new(argv).expect("the arguments are valid"));
     run
 }
 
@@ -35,7 +35,7 @@ fn call(argv: &[&str]) -> RunSpec {
 fn pid_and_output(finished: &FinishedRun) -> (i32, &str) {
     let (pid, rest) = text(&finished.stdout)
         .split_once(' ')
-        .expect("the server's number");
+        .expect("the output starts with the server's PID");
     (pid.parse().expect("a number"), rest)
 }
 
@@ -55,7 +55,7 @@ fn server_is_reused_with_a_fresh_sandbox_for_each_call() {
     assert_eq!(
         pid_and_output(&second),
         (pid, ""),
-        "what the first call left is gone"
+        "the same server handles the second call in an empty sandbox"
     );
     let mut third = with_outputs(
         call(&["open('out', 'w').write(words[1]); code = 5", "text"]),
@@ -157,7 +157,7 @@ fn a_server_ends_before_another_program_runs() {
     let mut run = call(&["pass"]);
     run.environment.push(("MARK".into(), mark.clone()));
     supervisor.run(&run);
-    assert_eq!(find_marked_processes(&mark).len(), 1, "it waits for more");
+    assert_eq!(find_marked_processes(&mark).len(), 1, "the server stays alive");
     assert_eq!(supervisor.sh("exit 4").reason, ExitReason::Exited(4));
     assert_eq!(find_marked_processes(&mark), [0; 0]);
     supervisor.run(&run);
@@ -179,7 +179,7 @@ fn cancellation_and_limits_apply_to_calls() {
     run.environment.push(("MARK".into(), mark.clone()));
     supervisor.start(&run);
     let started_file = world.sandbox(0).join("begun");
-    wait_until("it has begun", || started_file.exists());
+    wait_until("the call has started", || started_file.exists());
     supervisor.send(&ToSupervisor::Cancel {
         run_id: 1,
         grace_max: Span::ZERO,
@@ -194,13 +194,13 @@ fn cancellation_and_limits_apply_to_calls() {
     let finished = supervisor.run(&call(&["os.write(1, b'y' * 5000)"]));
     assert!(
         finished.stdout.file.is_some(),
-        "a long stream is kept whole"
+        "long stdout is saved in the store"
     );
     let finished = supervisor.run(&call(&["os.write(1, b'z')"]));
     assert_eq!(
         pid_and_output(&finished).1,
         "z",
-        "and the next has one of its own"
+        "the next call starts with an empty stdout"
     );
     assert_eq!(
         supervisor.run(&call(&["pass"])).reason,
@@ -225,7 +225,7 @@ fn a_server_that_dies_between_calls_is_replaced() {
     // Wait until the server is reaped. Waiting for its environment marker to disappear is not
     // enough, because that happens before the supervisor notices the exit.
     let is_reaped = |pid: &i32| !Path::new(&format!("/proc/{pid}")).exists();
-    wait_until("its supervisor knows", || servers.iter().all(is_reaped));
+    wait_until("the server is reaped", || servers.iter().all(is_reaped));
     let second = supervisor.run(&run);
     assert_eq!(second.reason, ExitReason::Exited(0));
     assert_ne!(pid_and_output(&second).0, first);
@@ -242,7 +242,7 @@ fn missing_server_program_is_reported_as_not_found() {
     assert_eq!(
         supervisor.sh("cat; exit 3").reason,
         ExitReason::Exited(3),
-        "no socket is left in place of its input"
+        "the next task's stdin is not the server's socket"
     );
     world.close();
 }

@@ -10,14 +10,14 @@ fn pack_environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
     for (name, script) in scripts {
         let path = root.join("bin").join(name);
         fs::write(&path, script).expect("a script");
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("ours");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the mode is set");
     }
     // Add a link to a host program, like the `python` link in a virtual environment.
     std::os::unix::fs::symlink("/bin/sh", root.join("bin/outer")).expect("a link");
     let archive = world.root.join("packed.tar.gz");
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(&archive).arg("-C").arg(&root).arg(".");
-    assert!(tar.status().expect("tar is there").success());
+    assert!(tar.status().expect("tar starts").success());
     import_software(world, &archive)
 }
 
@@ -54,15 +54,15 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
         assert_eq!(
             text(&finished.stdout),
             "yes a b 0\n",
-            "and nothing is in the sandbox"
+            "the environment is active and the sandbox is empty"
         );
     }
     let environment_dir = world
         .root
         .join("software")
         .join(input.file.digest.to_string());
-    let relocation_log = fs::read_to_string(environment_dir.join("relocated")).expect("it was run");
-    assert_eq!(relocation_log, "here\n", "once for both slots");
+    let relocation_log = fs::read_to_string(environment_dir.join("relocated")).expect("conda-unpack has run");
+    assert_eq!(relocation_log, "here\n", "conda-unpack runs only once");
     world.close();
 }
 
@@ -74,7 +74,7 @@ fn image_is_run_with_apptainer() {
     let apptainer = world.root.join("apptainer");
     let script = "#!/bin/sh\nshift 5\n[ -f \"$1\" ] && shift && exec \"$@\"";
     fs::write(&apptainer, script).expect("a script");
-    fs::set_permissions(&apptainer, fs::Permissions::from_mode(0o755)).expect("ours");
+    fs::set_permissions(&apptainer, fs::Permissions::from_mode(0o755)).expect("the mode is set");
     let mut run = exec(&["echo", "in the image"]);
     run.software = Some(import_software(&world, &path));
     let mut supervisor = world.supervisor(0);

@@ -1,6 +1,8 @@
-//! Tests for trees: large input directories that are unpacked once and cached. Padding an archive
-//! with `TREE_PADDING` makes it large enough to be cached. Without padding, the same directory is
-//! unpacked for every run, which gives the expected results.
+//! Tests for trees: large input directories that are unpacked once and cached.
+//!
+//! Padding an archive with `TREE_PADDING` makes it large enough to be cached. Without padding, the
+//! same directory is unpacked for every run. The cached tree must behave exactly like that uncached
+//! directory.
 
 use muster_proto::outcome::Resource;
 use muster_proto::rng::Rng;
@@ -182,7 +184,7 @@ fn directory_inputs(world: &World, padding: usize) -> Vec<InputFile> {
     let mut tar_data = ArchiveWriter::new(Vec::new());
     for name in ["./", "a", "b"] {
         let result = tar_data.add_directory(name.as_bytes(), attributes(0o750));
-        result.expect("memory");
+        result.expect("writing to a Vec succeeds");
     }
     for number in 0..8 {
         let name = format!("{}/f{}", ["a", "b"][number / 4], number % 4);
@@ -194,10 +196,10 @@ fn directory_inputs(world: &World, padding: usize) -> Vec<InputFile> {
             bytes,
             contents.as_bytes(),
         );
-        result.expect("memory");
+        result.expect("writing to a Vec succeeds");
     }
-    (tar_data.add_link(b"link", b"a/f0", attributes(0o777))).expect("memory");
-    let tar_data = [tar_data.finish().expect("memory"), vec![0; padding]].concat();
+    (tar_data.add_link(b"link", b"a/f0", attributes(0o777))).expect("writing to a Vec succeeds");
+    let tar_data = [tar_data.finish().expect("writing to a Vec succeeds"), vec![0; padding]].concat();
     let large = InputFile {
         kind: InputKind::File(attributes(0o640)),
         ..world.input("data/large", &"0123456789".repeat(110_000))

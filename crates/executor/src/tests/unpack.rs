@@ -19,12 +19,13 @@ impl RawArchive {
     fn entry(mut self, name: &str, kind: EntryType, link: &str, contents: &[u8]) -> Self {
         let mut header = Header::new_gnu();
         header.as_mut_bytes()[..name.len()].copy_from_slice(name.as_bytes());
+        // The link target starts at byte 157 of a tar header.
         header.as_mut_bytes()[157..157 + link.len()].copy_from_slice(link.as_bytes());
         header.set_entry_type(kind);
         header.set_size(contents.len() as u64);
         header.set_mode(0o6755);
         header.set_cksum();
-        self.0.append(&header, contents).expect("memory");
+        self.0.append(&header, contents).expect("writing to a Vec succeeds");
         self
     }
 
@@ -37,21 +38,21 @@ impl RawArchive {
     }
 
     fn finish(self) -> Vec<u8> {
-        self.0.into_inner().expect("memory")
+        self.0.into_inner().expect("writing to a Vec succeeds")
     }
 }
 
 fn gzipped(bytes: &[u8]) -> Vec<u8> {
     let mut packed = Vec::new();
     let mut encoder = flate2::read::GzEncoder::new(Cursor::new(bytes), flate2::Compression::best());
-    encoder.read_to_end(&mut packed).expect("memory");
+    encoder.read_to_end(&mut packed).expect("writing to a Vec succeeds");
     packed
 }
 
 pub(super) fn archive(world: &World, name: &str, contents: &[u8]) -> InputFile {
     let mut writer = world.store.writer(contents.len() as u64).expect("a writer");
-    writer.write_all(contents).expect("space");
-    let (digest, bytes) = writer.finish(None).expect("space");
+    writer.write_all(contents).expect("the archive is written");
+    let (digest, bytes) = writer.finish(None).expect("the archive is written");
     InputFile {
         name: rel_path(name),
         file: FileRef { digest, bytes },
@@ -131,7 +132,7 @@ fn a_hostile_archive_is_refused_and_changes_nothing_outside() {
         );
         let protected = fs::read_to_string(world.root.join("protected"));
         assert_eq!(
-            protected.expect("it is there"),
+            protected.expect("the file still exists"),
             "protected",
             "{description}"
         );
@@ -391,10 +392,11 @@ fn a_corrupt_archive_is_detected() {
         &RawArchive::new().file("a", "right").finish(),
     );
     let path = world.store.path(input.file.digest);
-    let mut bytes = fs::read(&path).expect("it is there");
+    let mut bytes = fs::read(&path).expect("the file still exists");
+    // Change the first byte of the file's contents, which follow the 512-byte header.
     bytes[512] = b'w';
-    fs::remove_file(&path).expect("ours");
-    fs::write(&path, bytes).expect("space");
+    fs::remove_file(&path).expect("the stored file is removed");
+    fs::write(&path, bytes).expect("the archive is written");
     let mut run = sh("cat dir/a");
     run.inputs = vec![input.clone()];
     assert!(matches!(

@@ -1,6 +1,9 @@
 //! Tests with tasks that tamper with their inputs, `in` and `large`. The stored files must stay
 //! intact or the damage must be detected, so that the next task gets intact inputs. `$PROTECTED` is
 //! a directory outside the sandbox that must not change.
+//!
+//! Each case has a name, a script and a list of declared outputs. In a name, `link-for-it` means
+//! that the script replaces the input with a link.
 
 use super::Needs::Root;
 use super::*;
@@ -139,7 +142,7 @@ fn tampered_idle_copy_is_not_reused() {
             });
         }
         let finished = fixture.supervisor.run(&run);
-        let stdout_digest = finished.stdout.file.expect("a long stream is kept");
+        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
         assert!(fixture.world.contents(stdout_digest) == large().as_bytes());
     };
     assert_input_is_intact(&mut fixture);

@@ -69,7 +69,7 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
         assert_eq!(
             observed,
             [true, true],
-            "{case}: both were met, files and what is none"
+            "{case}: the output was seen both collected and missing"
         );
         protected.assert_untouched(case);
         remove_tree::remove_tree(&dir).expect("removed");
@@ -142,8 +142,8 @@ fn collect_while_changing(
     observed
 }
 
-/// Asserts that a stored output contains only data written by a [`Change`], and that the store
-/// drops it if it does not match its digest.
+/// Asserts that a stored output contains only data written by a [`Change`]. If the output does not
+/// match its digest, verification must remove it from the store.
 fn assert_has_test_contents(store: &ContentStore, digest: Digest) {
     match store.open_object(digest) {
         Ok(mut file) => {

@@ -1,6 +1,9 @@
 //! Tests with tasks that tamper with their sandbox (`box` in the slot's directory), or leave
 //! entries in it that are hard to remove. `$PROTECTED` is a directory outside the sandbox that
-//! cleanup must not change. A script exits with status 77 to skip its case.
+//! cleanup must not change.
+//!
+//! Each case has a name, a script and a list of declared outputs. In a name, "it" is the sandbox:
+//! `link-for-it` replaces the sandbox with a link. A script exits with status 77 to skip its case.
 
 use super::Needs::{Mounts, Root};
 use super::*;

@@ -1,6 +1,9 @@
 //! Tests with tasks that tamper with `../out` and `../err`, the files that capture their standard
-//! streams. The next task must get fresh streams, and the directory `$PROTECTED` must not change. A
-//! script exits with status 77 to skip its case.
+//! streams. The next task must get fresh streams, and the directory `$PROTECTED` must not change.
+//!
+//! Each case has a name, a script and a list of declared outputs. In a name, `link-for-it` means
+//! that the script replaces the stream's file with a link. A script exits with status 77 to skip
+//! its case.
 
 use super::Needs::Root;
 use super::*;
@@ -18,7 +21,7 @@ fn a_stream_is_captured_even_if_its_file_is_removed() {
         if let Ok(linked_stream) = fs::read_to_string(linked_stream) {
             assert!(
                 !linked_stream.contains("abcdef"),
-                "{}: nothing of the next task",
+                "{}: a hard link must not expose the next task's output",
                 case.name
             );
         }
@@ -119,7 +122,7 @@ fn long_stream_is_stored_even_if_its_file_is_replaced() {
             &[],
         );
         let finished = fixture.supervisor.run(&run);
-        let stdout_digest = finished.stdout.file.expect("kept");
+        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
         assert!(
             fixture.world.contents(stdout_digest) == expected.as_bytes(),
             "{replace_command}"
