@@ -89,7 +89,9 @@ fn open(directory: &Path) -> Option<(Journal, Vec<Vec<u8>>)> {
     Some((result.ok()?.0, records))
 }
 
-/// Corrupts one file of a journal.
+/// Corrupts one file of a journal. `file` selects the file, and `kind` the type of damage. `low`
+/// and `high` form the byte offset. `value` is the length of the damaged range, or the bits to
+/// flip.
 fn apply(directory: &Path, [file, kind, low, high, value]: [u8; 5]) {
     let entries = fs::read_dir(directory).expect("a directory");
     let mut paths: Vec<_> = entries

@@ -1,5 +1,6 @@
-//! Tests `muster run --all-nodes`. Scripts mock the Slurm, PBS and Grid Engine launchers, and start
-//! every node's worker on this host, which has only a loopback interface.
+//! Tests `muster run --all-nodes`, which starts a worker on every node of a batch job. Shell
+//! scripts mock the launchers of Slurm, PBS and Grid Engine. All workers really run on the test
+//! machine, with only a loopback interface.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -89,8 +90,8 @@ fn unusable_nodes_fail_with_a_reason() {
 
 #[test]
 fn run_fails_when_all_workers_exit() {
-    // Have the launcher kill the workers, as at the job's time limit, because a task is not allowed
-    // to signal them.
+    // The mock launcher kills the workers, as a batch system does at the job's time limit. The task
+    // cannot do this itself, because tasks may not signal workers.
     let script = r#"while [ "${1#--}" != "$1" ]; do shift; done
 for n in 0 1 2; do SLURM_NODEID=$n "$@" & workers="$workers $!"; done
 until [ -e "$HOST/started" ]; do sleep 0.1; done; kill $workers; wait"#;

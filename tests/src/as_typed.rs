@@ -1,5 +1,5 @@
-//! Tests that a command gives the same result as when typed in bash, or else that Muster reports
-//! the difference, such as a missing or discarded file (guarantee U1).
+//! Tests guarantee U1: a command gives the same result under Muster as when it is typed in bash. If
+//! the result can differ, for example because a file is missing or discarded, Muster says so.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -228,7 +228,7 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
         fixture.write(name, "x\n");
     }
     let large = File::create(fixture.work().join("big/large.bin")).expect("a file");
-    large.set_len(300 << 20).expect("a file with a hole");
+    large.set_len(300 << 20).expect("a sparse file");
     fixture.write(
         "index.sh",
         "cat $1.bwt 2> /dev/null; cat $1.txt 2> /dev/null",

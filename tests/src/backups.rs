@@ -63,8 +63,8 @@ fn backup_preserves_open_tasks_results_and_history() {
 
 #[test]
 fn redelivery_after_restore_keeps_newer_files() {
-    // Test both commands, because `run` does not record its submit on this computer as `submit`
-    // does.
+    // Test both `muster submit` and `muster run --on`. They differ because only `muster submit`
+    // keeps a record of the submission on the user's computer.
     for (submit, wait_command) in [("submit", Some("wait 1")), ("run --on p", None)] {
         let hosts = Hosts::new();
         let owner = hosts.host("owner");

@@ -85,7 +85,7 @@ fn site_joins_and_is_revoked() {
         "p",
     ];
     home.fixture.run(&args[..], SOON).ended_with(0);
-    until("its links end", SOON, || {
+    until("the revoked site is disconnected", SOON, || {
         let status = home.fixture.status("--project p");
         status["links"]
             .as_array()
@@ -151,21 +151,21 @@ fn tokens_and_keys_do_not_leak() {
         task_environment.contains("PATH=") && !task_environment.contains(token.trim()),
         "{task_environment}"
     );
-    let processes = fs::read_dir("/proc").expect("it is mounted").flatten();
+    let processes = fs::read_dir("/proc").expect("/proc can be listed").flatten();
     let args = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
     let args: Vec<String> = args
         .map(|args| String::from_utf8_lossy(&args).replace('\0', " "))
         .collect();
     let args = args.join("\n");
     assert!(args.contains("foreman --site nd") && !args.contains(token.trim()));
-    fs::remove_file(home.fixture.work().join("nd.token")).expect("it is there");
+    fs::remove_file(home.fixture.work().join("nd.token")).expect("the token file exists");
     let files = files_below(&home.fixture.path(""));
     let contains = |contents: &[u8], text: &str| {
         contents
             .windows(text.len())
             .any(|part| part == text.as_bytes())
     };
-    let identity_pem = fs::read_to_string(home.fixture.path("nd/identity.pem")).expect("its keys");
+    let identity_pem = fs::read_to_string(home.fixture.path("nd/identity.pem")).expect("the site's identity file exists");
     let key = identity_pem
         .split("PRIVATE KEY-----\n")
         .nth(1)
@@ -257,7 +257,7 @@ fn roles_limit_what_people_may_do() {
     }
     let run = |person: &str, line: &str| {
         let keys = home.keys(person);
-        let (command, rest) = line.split_once(' ').expect("its arguments");
+        let (command, rest) = line.split_once(' ').expect("the command has arguments");
         let line = format!("{command} --master {address} --keys {keys} {rest}");
         home.fixture.run(line, SOON)
     };
@@ -289,12 +289,12 @@ fn roles_limit_what_people_may_do() {
             .stdout,
         "1\n"
     );
-    let secrets = fs::read_to_string(home.fixture.path("carol/identity.pem")).expect("her keys");
+    let secrets = fs::read_to_string(home.fixture.path("carol/identity.pem")).expect("carol's identity file exists");
     assert!(!fs::exists(home.fixture.path("carol/authority.key")).expect("a directory"));
     assert_eq!(
         secrets.matches("PRIVATE KEY").count(),
         2,
-        "one key, with a line before and one behind"
+        "one private key, with its BEGIN and END lines"
     );
 }
 
@@ -308,7 +308,7 @@ fn site_rules_and_site_stop_move_tasks_elsewhere() {
     let _worker = Daemon::mute(&fixture, "worker-campus", line);
     let dir = foreman.state_dir();
     let wait_for_slots = |slots: u64| {
-        until_true("the site offers what it may", SOON, || {
+        until_true("the site offers the expected slots", SOON, || {
             let links = fixture.status("--project p")["links"].clone();
             links
                 .as_array()
@@ -320,7 +320,7 @@ fn site_rules_and_site_stop_move_tasks_elsewhere() {
         dir.join("site.toml"),
         "cores = 3\ncontact = 'help@campus'\n",
     )
-    .expect("a disk");
+    .expect("the file system is writable");
     wait_for_slots(3);
     let tasks = fixture.run("submit --project p --array 1-3 sleep 300", SOON);
     tasks.ended_with(0);
@@ -348,7 +348,7 @@ fn site_rules_and_site_stop_move_tasks_elsewhere() {
         .run(format!("site start --state-dir {}", dir.display()), SOON)
         .ended_with(0);
     wait_for_running(3);
-    fs::write(dir.join("site.toml"), "banned_projects = 'p'\n").expect("a disk");
+    fs::write(dir.join("site.toml"), "banned_projects = 'p'\n").expect("the file system is writable");
     until_true("the project is not served", SOON, || {
         foreman
             .log()
@@ -392,7 +392,7 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
     master.kill();
     drop(other);
     let _taken_over = start("copy-2", "--take-over");
-    until_true("it has taken over", LONG, || has_links(&second));
+    until_true("the copy has taken over", LONG, || has_links(&second));
 }
 
 #[test]
@@ -402,7 +402,7 @@ fn tasks_run_at_the_site_that_has_their_data() {
     let address = master.address();
     let data = fixture.path("data");
     fs::create_dir(&data).expect("a directory");
-    fs::write(data.join("hg38.fa"), "ACGT".repeat(500_000)).expect("a disk");
+    fs::write(data.join("hg38.fa"), "ACGT".repeat(500_000)).expect("the file system is writable");
     let mut workers = Vec::new();
     for site in ["nd", "lab"] {
         let offer = match site {
@@ -438,7 +438,7 @@ fn tasks_run_at_the_site_that_has_their_data() {
     let received = fixture.status("--project p")["links"][0]["received_bytes"].clone();
     assert!(
         received.as_u64() < Some(1_000_000),
-        "the file does not cross the line: {received}"
+        "the file is not sent to the master: {received}"
     );
     fixture
         .run("data push nd:genomes/hg38.fa --to lab --project p", LONG)
@@ -486,7 +486,7 @@ fn workers_and_sites_can_restrict_submitters() {
     let reason = home.fixture.run(explain, SOON).ended_with(0).stdout;
     assert!(reason.contains("runs tasks of its submitter"), "{reason}");
     let rules = foreman.state_dir().join("site.toml");
-    fs::write(&rules, "banned_people = ['carol']\n").expect("a disk");
+    fs::write(&rules, "banned_people = ['carol']\n").expect("the file system is writable");
     let _other = Daemon::worker(&home.fixture, "other", &address, 1);
     let wait_for_first_task = || {
         let line = format!("wait --master {address} --json 1");
@@ -496,8 +496,8 @@ fn workers_and_sites_can_restrict_submitters() {
     until_true("the site runs nothing of carol's", LONG, || {
         submit("carol").last_json()["site"] == "home"
     });
-    fs::remove_file(&rules).expect("a disk");
-    until_true("it does again", LONG, || {
+    fs::remove_file(&rules).expect("the file system is writable");
+    until_true("the site runs carol's tasks again", LONG, || {
         submit("carol").last_json()["site"] == "campus"
     });
 }

@@ -1,5 +1,6 @@
-//! Kills, pauses, disconnects and wipes catalog replicas under client load, and checks that each
-//! key's history is linearizable.
+//! Tests of the catalog, a replicated key-value store. Most tests kill, pause, disconnect or wipe
+//! replicas under client load, and check that each key's history is linearizable. The others cover
+//! the `muster catalog` commands.
 //!
 //! Labels such as C1 refer to `docs/reference/guarantees.md`.
 
@@ -56,7 +57,7 @@ impl<'a> Replicas<'a> {
             replicas.addresses.push(other.address());
             replicas.all.push(other);
         }
-        until_true("all vote", SOON, || replicas.voters() == count);
+        until_true("all replicas are voters", SOON, || replicas.voters() == count);
         replicas
     }
 
@@ -286,7 +287,7 @@ fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
             // Pick the leader more than half of the time.
             let victim = match rng.below(2) {
                 0 => replicas.leader(),
-                _ => usize::try_from(rng.below(3)).expect("few replicas"),
+                _ => usize::try_from(rng.below(3)).expect("the replica index is small"),
             };
             let downtime = Duration::from_millis(200 + rng.below(1_800));
             if n % 2 == 0 {
@@ -400,7 +401,7 @@ fn histories_are_linearizable_while_replicas_are_disconnected() {
         return;
     };
     let fixture = Fixture::new();
-    let host = |n: usize| u8::try_from(n).expect("few replicas");
+    let host = |n: usize| u8::try_from(n).expect("the replica index is small");
     let mut replicas =
         Replicas::start_at(&fixture, 3, |n| (net.host(host(n)), net.within(host(n))));
     let faults = if is_soak() { 30 } else { 3 };
@@ -409,7 +410,7 @@ fn histories_are_linearizable_while_replicas_are_disconnected() {
         for _ in 0..faults {
             pass(Duration::from_millis(300 + rng.below(700)));
             let victim = match rng.below(3) {
-                0 => host(usize::try_from(rng.below(3)).expect("few replicas")),
+                0 => host(usize::try_from(rng.below(3)).expect("the replica index is small")),
                 _ => host(replicas.leader()),
             };
             net.cut(victim);
@@ -503,7 +504,7 @@ fn a_wiped_replica_replaces_its_old_member() {
     replicas.all[2].kill();
     fs::remove_dir_all(replicas.all[2].state_dir().join("journal")).expect("a journal");
     replicas.all[2].start();
-    until_true("it has a vote again", SOON, || {
+    until_true("the wiped replica is a voter again", SOON, || {
         let now = nodes(&replicas);
         now.len() == 3 && now != before && replicas.voters() == 3
     });
@@ -531,7 +532,7 @@ fn replicas_are_added_and_removed_by_hand() {
     assert_eq!(replicas.voters(), 3);
     let removed = replicas.leader();
     replicas.run(&format!("remove c{removed} --timeout 20"));
-    until_true("two are left", SOON, || nodes(&replicas).len() == 2);
+    until_true("two replicas are left", SOON, || nodes(&replicas).len() == 2);
     assert_eq!(replicas.run("get x").ended_with(0).stdout, "1\n");
     let wrong = replicas.run("remove unknown").ended_with(2);
     assert!(wrong.stderr.contains("MU0711"), "{wrong:?}");

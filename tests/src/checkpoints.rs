@@ -22,7 +22,7 @@ fn exit_status_85_restarts_the_task_with_its_files() {
     );
     fixture.run(line, SOON).ended_with(0);
     assert_eq!(fixture.read("log"), "1\n2\n3\n4\n");
-    assert!(!fixture.work().join("state").exists(), "it is no output");
+    assert!(!fixture.work().join("state").exists(), "the checkpoint file is not downloaded");
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn task_resumes_on_another_worker_after_shutdown() {
     );
     let line = format!("submit --project p --checkpoint '*.chk' -- {}", sh(&script));
     fixture.run(line, SOON).ended_with(0);
-    until_true("it runs", SOON, || started.exists());
+    until_true("the task runs", SOON, || started.exists());
     assert!(first.leave().success());
     let _second = Daemon::worker(&fixture, "w2", &address, 1);
     let ended = fixture.run("wait --project p last", SOON).ended_with(0);
@@ -149,7 +149,7 @@ fn code_85_without_a_new_checkpoint_fails_and_names_the_pattern() {
     assert_eq!(
         fixture.read("starts").len(),
         7,
-        "one with progress, one without, and five more"
+        "one start that saves, one that does not, and five retries"
     );
 }
 
@@ -169,7 +169,7 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
             SOON,
         )
         .ended_with(0);
-    until_true("it has written half of its state", SOON, || marker.exists());
+    until_true("the task has half written its state", SOON, || marker.exists());
 
     assert!(first.leave().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
@@ -200,7 +200,7 @@ fn worker_shutdown_waits_for_a_slow_save_in_a_child_process() {
             SOON,
         )
         .ended_with(0);
-    until_true("it runs", SOON, || marker.exists());
+    until_true("the task runs", SOON, || marker.exists());
 
     assert!(first.leave().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
@@ -233,10 +233,10 @@ fn a_program_that_is_signalled_before_its_worker_and_exits_with_0_is_continued()
             .parse()
             .ok()
     };
-    let pid = Pid::from_raw(crate::wait::until("it runs", SOON, read)).unwrap();
+    let pid = Pid::from_raw(crate::wait::until("the task runs", SOON, read)).unwrap();
 
     kill_process(pid, Signal::TERM).unwrap();
-    until_true("it has exited", SOON, || {
+    until_true("the task has exited", SOON, || {
         rustix::process::test_kill_process(pid).is_err()
     });
     assert!(first.leave().success());
@@ -266,7 +266,7 @@ fn periodic_checkpoint_survives_a_worker_crash() {
         sh(SAVE_ON_SIGTERM)
     );
     fixture.run(line, SOON).ended_with(0);
-    until_true("its second stretch runs", SOON, || work.join("2").exists());
+    until_true("the second attempt runs", SOON, || work.join("2").exists());
     std::fs::remove_file(work.join("1")).unwrap();
 
     master.kill_and_start();
@@ -281,7 +281,7 @@ fn periodic_checkpoint_survives_a_worker_crash() {
     );
     assert!(
         !work.join("1").exists(),
-        "the first stretch is not repeated"
+        "the first attempt is not repeated"
     );
 }
 
@@ -333,7 +333,7 @@ fn task_resumes_after_site_stop_but_not_after_cancel() {
         sh(SAVE_ON_SIGTERM)
     );
     fixture.run(line, SOON).ended_with(0);
-    until_true("it runs", SOON, || work.join("1").exists());
+    until_true("the task runs", SOON, || work.join("1").exists());
     let _elsewhere = Daemon::worker(&fixture, "w2", &master.address(), 1);
 
     fixture
@@ -345,7 +345,7 @@ fn task_resumes_after_site_stop_but_not_after_cancel() {
             SOON,
         )
         .ended_with(0);
-    until_true("it goes on elsewhere", SOON, || work.join("2").exists());
+    until_true("the task resumes on w2", SOON, || work.join("2").exists());
     fixture.run("cancel last", SOON).ended_with(0);
 
     let ended = fixture.run("wait last", SOON).ended_with(5);
@@ -423,11 +423,11 @@ fn stopping_worker_uploads_its_snapshot_to_a_restarted_master() {
         sh(SAVE_ON_SIGTERM)
     );
     fixture.run(line, SOON).ended_with(0);
-    until_true("it runs", SOON, || work.join("1").exists());
+    until_true("the task runs", SOON, || work.join("1").exists());
 
     master.kill();
     worker.signal(Signal::TERM);
-    until_true("it leaves", SOON, || worker.log().contains("shutting down"));
+    until_true("the worker shuts down", SOON, || worker.log().contains("shutting down"));
     master.start();
 
     assert!(worker.leave().success());

@@ -78,7 +78,7 @@ fn cancelled_tasks_are_killed_and_wait_reports_them() {
             SOON,
         )
         .ended_with(0);
-    until_true("one runs", SOON, || ledger.starts().len() == 1);
+    until_true("one task runs", SOON, || ledger.starts().len() == 1);
     let cancelled = fixture.run("cancel --project p all", SOON).ended_with(0);
     assert_eq!(cancelled.stdout, "3\n");
     let wait_result = fixture.run("wait --project p --json", SOON).ended_with(5);
@@ -159,7 +159,7 @@ fn workers_that_start_at_once_get_separate_state_directories() {
     let _workers: Vec<_> = (0..12)
         .map(|_| Running::start(fixture.muster(format!("worker {address} --cores 1"))))
         .collect();
-    until_true("all are connected", SOON, || count_links(&fixture) == 12);
+    until_true("all workers are connected", SOON, || count_links(&fixture) == 12);
 }
 
 #[test]
@@ -278,10 +278,10 @@ fn an_interrupted_wait_leaves_the_tasks_alone() {
         .ended_with(0);
     let mut waiting = Running::start(fixture.muster("wait --project p"));
     let pid = Pid::from_child(waiting.child());
-    until_true("it listens for signals", SOON, || {
+    until_true("muster wait handles SIGINT", SOON, || {
         proc::catches(pid, Signal::INT)
     });
-    kill_process(pid, Signal::INT).expect("it lives");
+    kill_process(pid, Signal::INT).expect("muster wait is running");
     waiting.finish(SOON).ended_with(130);
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     fixture.run("wait --project p", SOON).ended_with(0);

@@ -38,7 +38,7 @@ fn every_task_has_one_outcome_although_processes_are_killed() {
             let repeated: Vec<&u64> = started_later.intersection(finished).collect();
             assert!(
                 repeated.is_empty(),
-                "accounted before {note}, and started after it: {repeated:?}"
+                "finished tasks started again after {note}: {repeated:?}"
             );
         }
         assert_eq!(ledger.ends().len() as u64, tasks, "each task ended");
@@ -101,8 +101,8 @@ struct Scenario<'a> {
     foremen: Vec<Daemon<'a>>,
     workers: Vec<Daemon<'a>>,
     waiting: Running,
-    /// For each kill of the master: the ledger note, and the tasks that had an outcome in the
-    /// journal.
+    /// One entry for each kill of the master. An entry holds the note that marks the kill in the
+    /// ledger, and the tasks whose outcomes were in the master's journal at that moment.
     accounted: Vec<(String, BTreeSet<u64>)>,
 }
 

@@ -19,7 +19,7 @@ pub struct Daemon<'a> {
     args: Vec<String>,
     environment: Vec<(String, String)>,
     listens: bool,
-    /// Whether `words` already includes `--state-dir`.
+    /// Whether `args` already includes `--state-dir`.
     has_state_dir_option: bool,
     /// The IP address to listen on.
     host: String,
@@ -221,15 +221,15 @@ impl<'a> Daemon<'a> {
     /// Stops the daemon with `signal`, and returns its exit status.
     pub fn leave_by(&mut self, signal: Signal) -> ExitStatus {
         self.signal(signal);
-        let mut child = self.child.take().expect("it runs");
+        let mut child = self.child.take().expect("the daemon was started");
         until(&format!("{} leaves", self.name), SOON, || {
             child.try_wait().expect("a child")
         })
     }
 
     pub fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("it runs");
-        kill_process(Pid::from_child(child), signal).expect("it lives");
+        let child = self.child.as_ref().expect("the daemon was started");
+        kill_process(Pid::from_child(child), signal).expect("the daemon can be signalled");
     }
 
     pub fn state_dir(&self) -> PathBuf {

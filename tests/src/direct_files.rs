@@ -150,8 +150,8 @@ fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
     (stdout, all.map(describe).collect())
 }
 
-/// Waits for the file system's clock to advance, because a recently modified input is transferred
-/// through the stores.
+/// Waits for the file system's clock to advance. Otherwise the inputs would count as just modified,
+/// and Muster would not use the fast path for them.
 fn wait_for_mtime_tick() {
     crate::wait::pass(Duration::from_millis(50));
 }

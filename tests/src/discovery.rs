@@ -1,5 +1,5 @@
 //! Tests that masters, foremen and workers find each other when they know only the catalog's
-//! address.
+//! address. Also tests `muster net check` and the catalog's HTTP interface.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ fn weights_in_the_catalog_divide_the_sites() {
             format!("submit --project {project} --catalog {address} --array 1-3 -- sleep 2000");
         fixture.run(line, SOON).ended_with(0);
     }
-    until_true("it is due three quarters", SOON, || {
+    until_true("the status shows a 75% share", SOON, || {
         let status = fixture.run(format!("status --project p2 --catalog {address}"), SOON);
         status.stdout.contains("and is due 75 %")
     });
@@ -124,19 +124,19 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     let _foreman = foreman(&fixture, "a", &address, "p.*");
     let _worker = worker(&fixture, "a", "a", &address);
     let expected_slots = vec![("a".to_owned(), 1)];
-    until_true("it is served", SOON, || {
+    until_true("the site is connected", SOON, || {
         slots(&fixture, "p1", &address) == expected_slots
     });
     let old_address = first.address();
     assert!(first.leave().success());
-    until_true("it is removed", SOON, || {
+    until_true("the project is unregistered", SOON, || {
         projects(&fixture, &address).is_empty()
     });
     // Prevent the master from reusing its previous port.
-    std::fs::remove_file(first.state_dir().join("port")).expect("it had a port");
+    std::fs::remove_file(first.state_dir().join("port")).expect("the master saved its port");
     first.start();
     assert_ne!(first.address(), old_address);
-    until_true("it is served again", SOON, || {
+    until_true("the site has reconnected", SOON, || {
         slots(&fixture, "p1", &address) == expected_slots
     });
     // Restart the same state directory under another project name.
@@ -147,11 +147,11 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     ));
     renamed.args(["--listen", "127.0.0.1:0"]);
     let mut renamed = crate::fixture::Running::start(renamed);
-    until_true("it is served by its new name", SOON, || {
+    until_true("the site serves the renamed project", SOON, || {
         slots(&fixture, "p9", &address) == expected_slots
     });
     assert_eq!(projects(&fixture, &address), ["p9"]);
-    renamed.child().kill().expect("it runs");
+    renamed.child().kill().expect("the master is running");
 }
 
 fn projects(fixture: &Fixture, catalog: &str) -> Vec<String> {
@@ -172,7 +172,7 @@ fn work_continues_without_the_catalog() {
     let _foreman = foreman(&fixture, "a", &address, ".*");
     let _worker = worker(&fixture, "a", "a", &address);
     let expected_slots = vec![("a".to_owned(), 1)];
-    until_true("it is served", SOON, || {
+    until_true("the site is connected", SOON, || {
         slots(&fixture, "p", &address) == expected_slots
     });
     catalog.kill();
@@ -208,12 +208,12 @@ fn a_worker_without_a_foreman_works_for_a_master() {
     let _worker = worker(&fixture, "w", "lonely", &address);
     let mut first = master(&fixture, "p1", &address);
     let expected_slots = vec![("w".to_owned(), 1)];
-    until_true("it works for the first master", SOON, || {
+    until_true("the worker serves p1", SOON, || {
         slots(&fixture, "p1", &address) == expected_slots
     });
     let _second = master(&fixture, "p2", &address);
     assert!(first.leave().success());
-    until_true("it works for the second master", SOON, || {
+    until_true("the worker serves p2", SOON, || {
         slots(&fixture, "p2", &address) == expected_slots
     });
 }
@@ -287,7 +287,7 @@ fn a_worker_whose_foreman_cannot_be_reached_works_for_a_master() {
     let _worker = worker(&fixture, "w", "far", &address);
     let _master = master(&fixture, "p", &address);
     let expected_slots = vec![("far".to_owned(), 0), ("w".to_owned(), 1)];
-    until_true("it works for the master", SOON, || {
+    until_true("the worker connects to the master", SOON, || {
         slots(&fixture, "p", &address) == expected_slots
     });
 }
@@ -302,7 +302,7 @@ fn the_list_of_projects_is_served_over_http() {
     let mut catalog = Daemon::listening(&fixture, "catalog-c", line);
     let address = catalog.address();
     let _master = master(&fixture, "shown", &address);
-    until_true("it is registered", SOON, || {
+    until_true("the project is registered", SOON, || {
         !projects(&fixture, &address).is_empty()
     });
     let log = catalog.log();
@@ -311,16 +311,16 @@ fn the_list_of_projects_is_served_over_http() {
         .and_then(|line| line.split("address=").nth(1))
         .expect("the log has the address");
     let send_request = |request: &str| {
-        let mut stream = std::net::TcpStream::connect(http.trim()).expect("it listens");
-        stream.write_all(request.as_bytes()).expect("it reads");
+        let mut stream = std::net::TcpStream::connect(http.trim()).expect("HTTP is served");
+        stream.write_all(request.as_bytes()).expect("a sent request");
         let mut text = String::new();
-        stream.read_to_string(&mut text).expect("it answers");
+        stream.read_to_string(&mut text).expect("a response");
         text
     };
     let answer = send_request("GET /query.json HTTP/1.1\r\nHost: x\r\n\r\n");
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
-    let records: Value = serde_json::from_str(body).expect("it is JSON");
+    let records: Value = serde_json::from_str(body).expect("the body is JSON");
     assert_eq!(records[0]["type"], "wq_master");
     assert_eq!(records[0]["project"], "shown");
     for field in [
@@ -340,7 +340,7 @@ fn the_list_of_projects_is_served_over_http() {
     let masters = filter("dHJ1ZSBhbmQgKHR5cGU9PSJ3cV9tYW5hZ2VyIiBvciB0eXBlPT0id3FfbWFzdGVyIik=");
     let (head, body) = masters.split_once("\r\n\r\n").expect("a head and a body");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
-    let filtered: Vec<Value> = serde_json::from_str(body).expect("it is a JSON list");
+    let filtered: Vec<Value> = serde_json::from_str(body).expect("a JSON list");
     assert_eq!(filtered.len(), 1, "{body}");
     assert_eq!(filtered[0]["project"], "shown");
     // Base64 for `project=="other"`.
@@ -356,7 +356,7 @@ fn the_list_of_projects_is_served_over_http() {
         send_request("DELETE /query.json HTTP/1.1\r\nHost: x\r\n\r\n").starts_with("HTTP/1.1 405")
     );
     assert!(send_request("no http\r\n\r\n").starts_with("HTTP/1.1 400"));
-    until_true("it still replies", SOON, || {
+    until_true("the HTTP server still replies", SOON, || {
         send_request("GET / HTTP/1.1\r\nHost: x\r\n\r\n").contains("shown")
     });
 }
@@ -382,7 +382,7 @@ fn copy_of_a_registered_master_needs_take_over() {
     assert!(refused.contains(&first.address()), "{refused}");
     let moved = format!("{line} --take-over");
     let moved = Daemon::mute_with_state(&fixture, "moved", moved);
-    until_true("it has taken over", SOON, || {
+    until_true("the copy has taken over", SOON, || {
         moved.log().contains("registered with the catalog")
     });
 }

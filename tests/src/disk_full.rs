@@ -49,9 +49,9 @@ fn a_master_with_a_full_disk_loses_no_result() {
     };
     until_true("both tasks run", SOON, || started_count() == 2);
     disk.fill();
-    fs::write(ledger.with_extension("go"), "").expect("a sign");
+    fs::write(ledger.with_extension("go"), "").expect("the file that releases the tasks");
     let note = "the disk is full";
-    until_true("the state is shown", SOON, || {
+    until_true("the status warns", SOON, || {
         let status = fixture.run(format!("status --master {address}"), SOON);
         status.stdout.contains(note)
     });
@@ -94,12 +94,12 @@ fn a_master_whose_journal_is_full_refuses_submits() {
             .run(format!("status --master {address}"), SOON)
             .stdout
     };
-    until_true("the state is shown", LONG, || status().contains(note));
+    until_true("the status warns", LONG, || status().contains(note));
     let small_submit = format!("submit --master {address} -- true");
     let clock = Clock::start();
     let refused = fixture.run(small_submit.as_str(), SOON).ended_with(1);
     assert!(refused.stderr.contains("MU0304"), "{refused:?}");
-    assert!(clock.now() < Time(2_000_000), "it is refused at once");
+    assert!(clock.now() < Time(2_000_000), "the submit is refused within 2 s");
     disk.free();
     // The large submit was blocked all this time, and now succeeds.
     first.finish(LONG).ended_with(0);
@@ -144,7 +144,7 @@ fn a_foreman_whose_journal_is_full_loses_no_result() {
             .run(format!("status --master {address}"), SOON)
             .stdout
     };
-    until_true("the state is shown", LONG, || status().contains(note));
+    until_true("the status warns", LONG, || status().contains(note));
     disk.free();
     let ended = fixture.run(format!("wait --master {address} all --json"), LONG);
     let ended = ended.ended_with(0).json_lines();
@@ -203,7 +203,7 @@ fn task_with_oversized_input_moves_to_another_worker() {
         let status = fixture.run(format!("status --master {address} --json"), SOON);
         status.ended_with(0).json()
     };
-    until_true("it is returned", SOON, || {
+    until_true("the small worker returns the task", SOON, || {
         status()["losses"]["no_space"].as_u64().unwrap_or(0) > 0
     });
     let sent = status()["links"][0]["sent_bytes"].as_u64();
@@ -214,8 +214,8 @@ fn task_with_oversized_input_moves_to_another_worker() {
     assert!(result.stderr.contains("1 retried"), "{result:?}");
 }
 
-/// The tasks ignore write errors, and their outputs together exceed the worker's disk (guarantees
-/// W4 and X11).
+/// No output is truncated, although the tasks ignore write errors and their outputs together exceed
+/// the worker's disk (guarantees W4 and X11).
 #[test]
 fn no_output_is_cut_short_on_a_small_disk() {
     let fixture = Fixture::new();

@@ -47,7 +47,7 @@ impl<'a> Federation<'a> {
     }
 }
 
-/// Returns a shell command that appends `name` to the file `logged_runs`.
+/// Returns a shell command that appends `name` to the file that `logged_runs` reads.
 fn log_run_command(fixture: &Fixture, name: &str) -> String {
     format!("echo {name} >> {}", fixture.path("runs").display())
 }

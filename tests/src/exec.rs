@@ -57,7 +57,7 @@ fn in_place_tasks_use_the_users_directory_and_environment() {
     let mut command = script(&fixture, text);
     command.env("MASTER", &address);
     let result = finished(command, SOON).ended_with(0);
-    let work = fixture.work().canonicalize().expect("it exists");
+    let work = fixture.work().canonicalize().expect("the working directory exists");
     assert_eq!(result.stdout, format!("{0}\n{0}\n", work.display()));
     for name in ["a", "b"] {
         assert_eq!(fixture.read(name), "mine\n0027\n");
@@ -82,7 +82,7 @@ fn an_interrupted_run_returns_what_its_tasks_save() {
         fixture.work().join("a.began").exists()
     });
     let pid = rustix::process::Pid::from_child(running.child());
-    rustix::process::kill_process(pid, Signal::INT).expect("it runs");
+    rustix::process::kill_process(pid, Signal::INT).expect("muster run is running");
     let result = running.finish(SOON).ended_with(130);
     assert!(result.stderr.contains("1 cancelled"), "{result:?}");
     assert_eq!(fixture.read("a.saved"), "a\n");

@@ -38,7 +38,7 @@ fn wide_task_is_not_starved_by_small_tasks() {
         "small",
         0.2,
     );
-    until_true("some have run", SOON, || {
+    until_true("some small tasks have run", SOON, || {
         finished_labels(&fixture).len() > 8
     });
     submit(&fixture, "p", "--cores 4 --priority 1", "wide", 0.0);
@@ -87,7 +87,7 @@ fn site_shares_follow_weights_regardless_of_task_length() {
                 |project: &str| labels.iter().filter(|label| *label == project).count() as u32;
             [count("a") * tenths[0], count("b") * tenths[1]]
         };
-        until_true("they have used 80 seconds", LONG, || {
+        until_true("the tasks have run for 80 s in total", LONG, || {
             used_tenths().iter().sum::<u32>() >= 800
         });
         let [a, b] = used_tenths();

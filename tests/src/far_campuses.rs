@@ -14,6 +14,7 @@ use crate::wait::{LONG, SOON, until_true};
 /// Two campus networks behind NAT, 40 ms and 120 ms from the master. The first can block UDP, and
 /// the second has only an HTTP proxy. `tests/network/campuses.py` creates them.
 struct Campuses {
+    /// Appears in the namespace names and IP addresses. It is derived from the process ID.
     number: u32,
     script: Child,
     input: Option<ChildStdin>,
@@ -59,8 +60,8 @@ impl Campuses {
 
     /// Sets the first campus's UDP firewall to `block` or `open`.
     fn set_udp(&mut self, state: &str) {
-        let mut input = self.input.as_ref().expect("it is open");
-        writeln!(input, "{state}").expect("it listens");
+        let mut input = self.input.as_ref().expect("the script's stdin is open");
+        writeln!(input, "{state}").expect("the script reads its stdin");
         assert_eq!(self.read_reply(), "done\n");
     }
 
@@ -109,7 +110,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
         let keys = fixture.path(&format!("keys-{name}")).display().to_string();
         let join = format!("join --keys {keys} --token-file {name}");
         let mut join = fixture.muster_within(&prefix, join);
-        assert!(join.status().expect("it runs").success());
+        assert!(join.status().expect("muster join starts").success());
         for line in [
             format!("foreman --site {name} --keys {keys}"),
             format!("worker 127.0.0.1:9124 --site {name} --keys {keys} --cores 4"),
@@ -144,7 +145,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
     let running = Running::start(fixture.muster(line));
     until_true("tasks run", SOON, || started_count() > 200);
     campuses.set_udp("block");
-    until_true("the firewall is avoided", LONG, || {
+    until_true("site one falls back to TCP", LONG, || {
         let status = fixture.run("status --project p", SOON).stdout;
         let mut lines = status.lines();
         lines.any(|line| line.contains("one/") && line.contains("linked by TCP"))

@@ -52,10 +52,10 @@ fn catalog_rejects_a_stale_copy_but_accepts_a_new_project() {
     let mut master = owner.start_registered("p");
     copy_state(&owner, &mut master);
     master.start();
-    // Start a standby only to wait until the catalog has recorded the master's new epoch, because
-    // no standby is accepted before that.
+    // Wait until the catalog has recorded the master's new epoch. A standby reveals that moment,
+    // because the master accepts no standby earlier.
     let mut standby = owner.start("standby", "master --project p --state-dir mirror --standby");
-    until_true("it is in sync", LONG, || {
+    until_true("the standby is in sync", LONG, || {
         owner
             .status("p")
             .is_some_and(|status| status["standby"]["state"] == "in_sync")
@@ -71,7 +71,7 @@ fn catalog_rejects_a_stale_copy_but_accepts_a_new_project() {
 
     assert!(refused.stderr.contains("with epoch 2"), "{refused:?}");
     let _new = owner.start("new", "master --project p --state-dir new");
-    until_true("the new project has the name", SOON, || {
+    until_true("the name p refers to the new project", SOON, || {
         owner.status("p").is_some_and(|status| status["epoch"] == 1)
     });
 }
@@ -147,9 +147,9 @@ fn a_waiting_command_follows_a_master_that_moves_with_or_without_a_catalog() {
         let (mut owner, _catalog) = hosts.owner_with_catalog();
         owner.catalog = owner.catalog.filter(|_| has_catalog);
         let mut master = owner.start("p", "master --project p");
-        until_true("it is found", SOON, || owner.status("p").is_some());
+        until_true("the master replies", SOON, || owner.status("p").is_some());
         let run = Running::start(owner.muster(format!("run --on p -- {}", sh("echo result"))));
-        until_true("the task is there", SOON, || {
+        until_true("the task is submitted", SOON, || {
             owner.status("p").unwrap()["tasks"]["submitted"] == 1
         });
 
@@ -168,7 +168,7 @@ fn replaced_master_cannot_reuse_its_take_over_flag() {
     copy_state(&owner, &mut owner.start_registered("p"));
     let line = "master --project p --take-over --listen 127.0.0.1:0";
     let mut first = owner.start("first", "master --project p --take-over");
-    until_true("it is found", SOON, || owner.status("p").is_some());
+    until_true("the master replies", SOON, || owner.status("p").is_some());
     let _second = owner.start("second", "master --project p --state-dir copy --take-over");
     first.fails();
 

@@ -1,5 +1,6 @@
-//! Tests that a file crosses each network link only once (guarantee X6), and that no task receives
-//! a corrupt copy (guarantees X1 and X5).
+//! Tests file transfers. A file crosses each network link only once (guarantee X6), and no task
+//! receives a corrupt copy (guarantees X1 and X5). Further tests cover inputs from URLs, rate
+//! limits and input patterns.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -42,7 +43,7 @@ impl<'a> Site<'a> {
         fixture.write("large", contents);
         let mut sum = Command::new("cksum");
         let sum = sum.arg("large").current_dir(fixture.work()).output();
-        let sum = String::from_utf8(sum.expect("POSIX has it").stdout).expect("text");
+        let sum = String::from_utf8(sum.expect("cksum runs").stdout).expect("text");
         Site {
             fixture,
             address,
@@ -74,13 +75,13 @@ fn damage(dir: &Path) -> usize {
     let mut damaged = 0;
     for path in files_below(dir) {
         if fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.len() == INPUT_BYTES as u64) {
-            fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("ours");
+            fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("the test owns the file");
             let file = OpenOptions::new().read(true).write(true).open(&path);
-            let file = file.expect("ours");
+            let file = file.expect("the test owns the file");
             let mut byte = [0];
             file.read_exact_at(&mut byte, 9_999_999)
-                .expect("long enough");
-            file.write_all_at(&[byte[0] ^ 1], 9_999_999).expect("room");
+                .expect("the offset is inside the file");
+            file.write_all_at(&[byte[0] ^ 1], 9_999_999).expect("the byte is written");
             damaged += 1;
         }
     }
@@ -183,8 +184,8 @@ fn submit(fixture: &Fixture, address: &str, options: &str, script: &str) -> Valu
     fixture.run(line, LONG).ended_with(0).last_json()
 }
 
-/// An `--output-at-site` file is not transferred for a task at the same site, but is transferred
-/// for a task at another site.
+/// An `--output-at-site` file stays at the site that produced it. The file is only transferred when
+/// a task at another site needs it.
 #[test]
 fn an_output_that_stays_at_its_site_is_an_input_at_any_site() {
     let fixture = Fixture::new();
@@ -242,23 +243,23 @@ fn a_lost_output_of_a_site_is_computed_again() {
     let script = "seq 300000 > numbers; cksum < numbers";
     let producer = submit("--output-at-site numbers", script);
     let name = producer["staying"]["numbers"].as_str().expect("a name");
-    let digest = name.split(':').nth(1).expect("its digest");
+    let digest = name.split(':').nth(1).expect("the name contains a digest");
     let mut lost = 0;
     for process in [&foreman, &worker] {
         for object in files_below(&process.state_dir()) {
             if object.ends_with(digest) {
-                fs::remove_file(object).expect("ours");
+                fs::remove_file(object).expect("the test owns the file");
                 lost += 1;
             }
         }
     }
-    assert!(lost > 0, "it existed");
+    assert!(lost > 0, "the output was in a store");
     let read = submit(&format!("--input {name}=in"), "cksum < in");
     assert_eq!(read["stdout"], producer["stdout"]);
     let tasks = fixture.status(&format!("--master {address}"))["tasks"].clone();
     assert_eq!(
         tasks["submitted"], 3,
-        "the master has submitted one: {tasks}"
+        "the master added a task to recompute the output: {tasks}"
     );
 }
 
@@ -409,10 +410,10 @@ fn file_transfers_respect_the_link_rate() {
     // At 2 MB/s, 4 MB of inputs take 2 s and 3 MB of results take 1.5 s. The bound is below the
     // sum, because the two directions overlap.
     let elapsed = clock.now();
-    assert!(elapsed >= Time(2_700_000), "it took {elapsed:?}");
-    let large = fs::read(fixture.work().join("large")).expect("it is there");
+    assert!(elapsed >= Time(2_700_000), "too fast: {elapsed:?}");
+    let large = fs::read(fixture.work().join("large")).expect("the file exists");
     for n in 1..=10 {
-        let read = |name: String| fs::read(fixture.work().join(name)).expect("it is there");
+        let read = |name: String| fs::read(fixture.work().join(name)).expect("the file exists");
         let expected = [read(format!("small.{n}")), large.clone()].concat();
         assert_eq!(read(format!("out.{n}")), expected[..310_000], "out.{n}");
     }
@@ -438,7 +439,7 @@ fn a_small_file_overtakes_large_ones() {
     fixture.write("small", "here");
     let line = format!("submit --master {address} --array 1-6 --input large.{{}} -- true");
     fixture.run(line, LONG).ended_with(0);
-    until_true("the large ones are sent", SOON, || sent() > 2 << 20);
+    until_true("the large transfers have begun", SOON, || sent() > 2 << 20);
     let line = format!("run --quiet --master {address} --input small -- cat small");
     let result = fixture.run(line, LONG);
     assert_eq!(result.ended_with(0).stdout, "here");

@@ -136,7 +136,7 @@ impl Fixture {
     /// Writes a file into the working directory.
     pub fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
         let path = self.work().join(name);
-        fs::create_dir_all(path.parent().unwrap_or(&path)).expect("its directory is made");
+        fs::create_dir_all(path.parent().unwrap_or(&path)).expect("the parent directory is created");
         fs::write(path, contents).expect("the file is written");
     }
 
@@ -144,7 +144,7 @@ impl Fixture {
     pub fn sum_of(&self, name: &str) -> String {
         let mut sum = Command::new("cksum");
         let sum = sum.arg(name).current_dir(self.work()).output();
-        String::from_utf8_lossy(&sum.expect("POSIX has it").stdout).into_owned()
+        String::from_utf8_lossy(&sum.expect("cksum runs").stdout).into_owned()
     }
 
     /// Reads a file in the working directory.
@@ -170,7 +170,7 @@ pub trait CommandLine {
 
 impl CommandLine for &str {
     fn words(self) -> Vec<String> {
-        shlex::split(self).expect("each quote has its end")
+        shlex::split(self).expect("the quotes are balanced")
     }
 }
 

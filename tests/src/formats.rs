@@ -15,7 +15,8 @@ use crate::daemon::Daemon;
 use crate::fixture::Fixture;
 use crate::wait::SOON;
 
-/// Writes a journal from the named golden records in the crate for `role`.
+/// Writes a journal into `dir`. `records` names golden files in `crates/ROLE/tests/golden`, each of
+/// which holds one encoded record.
 fn write_journal(dir: &Path, role: &str, records: &[&str]) {
     let limits = Limits {
         segment_bytes: 1 << 20,

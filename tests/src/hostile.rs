@@ -271,7 +271,7 @@ async fn send(address: SocketAddr, credentials: &Credentials, bytes: &[u8]) -> C
 async fn send_and_never_read(address: SocketAddr, credentials: &Credentials) -> CloseReason {
     let link = open_control_link(address, credentials).await;
     let (mut send_stream, _unread) = link.open().await.expect("the stream");
-    send_stream.write_all(&hello()).await.expect("it is sent");
+    send_stream.write_all(&hello()).await.expect("the Hello is sent");
     let requests = encoded(Status {}).repeat(4_096);
     while send_stream.write_all(&requests).await.is_ok() {}
     link.closed().await
@@ -301,7 +301,7 @@ async fn dial_with(
             let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).expect("a key");
             builder
                 .with_client_auth_cert(vec![leaf], key)
-                .expect("they fit")
+                .expect("the key matches the certificate")
         }
         None => builder.with_no_client_auth(),
     };
@@ -328,7 +328,7 @@ fn wait_for<T>(future: impl Future<Output = T>) -> T {
     runtime
         .expect("a runtime")
         .block_on(limited)
-        .expect("it ends in time")
+        .expect("the future completes in time")
 }
 
 fn encoded(frame: impl Into<Frame>) -> Vec<u8> {
@@ -354,7 +354,7 @@ fn watch() -> Watch {
 /// Returns a valid request for one task with one output.
 fn submit(output: &str) -> Submit {
     let template = Template {
-        command: Command::Exec(Argv::new(&["true"]).expect("words")),
+        command: Command::Exec(Argv::new(&["true"]).expect("valid arguments")),
         environment: Vec::new(),
         inputs: Vec::new(),
         outputs: vec![OutputFile {
@@ -382,7 +382,7 @@ fn replace(bytes: &mut [u8], good: &[u8], bad: &[u8]) {
     let offset = bytes
         .windows(good.len())
         .position(|window| window == good)
-        .expect("the bytes are there");
+        .expect("the frame contains the bytes to replace");
     bytes[offset..offset + good.len()].copy_from_slice(bad);
 }
 

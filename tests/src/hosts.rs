@@ -179,8 +179,8 @@ impl<'a> Host<'a> {
         fs::write(path, contents).unwrap();
     }
 
-    /// Creates an invitation with `options`, and joins `other` with it. Returns the output of
-    /// `muster join`.
+    /// Invites the host `other` with `muster key invite OPTIONS`, and runs `muster join` there.
+    /// Returns the output of `muster join`.
     pub fn invite(&self, other: &Host<'_>, options: &str) -> String {
         other.write("token", &self.output(format!("key invite {options}")));
         other.output("join --token-file token")
@@ -189,7 +189,7 @@ impl<'a> Host<'a> {
     /// Starts a project's master, and waits until it is registered in the catalog.
     pub fn start_registered(&self, project: &str) -> Process<'a> {
         let master = self.start(project, format!("master --project {project}"));
-        until_true("it is registered", SOON, || {
+        until_true("the project is registered", SOON, || {
             self.run("projects").stdout.contains(project)
         });
         master
@@ -239,7 +239,7 @@ impl Process<'_> {
 
     /// Stops the daemon with SIGTERM, and checks that it exits successfully.
     pub fn stop(&mut self) {
-        let child = self.child.as_mut().expect("it runs");
+        let child = self.child.as_mut().expect("the daemon was started");
         kill_process(Pid::from_child(child), Signal::TERM).unwrap();
         let status = until(&format!("{} leaves", self.name), SOON, || {
             child.try_wait().unwrap()
@@ -258,7 +258,7 @@ impl Process<'_> {
 
     pub fn signal(&self, signal: Signal) {
         kill_process(
-            Pid::from_child(self.child.as_ref().expect("it runs")),
+            Pid::from_child(self.child.as_ref().expect("the daemon was started")),
             signal,
         )
         .unwrap();
@@ -266,7 +266,7 @@ impl Process<'_> {
 
     /// Waits for the daemon to exit with status 1, and returns its log.
     pub fn fails(&mut self) -> String {
-        let child = self.child.as_mut().expect("it runs");
+        let child = self.child.as_mut().expect("the daemon was started");
         let status = until(&format!("{} ends", self.name), SOON, || {
             child.try_wait().unwrap()
         });

@@ -1,5 +1,5 @@
-//! Tests that `muster makeflow` produces the same files after edits, failures and interruptions as
-//! in a run from scratch.
+//! Tests incremental runs of `muster makeflow`. After edits, failures and interruptions, the final
+//! files must equal those of a run from scratch.
 //!
 //! Files named `notes` represent the user's own files inside output directories, which Muster must
 //! never delete.
@@ -61,8 +61,8 @@ impl Rule {
     }
 }
 
-/// A script that fails rule N once if the file `failN` exists, or kills the rule and its workflow
-/// if `killN` exists.
+/// A fault injection script that every rule calls. If the file `failN` exists, rule N fails once.
+/// If `killN` exists, rule N and the whole workflow are killed once.
 const FAULT: &str =
     "rm fail$1 2> /dev/null && exit 1\nrm kill$1 2> /dev/null && kill -9 $2 0\nexit 0\n";
 

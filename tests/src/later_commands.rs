@@ -1,5 +1,6 @@
-//! Tests commands that rely on the record which the user's computer keeps of each run: `logs`,
-//! `explain`, `retry`, and submits that read their predecessors' outputs.
+//! Tests the commands that refer back to an earlier `muster run` or `muster submit`: `logs`,
+//! `explain`, `retry` and `submit --after`. They use the record of that command, which is kept on
+//! the user's computer.
 
 use std::fs;
 
@@ -165,7 +166,7 @@ fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
             .ended_with(0);
         let ledger = || fs::read_to_string(fixture.path("ledger")).unwrap_or_default();
         if limit_option.is_empty() {
-            until_true("two steps are made", SOON, || ledger() == "1\n2\n");
+            until_true("two steps have run", SOON, || ledger() == "1\n2\n");
             fixture.run("cancel 1", SOON).ended_with(0);
         }
         assert_ne!(fixture.run("wait 1", SOON).code, Some(0));

@@ -104,7 +104,7 @@ fn run(mut command: Command, case: &Case, root: &Path) -> (Effects, String) {
     let directory = root.join("here");
     for (name, contents) in &case.files {
         let path = directory.join(std::ffi::OsString::from_vec(name.clone()));
-        fs::create_dir_all(path.parent().expect("a directory")).expect("it is made");
+        fs::create_dir_all(path.parent().expect("a directory")).expect("the directory is created");
         fs::write(path, contents).expect("a file");
     }
     let before = files(&directory);

@@ -33,8 +33,8 @@ fn commands(page: &str) -> String {
     blocks.join("\n")
 }
 
-/// Copies the examples to a temporary tree, runs a page's commands in its subdirectory `directory`,
-/// and returns their output. Fails if any command warns.
+/// Runs a page's commands and returns their output. The commands start in `directory`, inside a
+/// temporary tree with a copy of the examples. Fails if any command warns.
 fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
     let prefix = net::loopback_only_or_skip()?;
     let fixture = Fixture::new();
@@ -88,7 +88,8 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
     Some(result.stdout)
 }
 
-/// Runs a page, and checks that the output contains each of the page's `count` `text` blocks.
+/// Runs a page, and checks that each of the page's `text` code blocks appears in the output.
+/// `count` is the expected number of those blocks.
 fn check_page_output_or_skip(page: &str, directory: &str, count: usize) {
     let Some(stdout) = run_page_or_skip(page, directory) else {
         return;
@@ -161,13 +162,13 @@ fn the_guides_about_local_runs_run_as_typed_twice() {
     run_page_or_skip(&pages.repeat(2), "examples/first-steps");
 }
 
-/// The other pages are spliced into `submit.md`, because they use the master that it starts.
+/// The other pages need the master that `submit.md` starts, so they run in the middle of that page.
 #[test]
 fn the_guides_about_a_running_master_run_as_typed() {
     let submit = include_str!("../../docs/guides/submit.md");
     let (begin, end) = submit
         .split_once("This ends the processes")
-        .expect("its end");
+        .expect("submit.md has a shutdown section");
     let maintenance = include_str!("../../docs/operation/maintenance.md");
     let jobs = include_str!("../../docs/operation/batch-jobs.md");
     run_page_or_skip(

@@ -7,6 +7,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, sh};
 use crate::wait::SOON;
 
+/// A worker mounts an overlay instead of copying inputs if the copies would exceed its cache.
 #[test]
 fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
     let is_root = rustix::process::geteuid().is_root();
@@ -200,7 +201,7 @@ fn status_reports_disk_used_by_per_slot_input_copies() {
     );
     fixture.run(line, SOON).ended_with(0);
 
-    crate::wait::until("the note", SOON, || {
+    crate::wait::until("the status shows the size of the copies", SOON, || {
         let status = fixture.run("status", SOON).stdout;
         status.contains("keep 48").then_some(())
     });

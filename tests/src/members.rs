@@ -74,7 +74,7 @@ fn project_creator_owns_its_tasks_and_its_name() {
     master.kill();
     master.address = muster_testkit::reserve_address();
     master.start();
-    until_true("its state has the name again", SOON, || {
+    until_true("the restarted master registers the project name", SOON, || {
         owner.status("fold").is_some()
     });
 }
@@ -95,7 +95,7 @@ fn an_observer_follows_a_log_to_its_end_and_takes_no_result() {
     follow.stdout(fs::File::create(eve.home.join("seen")).unwrap());
     let follower = Running::with_its_streams(follow);
     let followed_output = || fs::read_to_string(eve.home.join("seen")).unwrap();
-    until_true("it follows", SOON, || followed_output() == "first\n");
+    until_true("the observer sees the first line", SOON, || followed_output() == "first\n");
 
     owner.write("go", "");
 
@@ -128,13 +128,13 @@ fn p7_a_master_is_reached_after_its_clock_was_ahead() {
     let owner = hosts.host("owner");
     let _master = owner.start("p", "master --project p");
     hosts.set_day(365);
-    until_true("it has a certificate of that year", SOON, || {
+    until_true("the master replies with the clock a year ahead", SOON, || {
         owner.status("p").is_some()
     });
 
     hosts.set_day(0);
 
-    until_true("it answers", SOON, || owner.status("p").is_some());
+    until_true("the master replies after the clock is reset", SOON, || owner.status("p").is_some());
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
     assert!(!bob.output("status").contains("warning"));
 
     hosts.set_day(24);
-    until_true("it warns", SOON, || {
+    until_true("the status warns of the expiry", SOON, || {
         bob.run("status")
             .stdout
             .contains("warning: a certificate expires in")
@@ -166,7 +166,7 @@ fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
     spare.output("key restore backup");
     spare.catalog = owner.catalog.clone();
     let _new = spare.start("keys", "master --project new-keys");
-    until_true("it is renewed", SOON, || {
+    until_true("the certificate is renewed", SOON, || {
         bob.status("fold")
             .is_some_and(|status| status["certificate_seconds_left"].as_u64() > Some(21 * 86_400))
     });
@@ -188,7 +188,7 @@ fn a_member_finds_replicas_that_were_added_after_it_joined() {
     });
     carol.output("projects");
     founder.kill();
-    until_true("the others answer", SOON, || {
+    until_true("the remaining replicas answer", SOON, || {
         carol.run("catalog list project").code == Some(0)
     });
 }

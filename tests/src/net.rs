@@ -119,7 +119,7 @@ pub fn loopback_only_or_skip() -> Option<Vec<String>> {
         r#"unshare --net --map-current-user --keep-caps sh -c
            'ip link set lo up && exec setpriv --inh-caps=-all --ambient-caps=-all "$@"' sh"#
     };
-    let prefix = shlex::split(line).expect("each quote has its end");
+    let prefix = shlex::split(line).expect("the quotes are balanced");
     let probe = Command::new(&prefix[0])
         .args(&prefix[1..])
         .arg("true")

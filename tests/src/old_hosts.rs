@@ -76,7 +76,7 @@ fn exercise_core_features(fixture: &Fixture) {
     fixture
         .run(format!("submit --master {address} -- sleep 1000"), SOON)
         .ended_with(0);
-    until_true("it runs", SOON, || {
+    until_true("the sleeping task runs", SOON, || {
         let status = fixture.status(&format!("--master {address}"));
         status["tasks"]["leased"] == 1
     });
@@ -93,8 +93,8 @@ fn old_kernels_run_tasks() {
 
 #[test]
 fn containers_that_refuse_system_calls_and_namespaces_run_tasks() {
-    // Fail new calls with `EPERM` (1), except `clone3` (435). It must fail with `ENOSYS` (38), or
-    // no program can create threads.
+    // Fail the calls added since Linux 5.1 with `EPERM` (1). The exception is `clone3` (435), which
+    // must fail with `ENOSYS` (38), because programs could otherwise not create threads.
     let rules = "424-434=1,435-435=38,436-460=1,namespaces";
     exercise_core_features(&Fixture::behind(filter(rules)));
 }

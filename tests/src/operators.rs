@@ -131,7 +131,7 @@ fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
     );
     assert_eq!(drained, "This covers all projects at this site.\n");
     for project in ["p", "q"] {
-        until_true("the drain is noted", SOON, || {
+        until_true("the status shows the drain", SOON, || {
             run(&format!("status --project {project}"))
                 .stdout
                 .contains("node7 is drained")
@@ -158,7 +158,7 @@ fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
     let is_lost = || run("status --project p").stdout.contains("site nd is lost");
     until_true("the site is lost", LONG, is_lost);
     masters[0].kill_and_start();
-    until_true("a new process of the master knows that", LONG, is_lost);
+    until_true("the restarted master shows the lost site", LONG, is_lost);
     run("net check --all --project p").ended_with(1);
     run("site forget --project p nd").ended_with(0);
     assert!(!is_lost());

@@ -15,7 +15,7 @@ use crate::wait::{SOON, pass, until_true};
 fn no_process_survives_a_killed_run() {
     let fixture = Fixture::new();
     let mut run = run_with_daemons(&fixture);
-    run.child().kill().expect("it lives");
+    run.child().kill().expect("the command is running");
     assert_no_process_is_left(&fixture);
 }
 
@@ -42,7 +42,7 @@ fn no_process_survives_a_killed_demo() {
             == 4
             && alive.iter().any(|alive| alive.line.contains("gomodel"))
     });
-    demo.child().kill().expect("it lives");
+    demo.child().kill().expect("the command is running");
     assert_no_process_is_left(&fixture);
 }
 
@@ -127,7 +127,7 @@ fn run_with_daemons(fixture: &Fixture) -> Running {
         sh(&script)
     )));
     until_true("both tasks run", SOON, || ledger.starts().len() == 2);
-    until_true("their daemons run", SOON, || count_daemons(fixture) == 2);
+    until_true("both tasks' daemons run", SOON, || count_daemons(fixture) == 2);
     run
 }
 
@@ -140,7 +140,7 @@ fn count_daemons(fixture: &Fixture) -> usize {
 }
 
 fn signal(running: &mut Running, signal: Signal) {
-    kill_process(Pid::from_child(running.child()), signal).expect("it lives");
+    kill_process(Pid::from_child(running.child()), signal).expect("the command is running");
 }
 
 fn assert_no_process_is_left(fixture: &Fixture) {
@@ -156,5 +156,5 @@ fn assert_no_process_is_left(fixture: &Fixture) {
 /// A script that starts a daemon, detached from its task's session, directory and standard streams.
 /// The daemon's command line contains the script's first argument.
 const DAEMON: &str = "(cd / && setsid sh -c 'sleep 2000; :' \"$1\" </dev/null >/dev/null 2>&1 &)";
-/// How long a task's processes may survive it, according to guarantee W2.
+/// How long a task's processes may outlive the task, according to guarantee W2.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);

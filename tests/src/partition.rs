@@ -60,7 +60,7 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
     let during = lines
         .split(|line| matches!(line, Line::Driver(_)))
         .nth(1)
-        .expect("the cut");
+        .expect("the ledger notes the cut");
     let ended = during
         .iter()
         .filter(|line| matches!(line, Line::End { .. }))
@@ -88,17 +88,17 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         ("shorter", |path| {
             open_for_writing(path)
                 .set_len(LARGE_BYTES - 9)
-                .expect("it is cut")
+                .expect("the file is truncated")
         }),
         ("longer", |path| {
             let file = OpenOptions::new().append(true).open(path);
             file.and_then(|mut file| file.write_all(b"more"))
-                .expect("it grows");
+                .expect("the file is extended");
         }),
         ("replaced", |path| {
             let new = path.with_extension("new");
-            fs::write(&new, Rng::new(99).bytes(LARGE_BYTES)).expect("another");
-            fs::rename(&new, path).expect("it takes its place");
+            fs::write(&new, Rng::new(99).bytes(LARGE_BYTES)).expect("the write succeeds");
+            fs::rename(&new, path).expect("the file is replaced");
         }),
         ("gone", |path| fs::remove_file(path).expect("removed")),
     ];
@@ -115,7 +115,7 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         let running = Running::start(
             fixture.muster(format!("run --quiet --master {address} -- cksum {name}")),
         );
-        until_true("a part of it is sent", SOON, || {
+        until_true("the upload has begun", SOON, || {
             relay.passed().up - before > 2 << 20
         });
         // Pause the transfer, so that it cannot finish while the file is being changed.
@@ -148,11 +148,11 @@ fn an_interrupted_command_does_not_wait_for_its_transfers() {
     });
     let address = relay.address().to_string();
     let mut running = Running::start(fixture.muster(checksum_command(&address, "input")));
-    until_true("a part of it is sent", SOON, || {
+    until_true("the upload has begun", SOON, || {
         relay.passed().up > 256 << 10
     });
     let pid = Pid::from_child(running.child());
-    kill_process(pid, Signal::INT).expect("it runs");
+    kill_process(pid, Signal::INT).expect("the command is running");
     running.finish(SOON).ended_with(130);
 }
 
@@ -167,7 +167,7 @@ fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
     let damages: [Change; 3] = [
         ("wrong byte", |path| flip_byte(path, 5)),
         ("truncated", |path| {
-            open_for_writing(path).set_len(0).expect("it is cut")
+            open_for_writing(path).set_len(0).expect("the file is truncated")
         }),
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
@@ -199,12 +199,12 @@ fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
         ("longer", |path| {
             open_for_writing(path)
                 .set_len(LARGE_BYTES + 9)
-                .expect("it grows")
+                .expect("the file is extended")
         }),
         ("shorter", |path| {
             open_for_writing(path)
                 .set_len(LARGE_BYTES - 9)
-                .expect("it is cut")
+                .expect("the file is truncated")
         }),
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
@@ -250,11 +250,11 @@ fn a_killed_receiver_resumes_its_transfer() {
         ..NetworkConditions::GOOD
     });
     let running = Running::start(fixture.muster(checksum_command(&master.address(), "input")));
-    // Kill at the halfway point. Data after a lost packet is written in one burst, so polling could
-    // miss a later threshold.
+    // Kill the worker when half of the file has arrived. With a higher threshold, the transfer
+    // could finish between two polls, because the data after a lost packet is written in one burst.
     let partial = wait_for_partial(&worker, LARGE_BYTES / 2);
     worker.kill();
-    let missing = LARGE_BYTES - fs::metadata(partial).expect("it stays").blocks() * 512;
+    let missing = LARGE_BYTES - fs::metadata(partial).expect("the partial file is kept").blocks() * 512;
     let before = relay.passed().down;
     worker.start();
     let result = running.finish(LONG).ended_with(0);
@@ -298,7 +298,7 @@ fn flip_byte(path: &Path, offset: u64) {
     let file = open_for_writing(path);
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("a byte");
-    file.write_all_at(&[!byte[0]], offset).expect("another");
+    file.write_all_at(&[!byte[0]], offset).expect("the write succeeds");
 }
 
 /// A file size large enough to leave time for a change during the transfer.

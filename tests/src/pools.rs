@@ -1,5 +1,5 @@
-//! Tests that pools start workers for waiting tasks: locally, through a mock batch system, and on
-//! real Slurm and ssh servers.
+//! Tests pools, with which a foreman starts workers on demand for waiting tasks. The workers start
+//! locally, through a mock batch system, and on real Slurm and ssh servers.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -109,7 +109,7 @@ fn a_killed_foreman_finds_its_jobs_again() {
     site.foreman.kill();
     site.foreman.start();
     site.run_tasks(20);
-    until_true("both are known again", LONG, || has_two_workers(&site));
+    until_true("the foreman finds both workers again", LONG, || has_two_workers(&site));
     assert_eq!(site.pool_json()["jobs"], before);
     let started = || fs::read_to_string(&jobs).expect("a list").lines().count();
     assert_eq!(started(), 2);
@@ -127,9 +127,9 @@ fn a_pool_whose_jobs_would_be_refused_is_not_added() {
     let script = "#!/bin/sh\necho \"sbatch: error: invalid partition: $*\" >&2\nexit 1\n";
     fs::write(bin.join("sbatch"), script).expect("a script");
     let mode = fs::Permissions::from_mode(0o755);
-    fs::set_permissions(bin.join("sbatch"), mode).expect("ours");
+    fs::set_permissions(bin.join("sbatch"), mode).expect("the script is made executable");
     let mut command = site.command(&["add", "slurm", "--", "--partition", "a b"]);
-    let path = std::env::var("PATH").expect("there is one");
+    let path = std::env::var("PATH").expect("PATH is set");
     command.env("PATH", format!("{}:{path}", bin.display()));
     let refused = finished(command, LONG).ended_with(1).stderr;
     assert!(refused.contains("invalid partition") && refused.contains("--partition a b"));
@@ -174,7 +174,7 @@ fn a_failed_prolog_is_shown_to_the_person_who_waits() {
     let mut command = fixture.muster(format!("submit --wait --master {master} -- true"));
     command.stderr(fs::File::create(&stderr_path).expect("a file"));
     let _waiting = Running::with_its_streams(command);
-    until_true("the prolog is named", LONG, || {
+    until_true("the prolog's failure is reported", LONG, || {
         fs::read_to_string(&stderr_path)
             .expect("a text")
             .contains("`absent-module load x` ended with code 127")
@@ -192,7 +192,7 @@ fn a_worker_that_cannot_reach_its_foreman_is_shown_while_its_job_runs() {
     let master = site.master.address();
     let submit = format!("submit --master {master} -- true");
     finished(fixture.muster(submit), LONG).ended_with(0);
-    until_true("the address is named", LONG, || {
+    until_true("the status shows the unreachable address", LONG, || {
         let status = finished(fixture.muster(format!("status --master {master}")), LONG);
         let expected = format!("cannot reach the foreman: no answer from {address}");
         status.stdout.contains(&expected)

@@ -14,7 +14,8 @@ pub struct Alive {
     pub line: String,
 }
 
-/// Returns all processes with `mark` in their command line, environment or working directory, except this one.
+/// Returns all processes with `mark` in their command line, environment or working directory. The
+/// test's own process is left out.
 pub fn with_mark(mark: &str) -> Vec<Alive> {
     let entries = fs::read_dir("/proc").expect("there is a /proc").flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());

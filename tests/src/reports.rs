@@ -42,15 +42,15 @@ fn the_pages_of_a_project_show_workers_that_leave_and_tasks_that_fail() {
     let no_matches = get(&address, "/tasks?words=%22%3E%3Cb%3E");
     assert!(!no_matches.contains("/task?id=1") && !no_matches.contains("<b>"));
     worker.kill();
-    until_true("the page says it before the link ends", SOON, || {
+    until_true("the page shows that the worker is silent", SOON, || {
         get(&address, "/").contains("home/w1: no answer for ")
     });
     worker.start();
-    until_true("it is back", SOON, || {
+    until_true("the worker answers again", SOON, || {
         !get(&address, "/").contains("no answer for ")
     });
     worker.leave();
-    until_true("it has left", SOON, || {
+    until_true("the page shows no workers", SOON, || {
         get(&address, "/").contains("No worker or site is connected")
     });
 }
@@ -71,7 +71,7 @@ fn killed_masters_history_is_found_in_a_custom_state_dir() {
     assert!(report.contains("= assigned"), "{report}");
 }
 
-/// Checks that a real Prometheus can scrape the metrics. Skipped if it is not installed.
+/// Checks that a real Prometheus can scrape the metrics. Skipped if Prometheus is not installed.
 fn scrape_by_prometheus(fixture: &Fixture, address: &str) {
     if !require_program("scraping", "prometheus") {
         return;
@@ -92,7 +92,7 @@ fn scrape_by_prometheus(fixture: &Fixture, address: &str) {
     ));
     prometheus.arg(format!("--web.listen-address={listen}"));
     let _prometheus = Running::start(prometheus);
-    until_true("it has the slots of the worker", SOON, || {
+    until_true("Prometheus has scraped the worker's slots", SOON, || {
         TcpStream::connect(&listen).is_ok()
             && get(&listen, "/api/v1/query?query=muster_slots").contains("\"w1\"")
     });
@@ -156,11 +156,11 @@ fn on_done_task_runs_after_the_other_tasks() {
     let args: Vec<String> = args
         .map(str::to_owned)
         .into_iter()
-        .chain(shlex::split(&script).expect("words"))
+        .chain(shlex::split(&script).expect("the quotes are balanced"))
         .collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     finished(fixture.muster(&args), SOON).ended_with(0);
-    until_true("it has run", LONG, || done.exists());
+    until_true("the --on-done command has run", LONG, || done.exists());
     fixture.run("wait last --project p", LONG).ended_with(1);
 }
 
@@ -199,7 +199,7 @@ fn a_master_knows_the_pools_of_its_sites() {
         pool["site"] == "campus" && pool["name"] == "gpu" && pool["size"]["slots"] == 2
     });
     worker.leave();
-    until_true("the log says that its worker has left", SOON, || {
+    until_true("the event log shows an empty pool", SOON, || {
         let events = fixture.run("events p", SOON).json_lines();
         events
             .iter()
@@ -214,12 +214,12 @@ fn events_follow_survives_log_rotation() {
     let mut events = fixture.muster("events --follow log");
     events.stdout(fs::File::create(fixture.path("work/seen")).expect("a file"));
     let _events = Running::with_its_streams(events);
-    until_true("it prints the log", SOON, || {
+    until_true("muster events prints the log", SOON, || {
         fixture.read("seen") == "1\n2\n"
     });
     fixture.write("new", "2\n3\n");
-    fs::rename(fixture.path("work/new"), fixture.path("work/log")).expect("a disk");
-    until_true("it prints each line once", SOON, || {
+    fs::rename(fixture.path("work/new"), fixture.path("work/log")).expect("the log is replaced");
+    until_true("each line is printed once", SOON, || {
         fixture.read("seen") == "1\n2\n3\n"
     });
 }

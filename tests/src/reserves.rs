@@ -96,8 +96,8 @@ fn a_pools_worker_with_undelivered_results_outlasts_its_idle_timeout() {
 
     foreman.kill();
     open_gate(&fixture, 1);
-    // Wait longer than the idle timeout plus the time that a stopping worker tries to deliver
-    // results.
+    // Without `--result-timeout`, the worker would exit during this pause. The pause exceeds the
+    // idle timeout plus the time that a stopping worker spends on delivering results.
     pass(Duration::from_secs(23));
     foreman.start();
 

@@ -2,7 +2,8 @@
 //! recreated. A task number must never be mistaken for a different task (guarantee M11), and a lost
 //! task must never count as a success (guarantee M12).
 //!
-//! A rerun workflow normally *adopts* the tasks that its interrupted run left at the master.
+//! An interrupted workflow leaves tasks at the master. When the workflow is started again, it
+//! normally *adopts* those tasks instead of submitting them a second time.
 
 use std::fs;
 use std::process::Command;
@@ -103,8 +104,9 @@ fn recreated_project_reports_former_tasks_as_lost() {
     submit(&fixture, "echo old");
     let waiting = Running::start(fixture.muster("run --on p --joblog log echo old"));
     until_true("the run has submitted its task", SOON, || submitted() == 2);
-    // Submit once more, so that the run's submit is certain to be acknowledged before the kill. The
-    // status counts unacknowledged tasks too, and the run would resubmit such a task.
+    // The master must acknowledge the task of `muster run` before it is killed, or `muster run`
+    // would submit that task again. The status also counts unacknowledged tasks, so wait for a
+    // later submit to be acknowledged.
     submit(&fixture, "echo later");
     master.kill();
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
@@ -130,7 +132,7 @@ fn recreated_project_reports_former_tasks_as_lost() {
     assert_eq!(
         submitted(),
         3,
-        "task 2 has the same command, and is not that of the run"
+        "the resume does not adopt the unrelated task 2"
     );
 }
 
@@ -151,7 +153,7 @@ fn a_workflow_adopts_no_task_whose_input_has_changed() {
         if is_restored {
             // Delete the output to force a rerun, because an input edited within 10 ms of the
             // rule's end counts as unchanged.
-            fs::remove_file(fixture.work().join("b")).expect("it was made");
+            fs::remove_file(fixture.work().join("b")).expect("the output exists");
             master = restore(&fixture, master, "--take-over");
         }
         let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);

@@ -1,6 +1,8 @@
-//! Tests which files a result may overwrite when its task was submitted from another directory, or
-//! from another computer (a *foreign* task). A result that may not take its name is saved as
-//! `NAME.tN`, where N is the task number.
+//! Tests which existing files `muster wait` may overwrite with a task's output. The tasks are
+//! submitted from another directory, or from another computer (*foreign* tasks).
+//!
+//! If an output may not overwrite the file `NAME`, it is saved as `NAME.tN`, where N is the task
+//! number.
 
 use std::fs;
 

@@ -26,7 +26,7 @@ impl Rng {
     pub fn bytes(&mut self, count: u64) -> Vec<u8> {
         let words = (0..count.div_ceil(8)).flat_map(|_| self.0.next().to_le_bytes());
         let mut bytes: Vec<u8> = words.collect();
-        bytes.truncate(usize::try_from(count).expect("as much as memory holds"));
+        bytes.truncate(usize::try_from(count).expect("the count fits in usize"));
         bytes
     }
 

@@ -1,6 +1,9 @@
-//! Tests that input files in real-world variants (UTF-16, byte order marks, other line endings,
-//! duplicate entries) are either parsed correctly or rejected. Covers job logs, `sand`, `allpairs`
-//! and `wavefront`.
+//! Tests that input files in real-world variants are either parsed correctly or rejected. The
+//! variants include UTF-16, byte order marks, other line endings and duplicate entries.
+//!
+//! The files are job logs and the inputs of three commands: `sand` finds overlaps between DNA
+//! fragments (reads), `allpairs` compares all pairs of files, and `wavefront` fills a table from
+//! its borders.
 
 use std::fs;
 use std::process::Command;

@@ -20,7 +20,7 @@ impl Host {
         for (name, script) in programs {
             let path = fixture.path("bin").join(name);
             fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("a script");
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("ours");
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the script is made executable");
         }
         Host { fixture }
     }
@@ -35,7 +35,7 @@ impl Host {
 
     pub fn prepared(&self, mut command: Command) -> Command {
         let mock_dir = self.fixture.path("bin").display().to_string();
-        let path = std::env::var("PATH").expect("there is one");
+        let path = std::env::var("PATH").expect("PATH is set");
         command
             .env("PATH", format!("{mock_dir}:{path}"))
             .env("HOME", self.fixture.path("home"))

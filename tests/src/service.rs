@@ -30,36 +30,36 @@ fn cron_restarts_a_killed_master() {
     host.run("service install master --project kept --listen 127.0.0.1:0")
         .ended_with(0);
     let first = until("the service runs", SOON, || host.service_pid());
-    until_true("its master answers", SOON, || {
+    until_true("the master answers", SOON, || {
         host.run("status --project kept").code == Some(0)
     });
     let killed = Command::new("kill").args(["-9", &first]).status();
-    assert!(killed.expect("POSIX has it").success());
-    until_true("it is dead", SOON, || host.service_pid().is_none());
+    assert!(killed.expect("kill runs").success());
+    until_true("the service has exited", SOON, || host.service_pid().is_none());
     let lines = fs::read_to_string(&table).expect("a table");
     let line = lines
         .lines()
         .find_map(|line| line.strip_prefix("*/5 * * * * "));
     let run_cron_entry = || {
         let mut command = Command::new("setsid");
-        command.args(["--fork", "sh", "-c", line.expect("it is there")]);
+        command.args(["--fork", "sh", "-c", line.expect("the crontab has an entry")]);
         command.env("MUSTER_STATE", host.fixture.path("state"));
         // Discard the output, because the shell would hold the test's pipes open while the service
         // runs.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let started = host.prepared(command).status();
-        assert!(started.expect("util-linux is there").success());
+        assert!(started.expect("setsid runs").success());
     };
     run_cron_entry();
-    let second = until("it runs again", SOON, || host.service_pid());
+    let second = until("cron restarts the service", SOON, || host.service_pid());
     assert_ne!(first, second);
     run_cron_entry();
-    let listed = until("it is listed", SOON, || host.service_pid());
-    assert_eq!(listed, second, "it is not started twice");
+    let listed = until("the service is listed", SOON, || host.service_pid());
+    assert_eq!(listed, second, "the service is not started twice");
     host.run("service remove muster-master-kept").ended_with(0);
     let remaining = fs::read_to_string(&table).expect("a table");
     assert_eq!(remaining, "0 3 * * * backup\n");
-    until_true("its master has left", SOON, || {
+    until_true("the master has exited", SOON, || {
         host.run("status --project kept").code != Some(0)
     });
 }
@@ -96,7 +96,7 @@ fn install_writes_a_systemd_unit_and_suggests_lingering() {
     );
     host.run(format!("service remove {name}")).ended_with(0);
     assert!(!unit.exists());
-    let calls = fs::read_to_string(host.fixture.path("calls")).expect("some");
+    let calls = fs::read_to_string(host.fixture.path("calls")).expect("systemctl was called");
     let calls: Vec<&str> = calls.lines().filter(|call| call.contains(name)).collect();
     assert_eq!(
         calls,
@@ -129,14 +129,14 @@ fn a_worker_that_outlives_its_foreman_does_not_hold_the_lock_of_the_service() {
     host.run("service install foreman --site campus --listen 127.0.0.1:0 --parent 127.0.0.1:9")
         .ended_with(0);
     let foreman = until("the service runs", SOON, || host.service_pid());
-    until_true("it takes a pool", SOON, || {
+    until_true("the foreman accepts a pool", SOON, || {
         host.run("pool add local --min-workers 1").code == Some(0)
     });
     until_true("the worker runs", SOON, || {
         host.run("pool show local").stdout.contains("connected")
     });
     let killed = Command::new("kill").args(["-9", &foreman]).status();
-    assert!(killed.expect("POSIX has it").success());
+    assert!(killed.expect("kill runs").success());
 
     until_true("the service counts as stopped", SOON, || {
         let list = host.run("service list").ended_with(0).stdout;
@@ -152,7 +152,7 @@ fn install_applies_changes_and_rolls_back_on_failure() {
     let occupied_port = UdpSocket::bind("127.0.0.1:0").expect("a port");
     let occupied_port = format!(
         "--listen {}",
-        occupied_port.local_addr().expect("its address")
+        occupied_port.local_addr().expect("the socket is bound")
     );
     let refused = install(&occupied_port).ended_with(1);
     assert!(refused.stderr.contains("in use"), "{refused:?}");
@@ -166,7 +166,7 @@ fn install_applies_changes_and_rolls_back_on_failure() {
     );
     let first = host.service_pid();
     install("--listen 127.0.0.1:0").ended_with(0);
-    assert_eq!(host.service_pid(), first, "nothing differs");
+    assert_eq!(host.service_pid(), first, "an identical install does not restart");
     install("--listen 127.0.0.1:0 --max-open-tasks 2").ended_with(0);
     install(&occupied_port).ended_with(1);
     let before = host.service_pid();

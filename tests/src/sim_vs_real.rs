@@ -13,8 +13,9 @@ fn a_workload_runs_for_real_and_simulated() {
         SOON,
     );
     let line = result.json();
-    // Check only that the exit status matches the two makespans, because concurrent tests slow the
-    // real run down. The simulator's own tests check its accuracy against recorded runs.
+    // The command must exit with status 1 exactly if the two durations differ by more than 10%.
+    // This test does not require them to agree, because concurrent tests slow the real run down.
+    // The simulator's own tests check its accuracy against recorded runs.
     let [real_s, simulated_s] =
         ["real", "simulated"].map(|side| line[side]["makespan_s"].as_f64().unwrap());
     assert_eq!(
@@ -159,7 +160,7 @@ fn the_directory_that_a_run_has_kept_is_replayed() {
         let (_, path) = line.split_once("logs and journals: ")?;
         Some(path.to_owned())
     });
-    let kept = kept.expect("it says where they are");
+    let kept = kept.expect("muster run prints the kept directory");
     let replayed = fixture
         .run(format!("sim replay {kept} --set retries=0 --json"), SOON)
         .ended_with(0);

@@ -465,8 +465,9 @@ fn writable_site<'a>(fixture: &'a Fixture, parent: &str) -> Daemon<'a> {
     foreman
 }
 
-/// Waits until `site` rejects a submit with `reason`. Probes with a missing input if `reason` is
-/// "no such file", and otherwise with an output that the site's rules forbid.
+/// Waits until `site` is connected, by repeating an invalid submit until the error contains
+/// `reason`. For "no such file", the submit has a missing input. For any other reason, it has an
+/// output that the site's rules forbid.
 fn wait_for_site(fixture: &Fixture, site: &str, reason: &str) {
     let option = if reason == "no such file" {
         "--input "

@@ -10,8 +10,8 @@ const TOO_DEEP: &str = "limit of 64 levels of nested workflows";
 #[test]
 fn a_huge_array_is_submitted_a_window_at_a_time() {
     let fixture = Fixture::new();
-    // Use long command lines to get the smallest window: 2000 tasks, plus one batch of the same
-    // size.
+    // Long command lines shrink the window to its minimum of 2000 tasks. One further batch of 2000
+    // tasks may be submitted beyond the window.
     let script = sh("echo {}; [ {} != 2500 ]");
     let line = format!(
         "run -q -k --resume --joblog log --max-fails 0 --array 1-5,6-1000000000 -- {script} {}",

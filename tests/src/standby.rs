@@ -104,7 +104,7 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
             .lines()
             .count(),
         tasks,
-        "the event log has followed"
+        "the new primary has the complete event log"
     );
     assert_eq!(
         owner.output("submit --project p true"),
@@ -170,13 +170,13 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
 
     pair.masters[1].start();
 
-    // Each status command waits 5 s. Together they exceed the standby's takeover timeout, so this
-    // shows that it does not take over.
+    // The standby must not take over. Each status command waits for 5 s, so the two commands
+    // together last longer than the takeover timeout.
     assert_eq!([owner.status("p"), owner.status("p")], [None, None]);
     pair.masters[1].stop();
     let _forced = pair.hosts[1].start("forced", "master --project p --take-over");
     assert_eq!(
-        until("it answers", SOON, || owner.status("p"))["tasks"]["submitted"],
+        until("the new primary answers", SOON, || owner.status("p"))["tasks"]["submitted"],
         1
     );
     let refused = pair.hosts[0]
@@ -195,7 +195,7 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
     assert!(
         follower.log().contains(
             preserved_state
-                .expect("the later state is kept")
+                .expect("the old primary's state is preserved")
                 .to_str()
                 .unwrap()
         )

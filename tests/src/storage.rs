@@ -46,7 +46,7 @@ fn undelivered_output_survives_a_master_restart() {
         .ended_with(0);
     await_outcomes(&fixture, 400);
     let store = master.state_dir().join("files");
-    until_true("a pack is stored", SOON, || {
+    until_true("the outputs are packed into a large file", SOON, || {
         files_below(&store)
             .iter()
             .any(|(_, bytes)| *bytes > 500_000)

@@ -129,7 +129,7 @@ fn in_place_resume_reruns_for_edited_inputs_and_warns_of_other_changes() {
     fixture.write("deck", "1");
     fixture.write("module", "m");
     let first = Running::start(fixture.muster(line));
-    until_true("it runs", SOON, || fixture.work().join("began").exists());
+    until_true("the task runs", SOON, || fixture.work().join("began").exists());
     fixture.write("deck", "2");
     fixture.write("go", "");
     first.finish(SOON).ended_with(0);

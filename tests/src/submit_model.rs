@@ -1,7 +1,8 @@
 //! A model-based test that reruns give the same files as a clean run (guarantee U2).
 //!
-//! It applies a random sequence of submits, runs, waits, retries and edits in two directories, and
-//! compares which tasks start and which files they leave with a model.
+//! The test applies a random sequence of submits, runs, waits, retries and edits in two
+//! directories. A model predicts which tasks start and which files they produce, and each step is
+//! checked against that prediction.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -145,8 +146,9 @@ impl<'a> Sequence<'a> {
         self.await_ends(started);
     }
 
-    /// Runs `muster run --resume-changed`. If this reruns the task `held`, blocks that task and
-    /// kills the command while it waits.
+    /// Runs `muster run --resume-changed`. `held` optionally names a task at which to simulate an
+    /// interruption. If that task has to run, it is blocked, and the command is killed while
+    /// waiting for it.
     fn resume(&mut self, directory: &'static str, held: Option<&str>) {
         self.wait();
         let is_current = |name: &&'static str| {
@@ -226,8 +228,8 @@ impl<'a> Sequence<'a> {
         self.check_delivery();
     }
 
-    /// Checks that each successful task's output is in its own directory under its own name, unless
-    /// a later run has executed the same task.
+    /// Checks the output file of each successful task that was just delivered. A task is skipped if
+    /// a later run has executed it again.
     fn check_delivery(&mut self) {
         let new = std::mem::take(&mut self.undelivered);
         for done in new.iter().filter(|execution| !execution.has_failed()) {

@@ -1,6 +1,8 @@
-//! Tests `--resume`, `retry` and the selector `last`, which rely on the master's records of
-//! submissions. A resumed run *adopts* tasks that a killed run left at the master, if they are
-//! unchanged.
+//! Tests `--resume`, `retry` and the task selector `last`, which rely on the master's records of
+//! submissions.
+//!
+//! A killed `muster run` leaves its tasks at the master. With `--resume`, the next command *adopts*
+//! the unchanged tasks instead of submitting them again.
 
 use std::fs;
 
@@ -78,7 +80,7 @@ fn resume_ignores_login_variables_and_waits_for_replaced_tasks() {
             Running::start(command)
         };
         let killed = start("", "old", "FILE:1");
-        until_true("it runs", SOON, || fixture.work().join("ran").exists());
+        until_true("the task runs", SOON, || fixture.work().join("ran").exists());
         drop(killed);
 
         let resumed = start("--resume", value, "FILE:2");

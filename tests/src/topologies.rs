@@ -74,7 +74,7 @@ fn assert_results(fixture: &Fixture, project: &str, tasks: u64) -> BTreeSet<Stri
         .iter()
         .filter_map(|outcome| outcome["task"].as_u64())
         .collect();
-    assert_eq!(numbers.len() as u64, tasks, "one outcome for each");
+    assert_eq!(numbers.len() as u64, tasks, "one outcome per task");
     assert_eq!(BTreeSet::from_iter(numbers), (1..=tasks).collect());
     for outcome in &outcomes {
         let task = &outcome["task"];

@@ -1,5 +1,5 @@
-//! Tests `muster up` and `muster down`. Cron and the batch systems are mocked, and systemd is
-//! unavailable.
+//! Tests `muster up`, which starts a master, a foreman and a worker pool as services, and `muster
+//! down`, which stops them. Cron and the batch systems are mocked, and systemd is unavailable.
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};
@@ -41,8 +41,8 @@ fn up_restarts_services_that_run_another_build() {
         host.fixture.muster("up lab"),
         host.fixture.path("other-muster"),
     );
-    // Use `cp`, because if this process wrote the copy, another test thread's child could inherit
-    // the open file and prevent its execution.
+    // Copy with `cp`. If the test process wrote the copy, a child of another test thread could
+    // inherit the open file. A file that is open for writing cannot be executed.
     assert!(
         Command::new("cp")
             .arg(original.get_program())
@@ -100,16 +100,16 @@ fn terminated_run_exits_although_the_master_is_down() {
     let started = host.fixture.path("started");
     let script = format!("touch {}; sleep 600", started.display());
     let mut command = (host.fixture).muster(&["run", "--on", "lab", "--", "sh", "-c", &script]);
-    let mut run = command.spawn().expect("it starts");
+    let mut run = command.spawn().expect("muster run starts");
     until_true("the task runs", SOON, || started.exists());
     host.run("down").ended_with(0);
 
-    kill_process(Pid::from_child(&run), Signal::TERM).expect("it waits");
+    kill_process(Pid::from_child(&run), Signal::TERM).expect("muster run is still running");
 
     until_true("the run has ended", SOON, || {
         run.try_wait().is_ok_and(|status| status.is_some())
     });
-    assert!(!run.wait().expect("its status").success());
+    assert!(!run.wait().expect("an exit status").success());
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn repeated_up_restarts_only_dead_services() {
     assert_eq!(service_pids(&host), before);
 
     kill_process(before[0], Signal::KILL).expect("the foreman runs");
-    until_true("it is dead", SOON, || service_pids(&host).len() == 1);
+    until_true("the killed service has exited", SOON, || service_pids(&host).len() == 1);
     host.run("up lab").ended_with(0);
 
     let after = service_pids(&host);
@@ -203,7 +203,7 @@ fn occupied_port_is_replaced_even_on_restart() {
     let port = || read(&host, "state/masters/lab/port").trim().parse::<u16>();
     let first = port().expect("a port");
     kill_process(service_pids(&host)[1], Signal::KILL).expect("the master runs");
-    until_true("it is dead", SOON, || service_pids(&host).len() == 1);
+    until_true("the killed service has exited", SOON, || service_pids(&host).len() == 1);
     let address = ("127.0.0.1", first);
     let _taken = (UdpSocket::bind(address), TcpListener::bind(address));
 
@@ -231,7 +231,7 @@ fn changed_options_replace_queued_jobs() {
         .ended_with(0);
 
     assert!(!read(&host, "queue").contains("short"));
-    until_true("another waits", SOON, || {
+    until_true("a job waits in the new partition", SOON, || {
         read(&host, "queue").contains("long")
     });
     host.run("down").ended_with(0);

@@ -1,5 +1,5 @@
-//! Tests that `muster makeflow` reruns a rule whenever its result could differ, and that it never
-//! deletes the user's own files.
+//! Tests that `muster makeflow` reruns a rule whenever the rule's result could differ, and never
+//! deletes the user's own files. The last test checks reruns of `allpairs` and `wavefront`.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -59,7 +59,7 @@ fn a_rule_runs_again_after_a_change_deep_in_its_directory() {
     assert_is_complete(&fixture);
     let output_mtime =
         fs::metadata(fixture.work().join("b")).and_then(|metadata| metadata.modified());
-    let output_mtime = output_mtime.expect("it was made");
+    let output_mtime = output_mtime.expect("the output exists");
     fixture.write("d/e/a", "two");
     set_time(&fixture, "d/e/a", output_mtime + Duration::from_secs(1));
     assert_eq!(make(&fixture), "two");
@@ -127,7 +127,7 @@ fn source_directory_may_hold_outputs_and_future_timestamps() {
     );
     assert_eq!(make(&fixture), "onetwo");
     assert_is_complete(&fixture);
-    fs::remove_file(fixture.work().join("d/2.in")).expect("it is there");
+    fs::remove_file(fixture.work().join("d/2.in")).expect("the path exists");
     assert_eq!(make(&fixture), "one");
 }
 
@@ -220,7 +220,7 @@ fn an_output_may_become_a_directory_and_be_moved_behind_a_link() {
         );
         fixture.run("makeflow", LONG).ended_with(0);
         if word == "one" {
-            fs::rename(work.join("e"), work.join("scratch")).expect("it is there");
+            fs::rename(work.join("e"), work.join("scratch")).expect("the path exists");
             std::os::unix::fs::symlink("scratch", work.join("e")).expect("a new link");
         }
         assert_eq!(fixture.read("scratch/x"), format!("{word}\n"));
@@ -305,8 +305,8 @@ fn leftover_rule_process_is_killed_even_after_an_edit() {
         fixture.work().join("pid").exists()
             && log().contains(&format!(" {} ", fixture.read("pid").trim()))
     });
-    killed.child().kill().expect("it runs");
-    killed.child().wait().expect("it is ours");
+    killed.child().kill().expect("makeflow is running");
+    killed.child().wait().expect("the system call succeeds");
     fixture.write("Makeflow", "b:\n\tcat /proc/`cat pid`/cmdline > b; true\n");
     assert_eq!(make(&fixture), "");
 }
@@ -336,7 +336,7 @@ fn tables_are_computed_again_after_their_data_have_changed() {
         "#!/bin/sh\necho $(($(cat $3) + $(cat $4) + $(cat $5)))\n",
     );
     fs::set_permissions(fixture.work().join("add"), Permissions::from_mode(0o755))
-        .expect("it is ours");
+        .expect("the system call succeeds");
     for value in [1, 2] {
         fixture.write("y", value.to_string());
         fixture.write(

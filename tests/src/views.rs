@@ -1,5 +1,5 @@
-//! Compares what `status`, `workers`, the dashboard and the reports show an observer (a read-only
-//! user) with what the tasks themselves record.
+//! Tests the monitoring views: `status`, `workers`, the dashboard and the reports. An observer (a
+//! read-only user) reads the views. The tests compare them with marker files that the tasks write.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -40,7 +40,7 @@ fn start(hosts: &Hosts) -> Federation<'_> {
     let workers = [worker("campus", &campus, 5), worker("lab", &lab, 6)];
     let observer = hosts.host("observer");
     owner.invite(&observer, "--role observer --name olga");
-    until_true("both workers are there", LONG, || {
+    until_true("both workers are connected", LONG, || {
         owner
             .run("workers --project p")
             .stdout
@@ -90,7 +90,7 @@ fn fill_workers(federation: &Federation<'_>) -> BTreeSet<u64> {
     until_true("all cores are used", LONG, || {
         running_task_ids(owner).len() == 5
     });
-    until_true("the master knows it", SOON, || {
+    until_true("the master counts five running tasks", SOON, || {
         owner.status("p").unwrap()["phases"]["running"] == 5
     });
     running_task_ids(owner)
@@ -205,7 +205,7 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     let mut follow = federation.observer.muster("events --project p --follow");
     follow.stdout(fs::File::create(&followed).unwrap());
     let _follow = Running::with_its_streams(follow);
-    until_true("the last sample is followed", SOON, || {
+    until_true("events --follow prints the final counts", SOON, || {
         fs::read_to_string(&followed)
             .unwrap()
             .contains(r#""done":9"#)
@@ -277,11 +277,11 @@ fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
     assert!(phases["unreachable"].as_u64() >= Some(5), "{phases}");
     let workers = observer.run("workers --project p").ended_with(3);
     assert!(workers.stderr.contains("its link is lost"), "{workers:?}");
-    until_true("the page says it", SOON, || {
+    until_true("the page shows the silent site", SOON, || {
         pages.get("/federation").contains("Site campus is silent")
     });
     federation.campus.signal(Signal::CONT);
-    until_true("they run again", LONG, || {
+    until_true("the tasks count as running again", LONG, || {
         observer.status("p").unwrap()["phases"]["running"] == 5
     });
 }
@@ -339,7 +339,7 @@ fn speculative_copy_does_not_distort_task_counts() {
     let owner = &owner;
     owner.output("submit --project p --wait --category c --speculate --array 1-12 -- true");
     submit_gated(owner, "--category c --speculate");
-    until_true("it runs twice", LONG, || {
+    until_true("task 13 runs on both workers", LONG, || {
         let workers = owner.run("workers --project p --json").stdout;
         workers.matches("\"task\":13").count() == 2
     });
@@ -408,7 +408,7 @@ fn f6_project_sees_only_the_count_of_other_projects_tasks() {
     let _other = federation.owner.start_registered("q");
     fill_workers(&federation);
 
-    let workers = until("q has the site", LONG, || {
+    let workers = until("project q sees both workers", LONG, || {
         let listed = federation.observer.run("workers --project q --json").json();
         Some(listed["workers"].as_array()?.clone()).filter(|workers| workers.len() == 2)
     });

@@ -37,7 +37,7 @@ fn a_failure_is_reported_and_retried_without_the_event_log() {
     run(&fixture, "submit --wait sh job", 1);
     assert!(master.leave().success());
     let log = master.state_dir().join("events.jsonl");
-    fs::write(log, "{\"event\":\"later\",\"lsn\":1000}\n").expect("the lines are dropped");
+    fs::write(log, "{\"event\":\"later\",\"lsn\":1000}\n").expect("the event log is overwritten");
     master.start();
     for line in ["wait 1", "wait last", "wait failed"] {
         assert!(
@@ -57,7 +57,7 @@ fn a_failure_collected_by_a_killed_wait_fails_the_next_wait() {
     run(&fixture, "submit false", 0);
     run(&fixture, "submit --feature late true", 0);
     let killed = Running::start(fixture.muster("wait all"));
-    until_true("the failure is taken", LONG, || {
+    until_true("the first wait has collected the failure", LONG, || {
         fixture.status("")["tasks"]["delivered"] == 1
     });
     drop(killed);
@@ -157,7 +157,7 @@ fn a_task_that_the_master_runs_again_keeps_its_output_directory() {
         "submit --wait --output-dir out --output r --input job sh job",
         1,
     );
-    fs::remove_file(fixture.work().join("job")).expect("only the master has it now");
+    fs::remove_file(fixture.work().join("job")).expect("the local script is deleted");
     fixture.write("late", "result");
     run(&fixture, "retry", 0);
     run(&fixture, "wait last", 0);
@@ -208,7 +208,7 @@ fn run_reports_a_result_collected_by_another_wait() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut running = Running::start(fixture.muster("run --on p --joblog log echo result"));
-    until_true("it has submitted", SOON, || {
+    until_true("the task is submitted", SOON, || {
         fixture.status("")["tasks"]["submitted"] == 1
     });
     let process = Pid::from_child(running.child());

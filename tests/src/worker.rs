@@ -146,8 +146,8 @@ fn tasks_that_run_together_have_gpus_of_their_own() {
     assert_eq!(output, ["4", "GPU-7"], "{result:?}");
 }
 
-/// The task starts after the worker and sleeps for the whole limit, so it can only finish if the
-/// worker stays too long.
+/// The task sleeps for the worker's whole time limit, but starts later than the worker. The task
+/// can therefore only finish if the worker exceeds its limit.
 #[test]
 fn a_worker_leaves_within_its_time_limit() {
     let fixture = Fixture::new();
@@ -167,7 +167,7 @@ fn a_worker_leaves_within_its_time_limit() {
 
     assert_eq!(fs::read_to_string(log).unwrap(), "started\n");
     // With a short time limit, the worker reserves the last tenth (2 s) for shutting down.
-    assert!(clock.now() >= started + Span::secs(18), "it left early");
+    assert!(clock.now() >= started + Span::secs(18), "the worker exited too early");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn executable_named_work_queue_worker_runs_a_worker() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let copy = fixture.path("work_queue_worker");
-    fs::copy(Fixture::binary(), &copy).expect("a disk");
+    fs::copy(Fixture::binary(), &copy).expect("the executable is copied");
     let line = format!("-t 24h --wall-time 1h {}", address.replace(':', " "));
     let template = fixture.muster(line);
     let mut command = Command::new(copy);
@@ -300,8 +300,7 @@ fn a_slow_task_runs_a_second_time_elsewhere() {
         .json_lines()
         .into_iter()
         .find(|task| task["task"] == 11);
-    // A speculative copy counts as the same attempt, whereas aborting and rerunning the task would
-    // make two.
+    // Expect one attempt, because a speculative copy is part of the original attempt.
     assert_eq!(slow.expect("task 11 is done")["attempts"], 1);
     assert!(first_run_marker.exists(), "the slow run has started");
 }

@@ -45,7 +45,7 @@ fn killed_workflow_resumes_without_repeating_finished_rules() {
     until("some rules are complete", SOON, || {
         (count_completed() > 10).then_some(())
     });
-    running.child().kill().expect("it runs");
+    running.child().kill().expect("the command is running");
     running.finish(SOON);
     let done = count_completed();
     let outcome = fixture.run("makeflow -j 2", LONG).ended_with(0);
@@ -175,7 +175,7 @@ fn allpairs_resumes_after_an_interruption() {
     until("some pairs are compared", SOON, || {
         (runs(&fixture).len() > 4).then_some(())
     });
-    running.child().kill().expect("it runs");
+    running.child().kill().expect("the command is running");
     running.finish(SOON);
     fixture
         .run("allpairs -O out set set ./slow", LONG)
@@ -243,14 +243,14 @@ fn master_finishes_the_rules_of_a_killed_workflow() {
     until("some rules have run", SOON, || {
         (runs(&fixture).len() > 2).then_some(())
     });
-    running.child().kill().expect("it runs");
+    running.child().kill().expect("the command is running");
     running.finish(SOON);
-    until("all have run", LONG, || {
+    until("all rules have run", LONG, || {
         (runs(&fixture).len() == 12).then_some(())
     });
     fixture.run("makeflow --on p", LONG).ended_with(0);
     assert_eq!(fixture.read("sum").trim(), "12");
-    assert_eq!(runs(&fixture).len(), 12, "none ran again");
+    assert_eq!(runs(&fixture).len(), 12, "no rule ran twice");
 }
 
 /// `run --after` waits for earlier tasks at a master, and fails without running if one of them was

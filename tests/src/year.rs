@@ -16,7 +16,9 @@ const CAMPUSES: [&str; 3] = ["nd", "uw", "lab"];
 struct Schedule {
     /// The days that the clock jumps to. On each of these days, new workers run tasks.
     days: Vec<u64>,
+    /// The day on which the federation's signing key is replaced.
     rotation: u64,
+    /// The day on which a submitter's key is revoked.
     revocation: u64,
     /// The days on which the host with the signing key goes down and comes back.
     outage: (u64, u64),
@@ -85,6 +87,7 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
 
 struct Federation<'a> {
     owner: Host<'a>,
+    /// The master on the host that holds the signing key.
     key_master: Process<'a>,
     campuses: [Host<'a>; 3],
     /// Two submitters. The second is revoked during the test.
@@ -144,8 +147,8 @@ impl<'a> Federation<'a> {
         }
     }
 
-    /// Starts one worker directly and one through the pool at each campus, and checks their
-    /// results.
+    /// Starts two workers at each campus, one by hand and one through the campus's pool. Runs a
+    /// task on each worker, and checks the results.
     fn run_at_new_workers(&mut self, day: u64, projects: &[&str]) {
         let mut workers = Vec::new();
         let mut tasks = Vec::new();

@@ -85,7 +85,8 @@ impl Authority {
         key_files::ensure_private_dir(dir)?;
         let key_path = dir.join(KEY_FILE);
         if dir.join(revocations::NEXT_KEY_FILE).exists() {
-            // A key rotation is in progress or was interrupted, so wait for it or complete it.
+            // Check for the certificate first. The key file is always written before the
+            // certificate, so a certificate without a key file means that the key was lost.
             let _lock = key_files::lock(dir)?;
             Authority::finish_replacement(dir)?;
         }
@@ -220,8 +221,8 @@ impl Authority {
         )
     }
 
-    /// Issues a certificate for `key`. `holder` is the key that authenticated the request, if that
-    /// is a different key.
+    /// Issues a certificate for `key`. If another key authenticated the request, `holder` is the
+    /// digest of that other key, and is recorded in the certificate.
     fn certify(
         &self,
         key: &impl PublicKeyData,
@@ -277,7 +278,8 @@ impl Authority {
         let certificate_path = dir.join(CERTIFICATE_FILE);
         match key_files::read(&certificate_path)? {
             Some(text) if text == authority.certificate_pem => {}
-            // Overwrite the stale file. The process that wrote it raced with a key rotation.
+            // The certificate file is stale, because another process wrote it during a key
+            // rotation.
             Some(_)
                 if authority
                     .trusted

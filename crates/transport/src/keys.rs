@@ -78,7 +78,8 @@ impl Keys {
     }
 
     /// Returns credentials for a worker that may wait in a batch queue for a long time. The
-    /// certificate is valid for `lifetime`, or for three weeks on a joined host; the worker renews it.
+    /// certificate is valid for `lifetime`. A joined host ignores `lifetime`, and gets a
+    /// certificate for three weeks. A running worker renews its certificate.
     ///
     /// # Errors
     /// Returns the same errors as [`Keys::issue`].

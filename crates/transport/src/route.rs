@@ -81,8 +81,8 @@ pub struct SshRoute {
 }
 
 impl SshRoute {
-    /// Returns the tunnel configured in the key directory `dir`, unless there is none or this
-    /// process uses a `Relay`.
+    /// Returns the tunnel that is configured in the key directory `dir`, if any. Always returns
+    /// `None` after `set_relay`.
     pub fn of(dir: &Path) -> Option<SshRoute> {
         if RELAY.get().is_some() {
             return None;
@@ -191,8 +191,8 @@ pub fn is_tunnelled(address: SocketAddr) -> bool {
 /// A function that opens a TCP connection by way of another host.
 pub type Relay = fn(SocketAddr) -> BoxFuture<'static, io::Result<TcpStream>>;
 
-/// Routes all of this process's connections through `relay`. Used by the process that maintains a
-/// person's tunnel, to look up destinations.
+/// Routes all of this process's connections through `relay`. The process that keeps a person's
+/// tunnel open uses a relay to look up the addresses of destinations.
 pub fn set_relay(relay: Relay) {
     RELAY.get_or_init(|| relay);
 }

@@ -46,6 +46,7 @@ struct LoopContext {
     is_daemon: bool,
 }
 
+/// Waits for the runtime's blocking jobs when dropped, unless it holds `None`.
 #[derive(Debug)]
 struct AwaitedJobs(Option<LoopContext>);
 

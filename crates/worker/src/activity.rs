@@ -21,6 +21,7 @@ pub(crate) struct ActivityReports {
     pub debounce: Debounce,
     /// The link that the last report went to, and the tasks that it listed.
     sent: Option<(LinkId, Vec<ReportedTask>)>,
+    /// The last reported size of the input copies that slots keep for later tasks.
     copies_bytes: u64,
     stalled_disks: Vec<StalledDisk>,
     stalls_noted_at: Time,

@@ -137,8 +137,8 @@ impl Worker {
         }
     }
 
-    /// Ends an attempt whose input could not be fetched. It fails if the master lacks the file, and
-    /// is otherwise reported as lost or too large.
+    /// Ends an attempt whose input could not be fetched. The attempt fails if the master does not
+    /// have the file. Otherwise the attempt is reported as lost, or as too large for the disk.
     pub(crate) fn fail_input(&mut self, key: TaskKey, digest: Digest, result: FetchResult) {
         let Some(attempt) = self.attempts.get(&key) else {
             return;
@@ -472,8 +472,9 @@ impl Worker {
         self.end_attempt(key);
     }
 
-    /// Flags a failed result if another task of the same template has been running here for at
-    /// least `AT_ONCE_MAX`. This tells the parent that the host can run such tasks.
+    /// Sets `kind_works_here` in a failed result, to tell the parent that the host can run tasks
+    /// with this template. The evidence is another task with the same template that has been
+    /// running on the worker for at least `AT_ONCE_MAX`.
     fn note_working_kind(&self, now: Time, key: TaskKey, run_result: &mut Arc<RunResult>) {
         let Some(failed) = self
             .attempts
@@ -493,8 +494,8 @@ impl Worker {
         }
     }
 
-    /// Removes a finished attempt and records its cost. Also copies into the result its `basis`,
-    /// which identifies the predecessor results that it used.
+    /// Removes a finished attempt and records its cost. Also sets the result's `basis`, which
+    /// identifies the results of other tasks that the attempt used as inputs.
     fn end_attempt_with(&mut self, key: TaskKey, run_result: &mut Arc<RunResult>) {
         let Some(attempt) = self.end_attempt(key) else {
             return;
@@ -568,8 +569,8 @@ impl ActiveAttempt {
         }
     }
 
-    /// Returns whether the parent needs a start report, to detect slow attempts, rate-limit starts
-    /// or measure a link's speed.
+    /// Returns whether the worker must report the attempt's start. The parent uses start reports to
+    /// detect slow attempts, limit the start rate and measure a link's speed.
     fn is_start_reported(&self) -> bool {
         self.template.policy.fast_abort_percent.is_some()
             || self.template.start_interval.is_some()
@@ -623,7 +624,8 @@ impl ActiveAttempt {
             .chain(&self.body.inputs)
             .filter(|input| !is_shadowed(input));
         let inputs = inputs.chain(received.iter().flat_map(|input| &input.files));
-        // Time that earlier attempts were charged for counts against the same time limit.
+        // Subtract the time that earlier attempts have used, because all attempts share one time
+        // limit.
         let charged = self
             .body
             .checkpoint()

@@ -66,8 +66,8 @@ impl Worker {
         }
     }
 
-    /// Returns the checkpoint that a run starting now resumes from, and when to stop it for the
-    /// next one. Returns `None` if the task does not use checkpoints.
+    /// Returns the checkpoint settings for an attempt that starts now: the checkpoint to resume
+    /// from, and when to stop and save again. Returns `None` if the task does not use checkpoints.
     pub(crate) fn checkpoint_run(
         &self,
         now: Time,
@@ -81,10 +81,11 @@ impl Worker {
         let interval = template
             .checkpoint_interval
             .map(|configured| previous.next_interval(configured));
-        // Stop the run early enough that its whole grace time fits before the worker exits. Skip
-        // this if the run would be shorter than its grace time, or the task would be stopped over
-        // and over. Also skip it for a task that is a batch job, which has nothing to save and may
-        // still finish.
+        // Stop the attempt one grace time before the worker exits, so that it can save its state.
+        //
+        // An attempt that would run for less than its grace time is not stopped early, because the
+        // task would then be stopped over and over. Neither is a task that is a batch job, because
+        // it has nothing to save and may still finish.
         let grace = template.grace_time();
         let time_left = self
             .config

@@ -1,5 +1,5 @@
 //! Allocates a worker's CPUs, GPUs and counted resources (named quantities such as licences) to
-//! runs.
+//! runs. A run is one execution of a task on this worker.
 
 use std::collections::BTreeMap;
 
@@ -345,7 +345,7 @@ mod tests {
         assert_eq!(start(&mut devices, 3, 2, 0), Some(vec![1, 2]));
         assert_eq!(start(&mut devices, 4, 1, 500), None);
         devices.release(RunId(1));
-        assert_eq!(start(&mut devices, 4, 1, 0), None, "a share is left");
+        assert_eq!(start(&mut devices, 4, 1, 0), None, "run 2 still uses a part of GPU 0");
         devices.release(RunId(2));
         assert_eq!(start(&mut devices, 4, 1, 0), Some(vec![0]));
     }

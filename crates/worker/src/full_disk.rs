@@ -13,7 +13,7 @@ use muster_sched::input_bytes;
 
 use crate::{Effect, RunnerCommand, Worker, forget};
 
-/// The pause before the next run, after a run found the disk full while it ran alone.
+/// How long to pause after a task has found the disk full although no other task was running.
 const FULL_DISK_PAUSE: Span = Span::secs(1);
 /// How long a parked attempt waits for running attempts to free disk space.
 const PARKED_MAX: Span = Span(muster_proto::limits::IDLE_FIT_MAX.0 / 2);
@@ -84,8 +84,8 @@ impl Worker {
         self.park_all_but(key, out)
     }
 
-    /// Decides how to report an attempt that filled the disk with `bytes`. It counts as too large
-    /// only if it had the disk to itself.
+    /// Decides how to report an attempt that filled the disk after writing `bytes`. The task is
+    /// only reported as too large if the attempt had the disk to itself.
     pub(crate) fn confirm_too_large(&mut self, key: TaskKey, bytes: u64) -> AttemptEnd {
         let holds_results = self
             .results
@@ -100,14 +100,15 @@ impl Worker {
         };
         // Lift the concurrency limit, because this task was the cause.
         self.concurrent_max = usize::MAX;
-        // Add the cached inputs to the sandbox's size. The sandbox needs at least a second copy of
-        // them, even if the attempt never started.
+        // The task needs space for its cached inputs and for its sandbox. The sandbox holds a
+        // second copy of the inputs, so it needs at least their size, even if the attempt never
+        // started.
         let inputs = input_bytes(&attempt.template, &attempt.body);
         AttemptEnd::TooLarge(bytes.max(inputs).saturating_add(inputs))
     }
 
-    /// Returns whether inputs of this size can never fit. If other users have filled the disk, they
-    /// may fit later.
+    /// Returns whether inputs of `bytes` bytes can never fit on the disk. A disk that other users
+    /// have filled does not count, because that space may become free again.
     pub(crate) fn exceeds_disk(&self, bytes: u64) -> bool {
         let space = self.cache.space();
         let without_cache = DiskSpace::new(

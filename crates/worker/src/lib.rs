@@ -110,8 +110,9 @@ pub struct Worker {
     /// The inputs of queued runs whose attempts were dropped. They stay pinned, because such a run
     /// may still start before it is killed.
     abandoned_inputs: BTreeMap<RunId, Vec<FileRef>>,
-    /// Dropped attempts that run in the user's directory and are being killed. Each may still
-    /// report that it overlapped with another attempt there.
+    /// Dropped attempts that are being killed, and that run in the user's directory instead of a
+    /// sandbox. They are remembered because the parent must still learn if two attempts used that
+    /// directory at the same time.
     abandoned_in_place: BTreeMap<RunId, AttemptId>,
     /// Results that the parent has not acknowledged.
     results: BTreeMap<AttemptId, Arc<RunResult>>,
@@ -136,6 +137,7 @@ pub struct Worker {
     outbox: Outbox,
     is_draining: bool,
     is_stalled: bool,
+    /// The tasks that were given back to the parent during the current disk stall.
     returned_in_stall: BTreeSet<TaskKey>,
     direct: replaced_project::DirectMasters,
     /// How well this worker shields private keys from tasks, as reported to its parent.
@@ -249,7 +251,7 @@ impl Worker {
         self.has_lost_parent
     }
 
-    /// Returns the worker's CPU level, or 0 if unknown.
+    /// Returns the instruction set level of the worker's CPU, or 0 if it is unknown.
     pub fn processor_level(&self) -> u8 {
         processor_level(&self.config.features)
     }
@@ -315,7 +317,8 @@ impl Worker {
             Frame::Recall(recall) => self.return_waiting(&recall, out),
             Frame::RetireTemplates(retire) => self.retire_templates(&retire),
             Frame::ReadOutput(read) => self.read_output(now, link, read, out),
-            // Ignore this, because the parent fetches all result files from a worker.
+            // Nothing needs to be retained, because the parent fetches all of a worker's result
+            // files.
             Frame::RetainFiles(_) => {}
             Frame::Hello(_)
             | Frame::CatalogRequest(_)

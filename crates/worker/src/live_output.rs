@@ -20,8 +20,8 @@ impl Worker {
         let task = read.task;
         let key = read.master.map(|master| TaskKey { master, task });
         let attempt = key.and_then(|key| Some((key, self.attempts.get(&key)?)));
-        // Read only if the run has its slot to itself. Otherwise the output could belong to another
-        // run that was queued in the slot.
+        // Short tasks can be queued in one slot, and then start without notice. Read only if the
+        // slot has no such queue, because the output could otherwise belong to another task.
         let run = attempt.and_then(|(key, attempt)| match attempt.stage {
             AttemptStage::Running { run } if self.slots.is_exclusive(now, run) => {
                 let attempt_no = attempt.attempt_no;

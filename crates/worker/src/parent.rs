@@ -94,7 +94,8 @@ impl Worker {
         self.evict_replaced_projects(master, out);
     }
 
-    /// Records a master's epoch. Returns `false` if a higher epoch is already known.
+    /// Records a master's epoch, the number that fences off earlier instances of that master.
+    /// Returns `false` if a higher epoch is already known.
     fn note_epoch(&mut self, now: Time, master: MasterId, epoch: Epoch) -> bool {
         let latest = self.epochs.or_insert_with(master, || (epoch, now));
         if latest.0 < epoch {
@@ -103,8 +104,8 @@ impl Worker {
         latest.0 == epoch
     }
 
-    /// Handles a master that started from a copy of its state. If its epoch is too low, asks it to
-    /// raise the epoch or closes the link.
+    /// Handles a master that was started from a copied state directory, such as a backup. If the
+    /// master's epoch is too low, the worker asks for a higher epoch or closes the link.
     pub(crate) fn note_copy(
         &mut self,
         now: Time,

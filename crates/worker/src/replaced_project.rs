@@ -1,6 +1,8 @@
-//! Handles a project that was recreated under the same name: drops the old project's attempts when
-//! the new one needs their resources. This only applies to a worker that is connected directly to a
-//! master; otherwise the foreman does it.
+//! Handles a project that was recreated under the same name. The old project's attempts are dropped
+//! when the new project needs their resources.
+//!
+//! This only applies to a worker that is connected directly to a master. Under a foreman, the
+//! foreman drops those attempts.
 
 use muster_proto::{MasterId, Peer, Role, TaskKey};
 

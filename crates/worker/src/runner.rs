@@ -22,8 +22,8 @@ pub enum RunnerCommand {
     Start(Box<StartRun>),
     /// Return a queued run unless it has started.
     Recall(RunId),
-    /// Tell a run to exit, and kill it after its own grace time or the given time, whichever is
-    /// shorter. [`RunnerEvent::Ended`] still follows.
+    /// Tell a run to exit, and kill the run if it does not exit in time. The timeout is the run's
+    /// grace time or the given span, whichever is shorter. [`RunnerEvent::Ended`] still follows.
     Kill(RunId, Span),
     /// Tell a run to exit, and return what it has saved. It is killed after its grace time. A run
     /// that has not started is reported as lost.

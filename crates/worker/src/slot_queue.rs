@@ -97,8 +97,8 @@ impl SlotQueues {
         })
     }
 
-    /// Returns whether a run has its slot to itself until it ends, because nothing is queued behind
-    /// it and it is too old for that to change.
+    /// Returns whether `run` is certain to stay alone in its slot. The slot's queue must be empty,
+    /// and the run must be older than `QUEUE_WAIT_MAX`, after which no more runs are queued.
     pub fn is_exclusive(&self, now: Time, run: RunId) -> bool {
         match self.runs.get(run).map(|run| &run.state) {
             Some(RunState::Running { since, queue }) => {
@@ -176,15 +176,15 @@ impl SlotQueues {
         usize::try_from(QUEUE_SPAN_MAX.0 / mean).map_or(QUEUED_MAX, |max| max.min(QUEUED_MAX))
     }
 
-    /// Returns the slots whose queues are not full, if recent attempts were short, and the maximum
-    /// queue length.
+    /// Returns the slots whose queues have space, and the maximum queue length. Returns no slots if
+    /// recent runs were too long to be worth queueing.
     pub fn open_slots(&self, now: Time) -> (BTreeSet<OpenSlot>, usize) {
         let queued_max = self.queued_max();
         if queued_max == 0 {
             return (BTreeSet::new(), 0);
         }
-        // Never queue behind a recalled attempt, because the task runner would no longer know it
-        // and would use another slot.
+        // Never queue behind a recalled run. The task runner may already have removed that run, and
+        // would then start the new run in another slot.
         let is_recalled = |run: &RunId| {
             let run = self.runs.get(*run);
             run.is_some_and(|run| matches!(run.state, RunState::Recalled { .. }))
@@ -209,9 +209,9 @@ impl SlotQueues {
 
     /// Marks queued attempts as recalled and returns them, latest first.
     ///
-    /// An attempt is recalled if it has waited too long, or if it fits into free resources that no
-    /// other attempt is waiting for. The attempts behind an overdue attempt are recalled with it,
-    /// because they would otherwise start before it.
+    /// There are two reasons for a recall. An attempt may have waited too long; the attempts behind
+    /// it are then recalled too, to keep the order. Or an attempt could start at once, because
+    /// resources are free and no other attempt is waiting for them.
     pub fn recall(&mut self, now: Time, backlog: ResourceWait) -> Vec<RunId> {
         // Set resources aside for the runs that are already being recalled.
         let being_recalled = self.runs.values().filter_map(|run| match run.state {

@@ -63,14 +63,14 @@ impl Worker {
         // The first attempt keeps its inputs, so that at least one attempt can make progress.
         let others = staging.split_off(staging.len().min(1));
         let has_freed = self.free_space(&others, out);
-        // Runs free space when they end, and results when they are acknowledged.
+        // Space may become free later, when a task ends or the parent acknowledges a result.
         let may_free =
             !self.slots.is_empty() || !self.waiting.is_empty() || !self.results.is_empty();
         has_freed || may_free
     }
 
-    /// Parks all other unstarted attempts after the run of `key` found the disk full while running
-    /// alone. Returns whether the run should be tried again.
+    /// Handles a task that found the disk full although no other task was running. Parks all
+    /// unstarted attempts except the task `key` itself. Returns whether to retry that task.
     pub(crate) fn park_all_but(&mut self, key: TaskKey, out: &mut Vec<Effect>) -> bool {
         let mut others = self.positions(|stage| {
             matches!(stage, AttemptStage::Staging { .. } | AttemptStage::Waiting)

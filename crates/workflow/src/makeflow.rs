@@ -51,8 +51,8 @@ pub struct Makeflow {
 /// Settings outside the workflow file that may change the result of any rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleContext {
-    /// The wrapper commands that surround each rule's command, and a hash of the enclosing
-    /// workflows' variables and wrappers.
+    /// The wrapper commands that surround each rule's command. In a nested workflow, there is also
+    /// an entry with a hash of the enclosing workflows' variables and wrappers.
     pub texts: Vec<String>,
     /// The wrappers' input files. `%%` in a name stands for the rule's number.
     pub files: Vec<String>,

@@ -1,7 +1,7 @@
 //! Splits an all-pairs comparison of two sets into blocks of work.
 //!
-//! Each pair is a cell in a table. A cell is open until it is taken, either for a block or because
-//! its result is not needed.
+//! Each pair is a cell in a table. A cell is *open* while it still has to be assigned to a block.
+//! To *take* a cell is to close it, because it has been assigned or its result is not needed.
 
 use std::ops::Range;
 
@@ -31,12 +31,12 @@ impl Pairs {
         }
     }
 
-    /// For a symmetric comparison, removes one of each two cells that compare the same files in
-    /// opposite order.
+    /// Removes redundant cells from a symmetric comparison. If both `(a, b)` and `(b, a)` are in
+    /// the table, only one of the two stays open.
     ///
-    /// `in_second` maps each member of the first set to the first index of the same file in the
-    /// second set, and `in_first` does the reverse. If the sets are equal, the cells with `column
-    /// <= row` remain.
+    /// `in_second[i]` is the position at which file `i` of the first set first appears in the
+    /// second set, if it does. `in_first` is the reverse mapping. If the sets are equal, the cells
+    /// with `column <= row` remain.
     pub fn take_mirrored(&mut self, [in_second, in_first]: &[Vec<Option<usize>>; 2]) {
         let first_occurrences = Vec::from_iter(in_second.iter().map(|index| in_first[(*index)?]));
         for (row, mirrored) in in_first.iter().enumerate() {

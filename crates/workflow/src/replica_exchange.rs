@@ -128,8 +128,8 @@ impl Exchange {
         Ok(Swaps { round, tried })
     }
 
-    /// Tries to swap `rung` with the next rung, using the Metropolis probability `min(1, exp((1/T_i
-    /// - 1/T_j)(E_i - E_j)))`.
+    /// Tries to swap `rung` with the next rung. The swap is accepted with the Metropolis
+    /// probability `min(1, exp((1/T_i - 1/T_j)(E_i - E_j)))`.
     fn try_swap(&self, rung: usize, energies: &[f64]) -> Swap {
         let temperatures = self.plan.ladder.temperatures();
         let inverse_gap = 1.0 / temperatures[rung] - 1.0 / temperatures[rung + 1];

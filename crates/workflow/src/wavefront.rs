@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug)]
 pub struct Wavefront {
     width: usize,
-    /// For each row, how many leading cells are known, and how many are known or being computed.
+    /// For each row, the pair `(known, claimed)`. The row's first `known` cells have values. The
+    /// cells from there up to `claimed` are being computed.
     rows: Vec<(usize, usize)>,
     /// Rows in which a cell may be ready.
     ready: BTreeSet<usize>,

@@ -10,8 +10,8 @@ use serde_json::Value;
 
 /// Returns the workspace root.
 pub fn root() -> PathBuf {
-    // Prefer the run-time value: checkouts that share a target directory also share this binary,
-    // which another checkout may have compiled.
+    // Prefer the variable's run-time value. Checkouts that share a target directory also share the
+    // xtask binary, so the compile-time value may point to another checkout.
     let manifest_dir = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     let manifest_dir = manifest_dir.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     manifest_dir
@@ -34,8 +34,8 @@ pub fn command(arguments: &[&str]) -> Command {
 /// Removes the `CARGO_PKG_*` and `CARGO_MANIFEST_*` variables that `cargo run` set for xtask from a
 /// command's environment.
 ///
-/// Some build scripts read these variables. When the values change, cargo reruns the scripts and
-/// rebuilds half of the workspace, and then does so again in the next build from a shell.
+/// Some build scripts read these variables. If cargo saw different values under xtask and in a
+/// shell, each switch between the two would rebuild half of the workspace.
 pub fn remove_package_variables(command: &mut Command) {
     let is_package_variable =
         |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");

@@ -137,7 +137,7 @@ mod tests {
         ] {
             assert!(
                 parse_numeric_options(invalid_options, [("--rounds", 20)]).is_err(),
-                "{invalid_options:?} was taken"
+                "{invalid_options:?} was accepted"
             );
         }
     }

@@ -1,9 +1,9 @@
 //! Runs test programs without root privileges where possible, and collects the test cases that they
 //! skip.
 //!
-//! Cargo and nextest use `xtask run-test` as their target runner, and pytest is started through it
-//! too. When started by root, it runs the test program as an unprivileged user. It then reruns, as
-//! root, the tests that called `muster_testkit::require_root`.
+//! All Rust test binaries and pytest are started through the wrapper `xtask run-test`. Under root,
+//! the wrapper runs the test program as an unprivileged user. The tests that called
+//! `muster_testkit::require_root` are then run again as root.
 
 use std::env;
 use std::fs::{self, OpenOptions};
@@ -40,8 +40,8 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Creates the runner. If root cannot switch to an unprivileged user on this host, records that
-    /// as a skip.
+    /// Creates the runner. If xtask runs as root and cannot switch to an unprivileged user, the
+    /// unprivileged test cases are recorded as skipped.
     pub fn new() -> Result<Self> {
         let mut runner = Self {
             artifacts: cargo::artifacts()?,

@@ -111,9 +111,9 @@ fn run_steps(
     Ok(())
 }
 
-/// Runs the simulator's random fault injection with `seeds` seeds of a fault profile, in an
-/// optimised build. With enough seeds, also checks that the `default` profile has exercised every
-/// allowed pair of task features.
+/// Runs an optimised simulator with random faults from `profile`, once for each of `seeds` seeds.
+/// For the `default` profile with enough seeds, also checks that every allowed pair of task
+/// features has occurred.
 fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), EarlyEnd> {
     let mut command = cargo::command(&["run", "--profile", suite::OPTIMISED_PROFILE]);
     command.args(["--package", suite::SIMULATOR, "--example", "chaos", "--"]);
@@ -124,8 +124,9 @@ fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), Ea
     steps.run(&format!("chaos: {profile}"), &mut command)
 }
 
-/// The fault profiles, each with a divisor for the number of seeds. The divisor is 10 if `default`
-/// already includes the profile's faults, and 100 if a seed takes a hundred times as long.
+/// The fault profiles as `(name, divisor)`. A profile runs `--seeds` divided by its divisor. The
+/// divisor is 10 if `default` already includes the profile's faults, and 100 if one seed takes a
+/// hundred times as long.
 const PROFILES: [(&str, u64); 11] = [
     ("default", 1),
     ("pairs", 10),

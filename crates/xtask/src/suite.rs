@@ -18,8 +18,8 @@ use crate::tidy::dependencies::PackageGraph;
 
 /// The package with the end-to-end tests.
 pub const PROCESS_TESTS: &str = "muster-tests";
-/// A filter for the end-to-end smoke tests, which run after testing any crate that is linked into
-/// `muster`. They run tasks on each federation topology, and take seconds.
+/// A name filter for the end-to-end smoke tests, which run tasks on each federation topology in a
+/// few seconds. `cargo xtask test CRATE` adds them if the crate is linked into `muster`.
 const SMOKE_TESTS: &str = "topologies::";
 /// The Python extension's package, which has no Rust tests. Selecting it along with another package
 /// enables the same dependency features as a workspace build, which avoids a rebuild.

@@ -117,8 +117,9 @@ impl Step {
         ))
     }
 
-    /// Returns the initial state and the random number generator. The random stream is selected by
-    /// the number of completed steps, so a whole chain of tasks can share one seed.
+    /// Returns the initial state and the random number generator. The generator is seeded with both
+    /// `--seed` and the number of completed steps. Consecutive invocations therefore get different
+    /// noise from the same `--seed`.
     fn initial_state(&self, native: &[[f64; 3]]) -> Result<(State, Random), Trouble> {
         if let Some(path) = &self.state {
             let mut state = State::read(path, native.len())?;

@@ -1,7 +1,9 @@
 //! Langevin dynamics by the BAOAB splitting of Leimkuhler and Matthews, J. Chem. Phys. 138:174102 (2013).
 //!
-//! A step is half a kick (B), half a drift (A), an exact Ornstein-Uhlenbeck refresh of the velocities (O), half a drift
-//! and half a kick. Positions are then sampled with an error far below that of the velocities at the same time step.
+//! The letters give the order within a time step. B (a kick) applies the forces to the velocities
+//! for half a step. A (a drift) moves the positions for half a step. O applies friction and noise
+//! to the velocities, as an exact Ornstein-Uhlenbeck process. With this order, the sampled
+//! positions are far more accurate than the velocities.
 
 use crate::field::Field;
 use crate::random::Random;

@@ -2,11 +2,13 @@
 //! the protein (replicas) run at a ladder of temperatures (rungs), and may swap temperatures after
 //! each round.
 //!
-//! Energies and temperatures are in units of the depth of one native contact. The model unfolds
-//! between 0.9 and 1.0: starting from the native structure, 200 000 steps leave 89% of the contacts
-//! formed at 0.9, and 30% at 1.0. Across this transition the energy jumps by 90, and equilibration
-//! takes far longer than a demo. The ladder therefore ends just below it, where the hot replicas
-//! partly unfold and refold within a few rounds.
+//! A native contact is a pair of residues that touch in the folded protein. Energies and
+//! temperatures are in units of one contact's binding energy.
+//!
+//! The model unfolds between the temperatures 0.9 and 1.0. After 200 000 steps from the folded
+//! structure, 89% of the contacts remain at 0.9, and 30% at 1.0. Across this transition the energy
+//! jumps by 90, and equilibration takes far longer than a demo. The ladder therefore ends just
+//! below the transition, where the hot replicas partly unfold and refold within a few rounds.
 //!
 //! Measurements from a run of 160 rounds. The acceptance rate is for exchanges with the next rung.
 //!
@@ -39,8 +41,9 @@ pub const TEMPERATURE_HOTTEST: f64 = 0.90;
 /// or 13 times. At 50% acceptance, the chance that a pair swaps always or never is 1 in 4096.
 pub const ROUNDS: u32 = 30;
 
-/// Initial rounds that are excluded from the statistics. Replicas start in the native structure,
-/// and four tasks span 400 time units, or forty velocity relaxation times.
+/// The number of initial rounds that are excluded from the statistics, because replicas start in
+/// the folded structure. Four rounds last 400 time units, which is forty times as long as the
+/// velocities need to relax.
 pub const ROUNDS_EQUILIBRATION: u32 = 4;
 
 /// Simulation steps per task. They cover 100 time units and take 0.09 s on one core.

@@ -176,8 +176,8 @@ impl Record {
         self.failures.push(message);
     }
 
-    /// Records the fraction of native contacts that are formed at the temperature with index
-    /// `rung`.
+    /// Records how folded the protein is at the temperature with index `rung`. `fraction` is the
+    /// share of the folded structure's residue contacts (native contacts) that are present.
     pub fn add_contacts(&mut self, rung: usize, fraction: f64) {
         self.contacts[rung].add(fraction);
     }

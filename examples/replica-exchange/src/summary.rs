@@ -81,8 +81,8 @@ pub fn ledger(record: &Record) -> Table {
     let unaccounted =
         i128::from(counters.attempts) - i128::from(received) - i128::from(counters.lost());
     if unaccounted != 0 {
-        // Show the attempts that are unaccounted for. After a restart, the master's counts from
-        // between its last status and the restart are missing.
+        // Some attempts may be neither received nor lost. In particular, a restart of the master
+        // loses everything that it counted after its last status reply.
         let name = match record.restarts() {
             0 => "+ handed back or still out",
             _ => "+ not seen around the master's restart",

@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn the_embedded_program_runs_and_answers() {
         let dir = tempfile::tempdir().expect("a directory");
-        let tasks = DemoTasks::new(dir.path()).expect("written");
+        let tasks = DemoTasks::new(dir.path()).expect("the demo's files can be written");
         let task = &ensemble::exchange(1).round_tasks()[0];
         let body = tasks.body(task, None);
         let arguments: Vec<&str> = body.argv.iter().collect();
@@ -135,7 +135,7 @@ mod tests {
             .args(shorter.skip(1))
             .current_dir(dir.path())
             .output()
-            .expect("it starts");
+            .expect("the simulation program starts");
         assert!(
             output.status.success(),
             "{}",
@@ -148,14 +148,14 @@ mod tests {
     #[test]
     fn previous_state_is_referenced_instead_of_uploaded() {
         let dir = tempfile::tempdir().expect("a directory");
-        let tasks = DemoTasks::new(dir.path()).expect("written");
+        let tasks = DemoTasks::new(dir.path()).expect("the demo's files can be written");
         let mut exchange = ensemble::exchange(1);
         exchange
             .finish_round(&[-80.0; ensemble::RUNGS])
             .expect("a round");
         let task = &exchange.round_tasks()[0];
         let state = ReturnedFile::new(
-            sandbox_path(task.state_in.as_ref().expect("the second round")),
+            sandbox_path(task.state_in.as_ref().expect("a task of the second round has an input state")),
             FileRef {
                 digest: Digest([7; 32]),
                 bytes: 9,
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(body.inputs[0].file, state.file);
         assert!(
             body.argv.iter().any(|word| word == state.name.as_str()),
-            "the program is told its name"
+            "the arguments name the state file"
         );
         assert_eq!(tasks.files().len(), 2);
     }

@@ -222,8 +222,9 @@ impl Case {
         arguments
     }
 
-    /// Adds argument sources, with `first` as the first column. Returns that column's placeholder
-    /// position.
+    /// Adds random argument sources, in which `first` supplies each task's first argument. Returns
+    /// the text that replaces `@` in templates: empty if tasks have one argument, and otherwise
+    /// `1`.
     fn draw_sources(&mut self, rng: &mut Rng, first: Vec<Vec<u8>>) -> &'static str {
         let kind = rng.below(12);
         let second = draw_values(rng);
@@ -264,8 +265,8 @@ impl Case {
         if kind < 5 { "" } else { "1" }
     }
 
-    /// Generates a shell line of one or two commands. `position` is the placeholder position of the
-    /// file arguments, if there are any.
+    /// Generates a shell line of one or two commands. `position` is the text that replaces `@` in
+    /// templates, or `None` if the arguments are not files.
     fn draw_line(&mut self, rng: &mut Rng, position: Option<&str>) {
         let has_plus = rng.permille(150);
         self.options.extend(has_plus.then_some("--plus"));

@@ -1,5 +1,5 @@
-//! Remembers how each address answered earlier dials, to decide how soon a dial over UDP also tries
-//! TCP.
+//! Decides how soon a connection attempt (a dial) falls back from UDP to a TCP tunnel. The delay
+//! depends on how the address answered earlier dials.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,8 +10,8 @@ use muster_proto::{Peer, Role};
 
 /// The delay before also trying TCP, for an address that has never answered.
 const FIRST_TCP_DELAY: Duration = Duration::from_millis(200);
-/// How long an open tunnel waits for the answer to a final UDP probe, in addition to the tunnel's
-/// set-up time.
+/// After a TCP tunnel has opened, UDP is probed once more. The wait for the answer is this time
+/// plus the time that the tunnel took to open.
 pub(super) const UDP_PROBE_TIME: Duration = Duration::from_millis(100);
 /// Number of failed attempts before TCP is tried for an address that has answered over UDP before.
 /// At first a restart is more likely than a new firewall, and trying TCP would make thousands of

@@ -1,4 +1,5 @@
-//! Adapts the bytes in flight on a bulk connection to its network path.
+//! Flow control for file transfers: adapts the number of bytes in flight on a connection to the
+//! bandwidth and latency of the network path.
 //!
 //! In quinn, a stream's window has a fixed size. A receiver therefore requests a file in segments,
 //! one stream each, and asks this module how many bytes it may request. A sender buffers as much as
@@ -89,6 +90,7 @@ impl PathWindow {
             let received = self.connection.stats().udp_rx.bytes;
             let arrived = received - std::mem::replace(&mut state.measured_bytes, received);
             let desired = (3.0 * arrived as f64 * rtt.div_duration_f64(elapsed)) as u64;
+            // The target grows at once, but shrinks by at most an eighth per measurement.
             state.target = desired
                 .max(state.target * 7 / 8)
                 .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);

@@ -94,8 +94,11 @@ impl Authority {
     }
 }
 
-/// Restores the backup `text` into `dir`, keeping any newer state of the same federation. If `dir`
-/// holds other keys, first calls `set_aside` to move them away.
+/// Restores the backup `text` into the key directory `dir`. Newer state of the same federation is
+/// kept.
+///
+/// If `dir` holds another federation's authority or a member's identity, `set_aside` is called
+/// first to move those keys away.
 ///
 /// # Errors
 /// Fails if the text is not a backup, is damaged, or predates a key rotation recorded in `dir`.

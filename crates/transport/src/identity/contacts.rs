@@ -21,9 +21,9 @@ pub struct Contact {
     pub at_ms: u64,
 }
 
-/// Records a connection from the member with this key, if `credentials` have access to the
-/// authority's directory. The record is written in the background, at most once a minute per
-/// member.
+/// Records that the member with `key` has connected from `host`. The record is written in the
+/// background, at most once a minute per member. Does nothing if this process has no access to the
+/// authority's directory.
 pub(crate) fn record(credentials: &Credentials, key: Digest, host: IpAddr) {
     static NOTED: Mutex<BTreeMap<Digest, Contact>> = Mutex::new(BTreeMap::new());
     let Some(dir) = credentials.authority_dir() else {

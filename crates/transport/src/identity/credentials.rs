@@ -39,6 +39,7 @@ pub struct Credentials {
 struct Inner {
     certificate: RwLock<Arc<Certificate>>,
     trusted: Arc<TrustedKeys>,
+    /// Where the certificate is saved, and how it is renewed.
     sources: Mutex<Sources>,
 }
 
@@ -54,6 +55,7 @@ pub(crate) struct Certificate {
     pub(crate) certified_with_authority: Arc<CertifiedKey>,
     begins_ms: u64,
     ends_ms: u64,
+    /// The digest of `key`, then the digest of the host key that requested the certificate, if any.
     keys: Vec<Digest>,
     /// Whether the workers of a site share this certificate.
     is_shared: bool,
@@ -267,8 +269,8 @@ impl Credentials {
         };
         let has_authority = self.has_authority();
         runtime::key_files::save(move || {
-            // Do not overwrite a different host key, which means that the host has joined again in
-            // the meantime.
+            // If the host has joined the federation again in the meantime, the file holds a new
+            // host key, which must not be overwritten. A host's own certificate lists only one key.
             let saved = key_files::read(&identity_path(&dir))?
                 .and_then(|text| Certificate::parse(&text).ok());
             if certificate.keys.len() == 1
@@ -281,9 +283,10 @@ impl Credentials {
         })
     }
 
-    /// Returns the certificate, after renewing or replacing it if that is due and this process has
-    /// access to the authority. A daemon's event loop skips this blocking step as long as the
-    /// certificate is usable.
+    /// Returns the certificate. A process with access to the authority first renews or replaces the
+    /// certificate if that is due.
+    ///
+    /// Renewal blocks, so a daemon's event loop only renews a certificate that has become unusable.
     pub(crate) fn certificate(&self) -> Arc<Certificate> {
         if let Some(dir) = self.authority_dir()
             && !(runtime::is_daemon_loop() && self.need().is_usable())

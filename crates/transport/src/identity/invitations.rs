@@ -127,7 +127,8 @@ impl FromStr for Token {
 }
 
 impl Token {
-    /// Creates a token that pins the digest of `text` instead of an authority's key.
+    /// Creates a token that authenticates `text`. The `authority` field then holds the digest of
+    /// `text` instead of the digest of an authority's key.
     pub(super) fn for_text(federation: &str, text: &str) -> Result<Token, IdentityError> {
         let mut secret = [0; SECRET_BYTES];
         key_files::fill_random(&mut secret)?;
@@ -336,8 +337,8 @@ impl Authority {
         Ok(())
     }
 
-    /// Cancels the remaining uses of the tokens with which `key` joined, because its holder may
-    /// have kept the tokens.
+    /// Cancels the remaining uses of the tokens that the member with `key` has redeemed. Otherwise
+    /// the member could use a saved token to join again.
     pub(super) fn close_invitations_of(&self, key: &Digest) -> Result<(), IdentityError> {
         let (dir, suffix) = (self.invitations_dir()?, format!(".for-{key}"));
         let name = |path: &Path| {

@@ -62,7 +62,7 @@ impl Authority {
         Ok(members)
     }
 
-    /// Returns the member's last recorded connection to a daemon on this host.
+    /// Returns the member's last recorded connection to a daemon on the authority's host.
     pub fn last_contact(&self, member: &JoinedMember) -> Option<super::Contact> {
         super::contacts::read(self.dir().ok()?, &member.key)
     }
@@ -85,9 +85,11 @@ impl Authority {
         Ok(leaf.and_then(|leaf| self.parse_member(&leaf)))
     }
 
-    /// Returns the certificate against which to check a member's request. If the issuer of `presented`
-    /// is no longer trusted, this is the last certificate issued for the same key, because the
-    /// member may have missed that reply before a rotation finished.
+    /// Returns the certificate against which to check a member's request, normally `presented`.
+    ///
+    /// A member can miss the reply with its new certificate during a key rotation. It then presents
+    /// a certificate whose issuer is no longer trusted. In that case, the last certificate issued
+    /// for the same key is returned.
     pub(super) fn current_certificate(
         &self,
         presented: CertificateDer<'static>,

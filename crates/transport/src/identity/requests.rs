@@ -1,8 +1,8 @@
 //! Builds certificate requests, and answers them on behalf of the authority.
 //!
-//! A request is signed either with an invitation's one-time key or with an existing certificate. A
-//! member (a host or person that has joined) may request certificates for its processes, and is
-//! then recorded in them as their holder.
+//! A request is signed with an invitation's one-time key, or with the key of an existing
+//! certificate. A member (a host or person that has joined) may request certificates for its
+//! processes. Each such certificate records the member's key, which is called the holder.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -228,8 +228,9 @@ pub(crate) fn member_of(
         .and_then(|_| peer_of(certificate, federation).ok())
 }
 
-/// Returns a reply with the site's shared worker credentials, if the request is for one of this
-/// site's workers. A foreman uses it when the authority is unreachable.
+/// Answers a worker's request with the site's shared worker credentials. A foreman does this when
+/// the authority is unreachable. Returns `None` unless the request is valid and is for a worker at
+/// the foreman's site.
 ///
 /// `presented` is the certificate from the TLS handshake. It must be the applicant's, because the
 /// reply contains a private key.
@@ -264,8 +265,7 @@ struct ApprovedCertificate {
     subject: Peer,
     holder: Option<Digest>,
     lifetime_ms: u64,
-    /// Whether the certificate belongs to a member itself, and not to one of its processes, and so
-    /// goes into the member list.
+    /// Whether the certificate goes into the member list. False for a member's processes.
     is_member: bool,
 }
 
@@ -352,8 +352,9 @@ impl Authority {
         }))
     }
 
-    /// Approves a host's renewal that one of its processes has requested. The process's certificate
-    /// proves continued membership, however old the host's certificate is.
+    /// Approves the renewal of the host certificate for `key`, requested by a process on that host.
+    /// The host's certificate may have expired long ago, because the process's certificate proves
+    /// that the host is still a member.
     fn check_host(&self, key: &Digest) -> Result<ApprovedCertificate, CertificateRefusal> {
         let member = self.member(key).map_err(|_| CertificateRefusal::Failed)?;
         Ok(ApprovedCertificate {

@@ -1,7 +1,7 @@
 //! Tracks where a process can renew its certificate, and the results of its renewal attempts.
 //!
-//! A process either reads the authority's key directly or sends requests through its parents. The
-//! latter applies on a joined host, which entered the federation by invitation.
+//! A process on the authority's host reads the authority's key directly. A process on a joined
+//! host, which entered the federation by invitation, sends requests through its parents.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -51,8 +51,10 @@ pub struct RenewalReport {
 }
 
 impl Sources {
-    /// Returns the host key that must have requested this process's certificate. This is
-    /// `Some(None)` on the authority's host, and `None` if the host is unknown.
+    /// Returns the host key that this process's certificate must name as its requester.
+    ///
+    /// The result is `Some(None)` on the authority's host, where certificates name no requester. It
+    /// is `None` if the process has neither the authority's key nor a joined host's key.
     pub fn host_key(&self) -> Option<Option<Digest>> {
         let joined = self.host.as_ref().map(|(_, key)| Some(*key));
         joined.or(self.authority.as_ref().map(|_| None))
@@ -82,7 +84,8 @@ impl Credentials {
         self.with_sources(|sources| sources.pools.clone())
     }
 
-    /// Records that this process runs on the joined host whose credentials `host` are in `dir`.
+    /// Records that this process runs on a joined host. `host` is that host's credentials, and
+    /// `dir` is the host's key directory.
     pub(crate) fn set_host(&self, dir: &Path, host: &Credentials) {
         self.trusted().follow(dir);
         let key = host.keys().first().copied();

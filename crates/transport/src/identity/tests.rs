@@ -33,7 +33,7 @@ fn key_files_are_private() {
     assert_eq!(
         names_in(&dir),
         ["authority.key", "authority.pem", "w1"],
-        "no drafts are left over"
+        "no temporary files remain"
     );
     assert_eq!(names_in(&dir.join("w1")), ["identity.pem"]);
     assert!(
@@ -63,7 +63,7 @@ fn same_secret_derives_the_same_authority() {
     assert_eq!(
         from_secret("one", 8).federation(),
         first.federation(),
-        "what is there stays"
+        "a different secret does not replace an existing authority"
     );
     let reopened = Authority::open_or_create(&home.path().join("one")).unwrap();
     assert_eq!(key(&reopened), key(&first));
@@ -87,7 +87,7 @@ fn exposed_keys_are_refused_with_a_chmod_hint() {
             "{path} {mode:o}"
         );
         assert!(error.to_string().contains("chmod go-rwx"), "{error}");
-        assert_eq!(mode_of(&exposed), mode, "it is for the owner to decide");
+        assert_eq!(mode_of(&exposed), mode, "the permissions are left unchanged");
     }
 
     let world = World::new();
@@ -193,7 +193,7 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
             Authority::open_or_create(world.dir()),
             Err(IdentityError::Disk { .. })
         ),
-        "a link is no key"
+        "a key file that is a symbolic link is refused"
     );
 }
 
@@ -233,7 +233,7 @@ fn invalid_names_get_no_certificate() {
 fn saved_credentials_can_be_loaded_and_replaced() {
     let world = World::new();
     let state = world.dir().join("state");
-    assert!(Credentials::load(&state).unwrap().is_none(), "nothing yet");
+    assert!(Credentials::load(&state).unwrap().is_none(), "no credentials are saved yet");
     let first = world.credentials(&worker());
     first.save(&state).unwrap();
     let reopened = Credentials::load(&state).unwrap().unwrap();
@@ -281,7 +281,7 @@ impl World {
     }
 
     fn credentials(&self, identity: &Peer) -> Credentials {
-        self.authority.issue(identity).expect("a good name")
+        self.authority.issue(identity).expect("the peer's name is valid")
     }
 }
 

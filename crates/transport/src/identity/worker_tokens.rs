@@ -1,5 +1,5 @@
-//! One-time tokens with which a worker, such as a cloud instance, fetches its credentials from its
-//! foreman when the two share no file system.
+//! One-time tokens for workers that share no file system with their foreman, such as cloud
+//! instances. A worker exchanges the token for its credentials.
 //!
 //! The credentials are stored in `POOL/tokens/KEY`, where `KEY` is the digest of the key derived
 //! from the token's secret. The first request appends the sender's key to the file name, so that

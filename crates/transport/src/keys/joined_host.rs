@@ -1,6 +1,9 @@
-//! The key directory of a host that joined a federation by invitation. The host has its own
-//! certificate, with which it requests certificates for its processes from the authority. One
-//! account can join in several roles.
+//! The key directory of a host that joined a federation by invitation. The host uses its own
+//! certificate to request certificates for its processes from the authority.
+//!
+//! A key directory belongs to one Unix account, which can join in several roles, such as foreman
+//! and user. Each role is a separate `JoinedHost`. The directory also stores the addresses of the
+//! federation's daemons.
 //!
 //! ```text
 //! identity.pem     the host's key and certificate
@@ -88,8 +91,8 @@ impl JoinedHost {
         roles::open_all(root_of(&self.dir)).unwrap_or_default()
     }
 
-    /// Returns the role of this account that may request a certificate for `identity`, or this role
-    /// if there is none.
+    /// Chooses which of the account's roles requests the certificate for `identity`. Returns `self`
+    /// if no role is allowed to request that certificate.
     #[must_use]
     pub fn role_for(&self, identity: &Peer) -> JoinedHost {
         let may_request =
@@ -405,8 +408,8 @@ pub struct KnownReplicas {
 }
 
 impl KnownReplicas {
-    /// Returns this host's saved replica list, provided that it shares an address with `configured`
-    /// and so describes the same catalog.
+    /// Returns the host's saved replica list. Returns `None` if the list has no address in common
+    /// with `configured`, because the list then describes a different catalog.
     pub fn of(credentials: &Credentials, configured: &[String]) -> Option<KnownReplicas> {
         let dir = account_dir(credentials)?;
         let known = read_lines(&dir.join(CATALOG))?;
@@ -425,8 +428,8 @@ impl KnownReplicas {
         let mut announced = announced.to_vec();
         let extend = move || {
             let known = KnownReplicas::read(&dir);
-            // Leave the list alone if it already has one of these replicas, because catalog clients
-            // then update it themselves.
+            // If the list already contains an announced replica, catalog clients keep the list up
+            // to date.
             if !dir.join(ADDRESSES).exists()
                 || announced
                     .iter()
@@ -460,8 +463,9 @@ impl KnownReplicas {
         write_lines(&dir.join(CATALOG), replicas)
     }
 
-    /// Replaces the list with the current members' addresses, and returns it. Addresses from the
-    /// token are kept, because they may be names that are reachable from more networks.
+    /// Replaces the list with the addresses of the catalog's current `members`, and returns the new
+    /// list. Addresses from the invitation token are kept, because they may be host names that are
+    /// reachable from more networks.
     pub fn update(&self, members: impl Iterator<Item = String>) -> Vec<String> {
         let read = |name| read_lines(&self.dir.join(name)).unwrap_or_default();
         let (known, token_addresses) = (read(CATALOG), read(ADDRESSES));

@@ -1,8 +1,9 @@
 //! Renews or replaces the certificates of a process and its host, so that certificates in use never
 //! expire (guarantee P7).
 //!
-//! A joined host, one that entered the federation by invitation, also stores credentials for its
-//! commands and shared credentials that workers use while the authority is unreachable.
+//! A joined host is a host that entered the federation by invitation. It stores two more sets of
+//! credentials that need renewal. Its commands use the first set. Its workers share the second set
+//! while the authority is unreachable.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -137,7 +138,7 @@ pub(super) async fn renew_or_replace(
     credentials.adopt(&host.derive(credentials.peer(), parents).await?)
 }
 
-/// The host's credentials that a process maintains besides its own.
+/// The credentials of a joined host, which a process on that host renews along with its own.
 struct HostUpkeep {
     host: JoinedHost,
     /// Whether this process renews the host's credentials. Most workers do not, because thousands
@@ -178,6 +179,7 @@ impl HostUpkeep {
         stored.chain(self.renews_host.then_some(&self.host.credentials))
     }
 
+    /// Passes the host's earliest expiry and the shared worker credentials on to `process`.
     fn publish(&self, process: &Credentials) {
         process.set_host_expiry(self.all().map(Credentials::expires_ms).min());
         if process.peer().role != Role::Worker {

@@ -83,11 +83,11 @@ pub fn spawn_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
     }
 }
 
-/// Returns how many large files a process may receive at once. Twice as many streams may be sent at
-/// once.
+/// Returns how many large files a process may receive at once. The limit for sending is twice as
+/// high.
 ///
-/// A transfer uses up to three file descriptors, so this leaves about half of the limit for
-/// connections.
+/// A transfer uses up to three file descriptors. With this result, transfers in both directions use
+/// about half of `ulimit -n`, and the rest remains for connections.
 pub fn transfers_max() -> usize {
     getrlimit(Resource::Nofile)
         .current

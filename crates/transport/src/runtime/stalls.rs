@@ -15,7 +15,7 @@ use muster_proto::space::StalledDisk;
 use super::lock;
 use crate::clock::Clock;
 
-/// A file system, with a directory on it that is used in messages.
+/// A file system, identified by its device number. Messages refer to the file system by `dir`.
 #[derive(Clone, Debug)]
 pub struct Disk {
     dir: Arc<Path>,

@@ -1,7 +1,8 @@
 //! A bounded pool of threads for calls that may block.
 //!
-//! Tokio's blocking pool is not used because all disks would share it, it panics if its first
-//! thread cannot be created, and it waits for stalled calls when the process exits.
+//! Tokio's blocking pool is unsuitable for three reasons. All disks would share that one pool. It
+//! panics if it cannot create its first thread. It also waits for stalled calls when the process
+//! exits.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};

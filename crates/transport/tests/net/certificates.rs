@@ -107,7 +107,7 @@ fn open(dir: &Path) -> Authority {
 fn expect_refusal(joined: Result<Credentials, IdentityError>) -> CertificateRefusal {
     match joined {
         Err(IdentityError::Refused(refusal)) => refusal,
-        joined => panic!("it is refused: {joined:?}"),
+        joined => panic!("expected a refusal: {joined:?}"),
     }
 }
 
@@ -138,14 +138,14 @@ async fn invitations_that_are_not_valid_are_refused() {
     assert!(matches!(as_master, CertificateRefusal::NotAllowed { .. }));
     assert!(
         federation.join(&foreman, Some(Role::Foreman)).await.is_ok(),
-        "it was not used up"
+        "a refused request does not consume the invitation"
     );
     let other = TestFederation::new();
     let foreign_token = other.invite(Role::Foreman, "nd", 60_000);
     let reason = federation
         .join(&foreign_token, None)
         .await
-        .expect_err("it is refused");
+        .expect_err("the master refuses the request");
     assert!(
         reason.to_string().contains("another federation"),
         "{reason}"
@@ -177,7 +177,7 @@ async fn foreman_gets_certificates_only_for_its_own_workers() {
     let other = derive(&worker, &peer(Role::Worker, "nd", "w2"), &address).await;
     assert!(
         matches!(expect_refusal(other), CertificateRefusal::NotAllowed { .. }),
-        "it has no host's key"
+        "a worker process may not request certificates for others"
     );
 }
 
@@ -196,7 +196,7 @@ async fn certificate_requests_are_forwarded_to_parents() {
     let isolated = federation.foreman().await;
     let isolated = listen(LOOPBACK, &isolated, &ROLES).unwrap();
     let refusal = renew(&joined, &[isolated.local_address()]).await;
-    let refusal = refusal.expect_err("nobody can sign");
+    let refusal = refusal.expect_err("the isolated foreman cannot reach the authority");
     assert!(refusal.to_string().contains("authority's key"), "{refusal}");
 }
 
@@ -227,17 +227,17 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
         let reason = federation
             .connect_error(credentials)
             .await
-            .expect("it is refused");
+            .expect("the master refuses the request");
         assert!(reason.contains("is revoked: laptop stolen"), "{reason}");
         let renewal = renew(credentials, &address)
             .await
-            .expect_err("it is refused");
+            .expect_err("the master refuses the request");
         assert!(renewal.to_string().contains("laptop stolen"), "{renewal}");
     }
     assert_eq!(
         federation.connect_error(&federation.foreman().await).await,
         None,
-        "it can be invited again"
+        "a revoked host can join with a new invitation"
     );
     // A dialer also refuses a listener whose key is revoked.
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
@@ -253,7 +253,7 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
     );
     let rejection = match dialled.await {
         Err(DialError::Denied { rejection, .. }) => rejection,
-        dialled => panic!("it is refused: {dialled:?}"),
+        dialled => panic!("expected a refusal: {dialled:?}"),
     };
     assert!(matches!(rejection, PeerRejection::Revoked { .. }));
 }
@@ -292,7 +292,7 @@ async fn old_certificates_work_until_the_rotation_finishes() {
     // The foreman that missed the rotation can no longer renew its certificate.
     let renewal = renew(&late_foreman, &[federation.address()])
         .await
-        .expect_err("it needs an invitation");
+        .expect_err("the foreman needs a new invitation");
     assert!(
         renewal
             .to_string()
@@ -367,7 +367,7 @@ async fn isolated_foreman_gives_workers_shared_credentials() {
     let reason = federation
         .connect_error(&workers[0])
         .await
-        .expect("it is revoked with its campus");
+        .expect("revoking the foreman also revokes its workers");
     assert!(reason.contains("campus left"), "{reason}");
 }
 
@@ -447,7 +447,7 @@ async fn a_backup_has_the_key_the_members_and_the_revocations() {
     federation.authority.write_backup(&file, "sites").unwrap();
     let text = std::fs::read_to_string(&file).unwrap();
     let restore = |text: &str, dir: &Path| {
-        restore_backup::<IdentityError>(text, &dir.join("keys"), || panic!("it has no other keys"))
+        restore_backup::<IdentityError>(text, &dir.join("keys"), || panic!("there are no other keys to move away"))
     };
 
     let dir = TempDir::new().unwrap();

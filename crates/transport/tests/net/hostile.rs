@@ -41,6 +41,7 @@ pub(super) fn hostile_cases(world: &World, other_world: &World) -> Vec<Case> {
 }
 
 fn bad_signatures(world: &World, other_world: &World) -> Vec<Case> {
+    // TLS alerts: 48 is `unknown_ca`, 51 is `decrypt_error` and 116 is `certificate_required`.
     let refused = |alert| CloseReason::Refused { alert };
     let out_of_date = CloseReason::NotValidToday(
         "the peer finds this process's certificate not valid yet, or expired".to_owned(),
@@ -162,6 +163,7 @@ fn bad_protocols(world: &World) -> Vec<Case> {
         ("no protocol", vec![]),
     ]
     .map(|(description, protocols)| {
+        // TLS alert 120 is `no_application_protocol`.
         let reason = CloseReason::Refused { alert: 120 };
         Case {
             protocols,

@@ -1,4 +1,5 @@
-//! Tests of identities and endpoints, including hostile peers.
+//! Tests of certificate identities, of QUIC endpoints (also with hostile peers), and of scoped
+//! async tasks. Also holds the helpers that the other test modules share.
 
 #![expect(
     clippy::unwrap_used,
@@ -158,7 +159,7 @@ async fn random_bytes_and_stalled_handshakes_delay_no_other_peer() {
 
     let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
     echo(&client, &server, b"good").await;
-    assert_eq!(log.drain(), [""; 0], "rubbish is not worth a line");
+    assert_eq!(log.drain(), [""; 0], "invalid packets are not logged");
 }
 
 #[tokio::test]
@@ -218,7 +219,7 @@ async fn the_dialer_refuses_a_server_of_another_authority() {
     let lines = [log.next().await, log.next().await];
     assert!(
         lines.iter().all(|line| line.contains("another federation")),
-        "the lines of both: {lines:?}"
+        "both sides log the reason: {lines:?}"
     );
     assert_eq!(log.drain(), [""; 0]);
 }
@@ -253,10 +254,10 @@ async fn control_link_carries_one_stream_opened_by_the_dialer() {
     );
 
     let stream = client.open().await.unwrap();
-    assert!(poll_once(client.open()).await.is_none(), "a second stream");
+    assert!(poll_once(client.open()).await.is_none(), "the dialer cannot open a second stream");
     assert!(
         poll_once(server.open()).await.is_none(),
-        "a stream of the listener's"
+        "the listener cannot open a stream"
     );
     drop(stream);
 
@@ -294,7 +295,7 @@ async fn bulk_link_carries_streams_opened_by_either_side() {
     for _ in 0..32 {
         streams.push(client.open().await.unwrap());
     }
-    assert!(poll_once(client.open()).await.is_none(), "one stream more");
+    assert!(poll_once(client.open()).await.is_none(), "a bulk link allows at most 32 open streams");
 }
 
 #[tokio::test]

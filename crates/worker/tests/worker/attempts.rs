@@ -140,7 +140,7 @@ fn a_cancelled_run_is_killed_and_frees_its_resources_when_it_has_ended() {
     assert_eq!(
         harness.take_started(),
         [],
-        "the dying run still occupies its room"
+        "a killed run holds its cores until it has exited"
     );
     harness.end_run(RunId(1), KILLED);
     assert_eq!(harness.take_started(), [(RunId(2), first(3))]);
@@ -238,7 +238,7 @@ fn a_run_that_finds_the_disk_full_waits_for_others_and_is_lost_only_when_alone()
     harness.assign(link, &template(1, &[]), &[first(1), first(2)]);
     harness.take_started();
     harness.end_run(RunId(1), AttemptEnd::Lost(Loss::NoSpace));
-    assert_eq!(harness.take_started(), [], "one at a time from now on");
+    assert_eq!(harness.take_started(), [], "only one task may run after the disk was full");
     harness.succeed(RunId(2));
     assert_eq!(harness.take_started(), [(RunId(3), first(1))]);
     harness.take_frames(link);
@@ -269,6 +269,7 @@ fn concurrency_recovers_gradually_after_a_full_disk() {
         harness.end_run(RunId(run), AttemptEnd::Lost(Loss::NoSpace));
     }
     let mut run = 4;
+    // The concurrency limit rises by one after 16 successes.
     for _ in 0..15 {
         harness.succeed(RunId(run));
         run += 1;
@@ -287,16 +288,16 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     assert_eq!(std::mem::take(&mut harness.fetches).len(), 3);
     harness.finish_fetch(link, 2, FetchResult::DiskFull);
     assert_eq!(harness.forgotten, [digest(2), digest(3), digest(2)]);
-    assert_eq!(harness.frees, 1, "copies for runs to come give way");
+    assert_eq!(harness.frees, 1, "the task runner is told to delete its input copies");
     harness.finish_fetch(link, 3, FetchResult::DiskFull);
     assert_eq!(
         std::mem::take(&mut harness.fetches),
         [],
-        "no attempt needs them now"
+        "the inputs of tasks 2 and 3 are not fetched again yet"
     );
     harness.finish_fetch(link, 1, FetchResult::Stored);
     let [(run, one)] = harness.take_started()[..] else {
-        panic!("the first has what it needs");
+        panic!("task 1 starts once its input has arrived");
     };
     assert_eq!(one, first(1));
     assert_eq!(std::mem::take(&mut harness.fetches), [(link, digest(2))]);
@@ -310,7 +311,7 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     assert_eq!(
         harness.forgotten,
         [digest(3), digest(1)],
-        "what comes after it, and what has been used"
+        "the inputs of waiting task 3 and finished task 1 are deleted"
     );
     harness.finish_fetch(link, 2, FetchResult::Stored);
     harness.finish_fetch(link, 3, FetchResult::Stored);
@@ -340,7 +341,7 @@ fn a_run_that_finds_the_disk_full_makes_waiting_attempts_release_their_inputs() 
     assert_eq!(
         harness.fetches,
         [(link, digest(2))],
-        "then it is their turn"
+        "task 2 fetches its input again after task 1 ends"
     );
 }
 
@@ -378,7 +379,7 @@ fn an_input_that_finds_the_disk_full_waits_while_a_run_may_free_space() {
     assert_eq!(
         summarize_reports(&harness.take_frames(link)).1,
         [],
-        "its result takes room as well"
+        "task 2 waits until the result of task 1 is acknowledged"
     );
     harness.acknowledge(link, &[first(1)]);
     for _ in 0..3 {
@@ -460,20 +461,20 @@ fn a_report_is_delayed_only_while_there_is_other_work() {
     };
     harness.input(ended(0));
     harness.input(Input::Tick);
-    assert_eq!(harness.take_frames(link), [], "the other one still runs");
+    assert_eq!(harness.take_frames(link), [], "the report is delayed while task 2 runs");
     harness.now = harness.now + LINGER;
     harness.input(Input::Tick);
     assert_eq!(
         harness.take_frames(link).len(),
         1,
-        "it has waited long enough"
+        "the report is sent after the delay"
     );
     harness.input(ended(1));
     harness.input(Input::Tick);
     assert_eq!(
         harness.take_frames(link).len(),
         1,
-        "nothing else is in hand"
+        "an idle worker reports at once"
     );
 }
 

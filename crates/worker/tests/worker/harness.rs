@@ -122,7 +122,7 @@ impl Harness {
                 None => return,
             }
         }
-        panic!("the worker never rests");
+        panic!("the worker still has a deadline after 1,000 ticks");
     }
 
     pub fn connect_parent(&mut self, name: &str) -> LinkId {

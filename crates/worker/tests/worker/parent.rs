@@ -99,7 +99,7 @@ fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
     assert_eq!(
         summarize_reports(&harness.take_frames(link)).0,
         [],
-        "another parent is told as much, and no more"
+        "an acknowledged result is not sent to the next parent"
     );
 }
 
@@ -113,7 +113,7 @@ fn runs_continue_while_disconnected() {
     assert_eq!(
         harness.take_started(),
         [(RunId(2), first(2))],
-        "it goes on with what it has"
+        "a waiting task starts without a parent"
     );
     let link = harness.connect_parent("f1");
     assert_eq!(
@@ -166,13 +166,13 @@ fn a_draining_worker_hands_attempts_back_and_keeps_results_until_they_are_acknow
     }
     assert!(
         !harness.worker.is_drained(),
-        "the result of task 1 is not safe yet"
+        "the result of task 1 is not acknowledged yet"
     );
     harness.assign(link, &template(1, &[]), &[first(9)]);
     assert_eq!(
         summarize_reports(&harness.take_frames(link)).1,
         [(first(9), Loss::Evicted)],
-        "what crossed the news is handed back"
+        "a task that is assigned during the drain is handed back"
     );
     harness.acknowledge(link, &[first(1)]);
     assert!(harness.worker.is_drained());

@@ -1,5 +1,6 @@
-//! Tests for slot queues. To avoid idle time between very short runs, the worker queues the next
-//! runs behind the running one, and *recalls* a queued run if it could start sooner elsewhere.
+//! Tests of slot queues. A run is one execution of a task, and `first(n)` is the first attempt at
+//! task `n`. To avoid idle time between very short runs, the worker queues further runs in a busy
+//! slot. The worker *recalls* a queued run that could start sooner in another slot.
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -54,7 +55,7 @@ fn short_runs_are_queued_evenly_in_all_slots() {
 fn the_first_queued_run_takes_the_slot_of_a_run_that_ends() {
     let (mut harness, link, _) = worker_with_short_runs(6);
     harness.end_run(RunId(2), ran_for(Span::millis(1), Vec::new()));
-    assert_eq!(harness.take_started_runs(), [], "no run is recalled again");
+    assert_eq!(harness.take_started_runs(), [], "a queued run needs no second start command");
     harness.end_run(RunId(6), ran_for(Span::millis(1), Vec::new()));
     for run in [3, 4, 5, 7] {
         harness.end_run(RunId(run), ran_for(Span::millis(1), Vec::new()));
@@ -88,7 +89,7 @@ fn a_run_that_is_queued_for_long_is_recalled_and_starts_elsewhere() {
     assert_eq!(
         restarted,
         [(RunId(7), None, first(6))],
-        "the same attempt, in the free place"
+        "the recalled attempt starts in the free slot"
     );
     assert_eq!(summarize_reports(&harness.take_frames(link)).1, []);
 }
@@ -150,12 +151,12 @@ fn the_inputs_of_a_cancelled_queued_run_are_kept_until_it_has_ended() {
     let (mut harness, link, _) = worker_with_short_runs(4);
     harness.assign(link, &template(1, &[9]), &[first(6)]);
     harness.finish_fetch(link, 9, FetchResult::Stored);
-    assert_eq!(harness.take_started_runs().len(), 1, "it is queued");
+    assert_eq!(harness.take_started_runs().len(), 1, "task 6 is queued");
     harness.assign(link, &template(1, &[8]), &[first(7)]);
     harness.cancel(link, &[first(6)]);
     // A full disk evicts every unneeded file.
     harness.finish_fetch(link, 8, FetchResult::DiskFull);
-    assert!(!harness.forgotten.contains(&digest(9)), "it may begin yet");
+    assert!(!harness.forgotten.contains(&digest(9)), "the input is kept while the run may still start");
     harness.end_run(RunId(6), KILLED);
     harness.finish_fetch(link, 8, FetchResult::DiskFull);
     assert!(harness.forgotten.contains(&digest(9)));

@@ -15,8 +15,8 @@ pub fn directories_above(name: &str) -> impl DoubleEndedIterator<Item = &str> {
         .filter(|ancestor| !ancestor.is_empty())
 }
 
-/// Returns the outermost ancestor of `output` that the command appears to create, either with
-/// `mkdir` without `-p` or as the target of `cp`, `mv` or `ln`.
+/// Returns the outermost ancestor directory of `output` that `command` appears to create.
+/// Recognises `mkdir DIR` without `-p`, and `cp`, `mv` or `ln` with the target `DIR`.
 pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
     let creates = |directory: &str, simple_command: &str| {
         let words = simple_command

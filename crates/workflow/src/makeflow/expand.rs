@@ -32,8 +32,8 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Tracks how many bytes variable expansion currently holds and has copied in total, to limit
-/// memory and time.
+/// Limits the memory and time that variable expansion uses. `held` counts the bytes that are
+/// currently in memory, and `copied` counts all bytes copied so far.
 #[derive(Default)]
 pub(super) struct ExpansionBudget {
     held: Cell<u64>,
@@ -233,7 +233,8 @@ impl Words {
         self.completed.extend(name.map(Word::Name));
     }
 
-    /// Adds the words of a text. The values of unquoted variables are split into words too.
+    /// Splits `part` into words and adds them. The values of unquoted variables are split too. If
+    /// `scope` is `None`, variables are not expanded.
     fn add(&mut self, part: Part<'_>, scope: Option<Scope<'_>>) -> Result<(), SyntaxError> {
         let mut quote = (Quote::None, part.start);
         let mut position = part.start;

@@ -9,8 +9,8 @@ use super::{Makeflow, SyntaxError};
 pub struct Graph {
     /// The rule that produces each file, by file index.
     producers: Vec<Option<u32>>,
-    /// Inputs that lie inside the reading rule's own output directory. They are treated as source
-    /// files, so that the rule does not depend on itself.
+    /// Files that a rule reads from inside its own output directory. They are treated as having no
+    /// producer, because the rule would otherwise depend on itself.
     sources: BTreeSet<u32>,
     /// The direct successors of each rule.
     pub followers: Vec<Vec<u32>>,

@@ -1,4 +1,5 @@
-//! JX: JSON with variables, operators, functions and list comprehensions.
+//! Evaluates JX, Makeflow's expression language: JSON with variables, operators, functions and list
+//! comprehensions.
 //!
 //! [`evaluate`] returns plain JSON. A workflow's `define` section sets variables for the rest of
 //! the workflow.
@@ -289,8 +290,9 @@ impl Evaluator<'_> {
         Ok(value)
     }
 
-    /// Resets the memory estimate to `held_before` plus the size of `value`, which releases
-    /// temporaries, and checks the limits.
+    /// Updates the memory estimate after `value` has been computed, and checks the limits.
+    /// Temporary values are gone by then, so the estimate is at most `held_before` plus the size of
+    /// `value`.
     fn release_temporaries(&mut self, held_before: u64, value: &Value) -> Result<(), SyntaxError> {
         self.usage.held_bytes =
             (self.usage.held_bytes + SLOT_BYTES).min(held_before + value.bytes());

@@ -46,7 +46,8 @@ pub struct Logged {
     pub begun: BTreeMap<u64, u64>,
     /// The files that each rule created, by output.
     pub owned: BTreeMap<u64, Owned>,
-    /// What Makeflow or an earlier release logged since this release last ran.
+    /// The entries that the original Makeflow or an earlier Muster release wrote after the last `#
+    /// MUSTER` line.
     pub inherited: Inherited,
     /// The job or process ID of each rule that was still running when the log ended.
     pub running: BTreeMap<u32, u64>,
@@ -61,7 +62,8 @@ pub struct Logged {
     pub removed: BTreeSet<u64>,
 }
 
-/// Log entries from Makeflow or an earlier release, which lack this release's extra lines.
+/// Log entries from the original Makeflow or an earlier Muster release. Those programs do not write
+/// lines such as `# BEGIN` and `# STAMP`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inherited {
     /// The start time of the first run, in microseconds since 1970.
@@ -116,8 +118,9 @@ pub struct Owned {
     pub is_listed: bool,
     /// Whether the output is a file or symbolic link. A directory that replaces it is not owned.
     pub is_file: bool,
-    /// The `name_hash` of each path. A pre-existing output file is instead listed by the hash of
-    /// its size and time, so that it counts as created by the rule once it changes.
+    /// The `name_hash` of each path. An output file that existed before the rule is listed by a
+    /// hash of its size and time instead. When the rule changes that file, the hash no longer
+    /// matches, and the file counts as created by the rule.
     pub names: BTreeSet<u64>,
 }
 
@@ -237,7 +240,7 @@ fn parse_hex(fields: &[&str]) -> Option<Vec<u64>> {
         .collect()
 }
 
-/// The task as which a rule was submitted to a separate master.
+/// Identifies the task that runs a rule, if the workflow uses a separately running master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleTask {
     /// The task ID at the master.
@@ -267,7 +270,8 @@ impl RuleTask {
 pub struct RuleAtSite {
     /// The task, with the checksum of its outputs as `key`.
     pub task: RuleTask,
-    /// Whether a run has completed since, so that the master no longer recomputes the outputs.
+    /// Whether a workflow run has completed after this entry. From then on, the master does not
+    /// recompute the outputs.
     pub is_checked: bool,
 }
 
@@ -392,8 +396,8 @@ impl Reader {
         Some(())
     }
 
-    /// Handles `# COMPLETED`. A completed run has verified that the outputs kept at sites match the
-    /// versions that its rules read.
+    /// Handles `# COMPLETED` by marking all earlier `# SITE` entries as checked. Before a workflow
+    /// completes, it verifies that the outputs kept at sites are the versions that its rules read.
     fn mark_checked(&mut self) {
         for rule in std::mem::take(&mut self.unchecked) {
             let task = self.logged.site_tasks.entry(rule);

@@ -67,7 +67,7 @@ pub fn parse(
 struct Parser<'a> {
     text: &'a str,
     offset: usize,
-    /// The line number at which the last logical line starts. `lines` is where it ends.
+    /// The number of the physical line on which the current logical line starts.
     line: u32,
     lines: u32,
     process: &'a dyn Fn(&str) -> Option<String>,

@@ -26,6 +26,7 @@ pub struct Schedule {
     states: Vec<State>,
     /// The number of incomplete predecessors of each rule.
     unmet_dependencies: Vec<u32>,
+    /// The positions in `order` of the waiting rules whose dependencies are complete.
     ready: BTreeSet<u32>,
     /// The index in `order` of the first rule that has not ended.
     first_unfinished: usize,
@@ -102,8 +103,8 @@ impl Schedule {
             schedule.ready.remove(&schedule.positions[rule as usize]);
             schedule.complete(makeflow, graph, rule);
         }
-        // Do not collect the inputs of rules that were already complete. Any that a killed run left
-        // behind are harmless.
+        // Do not delete the inputs of rules that were already complete. A killed run may have left
+        // some of those files behind, which is harmless.
         schedule.unneeded.clear();
         schedule
     }

@@ -9,7 +9,7 @@ fn parse_workflow(text: &str) -> Result<Makeflow, SyntaxError> {
 }
 
 fn first_rule(text: &str) -> Rule {
-    parse_workflow(text).expect("a workflow").rules.remove(0)
+    parse_workflow(text).expect("the workflow is valid").rules.remove(0)
 }
 
 struct NoFiles;
@@ -28,7 +28,7 @@ impl External for NoFiles {
 fn parses_rule_files_variables_and_resources() {
     let text =
         "N=2\nCATEGORY=map\nCORES=$(N)\nout->o: in\n@N=3\n\tcat in > o; echo $(N) \\$HOME $HOME\n";
-    let makeflow = parse_workflow(text).expect("a workflow");
+    let makeflow = parse_workflow(text).expect("the workflow is valid");
     let rule = &makeflow.rules[0];
     assert_eq!(rule.command(), "cat in > o; echo 3 $HOME /home");
     assert_eq!(makeflow.name(&rule.outputs[0]), "out");
@@ -52,12 +52,12 @@ fn an_error_has_its_line_column_and_text() {
 fn jx_makes_a_rule_for_each_value() {
     let text = r#"{"define": {"n": 3}, "rules": [{"command": format("touch %d", i), "outputs": [format("%d", i)]} for i in range(n)]}"#;
     let value =
-        jx::evaluate(text, &Variables::new(), &NoFiles, jx::Decimals::default()).expect("a value");
-    let makeflow = from_json(&value).expect("a workflow");
+        jx::evaluate(text, &Variables::new(), &NoFiles, jx::Decimals::default()).expect("the JX text is valid");
+    let makeflow = from_json(&value).expect("the workflow is valid");
     let commands: Vec<String> = makeflow.rules.iter().map(Rule::command).collect();
     assert_eq!(commands, ["touch 0", "touch 1", "touch 2"]);
     let overrides = Variables::from([("n".to_owned(), json!(1))]);
-    let value = jx::evaluate(text, &overrides, &NoFiles, jx::Decimals::default()).expect("a value");
+    let value = jx::evaluate(text, &overrides, &NoFiles, jx::Decimals::default()).expect("the JX text is valid");
     assert_eq!(value["rules"].as_array().map(Vec::len), Some(1));
 }
 
@@ -71,15 +71,15 @@ fn jx_refuses_logical_operators_on_numbers() {
 
 #[test]
 fn dependency_cycle_is_rejected() {
-    let makeflow = parse_workflow("a: b\n\tcp b a\nb: a\n\tcp a b\n").expect("a workflow");
+    let makeflow = parse_workflow("a: b\n\tcp b a\nb: a\n\tcp a b\n").expect("the workflow is valid");
     assert!(Graph::of(&makeflow).is_err());
 }
 
 #[test]
 fn failed_rule_blocks_only_its_dependents() {
     let text = "a:\n\ttouch a\nb: a\n\ttouch b\nc:\n\ttouch c\n";
-    let makeflow = parse_workflow(text).expect("a workflow");
-    let graph = Graph::of(&makeflow).expect("a graph");
+    let makeflow = parse_workflow(text).expect("the workflow is valid");
+    let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
     let mut schedule = Schedule::new(&makeflow, &graph, &[false; 3], Collection::None);
     assert_eq!(schedule.ready().collect::<Vec<_>>(), [0, 2]);
     schedule.start(0);
@@ -93,8 +93,8 @@ fn failed_rule_blocks_only_its_dependents() {
 #[test]
 fn input_named_twice_stays_until_its_last_reader_ends() {
     let makeflow = parse_workflow("a:\n\ttouch a\nb: a->x a->y\n\ttouch b\nc: a\n\ttouch c\n")
-        .expect("a workflow");
-    let graph = Graph::of(&makeflow).expect("a graph");
+        .expect("the workflow is valid");
+    let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
     let mut schedule = Schedule::new(&makeflow, &graph, &[false; 3], Collection::AtCount(1));
     let deleted = [0, 1, 2].map(|rule| {
         schedule.start(rule);
@@ -173,8 +173,8 @@ proptest! {
             format!("f{number}:{needs}\n\ttouch f{number}\n")
         };
         let text: String = needs.iter().enumerate().map(rule).collect();
-        let makeflow = parse_workflow(&text).expect("a workflow");
-        let graph = Graph::of(&makeflow).expect("a graph");
+        let makeflow = parse_workflow(&text).expect("the workflow is valid");
+        let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
         let mut schedule = Schedule::new(&makeflow, &graph, &vec![false; needs.len()], Collection::None);
         let mut done = vec![false; needs.len()];
         while let Some(rule) = schedule.ready().last() {
@@ -193,8 +193,8 @@ proptest! {
 #[test]
 fn forecast_predicts_duration_critical_path_and_concurrency() {
     let text = "a:\n\ta\nb: a\n\tb\nc: a\n\tc\nd: a\n\td\ne: b c d\n\te\n";
-    let makeflow = parse_workflow(text).expect("a workflow");
-    let graph = Graph::of(&makeflow).expect("a graph");
+    let makeflow = parse_workflow(text).expect("the workflow is valid");
+    let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
     let forecast = Forecast::new(&makeflow, &graph, &[1, 5, 5, 5, 2]);
     assert_eq!([1, 2, 3].map(|jobs| forecast.end(jobs)), [18, 13, 8]);
     let (path, duration) = forecast.critical_path();

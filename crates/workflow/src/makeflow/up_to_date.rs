@@ -1,7 +1,8 @@
 //! Decides which Makeflow rules are up to date and need not run again.
 //!
 //! When a rule succeeds, the log stores a stamp: hashes of the sizes and modification times of its
-//! files. This module computes stamps and compares them with the logged ones.
+//! files. This module computes stamps and compares them with the logged stamps. Hashes come in
+//! pairs: the first uses exact times, and the second uses whole seconds.
 
 use std::collections::BTreeMap;
 

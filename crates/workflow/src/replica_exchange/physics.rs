@@ -32,9 +32,11 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> 
     faults
 }
 
-/// Returns a message unless the mean energy rises from rung `cold` to rung `hot` by more than
-/// `min_errors` standard errors. The derivative of the mean energy by temperature is the energy's
-/// variance divided by T^2, so it is positive unless the system is frozen.
+/// Checks that the mean energy rises from rung `cold` to rung `hot` by more than `min_errors`
+/// standard errors. Returns a message if the check fails.
+///
+/// A rise is expected because `dE/dT = Var(E) / T^2`, which is positive unless the system is
+/// frozen.
 fn check_energy_rise(
     temperatures: &[f64],
     energies: &[Statistics],
@@ -58,8 +60,8 @@ fn check_energy_rise(
     })
 }
 
-/// Returns a message if neighbours never swap, which splits the ensemble, or always swap, which
-/// means that their temperatures are effectively equal.
+/// Returns a message if two neighbouring rungs never swap or always swap. No swaps split the
+/// ensemble in two. Constant swaps mean that the temperatures are effectively equal.
 fn check_swap_rate(temperatures: &[f64], pair: &Pair, cold: usize) -> Option<String> {
     let verdict = match (pair.tried, pair.accepted) {
         (0, _) => "were never tried",

@@ -1,4 +1,6 @@
-//! Tests replica exchange with a two-dimensional oscillator instead of a protein.
+//! Tests of replica exchange, which simulates copies (replicas) of a system at several temperatures
+//! and swaps them between neighbouring temperatures. The system here is a two-dimensional
+//! oscillator, for which the results are known.
 //!
 //! The potential energy at temperature T is distributed as exp(-E/T)/T, so its mean and standard
 //! deviation are both T. Neighbouring temperatures (rungs) T and rT accept the fraction 2 / (1 + r)
@@ -120,7 +122,7 @@ fn each_rung_gets_one_task_with_its_replicas_state() {
     let mut seeds: Vec<u64> = first.iter().chain(&second).map(|task| task.seed).collect();
     seeds.sort_unstable();
     seeds.dedup();
-    assert_eq!(seeds.len(), 6, "no two tasks share their noise");
+    assert_eq!(seeds.len(), 6, "each task has its own seed");
 }
 
 #[test]
@@ -143,7 +145,7 @@ fn equilibration_rounds_swap_but_record_no_statistics() {
     assert_eq!(
         exchange.replicas(),
         [1, 0],
-        "two of three rounds try this pair, and both swap... once each"
+        "the replicas swap once during equilibration"
     );
     assert_eq!(exchange.pairs(), [Pair::default()]);
     assert!(exchange.energies().iter().all(|energy| energy.count() == 0));

@@ -4,10 +4,11 @@
 //! Each task reads one large shared file and one small file of its own, and returns a small file.
 //! The workers are grouped into sites, which all run on this machine.
 //!
-//! The baseline runs one `cp` process per core. It makes the same copies as a hierarchy of master,
-//! sites and workers: the shared file to each site and then to each worker, each task's own file
-//! through site and worker into a sandbox, and the output back. It has no queue, network, hashing
-//! or journal. A second baseline, `fs::copy`, makes the same copies without starting processes.
+//! The baseline runs one `cp` process per core, and makes the same copies as a real deployment. The
+//! shared file goes to each site, and from there to each worker. A task's own file goes through its
+//! site and worker into a sandbox, and the output takes the same way back. The baseline has no
+//! queue, network, hashing or journal. A second baseline, `fs::copy`, makes the same copies without
+//! starting processes.
 //!
 //! Muster's daemons are started before timing begins, with empty caches in each round. The workers
 //! of a site share files on disk, while sites use the network. All systems run as an unprivileged
@@ -214,8 +215,8 @@ fn measure_and_check(contender: Contender, load: &FileLoad, folder: &Path) -> Re
 
 /// Removes the large files below `folder`. The many small files are kept until the comparison ends.
 ///
-/// Removing them earlier would penalise the next system, because ext4 skips recently freed inodes
-/// for a few minutes, which slows down file creation.
+/// Removing the small files earlier would slow down the next system. For a few minutes, ext4
+/// searches past recently freed inodes whenever it creates a file.
 fn remove_large_files(folder: &Path) -> Result<()> {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {

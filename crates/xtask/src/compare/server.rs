@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(server.wait_for_output("listening on port ").unwrap(), "17");
         assert!(
             server.wait_for_output("never").is_err(),
-            "a server without input ends, and then nothing more is waited for"
+            "waiting for output fails once the server has exited"
         );
     }
 
@@ -187,11 +187,11 @@ mod tests {
         let mut server = spawn_script("echo begun; exec sleep 1000");
         server.wait_for_output("begun").unwrap();
         let proc_path = format!("/proc/{}", server.process.0.id());
-        assert!(Path::new(&proc_path).exists(), "it runs");
+        assert!(Path::new(&proc_path).exists(), "the process is running");
         drop(server);
         assert!(
             !Path::new(&proc_path).exists(),
-            "it was stopped and waited for"
+            "the process was stopped and reaped"
         );
     }
 

@@ -49,6 +49,7 @@ pub fn check(file: &File) -> Vec<Finding> {
 /// Returns whether a line is a bare `return`, or prints "skip" with `println!` or `eprintln!`. A
 /// `return` with a value is assumed to be inside a closure.
 fn leaves_test(code: &str) -> bool {
+    // Stripping the `e` turns `eprintln!` into `println!`.
     let call = code.trim_start_matches("return ").trim_start_matches('e');
     code == "return;" || code.ends_with("else { return };") || call.starts_with("println!(\"skip")
 }

@@ -74,8 +74,8 @@ impl Angle {
     }
 }
 
-/// The dihedral angle of the four beads from `first` on, with potential terms of multiplicity one
-/// and three.
+/// The dihedral (torsion) angle of four consecutive beads, starting at `first`. Its energy is `K1
+/// (1 - cos d) + K3 (1 - cos 3d)`, where `d` is the deviation from the native angle.
 pub struct Dihedral {
     first: usize,
     cosine: f64,

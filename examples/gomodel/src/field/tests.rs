@@ -26,7 +26,7 @@ fn assert_forces_match_gradient(term: impl Fn(&[Vec3], &mut [Vec3]) -> f64, bead
     }
     assert!(
         max_force > 1e-3,
-        "the structure is not at rest, so the term must push"
+        "a perturbed structure has non-zero forces"
     );
     let sum = forces
         .iter()
@@ -89,10 +89,10 @@ fn the_native_structure_has_the_energy_of_its_contacts() {
     let energy = field.apply(&native, &mut vec![[0.0; 3]; native.len()]);
     let contacts = field.contacts().len();
     assert_eq!((native.len(), field.bond_count(), contacts), (76, 75, 151));
-    assert!(energy > -(contacts as f64), "strangers only cost energy");
+    assert!(energy > -(contacts as f64), "non-native pairs only add energy");
     assert!(
         energy < 0.1 - contacts as f64,
-        "and in the native structure hardly any: {energy}"
+        "non-native pairs add less than 0.1: {energy}"
     );
 }
 

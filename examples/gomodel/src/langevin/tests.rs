@@ -58,7 +58,7 @@ fn without_friction_energy_is_conserved() {
         let drift = total(&state, measurements.energy) - start;
         assert!(
             drift.abs() < 1.0,
-            "of {} eps in motion, {drift} went astray",
+            "with a kinetic energy of {}, the total drifted by {drift}",
             0.75 * native.len() as f64
         );
     }

@@ -98,7 +98,7 @@ fn changing_temperature_rescales_kinetic_energy() {
     state.move_to(1.4);
     assert_eq!(
         state, rescaled,
-        "a replica that keeps its temperature keeps its bits"
+        "moving to the same temperature changes nothing"
     );
 }
 

@@ -22,7 +22,7 @@ fn answer_parses_only_valid_program_output() {
 #[test]
 fn successful_outcome_yields_energy_and_state() {
     let outcome = outcome(Ok(()), "{\"energy\":-81.0,\"contacts\":1.0}", "");
-    let (answer, state) = parse_outcome(&outcome).expect("good");
+    let (answer, state) = parse_outcome(&outcome).expect("a successful outcome can be parsed");
     assert_eq!((answer.energy, state.name.as_str()), (-81.0, "state"));
 }
 

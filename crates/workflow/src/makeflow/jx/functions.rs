@@ -58,8 +58,9 @@ impl Evaluator<'_> {
         Ok(result)
     }
 
-    /// Evaluates `body` with each item's fields bound as variables. Returns the results if
-    /// `keeps_values` is set, and otherwise the items for which `body` is true.
+    /// Implements `project`, `select` and `where`. Evaluates `body` for each list item, with the
+    /// item's fields as variables. `project` returns the results; the other two return the items
+    /// for which `body` is true.
     fn for_each(
         &mut self,
         offset: usize,
