@@ -216,7 +216,7 @@ impl RulesFile {
         Ok(rules)
     }
 
-    /// Returns the rules that currently apply to the foreman.
+    /// Returns the rules that apply right now, given the local time and the operator's stop order.
     pub fn now(&self, order: Option<&StopOrder>) -> ForemanRules {
         let is_open = self.is_open_at(&local_now());
         let contact = self.contact.clone();
@@ -279,13 +279,13 @@ mod tests {
     #[test]
     fn hours_can_wrap_past_midnight_and_sunday() {
         let contain = |text: &str, day: u32, hour: u32| {
-            let hours = Hours::parse(text).expect("these are hours");
+            let hours = Hours::parse(text).expect("the time window parses");
             hours.contains(day, hour * 60)
         };
         let (monday, friday, saturday) = (0, 4, 5);
         let nights = "Mon-Fri 18:00-08:00";
         assert!(contain(nights, monday, 18) && contain(nights, friday, 23));
-        assert!(contain(nights, saturday, 7), "the night of Friday");
+        assert!(contain(nights, saturday, 7), "Friday's window extends into Saturday morning");
         assert!(!contain(nights, monday, 7) && !contain(nights, saturday, 18));
         assert!(contain("Sat-Sun 00:00-24:00", saturday, 23));
         assert!(contain("20:00-06:00", monday, 5) && !contain("20:00-06:00", monday, 6));
@@ -324,9 +324,9 @@ mod tests {
 
     #[test]
     fn a_file_with_an_unknown_rule_is_refused() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a temporary directory is created");
         let read = |text: &str| {
-            fs::write(rules_path(dir.path()), text).expect("a disk");
+            fs::write(rules_path(dir.path()), text).expect("the file is written");
             RulesFile::read(dir.path())
         };
         let rules = read("cores = 40\nprojects = 'fold.*'\ncontact = 'root'").expect("rules");
@@ -339,7 +339,7 @@ mod tests {
             state: SiteState::Stopped,
             reason: "power cut".to_owned(),
         };
-        StopOrder::write(Some(&order), dir.path()).expect("a disk");
+        StopOrder::write(Some(&order), dir.path()).expect("the file is written");
         let effective = rules.now(StopOrder::read(dir.path()).as_ref());
         assert_eq!(effective.site.state, SiteState::Stopped);
         assert_eq!(

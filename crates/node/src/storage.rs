@@ -1,9 +1,10 @@
 //! Site storage: the directories and object stores from which a foreman reads task inputs and to
 //! which it writes outputs. Each is configured under a name and called an *offer*. All calls block.
 //!
-//! Each file that Muster writes has a *mark*, which records the writer and the version. The mark is
-//! an extended attribute in a directory, and metadata in an object store. If neither is supported,
-//! the foreman's `ledger` stores the mark. A file without a valid mark is never overwritten.
+//! Each file that Muster writes has a *mark*, which records the writer and the version. A directory
+//! backend stores the mark as an extended attribute of the file, and an object store as object
+//! metadata. Where neither works, the `ledger` module keeps the mark in the foreman's state
+//! directory. A file without a valid mark is never overwritten.
 
 mod archive;
 mod directory;
@@ -100,8 +101,8 @@ trait Backend: fmt::Debug + Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Copies a whole directory to a local directory. Does nothing unless that is faster than
-    /// reading the files one by one.
+    /// Copies a whole directory to the local disk in one operation. The default does nothing; a
+    /// backend overrides it if a bulk copy is faster than reading the files one by one.
     fn download(&self, _dir: &Path, _target: &Path, _abort: &AtomicBool) -> io::Result<()> {
         Ok(())
     }
@@ -115,7 +116,7 @@ trait Backend: fmt::Debug + Send + Sync {
     /// Writes a file atomically: the name appears only once the contents are complete and durable.
     ///
     /// # Errors
-    /// Returns `AlreadyExists` if the name belongs to a file other than the one to replace.
+    /// Returns `AlreadyExists` if a file other than `new.replaces` exists at `path`.
     fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()>;
 }
 
@@ -143,7 +144,8 @@ struct Mark {
     version: FileVersion,
 }
 
-/// A mark that is valid only while its file has this stamp. The JSON form is persisted.
+/// A mark together with the file's `ExistingFile::stamp` at the time of writing. The mark becomes
+/// invalid when the file changes. The JSON form is persisted.
 #[derive(Debug, Serialize, Deserialize)]
 struct StampedMark {
     stamp: String,
@@ -424,8 +426,10 @@ impl SiteStorage {
     }
 }
 
-/// Logs an IO error and converts it to a `WriteFailure`. A file that appeared during the write
-/// counts as a storage error, so that the retry can determine its owner.
+/// Logs an IO error and converts it to a `WriteFailure`.
+///
+/// `AlreadyExists` means that someone else created the file during our write. It maps to `Storage`,
+/// so that the write is retried and the retry checks who owns the file.
 fn to_write_failure(path: &RelPath, error: &io::Error) -> WriteFailure {
     tracing::warn!(%path, %error, "cannot use the destination of an output in the site's storage");
     if muster_store::is_full(error) {

@@ -1,10 +1,9 @@
 //! Executes task attempts for a worker's state machine, and reports their results.
 //!
-//! Attempts run in slots. Each slot has a supervisor, a process that runs one attempt at a time,
-//! and an async task that talks to it. A slot is added when the state machine starts an attempt and
-//! no slot is idle, and is never removed. If a supervisor dies, its slot starts a new one for the
-//! next attempt. The state machine limits the number of attempts, so the task runner only has to
-//! find an idle slot.
+//! Attempts run in slots. Each slot consists of a supervisor process, which runs one attempt at a
+//! time, and an async task that talks to the supervisor. Slots are added whenever none is idle, and
+//! are never removed. The state machine limits the number of attempts, so the task runner needs no
+//! limit of its own. If a supervisor dies, its slot starts a new supervisor for the next attempt.
 
 mod gpus;
 mod left_results;
@@ -38,8 +37,9 @@ pub use overlay::{Overlay, OverlayRule};
 pub use protected_tasks::TaskProtection;
 pub use translate::{BaseEnv, EnvSource};
 
-/// Capacity of a slot's request queue: a start, a recall and a cancellation per queued run, doubled
-/// because the state machine may see results before the slot reads its next request.
+/// Capacity of a slot's request queue. Each queued attempt can need three requests: start, recall
+/// and cancel. The total is doubled, because the state machine may react to results and queue more
+/// attempts before the slot has read the earlier requests.
 const SLOT_REQUESTS_MAX: usize = 64;
 
 /// Capacity of the `SharedSpec` cache, chosen to exceed the usual number of active task templates.
@@ -158,8 +158,9 @@ impl TaskRunner {
         self.send_to_slot(slot, ToSupervisor::Run(Box::new(run)));
     }
 
-    /// Takes an idle slot, preferring one whose last run had the same GPUs and CPUs. The slot can
-    /// then keep its function server, the long-lived process that runs function calls.
+    /// Takes an idle slot, preferring a slot whose last attempt used the GPUs and CPUs that `start`
+    /// needs. Such a slot can reuse its function server, the long-lived process that runs function
+    /// calls.
     fn take_idle_slot(&mut self, start: &StartRun) -> Option<usize> {
         let last = self.idle.len().checked_sub(1)?;
         let matching = self.idle.iter().rposition(|slot| {

@@ -1,9 +1,9 @@
 //! Infers the batch system's limit on the number of jobs, called the ceiling.
 //!
-//! Sites often limit the number of jobs per user. If a job is rejected while the pool has other
-//! jobs, the pool therefore assumes that it has hit this limit, and does not pause. It keeps
-//! replacing jobs that end. It also tries one additional job periodically, and whenever a job
-//! starts or ends.
+//! Sites often limit the number of jobs per user. So if a job is rejected while the pool has other
+//! jobs, the pool assumes that it has hit this limit. Instead of pausing, the pool keeps replacing
+//! jobs that end. To find out whether the limit still applies, it tries one additional job
+//! periodically, and whenever a job starts or ends.
 
 use serde::{Deserialize, Serialize};
 
@@ -104,7 +104,7 @@ impl Pool {
         }
     }
 
-    /// Clears the ceiling once the batch system has accepted more jobs than it allows.
+    /// Clears the ceiling once the number of accepted jobs exceeds it.
     pub(crate) fn clear_exceeded_ceiling(&mut self) {
         let accepted = self.jobs.values().filter(|job| job.id.is_some()).count();
         self.ceiling.take_if(|ceiling| accepted > ceiling.jobs);

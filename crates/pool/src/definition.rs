@@ -37,7 +37,8 @@ pub struct Definition {
     /// Number of nodes per job, for multi-node jobs that start one worker on each node.
     #[serde(default)]
     pub nodes: Option<u32>,
-    /// Whether `nodes` was parsed from `options`, which then also specify the cores.
+    /// Whether the node count came from the user's batch system `options`. If so, those options
+    /// also specify the cores.
     #[serde(default)]
     pub has_nodes_of_options: bool,
     /// The resources to request on each node, for batch systems that need an explicit size for a
@@ -60,7 +61,8 @@ pub struct Definition {
     pub asks_for_time: bool,
     /// How long a worker stays without a task before it exits.
     pub idle_ms: u64,
-    /// Whether the user has explicitly set `idle_ms` to its default.
+    /// Whether the user set `idle_ms` explicitly. Only needed if the chosen value equals the
+    /// default.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_idle_timeout: bool,
     /// Cores per worker, in thousandths. Defaults to what a waiting task needs, or to all of the
@@ -120,7 +122,7 @@ pub enum BatchSystem {
         /// The hosts, as `ssh` knows them.
         hosts: Vec<String>,
     },
-    /// This host.
+    /// The host on which the pool itself runs.
     Local,
     /// Any other batch system, driven by shell commands with `{}` placeholders.
     Command {
@@ -213,8 +215,8 @@ impl Definition {
         self.idle_ms.saturating_mul(3).max(PARENT_TIMEOUT_MIN_MS)
     }
 
-    /// Returns whether the user set the idle timeout. Older releases did not store the flag, so any
-    /// non-default value counts too.
+    /// Returns whether the user set the idle timeout. Older releases did not store
+    /// `has_idle_timeout`, so a non-default `idle_ms` counts too.
     pub fn has_own_idle_timeout(&self) -> bool {
         self.has_idle_timeout || self.idle_ms != IDLE_DEFAULT_MS
     }

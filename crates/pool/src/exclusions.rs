@@ -2,8 +2,11 @@
 //!
 //! A pool skips the excluded hosts that it knows by name, and asks the batch system to skip them
 //! too. This is not always enough, because ssh may use another name for a host and some systems
-//! cannot exclude hosts. The pool therefore also notices workers that stay idle while these tasks
-//! wait, and starts no more workers like them.
+//! cannot exclude hosts.
+//!
+//! The pool therefore also watches for a worker that stays idle although the waiting tasks would
+//! fit it. The pool assumes that this worker's host is excluded, and stops starting similar workers
+//! for those tasks.
 
 use std::collections::BTreeSet;
 
@@ -72,8 +75,8 @@ impl Pool {
         entry.until_ms = now + REFUSAL_TTL_MS;
     }
 
-    /// Returns why the exclusions of `tasks` rule out a new worker on `host`, if they do. `host` is
-    /// `None` if the batch system chooses the host.
+    /// Explains why a new worker on `host` could not run `tasks`, given their excluded hosts.
+    /// Returns `None` if it could. `host` is `None` if the batch system chooses the host.
     pub(crate) fn exclusion_reason(
         &self,
         host: Option<&str>,
@@ -154,8 +157,9 @@ impl Pool {
     }
 }
 
-/// Bounds on how long a worker idles while fitting tasks wait before its host counts as excluded.
-/// The wait must be shorter than the worker's idle timeout.
+/// A worker's host is assumed to be excluded once the worker has idled for a while beside tasks
+/// that would fit it. These constants bound that delay, which must be shorter than the worker's
+/// idle timeout.
 const IDLE_MIN_MS: u64 = 2_000;
 const IDLE_MAX_MS: u64 = 10_000;
 /// How long an exclusion inferred from idle workers is remembered, because the cluster may change.

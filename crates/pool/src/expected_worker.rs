@@ -74,8 +74,8 @@ impl Pool {
                 (0..self.samples.len()).filter(|index| self.samples[*index].host == sample.host),
             );
             if definition.system.has_whole_hosts() {
-                // A worker offers only the GPUs that no other worker on its host has claimed, so
-                // keep the maximum.
+                // A worker does not offer GPUs that another worker on its host has claimed. The
+                // largest count seen so far is therefore the best estimate for the host.
                 let known = same_host
                     .iter()
                     .map(|index| self.samples[*index].limits.shape.gpus);
@@ -205,9 +205,11 @@ impl Prediction<'_> {
         }
     }
 
-    /// Returns the largest amount of a resource that a similar request was granted, or else the
-    /// requested amount. If nothing was requested, the cores must match too, because the batch
-    /// system's defaults may depend on them.
+    /// Predicts how much of one resource the worker gets: the most that an earlier job got for the
+    /// same request, or else the requested amount.
+    ///
+    /// If the resource is not requested, the batch system's default applies. That default may
+    /// depend on the core count, so only earlier jobs with the same core count are considered.
     fn amount(&self, resource: fn(&Resources) -> u64) -> Option<u64> {
         let (requested, cores) = (
             resource(&self.request.shape),

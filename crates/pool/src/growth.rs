@@ -1,9 +1,11 @@
 //! Limits how fast a pool submits batch jobs.
 //!
-//! Until one worker has connected and so proved that jobs work, at most `Definition::backlog` jobs
-//! are queued. After that, the pool submits as many jobs as the tasks need. For short tasks, it
-//! submits only as many as they can keep busy for the time that a job takes to start. If a job
-//! fails to start, the backlog limit applies again.
+//! At first, at most `Definition::backlog` jobs are queued. Once a worker has connected, jobs are
+//! known to work, and the pool submits as many jobs as the tasks need. If a job fails to start, the
+//! backlog limit applies again.
+//!
+//! Short tasks get fewer jobs: each job must have enough work to last as long as its own start-up
+//! took.
 
 use muster_proto::wire::WaitingTasks;
 use serde::{Deserialize, Serialize};
@@ -49,9 +51,10 @@ impl Pool {
                 .cores_milli
                 .max(self.worker_slots.saturating_mul(1_000)),
         );
-        // Estimate the run time of unmeasured tasks from how long the pool has waited for one to
-        // finish. They count as long after half a job's start-up time. Squaring keeps the pool
-        // small in the first seconds, before short tasks can have been reported.
+        // Guess a run time for tasks that have no estimate yet. The guess grows with the time that
+        // tasks have been waiting, and reaches `start_ms` after half of `start_ms`. The growth is
+        // quadratic so that the pool stays small in the first seconds, before even short tasks
+        // could have reported a run time.
         let unmeasured_ms = (2 * now.saturating_sub(since_ms)).saturating_pow(2) / start_ms;
         let useful_jobs = waiting.iter().map(|tasks| {
             let run_ms = if tasks.is_estimate {

@@ -73,7 +73,7 @@ pub struct Job {
     /// The time up to which the job's cost has been added to `Pool::paid`.
     #[serde(default)]
     pub(crate) paid_until_ms: WallMs,
-    /// The cost of the job's current run so far.
+    /// The cost since the job last started. It is reset if the job is requeued.
     #[serde(default)]
     pub(crate) paid: Usage,
     /// The cores that the batch system lists for the job, which may exceed the request.
@@ -86,8 +86,8 @@ pub struct Job {
 /// Job state that is not persisted, and is learned again after a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LiveJob {
-    /// Whether this process obtained the job id itself. A stored id may have been reused for
-    /// another job.
+    /// Whether `Job::id` was obtained or confirmed since the last restart. An id loaded from disk
+    /// may have been reused for another job.
     pub has_fresh_number: bool,
     /// Whether the job appeared in the last listing.
     pub is_listed: bool,
@@ -97,7 +97,8 @@ pub(crate) struct LiveJob {
     pub is_half_idle: bool,
     /// When the running job became idle.
     pub idle_since_ms: Option<WallMs>,
-    /// When the job was first seen idle although tasks with host exclusions would fit it.
+    /// Since when the job has been idle although waiting tasks would fit it. Only tasks that
+    /// exclude some hosts count, because the job's host may be among those.
     pub passed_over_ms: Option<WallMs>,
     /// When the job's workers last had tasks or newly connected.
     pub active_ms: WallMs,

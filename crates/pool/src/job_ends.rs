@@ -1,10 +1,10 @@
-//! Determines why the batch system ended a job, for example because of a time limit. Masters need
-//! the cause so that a task that no job can finish fails with a reason (guarantee S2).
+//! Determines why the batch system ended a job, for example because of a time limit. A master needs
+//! the cause to fail a task that can never finish in a job, and to say why (guarantee S2).
 //!
 //! A pool opens an inquiry when a job loses its workers. The cause comes from the job list, the
-//! job's output or the batch system's accounting. The last two are read by the keeper, the thread
-//! that runs the pool's commands. If no cause is reported and two jobs lasted equally long, the
-//! pool assumes a time limit.
+//! job's output or the batch system's accounting. The keeper, the thread that runs the pool's
+//! commands, reads the output and the accounting. If no cause is reported and two jobs lasted
+//! equally long, the pool assumes a time limit.
 
 use std::collections::BTreeMap;
 
@@ -140,9 +140,9 @@ impl Pool {
         })
     }
 
-    /// Returns whether a job may have hit a time limit that its worker did not know about. No
-    /// replacement is submitted until the cause is known, because it would get the same task, which
-    /// may need a longer job.
+    /// Returns whether a job may just have hit a time limit that its worker did not know about. The
+    /// pool submits no replacement until the cause is known. A replacement would get the same task,
+    /// and could be too short again.
     pub(crate) fn awaits_time_limit(&self, now: WallMs, definition: &Definition) -> bool {
         let is_recent = |inquiry: &Inquiry| {
             inquiry.life_ms.is_some() && now < inquiry.since_ms + FREQUENT_CHECK_PERIOD_MS
@@ -179,8 +179,8 @@ impl Pool {
         {
             let finding = (JobEndCause::TimeLimit, now);
             self.ends.causes.insert(number, finding);
-            // If the pool can request more time, report only this job. Two reports would fail the
-            // task before it could get a longer job.
+            // Also report the previous job, unless the pool can request more time. The master fails
+            // a task after two time limit reports, so the task would never get its longer job.
             if !definition.may_ask_for_time() {
                 self.ends.causes.entry(previous_job).or_insert(finding);
             }

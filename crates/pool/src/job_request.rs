@@ -84,8 +84,8 @@ impl JobRequest {
         } else {
             0
         };
-        // Round up to a multiple of the ranks in the user's options, because Slurm gives each rank
-        // the same number of cores.
+        // Round the cores up to a multiple of the number of ranks (Slurm's `--ntasks` per node),
+        // because Slurm gives each rank the same number of cores.
         let step = user_options.ranks.unwrap_or(1).saturating_mul(1_000);
         let shape = Resources {
             cores_milli: cores_milli.div_ceil(step).saturating_mul(step),

@@ -99,8 +99,10 @@ impl Pool {
         self.expire_missing_jobs(now, definition, &present, &listing.silent_hosts);
     }
 
-    /// Finds the job that is listed with its id but under another name. An id stored before a
-    /// restart may have been reused, so it matches only together with a known name.
+    /// Finds the number of a job that the batch system has renamed, by comparing job ids.
+    ///
+    /// An id from before the pool's restart may have been reused. Such an id matches only if the
+    /// listed name is the job's previously listed name, or the name in the user's options.
     fn find_renamed(&self, definition: &Definition, listed: &ListedJob) -> Option<u64> {
         let is_in_options = || definition.given_job_name() == Some(&listed.name);
         let is_match = |job: &Job| {
@@ -165,8 +167,8 @@ impl Pool {
                 .host
                 .as_ref()
                 .is_some_and(|host| silent_hosts.contains(host));
-            // Do not trust the connected state in a removed pool without a foreman, because nothing
-            // reports when the worker leaves.
+            // If the foreman is gone, nothing reports that a worker has left. A pool that is being
+            // removed therefore ignores the job's stale connected state.
             let is_unknown = job.was_unobserved && definition.desired == Desired::Removed;
             if present.contains(number) || job.connected_ms.is_some() && !is_unknown {
                 continue;

@@ -70,7 +70,8 @@ impl Pool {
     }
 
     /// Subtracts from `waiting` the tasks that this pool's pending and idle workers can run.
-    /// Returns the jobs that would get no task and have never had one.
+    /// Returns the numbers of the unneeded jobs: queued or never used jobs for which no task is
+    /// left.
     pub fn cover(
         &self,
         now: WallMs,
@@ -82,8 +83,8 @@ impl Pool {
             let is_pending = job
                 .connected_ms
                 .is_none_or(|since| now.saturating_sub(since) < SETTLE_MS);
-            // Count idle workers too: if an idle worker that fits the tasks gets none of them, a
-            // new worker would not either.
+            // Count idle workers too. If the tasks fit an idle worker and still do not run there,
+            // starting another worker of the same kind would not help.
             let counts_idle = !job.stays_when_idle && self.drained_hosts.is_empty();
             let workers = if is_pending {
                 definition.workers_per_job()
@@ -230,8 +231,8 @@ impl Pool {
         self.jobs.values().filter(|job| job.stays_when_idle).count() < definition.min_jobs()
     }
 
-    /// Returns a new job whose worker can run `tasks`. If it is only a guess that the worker will
-    /// fit, at most one job with that request may be pending.
+    /// Returns a new job whose worker can run `tasks`. If the worker's size is only a guess,
+    /// returns `None` while another job with the same request is still starting.
     fn job_for(&self, now: WallMs, definition: &Definition, tasks: &WaitingTasks) -> Option<Job> {
         let proposal = self.propose(now, definition, tasks).ok()?;
         let is_unconfirmed = |job: &Job| {
@@ -380,7 +381,7 @@ impl Job {
             .map(|since| now.saturating_sub(since));
         if self.connected_ms.is_some() {
             // The workers of a multi-node job do not exit when idle, so the pool cancels the job
-            // once all of them are.
+            // once all its workers are idle.
             return definition.nodes.is_some()
                 && !self.stays_when_idle
                 && idle_ms >= Some(definition.idle_ms);

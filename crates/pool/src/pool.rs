@@ -34,8 +34,7 @@ pub struct Pool {
     pub is_spent: bool,
     /// The pool-wide back-off after refused submissions.
     pub hold: SubmitBackoff,
-    /// Hosts on which no worker should start. The pool itself can avoid them only if it chooses
-    /// hosts.
+    /// Hosts on which no worker should start. SSH and local pools skip them when choosing a host.
     pub drained_hosts: BTreeSet<String>,
     /// The real name of `localhost`: the host that manages the pool.
     #[serde(skip)]
@@ -68,7 +67,8 @@ pub struct Pool {
     pub(crate) working_job: Option<WorkingJob>,
     /// The highest job number used so far.
     pub(crate) last: u64,
-    /// Since when tasks have been waiting continuously while `working_job` was set.
+    /// When the pool began to grow beyond its initial backlog of jobs. Reset whenever no tasks
+    /// wait.
     #[serde(skip)]
     pub(crate) growing_since_ms: Option<WallMs>,
     /// The slot count of the latest worker whose job did not request cores.
@@ -287,8 +287,11 @@ impl Pool {
         }
     }
 
-    /// Backs off from one larger-than-minimal request, so that jobs for other tasks can still be
-    /// submitted. Returns `false` if the whole pool must back off instead.
+    /// Delays further jobs with this particular `request`, while jobs of other sizes can still be
+    /// submitted.
+    ///
+    /// Returns `false` if the whole pool must back off instead. That happens if even the smallest
+    /// request was refused, or if too many different requests were.
     fn back_off_request(
         &mut self,
         now: WallMs,
@@ -298,7 +301,8 @@ impl Pool {
     ) -> bool {
         let is_new = self.request_holds.iter().all(|(held, _)| *held != request);
         if let Some(limit_ms) = request.time_limit_ms.filter(|_| is_new) {
-            // Drop the entries for longer time limits, because this rejection implies them.
+            // Drop the entries for longer time limits. If this limit is refused, longer limits
+            // would be refused too.
             self.request_holds.retain(|(held, _)| {
                 held.shape != request.shape || held.time_limit_ms < Some(limit_ms)
             });

@@ -72,9 +72,9 @@ impl Pool {
             .map(|hold| hold.reason.as_str())
     }
 
-    /// Returns `tasks` enlarged to the largest size among the `waiting` tasks in the same size
-    /// class (step), so that one job can run all of them. Ignores sizes that the pool cannot
-    /// provide.
+    /// Returns a copy of `tasks`, enlarged so that a job sized for it can also run the `waiting`
+    /// tasks of similar size. Sizes are similar if they round to the same `step()`. Ignores sizes
+    /// that the pool cannot provide.
     pub(crate) fn largest_in_size_class(
         &self,
         now: WallMs,
@@ -83,8 +83,8 @@ impl Pool {
         waiting: &[WaitingTasks],
     ) -> WaitingTasks {
         let (mut largest, step) = (tasks.clone(), tasks.size().step());
-        // Do not enlarge the request once several have been refused. The remaining entries of
-        // `request_holds` are reserved for requests that tasks cannot run without.
+        // `request_holds` remembers only a few refusals. Once several are stored, stop trying
+        // optional enlargements, to leave space for essential requests.
         if definition.system.hosts().is_some() || self.request_holds.len() >= HALVINGS_MAX {
             return largest;
         }
@@ -154,8 +154,8 @@ impl Pool {
         let mut worker = self.predict_worker(definition, &request, None, tasks);
         let is_too_short = tasks.misfit(&worker.limits, Span::ZERO) == Some(Misfit::Time);
         let needs_time = definition.asks_for_time && tasks.time_limit().is_some() || is_too_short;
-        // Also request more time if the worker's limit is unknown, because it may be the limit that
-        // the tasks have already exceeded.
+        // A task that has exceeded an earlier job's time limit needs a longer job. If the next
+        // worker's limit is unknown, assume that it is too short again.
         let required =
             required_time(tasks).filter(|_| is_too_short || worker.limits.time.is_none());
         if let Some(required) = required.filter(|_| definition.may_ask_for_time()) {
@@ -183,8 +183,9 @@ impl Pool {
         }
     }
 
-    /// Returns the request for as many tasks as a job can serve. Each rejection halves the request,
-    /// because it may exceed every node's cores or memory.
+    /// Returns a request sized for as many concurrent tasks as a job can run. The number of tasks
+    /// is halved after each rejection, because the request may have exceeded every node's cores or
+    /// memory.
     fn widest_request(&self, definition: &Definition, tasks: &WaitingTasks) -> JobRequest {
         let max_tasks = self.tasks_per_job(definition, tasks);
         let mut requests = (0..HALVINGS_MAX).map(|halvings| {
@@ -195,8 +196,8 @@ impl Pool {
                 .iter()
                 .all(|(refused_request, _)| refused_request.shape != request.shape)
         });
-        // Fall back to a single task's size once several requests have been refused. The remaining
-        // entries of `request_holds` are reserved for requests that tasks cannot run without.
+        // `request_holds` remembers only a few refusals. Once several are stored, fall back to a
+        // single task's size, to leave space for essential requests.
         accepted
             .filter(|_| self.request_holds.len() <= HALVINGS_MAX)
             .unwrap_or_else(|| JobRequest::for_tasks(definition, tasks, 1))
@@ -319,7 +320,8 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
     })
 }
 
-/// How long after its back-off a refused time limit continues to rule out longer limits.
+/// A refused time limit also rules out all longer limits. This is how long that lasts after the
+/// refusal's back-off has ended.
 const TIME_REFUSAL_MS: u64 = 3_600_000;
 /// Number of successively halved request sizes to try before falling back to a single task's size.
 const HALVINGS_MAX: usize = 4;

@@ -180,9 +180,9 @@ impl Pool {
         });
         for (number, job) in unfit_jobs {
             let is_idle = job.live.idle_since_ms.is_some();
-            // Retire at most as many busy workers as already fit, so that their number doubles each
-            // time, and only if the replacements can run their tasks too. Otherwise two kinds of
-            // tasks would keep displacing each other's workers.
+            // Limit the retirement of busy jobs, so that two kinds of tasks do not keep displacing
+            // each other's workers. The replacement must be larger, so that it can run the old
+            // job's tasks too. Also, the number of fitting jobs may at most double in each round.
             let may_retire = if fitting_jobs.is_empty() && leaving_count == 0 {
                 true
             } else {

@@ -170,12 +170,12 @@ fn exit_options(definition: &Definition, job: &Job) -> Vec<String> {
             definition.idle_ms.div_ceil(1_000)
         ));
         if !definition.has_own_idle_timeout() {
-            // Stay longer with undelivered results, so that they survive a restart or maintenance
-            // of the login node.
+            // A worker with undelivered results stays longer, so that the results survive a restart
+            // or maintenance of the login node.
             options.push("--result-timeout=1h".to_owned());
         }
         // The workers of a multi-node job do not exit when idle. The pool cancels the job once all
-        // of them are.
+        // its workers are idle.
         options.extend(
             definition
                 .nodes
@@ -192,8 +192,9 @@ fn exit_options(definition: &Definition, job: &Job) -> Vec<String> {
     options
 }
 
-/// Returns the options that set the worker's resources. If the batch system reports what it
-/// granted, the worker offers that, except where the user has set a size.
+/// Returns the options that set the worker's resources. A size in the pool's definition takes
+/// precedence. Otherwise the worker offers what the batch system granted or, if the system does not
+/// report that, what the job requested.
 fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     let (shape, user_shape) = (&job.shape, definition.job_shape());
     let (cores, memory_mib) = (

@@ -26,8 +26,8 @@ impl SshLine {
 
     /// Returns the arguments up to and including `host`. The caller appends the remote command.
     pub fn to(self, host: &str) -> Vec<String> {
-        // Disable port forwarding from the user's configuration, unless the command line has a
-        // forward, which `ClearAllForwardings` would clear too.
+        // `ClearAllForwardings` disables the port forwards in the user's SSH configuration. It also
+        // clears forwards on the command line, so leave it out if there are any.
         let has_forward = self.0.iter().any(|arg| {
             ["-L", "-R", "-D"].iter().any(|flag| arg.starts_with(flag))
                 || arg.to_ascii_lowercase().contains("remoteforward")

@@ -195,7 +195,7 @@ fn submit_until_served(definition: &Definition, class: &ClassSpec, node: &Node) 
         let Some(&number) = plan.submit.first() else {
             assert!(
                 pool.refusal(now, definition, &waiting[0]).is_some(),
-                "no job and no reason"
+                "a pool that submits no job must give a reason"
             );
             return (false, idle_jobs);
         };

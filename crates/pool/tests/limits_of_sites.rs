@@ -1,7 +1,11 @@
-//! Tests that a pool does not waste a site's allocation (guarantee S2). It learns why jobs end,
-//! requests longer jobs when needed, copes with job limits, and avoids hosts that tasks exclude.
-//! The `s3_` and `s4_` tests cover the guarantees that tasks are served in order regardless of
-//! size, and that a slow site does not hold up work.
+//! Tests how a pool handles a site's limits.
+//!
+//! Most tests cover guarantee S2: the pool does not waste the site's allocation. The pool learns
+//! why jobs end, requests longer jobs when needed, copes with job limits, and avoids hosts that
+//! tasks exclude.
+//!
+//! The `s3_` test checks that tasks are served in order regardless of size. The `s4_` test checks
+//! that a slow site does not hold up work.
 
 use std::collections::BTreeMap;
 
@@ -25,17 +29,17 @@ fn any_rejection_while_other_jobs_work_is_a_job_limit() {
     assert_eq!(
         site.pool.room(site.now, &site.definition),
         1,
-        "only for a replacement"
+        "a full pool reports room for one replacement worker"
     );
 
     site.jobs.clear();
     site.run_for(40);
-    assert_eq!(site.jobs.len(), 2, "both are replaced");
+    assert_eq!(site.jobs.len(), 2, "both ended jobs are replaced");
 
     site.jobs_max = 9;
     site.jobs.pop_first();
     site.run_for(40);
-    assert_eq!(site.jobs.len(), 4, "the limit is gone");
+    assert_eq!(site.jobs.len(), 4, "the pool grows once the job limit is raised");
 }
 
 #[test]
@@ -376,9 +380,9 @@ struct Site {
     now: u64,
     tasks: WaitingTasks,
     is_busy: bool,
-    /// The running jobs and, in `ended`, the jobs listed as ended. Each maps a job number to its
-    /// listed reason.
+    /// The running jobs, each with the status text that listings show for it.
     jobs: BTreeMap<u64, &'static str>,
+    /// The jobs that listings show as ended, each with its status text.
     ended: BTreeMap<u64, &'static str>,
     jobs_max: usize,
     minutes_max: u64,

@@ -101,7 +101,7 @@ fn b1_a_job_is_cancelled_at_its_own_cluster_and_under_its_name() {
         [Some("other")]
     );
     fixture.list(&[(None, "7", "thesis")]);
-    assert!(fixture.remove().is_empty(), "the local job 7 is another's");
+    assert!(fixture.remove().is_empty(), "job 7 on the local cluster is not the pool's job");
     fixture.list(&[(Some("other"), "7", "muster-p-0a-1")]);
     assert_eq!(
         fixture.remove(),
@@ -156,7 +156,7 @@ fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connect
     }
     assert_eq!(
         submitted, 6,
-        "three, and one each after 1, 15 and 30 minutes"
+        "3 failed jobs, then retries after 1, 15 and 30 minutes"
     );
     fixture.now = fixture.pool.hold.until_ms;
     let number = fixture.submit("7\n");

@@ -17,30 +17,30 @@ struct ScriptOutcome {
 }
 
 fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOutcome {
-    let dir = tempfile::tempdir().expect("a temporary directory works");
+    let dir = tempfile::tempdir().expect("test IO succeeds");
     let path = |name: &str| dir.path().join(name).display().to_string();
     let profile = "PATH=/usr/bin:/bin\nmodule() { [ \"$2\" = gromacs ] && export LOADED=$2; }\n";
-    fs::write(path(".bash_profile"), profile).expect("a temporary directory works");
+    fs::write(path(".bash_profile"), profile).expect("test IO succeeds");
     fs::write(
         path("setup"),
         "false\nexport LOADED=setup\n[ -f absent ] && . ./absent\n",
     )
-    .expect("a temporary directory works");
+    .expect("test IO succeeds");
     fs::write(
         path("muster"),
         "#!/bin/sh\nfirst=${PATH%%:*}\necho \"$LOADED ${first##*/}\"\n",
     )
-    .expect("a temporary directory works");
+    .expect("test IO succeeds");
     fs::set_permissions(path("muster"), fs::Permissions::from_mode(0o755))
-        .expect("a temporary directory works");
-    fs::write(path("broken"), "[ -f absent ] || return 1\n").expect("a temporary directory works");
+        .expect("test IO succeeds");
+    fs::write(path("broken"), "[ -f absent ] || return 1\n").expect("test IO succeeds");
     let probes = "absent 2> /dev/null\nabsent || :\nif absent; then :; fi\nexport LOADED=probes\n";
     for (name, text) in [("probes", probes), ("site", "absent load\nexport X=1\n")] {
-        fs::write(path(name), text).expect("a temporary directory works");
+        fs::write(path(name), text).expect("test IO succeeds");
     }
-    fs::create_dir(path("inherited")).expect("a temporary directory works");
+    fs::create_dir(path("inherited")).expect("test IO succeeds");
     if has_bash {
-        symlink("/bin/bash", path("inherited/bash")).expect("a temporary directory works");
+        symlink("/bin/bash", path("inherited/bash")).expect("test IO succeeds");
     }
     let definition = Definition {
         prolog: Some(prolog.to_owned()),
@@ -59,19 +59,19 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
     };
     let job = Job::new(0, JobRequest::default(), None);
     fs::write(path("script"), job_script(&definition, &job, &files))
-        .expect("a temporary directory works");
+        .expect("test IO succeeds");
     let mut command = Command::new("/bin/sh");
     command.arg("script").current_dir(&dir).env_clear();
     let output = command
         .env("HOME", dir.path())
         .env("PATH", path("inherited"))
         .output()
-        .expect("a temporary directory works");
-    let stdout = String::from_utf8(output.stdout).expect("a temporary directory works");
+        .expect("test IO succeeds");
+    let stdout = String::from_utf8(output.stdout).expect("test IO succeeds");
     ScriptOutcome {
         worker: stdout.lines().last().map(str::to_owned),
         failure: prolog_failure(
-            &String::from_utf8(output.stderr).expect("a temporary directory works"),
+            &String::from_utf8(output.stderr).expect("test IO succeeds"),
         )
         .map(str::to_owned),
     }

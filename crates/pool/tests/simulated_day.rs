@@ -170,7 +170,7 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
         if now >= end {
             definition.desired = Desired::Removed;
         }
-        // Occasionally restart the pool's keeper.
+        // Occasionally simulate a restart of the process that manages the pool.
         if batch.one_in(5_000) {
             pool.restart();
         }
@@ -194,7 +194,7 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
         }
         for event in pool.take_events() {
             // Round-trip the event through the log format.
-            let line = serde_json::to_string(&event).expect("plain data");
+            let line = serde_json::to_string(&event).expect("the event serialises");
             let event: JobEvent = serde_json::from_str(&line).expect("an event");
             logged.apply(&event.change);
         }
@@ -206,7 +206,7 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
     assert_eq!(
         pool.time(),
         logged,
-        "the log says what the time was used for"
+        "the logged events add up to the pool's job time"
     );
     (pool, batch)
 }
@@ -294,7 +294,7 @@ fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
             pool.listed(now, &definition, Ok(listing));
         }
     }
-    assert_eq!(submitted, ["up", "down"], "it is not tried again at once");
+    assert_eq!(submitted, ["up", "down"], "the unreachable host is tried only once");
     assert!(pool.is_gone());
 }
 

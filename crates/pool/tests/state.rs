@@ -10,7 +10,7 @@ fn state_from_an_older_release_is_loaded() {
             "unneeded_ms": null, "cancelled_ms": null, "hours": {"total": 9, "queued": 4, "used": 5, "idle": 0, "lost": 0}}},
         "ended": [], "ended_hours": {"total": 2, "queued": 2, "used": 0, "idle": 0, "lost": 0}, "silence": "down", "last": 7
     }"#;
-    let pool: Pool = serde_json::from_str(stored).expect("it is read");
+    let pool: Pool = serde_json::from_str(stored).expect("the old state format parses");
     assert_eq!(pool.jobs[&7].id.as_deref(), Some("123"));
     assert_eq!((pool.time().total, &*pool.list_error), (11, "down"));
 }

@@ -63,7 +63,7 @@ fn slurm_states_and_job_ids_are_parsed() {
         id("quota: 3 of 9\n4711\nbye\n"),
         Some("4711".to_owned().into())
     );
-    assert_eq!(id("2026\n4711\n"), None, "the list decides");
+    assert_eq!(id("2026\n4711\n"), None, "ambiguous output yields no job id");
     assert_eq!(id("sbatch: error\n"), None);
 }
 
@@ -85,7 +85,7 @@ fn grid_engine_states_are_parsed() {
     let truncated = definition
         .system
         .listed(&definition, &BTreeMap::new(), "<job_info>");
-    assert!(truncated.is_err(), "an answer that was cut is none");
+    assert!(truncated.is_err(), "a truncated listing is an error");
 }
 
 #[test]

@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How the resources of a task's first attempt are chosen. If an attempt exceeds them, the next
-/// attempt gets more.
+/// How the resources of a task's first attempt are chosen. If an attempt exceeds its resources, the
+/// next attempt gets more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AllocationMode {
     /// The resources that were requested at submission.

@@ -1,5 +1,5 @@
-//! The task features that a release supports. A task is sent only to a child that has every
-//! capability that the task needs.
+//! The task features that a Muster release supports. A foreman or worker is sent a task only if its
+//! release has every capability that the task needs.
 
 use std::fmt;
 use std::ops::BitOr;

@@ -49,11 +49,11 @@ pub enum KeyKind {
     Setting,
     /// A replica of the catalog, by its [`NodeId`] in hexadecimal. Only membership changes write it.
     Member,
-    /// Binds the name of a [`KeyKind::Project`] to one project. Only [`CatalogCommand::Claim`]
+    /// Records which master and owner a project name belongs to. Only [`CatalogCommand::Claim`]
     /// writes it.
     Claim,
-    /// A master's primary, named by the [`MasterId`] in hexadecimal. Only
-    /// [`CatalogCommand::SetPrimary`] writes it.
+    /// Records which of a master's processes is the primary. The key is the [`MasterId`] in
+    /// hexadecimal. Only [`CatalogCommand::SetPrimary`] writes it.
     Primary,
 }
 
@@ -149,10 +149,10 @@ pub struct Project {
     pub version: String,
 }
 
-/// Records which project owns a project name.
+/// Records which master and person a project name belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectClaim {
-    /// Identifies the project's state, including all copies of it.
+    /// The master's id. Standbys and restored copies of the master share this id.
     pub master: MasterId,
     /// The person who created the project.
     pub owner: String,
@@ -164,11 +164,11 @@ pub struct ProjectClaim {
 pub struct PrimaryRecord {
     /// The name of the project.
     pub project: String,
-    /// The epoch with which the process has started.
+    /// The epoch with which the primary started.
     pub epoch: Epoch,
-    /// Identifies the process's state directory.
+    /// Identifies the primary's state directory.
     pub copy: CopyId,
-    /// A random number that identifies the process.
+    /// A random number that identifies the primary's process.
     pub process: u64,
     /// The replication stream of a standby that has all acknowledged work. `None` if no standby is
     /// in sync.
@@ -291,8 +291,8 @@ pub enum CatalogCommand {
     },
     /// Removes a setting, weight or revocation.
     Delete { key: Key, expect: Precondition },
-    /// Raises the command version, which determines the commands that the catalog accepts, by one.
-    /// Every replica must support the new version.
+    /// Raises the catalog's command version by one, which enables the commands introduced in that
+    /// version. Every replica must support the new version.
     #[serde(rename = "Fence")]
     SetCommandVersion {
         #[serde(rename = "meaning")]
@@ -312,7 +312,8 @@ pub enum CatalogCommand {
         index: u64,
         hash: u64,
     },
-    /// Registers or renews the name of a project, unless another project has it. Needs command version 2.
+    /// Registers or renews the name of a project, unless another project has claimed that name.
+    /// Needs command version 2.
     Claim {
         key: Key,
         value: Value,
@@ -397,7 +398,8 @@ pub enum Refusal {
     NotAllowed,
     /// The value does not fit the kind of the key, or exceeds a limit.
     Malformed,
-    /// A newer process of the same owner has registered, or the command version is not the next one.
+    /// A newer process of the same owner has registered. Also returned if `SetCommandVersion` does
+    /// not raise the version by exactly one.
     #[serde(rename = "Fenced")]
     Outdated,
     /// The limit on items of this kind, or on the directory's size, is reached.

@@ -117,8 +117,8 @@ pub enum CertificateRefusal {
 }
 
 impl CertificateRefusal {
-    /// Returns the refusal for a name that is taken or reserved, in a form that earlier releases
-    /// can print.
+    /// Returns the refusal for a name that is taken or reserved. It reuses `NotAllowed`, so that
+    /// earlier releases can decode and print it.
     pub fn name_taken(name: &str) -> CertificateRefusal {
         CertificateRefusal::NotAllowed {
             holder: JOINING_USER_LABEL.to_owned(),
@@ -237,7 +237,7 @@ pub struct TrustList {
     pub revoked: Vec<RevokedKey>,
 }
 
-/// A revoked key. All keys that obtained their certificates through it are revoked too.
+/// A revoked key. The revocation also covers every certificate that was requested with this key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedKey {
     /// The digest of the public key.
@@ -279,7 +279,7 @@ pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Option<T> {
 pub fn derived_lifetime_ms(holder: &Peer, wanted: &Peer) -> Option<u64> {
     let is_same_site = holder.site == wanted.site;
     match (holder.role, wanted.role) {
-        // A user is an owner, and may request a certificate for any role.
+        // The `User` role has an owner's rights, and may request a certificate for any role.
         (Role::User, Role::Worker) => Some(WORKER_LIFE_MS),
         (
             Role::User,
@@ -294,7 +294,8 @@ pub fn derived_lifetime_ms(holder: &Peer, wanted: &Peer) -> Option<u64> {
         (Role::Master, Role::Master)
         | (Role::Foreman, Role::Foreman)
         | (Role::Catalog, Role::Catalog) => is_same_site.then_some(CERTIFICATE_LIFE_MS),
-        // The person who runs a daemon needs these certificates to run commands on its host.
+        // A daemon may request submitter or observer certificates, so that its operator can run
+        // commands on the daemon's host.
         (Role::Master, Role::Submitter) => {
             (is_same_site && holder.name == wanted.name).then_some(CERTIFICATE_LIFE_MS)
         }
@@ -335,8 +336,8 @@ pub fn person_of(member: &Peer) -> Option<&str> {
     matches!(member.role, Role::User | Role::Submitter | Role::Master).then_some(&member.name)
 }
 
-/// Returns the identity with which a submitter acts in their own project, or `None` if `peer` is
-/// not a submitter who owns the project.
+/// Gives a submitter the `User` role, which has an owner's rights, within the submitter's own
+/// project. `owner` is the name of the project's owner. Returns `None` for all other peers.
 pub fn as_project_owner(peer: &Peer, owner: Option<&str>) -> Option<Peer> {
     // Exclude the reserved name `OWNER`, because earlier releases let anyone join under it.
     let is_owner = peer.role == Role::Submitter

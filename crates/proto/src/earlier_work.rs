@@ -1,11 +1,10 @@
 //! Decides whether an earlier task's outcome can be reused. The command line uses this to resume a
-//! run (guarantee U2). Masters use it so that tasks submitted with the same idempotency key have
-//! one result (guarantee U3).
+//! `muster run` (guarantee U2). Masters use it so that tasks submitted with the same idempotency
+//! key have one result (guarantee U3).
 //!
-//! The caller finds the last task with the same identity and describes it as an [`EarlierTask`].
-//! The command line builds the description from its local record of the run and the master's reply,
-//! and a master builds it from its key table. [`runs_again`] then applies the same rule to both. A
-//! task with a key always uses [`Resumed::Unchanged`].
+//! The caller describes the previous submission of the same task as an [`EarlierTask`], and passes
+//! that to [`runs_again`]. The command line takes the facts from its local record and from the
+//! master. A master looks the idempotency key up, and always uses [`Resumed::Unchanged`].
 
 /// Which earlier outcomes a resumed run keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,6 +27,7 @@ pub fn within_offer<'a>(
         .into_iter()
         .take(SHAPES_MAX)
         .take_while(move |worker| {
+            // The 3 and 7 bytes allow for the encoding of each name's length and amount.
             bytes += worker
                 .features
                 .iter()

@@ -45,8 +45,8 @@ pub struct WorkerLimits {
 /// task finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TimeNeed {
-    /// The task should go to a worker with more than this time left. A worker whose total time does
-    /// not exceed this value may still try the task.
+    /// The task should go to a worker with more than this time left. As an exception, a worker that
+    /// had no more than this time to begin with may still try the task.
     Preferred(Span),
     /// The worker must have more than this time left, because the task has already used up an
     /// entire batch job.
@@ -196,8 +196,9 @@ impl WaitingTasks {
 
 /// Returns whether a task would outlast a worker with `time_left` remaining out of `total_time`.
 ///
-/// Uses the task's time limit if it has one, and otherwise its typical run time. A typical run time
-/// of `total_time` or more is ignored, because this particular task may be shorter.
+/// Uses the task's time limit if it has one, and otherwise the typical run time. If the typical run
+/// time is too long even for a fresh worker, returns `false`: this particular task may be shorter,
+/// so it gets a chance.
 pub fn outlasts(
     limit: Option<Span>,
     typical_run_time: Option<Span>,
@@ -217,8 +218,8 @@ pub fn usable_time(limit: Span) -> Span {
     Span(limit.0 - SHUTDOWN_MARGIN.0.min(limit.0 / 10))
 }
 
-/// Returns an id for an in-place task's directory: the FNV-1a hash of the marker that identifies
-/// the directory. Returns 0 for a sandboxed task, which has no marker.
+/// Returns an id for an in-place task's directory. `marker` is the text by which workers recognise
+/// that directory, and the id is its FNV-1a hash. A sandboxed task has an empty marker and gets 0.
 pub fn place_id(marker: &str) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     if marker.is_empty() {

@@ -25,13 +25,13 @@ id!(
     MasterId(u64), "m"
 );
 id!(
-    /// A random id for one run of a master process. A task is identified by its number together
-    /// with the incarnation that issued the number.
+    /// A random id that a master chooses each time it starts. Together with a `TaskId`, it
+    /// identifies a task unambiguously.
     Incarnation(u64), "i"
 );
 id!(
-    /// Identifies a task within one master. Tasks are numbered from 1 in order of submission, with
-    /// a gap after a restore.
+    /// Identifies a task within one master. Tasks are numbered from 1 in order of submission. A
+    /// master that is restored from a backup skips some numbers.
     TaskId(u64), "t"
 );
 id!(

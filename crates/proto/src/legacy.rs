@@ -4,10 +4,11 @@
 //! released. Version 9 introduced tagged fields, so it needs only the conversions in `v9` and
 //! `sentences`.
 //!
-//! Versions 1 and 8 have their own types here, which also read journal schemas up to 7. One set of
-//! types is enough, because each schema only appended variants. These types must not change. They
-//! reuse current types only where the encoding is unchanged, for example paths, resources and
-//! failures, and golden-file tests check those encodings.
+//! Versions 1 and 8 share one set of legacy types, which also read journal schemas up to 7. One set
+//! is enough, because each schema only appended enum variants.
+//!
+//! The legacy types must not change. They reuse current types only where the encoding is unchanged,
+//! for example for paths, resources and failures. Golden-file tests check those encodings.
 
 pub mod frames;
 pub mod outcome;

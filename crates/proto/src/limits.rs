@@ -25,8 +25,8 @@ pub const HOST_BYTES_MAX: usize = 255;
 pub const PATH_BYTES_MAX: usize = 2_048;
 /// Maximum bytes in a URL. Every server accepts this length.
 pub const URL_BYTES_MAX: usize = 2_048;
-/// Maximum bytes in one path component: Linux's `NAME_MAX`. No file system can store a longer name,
-/// so it must not be reported as a disk fault.
+/// Maximum bytes in one path component: Linux's `NAME_MAX`. Longer names are rejected up front,
+/// because the file system's error would look like a disk fault.
 pub const PART_BYTES_MAX: usize = 255;
 /// Maximum bytes in a task's program and arguments. With the usual stack limit, Linux passes at
 /// most 2 MiB to a program, but a shell can read a longer command from a file.
@@ -46,14 +46,15 @@ pub const FILES_PER_TASK_MAX: usize = 4_096;
 /// Maximum number of outputs that are returned as separate files. Above this, small outputs are
 /// packed into archives.
 pub const SEPARATE_FILES_MAX: usize = 256;
-/// Maximum number of large inputs, or of outputs, that a task lists by name. Further files are
-/// packed into archives, which use the rest of [`FILES_PER_TASK_MAX`].
+/// Maximum number of large inputs that a task lists by name. The same limit applies to outputs.
+/// Further files are packed into archives, which may use the remaining entries up to
+/// [`FILES_PER_TASK_MAX`].
 pub const LISTED_FILES_MAX: usize = 3_072;
 /// Maximum total bytes in the names of listed files. The names and digests stay below
 /// [`BODY_BYTES_MAX`].
 pub const LISTED_BYTES_MAX: usize = 256 << 10;
-/// Maximum bytes in the names and destinations of a task's outputs that go to site storage. The
-/// outcome repeats them.
+/// Maximum total bytes in the names and destinations of the outputs that a task writes to site
+/// storage. The task's outcome contains this list too.
 pub const DESTINATIONS_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of tasks whose outputs are being written to one site concurrently. The master
 /// relays no further outputs meanwhile.
@@ -72,7 +73,7 @@ pub const PREFERRED_MAX: usize = 64;
 pub const TAIL_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of killed processes that a result names.
 pub const KILLED_PROCESSES_MAX: usize = 4;
-/// The size of stdout or stderr at which a task is killed if the disk has less than this amount
+/// A task is killed if its stdout or stderr exceeds this size and the disk has less than this size
 /// free. Workers of earlier releases kill the task regardless of free space.
 pub const STREAM_BYTES_MAX: u64 = 1 << 30;
 /// An attempt fails if its outputs exceed this size.
@@ -82,7 +83,7 @@ pub const FILE_BYTES_MAX: u64 = OUTPUT_BYTES_MAX;
 /// The number of lost attempts (worker gone, link lost, ...) after which a task fails.
 pub const LOSSES_PER_TASK_MAX: u32 = 100;
 
-/// A task fails after this many of a parent's children had too little disk space for it.
+/// A task fails once this many workers or sites had too little disk space for it.
 pub const DISKS_TRIED_MAX: usize = 8;
 
 /// How long a task that fits no child's disk waits for another child to connect.
@@ -92,7 +93,8 @@ pub const LARGER_DISK_GRACE: Span = Span::secs(15);
 /// is spilled to its store.
 pub const UNSENT_STREAM_BYTES_MAX: usize = 512 << 10;
 
-/// The time after which a foreman with a full disk drops the site outputs of an absent master.
+/// How long a master must be disconnected before a foreman with a full disk deletes the outputs
+/// that it keeps for that master.
 pub const ABSENT_MASTER_GRACE: Span = Span::secs(7 * 24 * 3_600);
 
 // Frames and links.
@@ -155,8 +157,8 @@ pub const WINDOW_BYTES_MIN: u64 = 8 << 20;
 /// The largest flow-control window of a connection: enough for 10 Gbit/s over a round trip of 200
 /// ms.
 pub const WINDOW_BYTES_MAX: u64 = 256 << 20;
-/// The total by which all windows of a process may exceed [`WINDOW_BYTES_MIN`]: enough for one
-/// connection with the largest window in both directions.
+/// A process's budget for growing flow-control windows beyond [`WINDOW_BYTES_MIN`], shared by all
+/// its connections. Enough for one connection with the largest window in both directions.
 pub const WINDOW_BUDGET_BYTES: u64 = 2 * WINDOW_BYTES_MAX;
 /// Maximum number of digests in one bulk request.
 pub const DIGESTS_PER_REQUEST_MAX: usize = 1_024;
@@ -207,17 +209,17 @@ pub const RESERVE_LIFETIME: Span = Span::secs(24 * 3_600);
 pub const SITE_RESTARTS_MAX: usize = 2;
 /// Maximum number of tasks that the scheduler places in one call.
 pub const PLACEMENTS_PER_CALL_MAX: usize = 1_024;
-/// How long a sender that has more work delays a report to batch it with others. At thousands of
-/// tasks a second this saves most frames, packets and commits. The parent does not need the report
-/// sooner, because its children have prefetched work.
+/// How long a busy worker or foreman delays a result, to send several results together. At
+/// thousands of tasks a second this saves most frames, packets and commits. The delay leaves no
+/// slot idle, because the sender has prefetched its next tasks.
 pub const LINGER: Span = Span::millis(5);
 /// The number of reports within [`LINGER`] at which the delay grows to `LINGER_MAX`: 800 a second.
 pub const LINGER_BATCH_MIN: usize = 4;
 /// The batching delay at high report rates. Each hop then needs a quarter of the commits and
 /// packets that [`LINGER`] would cost; decision 0004 has the benchmarks.
 pub const LINGER_MAX: Span = Span::millis(20);
-/// The longest time for which a site with waiting leases holds a result, so that several share a
-/// frame and the master's sync.
+/// The longest time for which a site that still has waiting tasks holds back a result. Several
+/// results then share one frame and one journal sync at the master.
 pub const SITE_LINGER_MAX: Span = Span::millis(250);
 /// How long a master keeps an unreferenced file, because the next submit often has the same inputs.
 pub const UNNEEDED_GRACE: Span = Span::secs(60);
@@ -226,7 +228,7 @@ pub const UNNEEDED_GRACE: Span = Span::secs(60);
 pub const ANNOUNCED_GRACE: Span = Span::secs(24 * 3_600);
 /// The unit in which caches count file sizes: a typical filesystem block.
 pub const DISK_BLOCK_BYTES: u64 = 4_096;
-/// The largest contents that a store keeps in a segment instead of a separate file.
+/// The largest file that a store packs together with other files into a shared segment file.
 pub const SMALL_FILE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of unused files in a cache. Bounds the memory of its index.
 pub const CACHE_FILES_MAX: usize = 200_000;
@@ -253,7 +255,7 @@ pub const SETTLE: Span = Span::secs(10);
 /// How long a task without checkpoints may take to exit when its worker shuts down. The worker
 /// itself must exit within ten seconds.
 pub const LEAVING_GRACE_MAX: Span = Span::secs(6);
-/// Maximum number of concurrent runs on one worker, regardless of their resource requests.
+/// Maximum number of concurrent attempts on one worker, regardless of their resource requests.
 pub const RUNS_MAX: usize = 1_024;
 /// Maximum number of results that a foreman or worker keeps for a disconnected parent.
 pub const RESULTS_HELD_MAX: usize = 1_000_000;
@@ -275,8 +277,8 @@ pub const FAILED_BYTES_MAX: u64 = 1 << 30;
 /// The number of failed tasks that a master keeps even beyond `FAILED_BYTES_MAX`. Journals of
 /// earlier releases rely on this minimum.
 pub const FAILED_TASKS_MIN: usize = 100_000;
-/// How long the key of a delivered task stays valid unless the client releases it. The timer
-/// restarts if the submitter is connected when it expires.
+/// How long a task's idempotency key stays valid after the outcome was delivered, unless the client
+/// releases the key. The period starts again if the submitter is connected at its end.
 pub const KEY_AGE_MAX: Span = Span::secs(7 * 24 * 60 * 60);
 /// How long a master keeps failed tasks. The timer restarts with the master.
 pub const FAILED_TASK_AGE_MAX: Span = Span::secs(7 * 24 * 60 * 60);
@@ -302,8 +304,8 @@ pub const OPEN_TASK_OVERHEAD_BYTES: u64 = 128;
 pub const TASK_NUMBER_MAX: u64 = i32::MAX as u64;
 /// Maximum number of ranges of task numbers for which a master remembers the issuing incarnation.
 pub const ISSUED_RANGES_MAX: usize = 4_096;
-/// The amount by which a takeover raises the epoch. The replaced master will not restart often
-/// enough to catch up.
+/// How much a standby raises the epoch when it takes over. The replaced master gains one epoch per
+/// restart, so it will not catch up.
 pub const TAKE_OVER_EPOCHS: u32 = 1_000;
 /// Maximum number of task events that a master remembers for `muster explain`.
 pub const HISTORY_MAX: usize = 65_536;
@@ -332,8 +334,8 @@ pub const ACTIVITY_DELAY: Span = Span::millis(200);
 pub const WORKER_PAGE_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of cached files that a status reply lists individually.
 pub const BUSIEST_MAX: usize = 8;
-/// Maximum number of a foreman's notes that are forwarded to its parents. Notes report what keeps
-/// it from working, and are not a log.
+/// Maximum number of status notes that a foreman forwards to its parents. A few suffice, because
+/// notes list only current problems.
 pub const NOTES_PER_SITE_MAX: usize = 8;
 /// Maximum number of foremen's notes in one status: 64 KiB at [`EXPLAINED_BYTES_MAX`] each.
 pub const NOTES_MAX: usize = 64;
@@ -344,7 +346,8 @@ pub const FAN_OUT_TIMEOUT: Span = Span::millis(500);
 pub const EXPLAINED_MAX: usize = 512;
 /// Maximum bytes in one sentence of an explanation, so that the whole answer fits a frame.
 pub const EXPLAINED_BYTES_MAX: usize = 1 << 10;
-/// Maximum bytes in the typed value of a sentence. If the value is larger, only the text is sent.
+/// Maximum bytes in the structured value that accompanies a status or `muster explain` message. If
+/// the value is larger, only the message's text is sent.
 pub const KIND_BYTES_MAX: usize = 4 << 10;
 /// Maximum bytes in the typed values of one list of sentences, so that values and texts together
 /// fit a frame.
@@ -444,8 +447,8 @@ pub const RECALLED_MAX: usize = 1_000;
 pub const FREE_SHAPES_MAX: usize = 64;
 /// Maximum number of people whose usage at other sites is sent to a foreman.
 pub const SHARING_PEOPLE_MAX: usize = 256;
-/// The longest time that a task waits while a suitable slot is free, per level of foremen
-/// (guarantee S1). Most tasks move within two seconds.
+/// The longest time that a task waits while a suitable slot is free (guarantee S1). Each level of
+/// foremen between the master and the worker may add this much. Most tasks move within two seconds.
 pub const IDLE_FIT_MAX: Span = Span::secs(60);
 
 /// The time after which a disk that has not answered a call counts as stalled.

@@ -54,9 +54,9 @@ pub enum Gate {
 /// An input to a state machine. `L` is the type of the role-specific inputs.
 #[derive(Debug)]
 pub enum Input<L> {
-    /// The state machine's deadline has passed, or may have. A driver sends one tick at the end of
-    /// every loop iteration in which the deadline is due, so that the state machine can batch its
-    /// responses to a burst of inputs into few frames.
+    /// Tells the state machine to check its timers. If the deadline has passed, the driver sends
+    /// one tick at the end of a loop iteration. The state machine can then answer a whole burst of
+    /// inputs with few frames.
     Tick,
     /// A control connection is established; its peer is authenticated.
     LinkUp {
@@ -138,7 +138,7 @@ pub enum StoreRequest {
 /// The relation of a peer to this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Relation {
-    /// The peer gives work to this process, which has dialled it.
+    /// The peer gives work to this process. This process opened the connection.
     Parent,
     /// The peer takes work from this process.
     Child,
@@ -212,7 +212,8 @@ pub enum Output<E, C> {
     /// Delete an unreferenced file from the store.
     Forget {
         digest: Digest,
-        /// Delays the deletion until a crash can no longer restore a reference to the file.
+        /// Delays the deletion until the journal is durable. Otherwise, recovery after a crash
+        /// could bring back a reference to the deleted file.
         gate: Gate,
     },
     Store(StoreRequest),

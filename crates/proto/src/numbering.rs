@@ -2,9 +2,9 @@
 //! process). This ensures that no task id gets a second meaning after a restart or a restore
 //! (guarantee M11).
 //!
-//! Copies of a master's state share their history up to the time of the copy, but never share a
-//! later incarnation. Two masters that agree about one [`TaskIdentity`] therefore agree about all
-//! lower task numbers.
+//! A backup of a master's state shares the original's history up to the time of the backup. After
+//! that, each copy starts its own incarnations. So if two masters agree about one [`TaskIdentity`],
+//! that task is in their shared history, and so are all tasks with lower numbers.
 
 use serde::{Deserialize, Serialize};
 
@@ -164,9 +164,10 @@ impl Numbering {
         self.issued[..end_index].last()
     }
 
-    /// Merges the oldest two adjacent ranges, and forgets their incarnations. An adjacent pair
-    /// always exists, because restores would exhaust the task numbers before leaving a gap after
-    /// every range.
+    /// Merges the oldest two ranges that have no gap between them, and forgets their incarnations.
+    ///
+    /// Such a pair always exists. Only restores leave gaps, and the task numbers would run out
+    /// before there were `ISSUED_RANGES_MAX` gaps.
     fn merge_oldest(&mut self) {
         let are_adjacent = |pair: &[IssuedRange]| pair[0].last.0 + 1 == pair[1].first.0;
         if let Some(index) = self.issued.windows(2).position(are_adjacent) {

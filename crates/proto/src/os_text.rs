@@ -1,9 +1,12 @@
 //! Losslessly encodes file names, arguments and environment values as UTF-8.
 //!
-//! Linux allows any byte except NUL in them, but frames, journals and JSON need valid text. A byte
-//! `b` that cannot be stored directly is encoded as the private-use character U+EF00 + `b`. If a
-//! real name contains one of these characters or [`SLOT_MARK`], that character is encoded byte by
-//! byte too. Every name therefore has one encoding and decodes unchanged.
+//! Linux allows any byte except NUL in these strings, but frames, journals and JSON need valid
+//! text. A byte `b` that cannot be stored directly is encoded as the private-use character U+EF00 +
+//! `b`.
+//!
+//! If a real name contains one of these private-use characters, that character is escaped byte by
+//! byte too. So is [`SLOT_MARK`], the placeholder for a task's slot number. Every name therefore
+//! has one encoding and decodes unchanged.
 
 use std::borrow::Cow;
 

@@ -156,8 +156,8 @@ impl RunResult {
         self.interruption.as_ref()?.checkpoint.as_ref()
     }
 
-    /// Returns whether the result reports that two attempts may have run in the user's directory at
-    /// once. This must reach the master even if the attempt is cancelled.
+    /// Returns whether two attempts may have run in the user's directory at once. Such a result
+    /// must reach the master even if the attempt is cancelled.
     pub fn has_overlapped(&self) -> bool {
         self.result == Err(Failure::Overlapped)
     }
@@ -198,7 +198,8 @@ impl RunResult {
         dropped.map(|file| &file.name)
     }
 
-    /// Returns the number of files and limits, which share `limits::FILES_PER_TASK_MAX`.
+    /// Returns the number of outputs, dropped files and lower limits. Together they must not exceed
+    /// `limits::FILES_PER_TASK_MAX`.
     pub fn listed_count(&self) -> usize {
         self.outputs.len() + self.dropped_files.len() + self.lower_limits.len()
     }
@@ -440,8 +441,9 @@ pub enum Loss {
     NoSpace,
     /// An input did not arrive.
     NotStaged,
-    /// The worker or site refused the task, because it cannot access the task's directory, does not
-    /// serve the submitter, cannot run the call server, is drained, or has too little time left.
+    /// The worker or site refused the task. For example, the worker cannot access the task's
+    /// directory, or does not accept tasks from the submitter. It may also be unable to start the
+    /// task's function server, be drained, or have too little time left.
     #[serde(rename = "NoDirectory")]
     NotServed,
     /// The worker's host could not run any task.
@@ -538,8 +540,8 @@ pub struct Outcome {
 pub struct MixedInput {
     /// The task that produced the outputs.
     pub producer: TaskId,
-    /// The first task that read the earlier contents. Equals `producer` if only the producer's
-    /// other outputs depend on them.
+    /// The first task that read the earlier contents. Equals `producer` if no task read them, but
+    /// the producer's other outputs still come from the earlier attempt.
     pub earlier_reader: TaskId,
 }
 

@@ -1,5 +1,5 @@
-//! The mechanisms by which workers stop invited users' tasks from reading keys and Muster's state
-//! (guarantee P8).
+//! The mechanisms by which workers stop invited users' tasks from reading private keys and Muster's
+//! state (guarantee P8).
 
 use std::collections::BTreeMap;
 

@@ -12,7 +12,8 @@ impl Rng {
         Self(seed)
     }
 
-    /// Creates an independent generator for one purpose, so that more draws for one purpose do not change the others.
+    /// Creates an independent generator, labelled by `purpose`. Drawing more numbers from one fork
+    /// does not change the numbers of any other.
     pub fn fork(&mut self, purpose: u64) -> Rng {
         Rng(mix(self.next() ^ mix(purpose)))
     }
@@ -47,7 +48,7 @@ impl Rng {
     /// # Panics
     /// Panics if `choices` is empty.
     pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
-        assert!(!choices.is_empty(), "one of nothing cannot be picked");
+        assert!(!choices.is_empty(), "cannot pick from an empty list");
         &choices[self.below(choices.len() as u64) as usize]
     }
 }

@@ -47,7 +47,8 @@ impl StalledDisk {
 /// A process's stalled disks. The default value means that none has stalled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskStalls {
-    /// All stalled disks, including a home directory that holds only the process's keys.
+    /// All stalled disks, even those that do not block tasks, such as a home directory that holds
+    /// only the process's keys.
     pub disks: Vec<StalledDisk>,
     /// Whether the process must not start tasks, because its store has stalled or its journal is
     /// behind.

@@ -23,8 +23,8 @@ pub struct OutputDir {
     pub base: String,
     /// The directory as it was given: absolute, or relative to `base`. Empty if none was given.
     pub path: String,
-    /// The submitting computer's signature of `base` and `path`. Only that computer uses an
-    /// absolute path.
+    /// The submitting computer's signature of `base` and `path`. A client writes to an absolute
+    /// path only if the signature is its own.
     pub signature: Signature,
 }
 
@@ -46,7 +46,7 @@ pub struct Rows {
     pub digest: u64,
 }
 
-/// Maps a run of consecutive task ids to consecutive ensemble rows.
+/// Maps a range of consecutive task ids to consecutive ensemble rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowRun {
     pub first: TaskId,
@@ -54,7 +54,7 @@ pub struct RowRun {
     pub row: u64,
     /// The number of tasks; at least one.
     pub count: u64,
-    /// See [`Rows::digest`]. Runs with a nonzero digest are never joined.
+    /// See [`Rows::digest`]. Ranges with a nonzero digest are never joined.
     pub digest: u64,
 }
 
@@ -67,7 +67,7 @@ impl RowRun {
         )
     }
 
-    /// Returns the row of a task, if it belongs to this run.
+    /// Returns the row of a task, or `None` if the task is outside this range.
     pub fn row_of(&self, task: TaskId) -> Option<u64> {
         let offset = task
             .0
@@ -76,7 +76,7 @@ impl RowRun {
         self.row.checked_add(offset)
     }
 
-    /// Appends `next` if it directly continues this run. Returns whether it was appended.
+    /// Appends `next` if it directly continues this range. Returns whether it was appended.
     pub fn join(&mut self, next: RowRun) -> bool {
         let continues = (self.digest, next.digest) == (0, 0)
             && self.first.0.checked_add(self.count) == Some(next.first.0)

@@ -18,9 +18,10 @@ use crate::wire::bounded_decoder;
 /// it would give a wrong result, and otherwise `ignorable`. The Rust field name is also the encoded
 /// name.
 ///
-/// `kinds: tag of list` adds an ignorable field `tag` that holds the typed values
-/// ([`Kinds`](crate::reason::Kinds)) for the sentences in `list`. JSON contains only the sentences'
-/// text.
+/// `kinds: tag of list` is for a field `list` that holds `Sentence` values: messages that have both
+/// a text and a typed value. `list` itself encodes only the texts. The typed values
+/// ([`Kinds`](crate::reason::Kinds)) go into an extra ignorable field named `tag`, which JSON
+/// omits.
 ///
 /// A fixed field written as `name + [more] via module` is encoded together with the fields in
 /// `more`. `module::join` combines them for encoding, and `module::split` returns a struct with the

@@ -80,9 +80,9 @@ pub struct Template {
     pub keep_failed: Option<Span>,
     /// The person who submitted the tasks, if that person was invited. The master sets it.
     pub submitter: Option<String>,
-    /// The job description, if the tasks were submitted as a batch job. The master copies it into
-    /// the tasks' records, and does not hold their outcomes for delivery, because users of a batch
-    /// system query their jobs instead.
+    /// The job description, if the tasks were submitted through the `sbatch` emulation. The master
+    /// copies the description into each task's record. Outcomes of these tasks are not kept for
+    /// delivery, because batch users query their jobs instead.
     pub batch_job: Option<String>,
     /// The default output directory, which a task body can override.
     pub output_dir: Option<Arc<OutputDir>>,
@@ -99,16 +99,16 @@ pub struct Template {
     /// Whether the tasks change something other than their outputs. If so, neither they nor their
     /// successors are leased ahead.
     pub side_effects: bool,
-    /// Whether a trailing `sh -c COMMAND` runs in Bash on workers that have Bash. Not part of a
-    /// task's identity.
+    /// Whether a trailing `sh -c COMMAND` runs in Bash on workers that have Bash. Ignored when
+    /// deciding whether two tasks are the same.
     pub prefers_bash: bool,
     /// The hosts, workers and sites at which the tasks must not run.
     pub excluded: Vec<String>,
     /// The time that a worker must have left. A master sets it for tasks that were interrupted by
     /// the end of a batch job.
     pub time_need: Option<crate::fit::TimeNeed>,
-    /// The directory through which a `muster` command exchanges files directly with workers on its
-    /// host, encoded with [`crate::os_text`]. Only workers in the command's own federation use it.
+    /// The directory through which a `muster` command exchanges files directly with workers on the
+    /// same host, encoded with [`crate::os_text`]. Workers that serve a site ignore it.
     pub direct_dir: Option<String>,
     /// The `--exclude-input` patterns. Matching files are left out of a [`WHOLE_DIRECTORY`] output.
     pub excluded_paths: Vec<String>,
@@ -117,8 +117,8 @@ pub struct Template {
     /// The options as last submitted, before any `muster update`. Set by the master when the tasks
     /// are updated.
     pub submitted_options: Option<Box<TaskChanges>>,
-    /// The original template, if this one results from an update and `submit` is `None`. The two
-    /// templates share their limits.
+    /// The template from which `muster update` derived this template. Limits such as `running_max`
+    /// apply to both together. Only set if `submit` is `None`.
     pub first_template: Option<crate::TemplateId>,
 }
 
@@ -188,8 +188,8 @@ pub struct TaskBody {
     pub inputs: ThinVec<InputFile>,
     /// Outputs beyond the template's.
     pub outputs: ThinVec<OutputFile>,
-    /// The task's predecessors. At a foreman, these are single tasks that must succeed at that
-    /// site.
+    /// The task's predecessors. In a task that is leased ahead to a foreman, each entry is a single
+    /// task that must succeed at the foreman's site.
     pub dependencies: ThinVec<Dependency>,
     /// Overrides the template's software.
     pub software: Option<Box<InputFile>>,
@@ -238,8 +238,8 @@ pub struct InPlace {
     pub directory: String,
     /// The directory's inode number, by which a worker verifies that it sees the same directory.
     pub inode: u64,
-    /// A directory on the same file system that only the user can read and tasks do not see.
-    /// Workers record their running tasks in it.
+    /// The directory in which workers record their running tasks. It is on the same file system as
+    /// `directory`. Only the user can read it, and tasks do not see it.
     pub marker: String,
     pub umask: u16,
     /// Resource limits, each as the kernel's resource number, the soft limit and the hard limit.
@@ -653,8 +653,8 @@ impl TaskBody {
         self.progress.as_ref()?.lease_ahead.as_ref()
     }
 
-    /// Returns the checksum of the predecessors' results that the task has used since it was leased
-    /// ahead.
+    /// For a task that was leased ahead, returns the checksum of the predecessor results that it
+    /// has received since.
     #[inline]
     pub fn basis(&self) -> Basis {
         self.lease_ahead().map_or(Basis(0), |lease| lease.basis)

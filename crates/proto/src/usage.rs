@@ -1,7 +1,8 @@
 //! The usage ledger, which records core time and GPU time in one row per account and hour.
 //!
-//! A worker's direct parent records the rows for that worker, and foremen send their rows on to
-//! their own parents. A row's totals only increase, so a duplicate or late copy can be ignored.
+//! The foreman or master that a worker is connected to records the worker's usage. Foremen forward
+//! their rows towards the master. A row's totals only increase, so a duplicate or late copy can be
+//! ignored.
 //!
 //! An account covers either task attempts, or the batch jobs in which a pool runs workers.
 
@@ -119,8 +120,8 @@ impl UsageTable {
             .unwrap_or_default()
     }
 
-    /// Returns whether to apply a row from a foreman. It must exceed the recorded version, or be
-    /// new and fit within `USAGE_ROWS_MAX`.
+    /// Returns whether to apply a row from a foreman. A known row is accepted if its usage has
+    /// grown. A new row is accepted while the table has fewer than `USAGE_ROWS_MAX` rows.
     pub fn accepts(&self, row: &UsageRow) -> bool {
         self.get(&row.account, row.hour)
             .map_or(self.row_count < USAGE_ROWS_MAX, |recorded| {

@@ -29,8 +29,8 @@ use crate::outputs::{Output, parse_output};
 #[pyclass(frozen, module = "muster._core")]
 pub struct Core(pub Arc<QueueHandle>);
 
-/// A task as Python passes it: command, inputs, outputs, dependencies, a note that a later process
-/// can read, and a key.
+/// A task as Python passes it: command, inputs, outputs, dependencies, note and key. The note is
+/// stored with the task, so that a restarted script can read it.
 type TaskParts = (
     Vec<String>,
     Vec<Input>,

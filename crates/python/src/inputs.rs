@@ -83,6 +83,7 @@ pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyR
             )));
         }
     };
+    // A `first` of 0 marks `last` as a master's task id instead of a number in this queue.
     let (first, last) = (TaskId(if is_id { 0 } else { number }), TaskId(number));
     Ok(Dependency { first, last, kind })
 }

@@ -29,14 +29,15 @@ pub struct MapFiles {
     directory: Option<String>,
     /// The detected files that all tasks share. Set when the first task is added.
     shared: Vec<NamedFile>,
-    /// For each task, the paths and sandbox names of the inputs that it does not share.
+    /// For each task, the local paths and sandbox names of the inputs that are specific to that
+    /// task.
     sent: Vec<SentFiles>,
     /// The paths and arguments of the first tasks, used to search for related files.
     sample: Vec<Vec<String>>,
     notes: RunNotes,
 }
 
-/// A path on this host, and its name in the sandbox.
+/// A file's local path, and its name in the sandbox.
 type Input = (PathBuf, String);
 
 #[pymethods]

@@ -52,7 +52,7 @@ pub struct History {
     pub attempts: u64,
     /// Attempts that were followed by another attempt, by reason.
     pub repeated: BTreeMap<String, u64>,
-    /// The core time of each ended task's last attempt, in seconds.
+    /// The total core time in seconds, counting only the last attempt of each ended task.
     pub core_s: f64,
     /// Task counts over time.
     pub buckets: Buckets,

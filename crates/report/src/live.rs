@@ -179,8 +179,8 @@ impl LiveProject {
         format!("{rate} tasks a second{}", end.unwrap_or_default())
     }
 
-    /// Estimates the seconds until all tasks have ended, at the current rate. Returns `None` if
-    /// tasks may wait forever, because no task is at a worker or site, or some fit no worker.
+    /// Estimates the seconds until all tasks have ended, at the current rate. Returns `None` if the
+    /// project cannot make progress, or if some tasks fit no worker.
     pub fn expected_s(&self) -> Option<f64> {
         let is_working = self.overview.status.can_progress();
         let is_blocked = self.overview.queues.iter().any(|queue| queue.is_blocked);
@@ -239,7 +239,8 @@ const INTERVAL_MIN_MS: u64 = 400;
 /// Scales the polling interval so that a federation with 500 links is polled every 50 s.
 const LINKS_SQUARED_PER_MS: u64 = 5;
 const INTERVAL_MAX_MS: u64 = 120_000;
-/// The longest interval that one overview covers: twice the master's sampling interval.
+/// The longest time span that a load sample derived from one overview may cover: twice the master's
+/// sampling interval.
 const SPAN_MAX_MS: u64 = 120_000;
 /// The rate is measured over at least this long and at least `RATE_TASKS` tasks.
 const RATE_WINDOW_MS: u64 = 60_000;

@@ -1,5 +1,5 @@
-//! Controls how often worker pools poll tasks and batch jobs: every second, or less often while
-//! there are none.
+//! Controls how often worker pools poll for waiting tasks and batch jobs. A polling round runs
+//! every second, or less often while the site has neither tasks nor jobs.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -47,6 +47,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 const IDLE_ROUNDS_MIN: u32 = 5;
 
-/// Polling interval while idle. It bounds the delay when new tasks are not announced, as with a
-/// parent that runs release 0.5.
+/// Polling interval while idle. A foreman or master of release 0.5 does not announce new tasks, so
+/// the pools may take this long to notice them.
 const IDLE_INTERVAL: Duration = Duration::from_secs(9);

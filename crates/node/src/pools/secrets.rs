@@ -10,8 +10,8 @@ pub fn is_secret(name: &str, value: &str) -> bool {
                 .split(' ')
                 .any(|suffix| word.ends_with(suffix))
     };
-    // Let proxy variables through even if they contain a login, because a daemon behind a proxy
-    // cannot start without it.
+    // Do not treat proxy URLs as secret even if they contain a login, because a daemon behind a
+    // proxy cannot start without them.
     let is_harmless = HARMLESS.contains(&name) || upper.ends_with("_PROXY");
     !is_harmless
         && (upper.split('_').any(is_secret_word)

@@ -47,8 +47,11 @@ impl SiteLoad {
         self.waiting.is_empty() && self.pools.values().all(is_pool_idle)
     }
 
-    /// Plans a pool's jobs for the tasks that no other pool covers. Without a recent answer from
-    /// the foreman, only a paused or removed pool acts, by cancelling its jobs.
+    /// Decides which jobs a pool submits and cancels. Tasks that other pools' jobs will run are
+    /// left out.
+    ///
+    /// If the foreman's last report is stale, a running pool does nothing. A paused or removed pool
+    /// still cancels its jobs.
     pub fn plan(&mut self, now: WallMs, definition: &Definition, pool: &mut Pool) -> PoolPlan {
         let is_fresh = (self.since_answer.as_ref())
             .is_some_and(|clock| clock.now().since(Time(0)) < ANSWER_MAX_AGE);
@@ -258,8 +261,8 @@ impl SiteLoad {
     }
 }
 
-/// Describes a pool's queued jobs, once the oldest has waited longer than it would on an idle
-/// cluster.
+/// Describes a pool's queued jobs. Returns `None` until the oldest job has waited for
+/// `PENDING_MIN`, because shorter waits are normal even on an idle cluster.
 fn pending_jobs(now: WallMs, definition: &Definition, pool: &Pool) -> Option<PendingJobs> {
     let jobs = pool
         .jobs

@@ -201,10 +201,11 @@ impl Submitter<'_> {
         Ok(())
     }
 
-    /// Issues the identities of a job's workers.
+    /// Issues the identities (certificate and key) of a job's workers.
     ///
-    /// For a multi-node job, the identities are written to `job_dir`. For a single worker, returns
-    /// its identity, or for a cloud instance the token with which it fetches the identity.
+    /// Normally returns the worker's identity as PEM text. For an EC2 instance, returns a token
+    /// with which the instance fetches its identity. For a multi-node job, writes one file per node
+    /// to `job_dir` and returns an empty string.
     fn issue_identities(
         &self,
         job_dir: &Path,
@@ -247,9 +248,9 @@ impl Submitter<'_> {
         Ok(keys.issue_for(&peer, lifetime, &parent)?)
     }
 
-    /// Returns the foreman's scratch store if the executable should be copied there instead of to
-    /// the home directory. Never for HTCondor, which transfers the executable itself, possibly as
-    /// another user.
+    /// Returns the foreman's store directory on a scratch disk, as the place for the jobs' copy of
+    /// the executable. `None` means that the copy stays with the pool's other files. That is always
+    /// so for HTCondor, which transfers the executable itself, possibly as another user.
     fn program_dir(&self) -> Option<PathBuf> {
         let store =
             fs::read_link(self.parent.pools.with_file_name(crate::daemon::STORE_DIR)).ok()?;

@@ -76,8 +76,8 @@ fn pack(
     for (name, listed) in files {
         check_abort(abort)?;
         let copy = download_dir.path().join(&name);
-        // rclone renames an object whose name has unusual characters. Its copy is then not found
-        // here, and the object is downloaded separately.
+        // The bulk download renames objects whose names have unusual characters. Such an object has
+        // no copy under the expected name, so it is read from the backend below.
         let has_copy = name
             .components()
             .all(|part| matches!(part, Component::Normal(_)))

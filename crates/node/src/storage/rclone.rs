@@ -255,8 +255,7 @@ impl Backend for Remote {
 }
 
 impl Remote {
-    /// Checks within a few seconds that the remote answers the kind of request that tasks will
-    /// need.
+    /// Checks that the remote answers a metadata request. Gives up after a few seconds.
     ///
     /// # Errors
     /// Fails if rclone is too old, or if the store refuses the credentials or cannot be reached.

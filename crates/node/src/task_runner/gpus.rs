@@ -255,6 +255,7 @@ fn nvidia_devices() -> Vec<(String, String)> {
 
 /// Returns the sysfs directory of each AMD GPU that this process may open, with an empty UUID.
 fn amd_devices() -> Vec<(String, String)> {
+    // Linux numbers its render devices from 128.
     let usable = (128..128 + DEVICES_MAX)
         .filter(|minor| fs::File::open(format!("/dev/dri/renderD{minor}")).is_ok());
     usable
@@ -310,7 +311,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         for device in devices {
             let path = dir.path().join(device);
-            fs::create_dir_all(path.parent().expect("it has one")).expect("a directory");
+            fs::create_dir_all(path.parent().expect("the device path has a parent")).expect("a directory");
             fs::write(path, "").expect("a file");
         }
         let variable = |name: &str| {

@@ -1,5 +1,5 @@
-//! Recovers the results that a worker saved on disk before it was killed together with the `muster`
-//! command that started it.
+//! Recovers task results from a worker's disk. They are left there when a `muster` command and its
+//! local worker are both killed.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! Decides which attempts on an unprivileged worker get an overlay mount for their large inputs.
 //!
-//! An overlay avoids copying the inputs for each slot, but only root can mount one directly. Other
-//! users need a user namespace, which breaks setuid programs, so it is not always used. The
-//! namespace belongs to a slot's supervisor, the process that runs the slot's attempts.
+//! An overlay avoids copying the inputs for each slot, but only root can mount an overlay directly.
+//! Other users need a user namespace. User namespaces break setuid programs, so overlays are
+//! optional. The namespace belongs to a slot's supervisor, the process that runs the slot's
+//! attempts.
 
 use muster_executor::{Confinement, RunSpec, UserNamespace};
 

@@ -65,8 +65,11 @@ pub(super) struct Launchers {
 }
 
 impl Launchers {
-    /// Detects this process's batch job. Only a worker that serves a site confines `srun` to its
-    /// own node, because under `muster run` in a job, tasks need `srun` to reach the other nodes.
+    /// Detects this process's batch job.
+    ///
+    /// `srun` is confined to this node only if `serves_site` is true. Otherwise the worker belongs
+    /// to a `muster run` inside the user's own job, whose tasks need `srun` to reach the other
+    /// nodes.
     pub fn detect(serves_site: bool) -> Launchers {
         let job_and_node = variable("SLURM_JOB_ID")
             .zip(variable("SLURMD_NODENAME"))
@@ -106,9 +109,9 @@ impl Launchers {
 
 /// Rewrites a worker's variables to describe a job with one process on one node.
 ///
-/// Variables that describe the job are kept. The ranks and steps of the worker's launcher are
-/// removed, because `PyTorch` Lightning and MPI libraries, for example, would mistake them for
-/// their own.
+/// Keeps the variables that describe the job. Removes the rank and step variables set by the `srun`
+/// or `mpirun` that started the worker. Otherwise a task that uses MPI or `PyTorch` Lightning would
+/// take the worker's rank for its own.
 pub(super) fn remove_launcher(variables: &mut Vec<(String, String)>) {
     const PREFIXES: &str = "PMI_ PMIX_ OMPI_COMM_WORLD_ OMPI_UNIVERSE_ MV2_COMM_WORLD_ MPI_LOCAL PALS_ ALPS_APP_ \
         JSM_NAMESPACE_ FLUX_TASK_ SLURM_STEP SLURM_SRUN_COMM_ SLURM_PMI SLURM_CPU_BIND SLURM_LAUNCH_NODE_ \
@@ -126,10 +129,12 @@ pub(super) fn remove_launcher(variables: &mut Vec<(String, String)>) {
 
 /// Writes a wrapper around the real `srun`.
 ///
-/// A wrapper is needed because variables cannot select a step's node, and the variables of the
-/// worker's own step would give a new step the size of the whole job. The task's options come last
-/// and take precedence, but other nodes stay excluded. A job submitted by a task inherits the
-/// search path; there, the wrapper calls the real `srun` unchanged.
+/// Environment variables alone cannot select the node of a Slurm job step. Also, a new step would
+/// inherit the size of the whole job from the worker's variables.
+///
+/// The wrapper passes the task's options last, so they take precedence, but other nodes stay
+/// excluded. If a task submits a new job, that job inherits the wrapper through `PATH`. The wrapper
+/// then sees a different job id and calls the real `srun` unchanged.
 fn write_srun(job: &str, node: &str) -> Option<TempDir> {
     let real_srun = real_program("srun", None).ok()?;
     let script = format!(

@@ -49,7 +49,7 @@ pub(super) struct SlotTask {
 /// The connection to the supervisor of a slot.
 struct SupervisorConnection {
     stream: UnixStream,
-    /// The fork server that has started the supervisor.
+    /// Identifies the fork server, the process that forked this supervisor.
     server: u32,
     confinement: Confinement,
     /// Whether the supervisor has a user namespace only to mount an overlay.
@@ -249,8 +249,9 @@ impl SlotTask {
                     if self.shares_signals
                         && let Some(delay) = report_delay(end.as_ref())
                     {
-                        // Delay the report. If the worker receives the same signal, it then returns
-                        // the attempt to its parent instead of reporting a failure.
+                        // The signal may have been sent to the whole batch job. Wait for it to
+                        // reach the worker too. The worker then hands the attempt back to its
+                        // foreman or master instead of reporting a failure.
                         sleep(delay).await;
                     }
                     if self

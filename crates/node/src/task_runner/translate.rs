@@ -100,8 +100,8 @@ pub(super) fn shared_spec(
     gpus: Vec<(&'static str, String)>,
 ) -> SharedSpec {
     let mut shared = SharedSpec {
-        // For a function call, the command line starts the long-lived function server and usually
-        // contains its whole program, so share it instead of sending it with each run.
+        // Function calls run in a long-lived server process. The server's command line usually
+        // contains its whole source code, so send the command line once instead of with each run.
         argv: match start.call {
             Some(_) => start.argv.clone(),
             None => Argv::default(),
@@ -121,8 +121,8 @@ pub(super) fn shared_spec(
     };
     binding::confine(&mut shared.environment, &start.cpus);
     binding::confine(&mut shared.user_environment, &start.cpus);
-    // Skip the `srun` wrapper for a job from Muster's `sbatch` emulation, which uses Muster's own
-    // `srun`.
+    // Muster's `sbatch` emulation provides its own `srun`, so its jobs do not get the wrapper
+    // around Slurm's `srun`.
     if start.template.batch_job.is_none() {
         base_env.launchers.extend_path(&mut shared.environment);
         base_env.launchers.extend_path(&mut shared.user_environment);

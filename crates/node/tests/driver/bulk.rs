@@ -1,7 +1,7 @@
 //! Tests that transferred files arrive complete and verified, or not at all.
 //!
-//! The nodes run the scripted state machine from `toy`: `does` makes it emit outputs, the `hears`
-//! methods wait for its inputs, and `hold` puts a file into a store.
+//! The nodes run the real driver with the scripted state machine from `toy`. A test chooses the
+//! machine's outputs and checks its inputs.
 
 use std::sync::Arc;
 
@@ -114,13 +114,13 @@ async fn only_users_may_upload_and_contents_must_match_their_digest() {
     assert_eq!(
         put(&worker, &digests, &[&small, &large]).await,
         None,
-        "not a worker"
+        "a worker's upload is refused"
     );
     assert_eq!(query_stored(&user, &digests).await, [0, 0]);
     assert_eq!(
         put(&user, &digests, &[&large, &small]).await,
         None,
-        "not under another name"
+        "an upload with the wrong digests is refused"
     );
     assert_eq!(query_stored(&user, &digests).await, [0, 0]);
     assert_eq!(put(&user, &digests, &[&small, &large]).await, Some(1));
@@ -163,7 +163,7 @@ async fn malformed_request_resets_its_stream_but_not_the_connection() {
     assert_eq!(
         query_stored(&user, &[digest]).await,
         [0],
-        "the connection lives on"
+        "the connection still answers requests"
     );
 }
 
@@ -202,10 +202,10 @@ async fn expect_fetch_results(
         match node.hears().await {
             Input::Fetched { link, digest, end } if link == from && end == expected => {
                 let index = pending.iter().position(|wanted| *wanted == digest);
-                pending.swap_remove(index.expect("each ends once"));
+                pending.swap_remove(index.expect("each fetch finishes only once"));
             }
             Input::Arriving { .. } => {}
-            other => panic!("no end of a fetch but {other:?}"),
+            other => panic!("expected a fetch result, got {other:?}"),
         }
     }
 }
@@ -218,6 +218,7 @@ fn assert_all_stored(store: &Arc<ContentStore>, files: &[Vec<u8>]) {
     }
 }
 
+/// Returns one byte per digest: 1 if the peer has the file, and 0 if not.
 async fn query_stored(bulk: &Link, digests: &[Digest]) -> Vec<u8> {
     let (mut send_stream, mut recv_stream) = bulk.open().await.expect("a stream");
     let request = BulkRequest::Have(digests.to_vec()).encode();

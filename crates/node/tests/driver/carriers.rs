@@ -159,7 +159,7 @@ async fn check_route(route: Route) {
 async fn transfer(route: Route, rule: FirewallRule, contents: &[u8]) -> usize {
     let world = World::new();
     let mut master = world.master();
-    let firewall = Firewall::start(master.address.expect("it listens"), rule);
+    let firewall = Firewall::start(master.address.expect("the master has an address"), rule);
     let (digest, dir) = (digest_of(contents), world.dir.path());
     let worker = || {
         world.node(

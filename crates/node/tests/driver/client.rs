@@ -1,7 +1,7 @@
 //! Tests the `Client` that user commands use, including across master restarts.
 //!
-//! The master runs the scripted state machine from `toy`: the `hears` methods wait for its inputs,
-//! and `sends` makes it send a frame.
+//! The master runs the scripted state machine from `toy`, so each test checks the master's incoming
+//! frames and supplies its replies.
 
 use std::fs;
 use std::time::Duration;
@@ -43,7 +43,7 @@ async fn large_submit_is_split_into_ordered_frames() {
     };
     let (ranges, received) = tokio::join!(client.submit(&shared_template, tasks.clone()), serve);
     assert_eq!(
-        ranges.expect("taken"),
+        ranges.expect("the submit is accepted"),
         [(TaskId(1), TaskId(BATCH_MAX as u64 + 1))]
     );
     assert_eq!(received, tasks);
@@ -82,7 +82,7 @@ async fn interrupted_submit_is_resent_with_the_same_sequence() {
         master
     };
     let (ranges, _master) = tokio::join!(client.submit(&shared_template, vec![task(1)]), crash);
-    assert_eq!(ranges.expect("taken"), [(TaskId(5), TaskId(5))]);
+    assert_eq!(ranges.expect("the submit is accepted"), [(TaskId(5), TaskId(5))]);
 }
 
 #[tokio::test]
@@ -99,7 +99,7 @@ async fn outcome_is_delivered_once_across_master_restarts() {
         next_outcomes(&mut outcome_stream).await,
         ([1, 2].to_vec(), 1)
     );
-    client.mark_delivered(&[TaskId(1)]).await.expect("said");
+    client.mark_delivered(&[TaskId(1)]).await.expect("the acknowledgement is sent");
     assert_eq!(expect_delivered(&mut master, link).await, [TaskId(1)]);
 
     // The master lost the last acknowledgement, and sends all outcomes again.
@@ -111,14 +111,14 @@ async fn outcome_is_delivered_once_across_master_restarts() {
     assert_eq!(
         expect_delivered(&mut master, link).await,
         [TaskId(1)],
-        "said again"
+        "the client acknowledges task 1 again"
     );
 
     let replaced = client.watch(vec![]).await.expect("a watch");
     expect_watch(&mut master, link, &[]).await;
     assert!(
         matches!(outcome_stream.next().await, Ok(None)),
-        "another watch took its place"
+        "a new watch ends the previous outcome stream"
     );
     drop(replaced);
 }
@@ -148,7 +148,7 @@ async fn concurrent_requests_get_their_replies() {
                     ))],
                 }
                 .into(),
-                other => panic!("no question but {other:?}"),
+                other => panic!("expected a request, got {other:?}"),
             };
             master.sends(link, reply).await;
         }
@@ -163,12 +163,12 @@ async fn concurrent_requests_get_their_replies() {
     assert_eq!(cancelled.expect("an answer"), 2);
     assert_eq!(status.expect("an answer").epoch, 7);
     assert_eq!(history.expect("an answer"), ["Task(TaskId(4))"]);
-    client.mark_delivered(&[TaskId(1)]).await.expect("said");
+    client.mark_delivered(&[TaskId(1)]).await.expect("the acknowledgement is sent");
     client.close().await;
     assert_eq!(
         expect_delivered(&mut master, link).await,
         [TaskId(1)],
-        "closing loses nothing"
+        "the client sends queued frames before closing"
     );
     master.hears_down(link).await;
 }
@@ -196,7 +196,7 @@ async fn files_are_uploaded_and_downloaded() {
     }
     client.put_files(&files).await.expect("sent");
     for (digest, _) in &files {
-        assert!(master.store.verify(*digest).expect("there"));
+        assert!(master.store.verify(*digest).expect("the file is stored"));
     }
 
     let changed = dir.join("changed");
@@ -208,7 +208,7 @@ async fn files_are_uploaded_and_downloaded() {
 
     // Restart the master first, so that the download has to reconnect.
     let _master = restart(&world, master).await;
-    client.get_files(&dir, &targets).await.expect("brought");
+    client.get_files(&dir, &targets).await.expect("the download succeeds");
     for (target, bytes) in targets.iter().zip(&outputs) {
         assert!(
             fs::read(dir.join(target.name.as_str())).expect("a file") == *bytes,
@@ -264,7 +264,7 @@ fn client_options(world: &World, node: &Node) -> ClientOptions {
         relocation: muster_frontend::Relocation::None,
         role: Role::Master,
         project: None,
-        address: node.address.expect("it listens"),
+        address: node.address.expect("the node has an address"),
         credentials: world.credentials(Role::User, "u"),
         reconnect_timeout: Duration::from_secs(60),
         share_dir: ShareDir::PerUser,
@@ -290,21 +290,21 @@ async fn restart(world: &World, master: Node) -> Node {
 async fn expect_submit(master: &mut Node, link: LinkId) -> Submit {
     match master.hears_frame(link).await {
         Frame::Submit(submit) => submit,
-        other => panic!("no submit but {other:?}"),
+        other => panic!("expected Submit, got {other:?}"),
     }
 }
 
 async fn expect_watch(master: &mut Node, link: LinkId, ranges: &[(TaskId, TaskId)]) {
     match master.hears_frame(link).await {
         Frame::Watch(watch) => assert_eq!(watch.ranges, ranges),
-        other => panic!("no watch but {other:?}"),
+        other => panic!("expected Watch, got {other:?}"),
     }
 }
 
 async fn expect_delivered(master: &mut Node, link: LinkId) -> Vec<TaskId> {
     match master.hears_frame(link).await {
         Frame::Delivered(Delivered { tasks }) => tasks,
-        other => panic!("no delivery but {other:?}"),
+        other => panic!("expected Delivered, got {other:?}"),
     }
 }
 
@@ -336,8 +336,8 @@ async fn next_outcomes(outcome_stream: &mut OutcomeStream) -> (Vec<u64>, u64) {
     let outcomes = outcome_stream
         .next()
         .await
-        .expect("a master")
-        .expect("the watch stands");
+        .expect("the master is reachable")
+        .expect("the outcome stream is still open");
     let tasks = outcomes.outcomes.iter().map(|outcome| outcome.task.0);
     (tasks.collect(), outcomes.open)
 }
@@ -357,7 +357,7 @@ fn template() -> Template {
 
 fn task(number: usize) -> TaskBody {
     TaskBody {
-        argv: Argv::new(&["task", &number.to_string()]).expect("words"),
+        argv: Argv::new(&["task", &number.to_string()]).expect("valid arguments"),
         ..TaskBody::default()
     }
 }

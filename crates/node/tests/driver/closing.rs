@@ -1,8 +1,7 @@
 //! Tests that a closing link delivers its queued frames to a slow peer, but gives up on a peer that
 //! is stuck.
 //!
-//! The helpers come from `toy`: `down(n)` is a small numbered frame, `heavy()` is a 1 MB frame, and
-//! `hears_down` waits until the state machine sees the link close.
+//! The master runs the real driver with the scripted state machine from `toy`.
 
 use std::time::Duration;
 
@@ -99,7 +98,7 @@ impl SlowPair {
             bytes_per_s: Some(1_000_000),
             ..NetworkConditions::GOOD
         };
-        let address = master.address.expect("it listens");
+        let address = master.address.expect("the master has an address");
         let proxy = UdpProxy::start_with(address, 1, conditions).expect("a proxy");
         let user = world.raw_at(Role::User, "u", proxy.address()).await;
         let (link, ..) = master.hears_up().await;

@@ -23,8 +23,8 @@ use super::parts::{ask, ends};
 use super::toy::{Node, Plan, Raw, World, anywhere, hold, pattern};
 
 const FILE_BYTES: u64 = 32 << 20;
-/// Size of the file on the wire. It is sent in groups (chunks) with hashes that verify each group,
-/// which add 0.4 %.
+/// Size of the file on the wire. The file is sent in chunks, called groups. The hashes that verify
+/// the groups add 0.4 %.
 const WIRE_BYTES: u64 = FILE_BYTES + FILE_BYTES / 250;
 
 #[tokio::test]

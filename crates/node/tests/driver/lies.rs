@@ -1,6 +1,8 @@
-//! Tests that malformed replies to file requests, and user files that change after hashing, never
-//! put wrong contents into a store. Each case also checks that a `ProtectedTree`, a directory of
-//! canary files, is untouched. `crates/testkit/hostile-cases.md` lists the cases.
+//! Tests that wrong contents never enter a content store. One test sends malformed replies and
+//! uploads. The other changes a user's file after it was hashed.
+//!
+//! Each case also checks that a `ProtectedTree`, a directory of canary files, is untouched.
+//! `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -222,7 +224,7 @@ async fn no_wrong_contents_get_into_a_store() {
         assert_eq!(
             master.store.contains(digest_of(&pattern(1, bytes))),
             None,
-            "{case}: no aliens"
+            "{case}: the unrequested file is not stored"
         );
         // Check that a correct reply is still accepted afterwards.
         master.does(vec![fetch()]).await;
@@ -281,7 +283,7 @@ impl HostilePeer {
     fn correct_reply(&self, request: &BulkRequest) -> Reply {
         let (bytes, other_file, length) = match request {
             BulkRequest::Get(digests) => {
-                let read = |digest| fs::read(self.store.path(digest)).expect("it has them");
+                let read = |digest| fs::read(self.store.path(digest)).expect("the file is stored");
                 let bytes = read(digests[0]);
                 let length = bytes.len();
                 (bytes, read(digest_of(&pattern(1, SMALL))), length)
@@ -291,12 +293,12 @@ impl HostilePeer {
                     let mut reader = self
                         .store
                         .open_parts(digest, &ranges(groups))
-                        .expect("it has them");
+                        .expect("the file is stored");
                     reader.read(16 << 20).expect("readable")
                 };
                 (read(*digest), read(digest_of(&pattern(1, LARGE))), LARGE)
             }
-            other => panic!("nothing is put or asked for but {other:?}"),
+            other => panic!("expected a download request, got {other:?}"),
         };
         Reply {
             length: length as u64,
@@ -356,7 +358,7 @@ async fn expect_fetch_result(
             Input::Fetched { link, digest, end } if link == from && digest == wanted => {
                 return assert_eq!(end, expected, "{case}");
             }
-            other => panic!("{case}: no end of a fetch but {other:?}"),
+            other => panic!("{case}: expected a fetch result, got {other:?}"),
         }
     }
 }
@@ -444,7 +446,7 @@ async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
         relocation: muster_frontend::Relocation::None,
         role: Role::Master,
         project: None,
-        address: master.address.expect("it listens"),
+        address: master.address.expect("the master has an address"),
         credentials: world.credentials(Role::User, "u"),
         reconnect_timeout: std::time::Duration::from_secs(60),
         share_dir: ShareDir::PerUser,

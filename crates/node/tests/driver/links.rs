@@ -1,9 +1,8 @@
 //! Tests the driver's links: the handshake, frame delivery, frames that wait for the journal, and
 //! misbehaving peers.
 //!
-//! The nodes run the scripted state machine from `toy`: `does` and `sends` make it emit outputs,
-//! and the `hears` methods wait for its inputs. `up(n)` and `down(n)` are numbered frames from a
-//! child and from a parent.
+//! The nodes run the real driver with the scripted state machine from `toy`. A test chooses the
+//! machine's outputs and checks its inputs.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
@@ -44,7 +43,7 @@ async fn frames_go_both_ways_between_link_up_and_link_down() {
     assert_eq!(
         master.hears_frame(to_worker).await,
         up(1_000),
-        "leaving loses nothing"
+        "a stopping worker still sends its queued frames"
     );
     master.hears_down(to_worker).await;
     master.stop().await;
@@ -75,21 +74,21 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
     // The disk fails and the commit is tried again. Nothing may be sent before it succeeds.
     commit_results
         .send(Err("the disk is full".to_owned()))
-        .expect("a journal");
+        .expect("the journal is running");
     master.sends(to_worker, down(9)).await;
     assert_eq!(
         worker.hears_frame(to_master).await,
         down(9),
-        "others are not held up"
+        "frames without a gate do not wait for the journal"
     );
     while count_status_notes(&master, &mut worker, to_worker, to_master).await == 0 {}
-    commit_results.send(Ok(())).expect("a journal");
+    commit_results.send(Ok(())).expect("the journal is running");
     assert_eq!(worker.hears_frame(to_master).await, down(1));
     assert_eq!(worker.hears_frame(to_master).await, down(2));
     assert_eq!(
         committed.recv(),
         Ok(vec![7, 8]),
-        "once, though the disk was asked twice"
+        "the retried commit writes each record once"
     );
     master.stop().await;
 }
@@ -113,7 +112,7 @@ async fn submit_is_refused_while_the_journal_fails() {
     assert_eq!(master.hears_frame(to_user).await, submit(2));
     commit_results
         .send(Err("the disk is full".to_owned()))
-        .expect("a journal");
+        .expect("the journal is running");
     while count_status_notes(&master, &mut worker, to_worker, to_master).await == 0 {}
     user.sends(&encoded(&submit(3))).await;
     let refused = Submitted {
@@ -125,9 +124,9 @@ async fn submit_is_refused_while_the_journal_fails() {
     assert_eq!(
         master.hears_frame(to_user).await,
         submit(2),
-        "the state machine has it, and may not deny it"
+        "an accepted submit that is resent reaches the state machine"
     );
-    commit_results.send(Ok(())).expect("a journal");
+    commit_results.send(Ok(())).expect("the journal is running");
     while count_status_notes(&master, &mut worker, to_worker, to_master).await > 0 {}
     user.sends(&encoded(&submit(3))).await;
     assert_eq!(master.hears_frame(to_user).await, submit(3));
@@ -375,7 +374,7 @@ async fn count_status_notes(master: &Node, worker: &mut Node, down: LinkId, up: 
     master.sends(down, StatusReply::default().into()).await;
     match worker.hears_frame(up).await {
         Frame::StatusReply(reply) => reply.notes.len(),
-        other => panic!("no status but {other:?}"),
+        other => panic!("expected StatusReply, got {other:?}"),
     }
 }
 

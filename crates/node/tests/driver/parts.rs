@@ -1,8 +1,8 @@
 //! Tests large file transfers: corruption on disk, damaged partial downloads, and forwarding a file
 //! while it is still arriving.
 //!
-//! The nodes run the scripted state machine from `toy`, whose `hears` methods wait for its inputs.
-//! `hold` stores a file, `ask` starts a fetch, and `ends` checks the fetch's result.
+//! The nodes run the real driver with the scripted state machine from `toy`. A test chooses the
+//! machine's outputs and checks its inputs.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -16,8 +16,8 @@ use tokio::time::sleep;
 
 use super::toy::{Node, Plan, World, anywhere, hold, pattern};
 
-/// The receiver detects a corrupt file. The sender then removes it and reports it to its state
-/// machine (guarantee X5).
+/// When a receiver detects that a file is corrupt, the sender deletes its copy and tells its own
+/// state machine that the file is missing (guarantee X5).
 #[tokio::test]
 async fn corrupt_contents_are_found_removed_and_reported() {
     // The smaller size is sent over QUIC, and the larger over TCP.
@@ -43,11 +43,10 @@ async fn check_corrupt_contents(large_size: usize) {
 
     ask(&other, other_to_master, served, large_size).await;
     ends(&mut other, served, FetchResult::Stored).await;
-    // Delete one file's stored hash tree, as an interrupted writer or a full disk would leave it
-    // missing.
+    // Delete one file's stored hash tree, to simulate an interrupted writer or a full disk.
     let name = fresh.to_string();
     let proofs_dir = master.store.root().join("proofs").join(&name[..1]);
-    fs::remove_file(proofs_dir.join(name)).expect("kept when it was stored");
+    fs::remove_file(proofs_dir.join(name)).expect("the hash tree exists");
     for digest in [fresh, served, small] {
         flip_bit(&master.store.path(digest), 600);
     }
@@ -82,7 +81,7 @@ async fn truncated_partial_contents_are_received_again() {
         fs::write(&path, b"a part of something").expect("written");
         ask(&worker, link, digest, bytes.len()).await;
         ends(&mut worker, digest, FetchResult::Stored).await;
-        assert!(worker.store.verify(digest).expect("it is there"));
+        assert!(worker.store.verify(digest).expect("the file exists"));
         worker.store.remove(digest).expect("removed");
     }
 }
@@ -130,7 +129,7 @@ async fn contents_are_served_while_they_arrive() {
     while fs::metadata(&arriving).map_or(0, |metadata| metadata.permissions().mode() & 0o600) == 0 {
         sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(foreman.store.contains(digest), None, "the site is not done");
+    assert_eq!(foreman.store.contains(digest), None, "the foreman is still receiving the file");
     ends(&mut worker, digest, FetchResult::Stored).await;
     ends(&mut foreman, digest, FetchResult::Stored).await;
     let downstream_bytes = proxy.passed().down;
@@ -138,11 +137,11 @@ async fn contents_are_served_while_they_arrive() {
         downstream_bytes < bytes.len() as u64 * 102 / 100 + (1 << 20),
         "one copy crossed to the site: {downstream_bytes}"
     );
-    assert!(worker.store.verify(digest).expect("it is there"));
+    assert!(worker.store.verify(digest).expect("the file exists"));
 }
 
 fn proxy(master: &Node) -> UdpProxy {
-    UdpProxy::start(master.address.expect("it listens"), 7).expect("a relay")
+    UdpProxy::start(master.address.expect("the master has an address"), 7).expect("a relay")
 }
 
 pub async fn ask(node: &Node, link: LinkId, digest: Digest, length: usize) {
@@ -162,7 +161,7 @@ async fn wait_for_fetch(node: &mut Node, wanted: Digest) -> FetchResult {
         match node.hears().await {
             Input::Fetched { digest, end, .. } if digest == wanted => return end,
             Input::LinkDown { .. } | Input::LinkUp { .. } | Input::Arriving { .. } => {}
-            other => panic!("no end of a fetch but {other:?}"),
+            other => panic!("expected a fetch result, got {other:?}"),
         }
     }
 }
@@ -172,12 +171,12 @@ pub async fn ends(node: &mut Node, wanted: Digest, expected: FetchResult) {
 }
 
 fn flip_bit(path: &PathBuf, offset: u64) {
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("ours");
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("the file is made writable");
     let file = OpenOptions::new()
         .read(true)
         .write(true)
         .open(path)
-        .expect("it is there");
+        .expect("the file exists");
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("long enough");
     file.write_all_at(&[byte[0] ^ 1], offset).expect("written");

@@ -210,7 +210,7 @@ impl World {
         tasks.spawn("node", async move {
             let toy = run(toy, setup)
                 .await
-                .expect("a node ends when it is told to");
+                .expect("the driver exits without an error");
             ended_sender.send(toy).ok();
         });
         Node {
@@ -227,7 +227,7 @@ impl World {
 
     /// Opens a control connection to `to` without a driver, and completes the handshake.
     pub async fn raw(&self, role: Role, name: &str, to: &Node) -> Raw {
-        self.raw_at(role, name, to.address.expect("it listens"))
+        self.raw_at(role, name, to.address.expect("the node has an address"))
             .await
     }
 
@@ -254,7 +254,7 @@ impl World {
     }
 
     pub async fn dial(&self, role: Role, name: &str, to: &Node, kind: LinkKind) -> Link {
-        self.dial_at(role, name, to.address.expect("it listens"), kind)
+        self.dial_at(role, name, to.address.expect("the node has an address"), kind)
             .await
     }
 
@@ -292,7 +292,7 @@ impl Node {
                 peer,
                 relation,
             } => (link, peer, relation),
-            other => panic!("no link but {other:?}"),
+            other => panic!("expected LinkUp, got {other:?}"),
         }
     }
 
@@ -300,7 +300,7 @@ impl Node {
     pub async fn hears_down(&mut self, link: LinkId) {
         match self.hears().await {
             Input::LinkDown { link: closed } if closed == link => {}
-            other => panic!("no end of {link} but {other:?}"),
+            other => panic!("expected LinkDown for {link}, got {other:?}"),
         }
     }
 
@@ -308,14 +308,14 @@ impl Node {
     pub async fn hears_frame(&mut self, link: LinkId) -> Frame {
         match self.hears().await {
             Input::Frame { link: from, frame } if from == link => frame,
-            other => panic!("no frame on {link} but {other:?}"),
+            other => panic!("expected a frame on {link}, got {other:?}"),
         }
     }
 
     /// Stops the node, and waits until another one can use its address.
     pub async fn stop(self) {
         self.stop.send(()).expect("the node runs");
-        self.ended.await.expect("the node leaves in order");
+        self.ended.await.expect("the node shuts down cleanly");
         // Wait for the port, because QUIC keeps the socket for three round trips while connections
         // drain.
         while let Some(address) = self.address

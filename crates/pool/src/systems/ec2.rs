@@ -185,8 +185,8 @@ const CONSISTENCY_DELAY_MS: u64 = 5 * 60_000;
 /// The `aws` options that select the endpoint and account. They are passed to every call.
 const GLOBAL_OPTIONS: [&str; 4] = ["--region", "--profile", "--endpoint-url", "--ca-bundle"];
 
-/// Returns the script that an instance runs on first boot. Whenever the script exits, it shuts the
-/// instance down, which terminates it.
+/// Returns the script that an instance runs on first boot. The script always ends with a shutdown,
+/// and EC2 then terminates the instance.
 fn user_data(settings: &Ec2Settings, submission: &JobSubmission<'_>) -> String {
     let (url, name) = (quote(&settings.program_url), &submission.files.name);
     format!(

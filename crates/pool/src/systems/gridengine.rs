@@ -212,8 +212,8 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
         "46" | "47" => Some(Memory),
         "37" if is_near_limit("ru_wallclock", "h_rt=") == Some(true) => Some(TimeLimit),
         "37" if is_near_limit("maxvmem", "h_vmem=") == Some(true) => Some(Memory),
-        // The job was not near its own limits, so it must have hit a queue limit that it did not
-        // set.
+        // The job was not near a limit that it requested, so it must have hit one of the queue's
+        // defaults. If the job requested a time limit, that leaves memory.
         "37" if request("h_rt=").is_some() => Some(Memory),
         "37" => Some(TimeLimit),
         _ => None,

@@ -99,8 +99,10 @@ pub trait Handler {
         &["-N"]
     }
 
-    /// Returns the variables that the user's options export to a job. Returns `None` if the pool
-    /// must not pass the foreman's environment, because the batch system or the user handles that.
+    /// Returns the variables that the user's options export to a job.
+    ///
+    /// `None` means that the batch system or the user already passes on the environment. The pool
+    /// then does not export the foreman's environment to the job.
     fn exported_names<'a>(&self, _definition: &'a Definition) -> Option<Vec<&'a str>> {
         None
     }
@@ -154,8 +156,8 @@ pub trait Handler {
         false
     }
 
-    /// Returns the command that prints the names of all hosts, if the batch system lets a job
-    /// exclude only hosts that it knows.
+    /// Returns the command that prints the names of all hosts. Only needed if the batch system
+    /// rejects a job that excludes an unknown host.
     fn nodes(&self, _definition: &Definition) -> Option<CommandLine> {
         None
     }

@@ -1,4 +1,4 @@
-//! Starts workers without a batch system, either on this host or on other hosts over SSH.
+//! Starts workers without a batch system, either locally or on other hosts over SSH.
 //!
 //! Each worker runs in its own session, so it outlives the connection. The pool finds it by name in
 //! the host's process list.

@@ -4,8 +4,8 @@ use super::JobShape;
 use crate::{BatchSystem, Definition};
 
 impl Definition {
-    /// Returns `--cores` or `--gpus` if that pool option makes a worker offer more than the submit
-    /// options request.
+    /// Checks whether workers would offer more cores or GPUs than the user's submit options
+    /// request. If so, returns the pool option that is too large: `--cores` or `--gpus`.
     pub fn oversized_option(&self) -> Option<&'static str> {
         let user_shape = self.system.job_shape(self);
         let gpus = user_shape.gpus.or(self.given_chunks().map(|_| 0));

@@ -104,9 +104,12 @@ impl Handler for Pbs {
         Ok(stdout.split("\nJob Id:").skip(1).filter_map(job).collect())
     }
 
-    /// Stops a busy single-node job with SIGURG, to which only the worker reacts. `qdel` would send
-    /// SIGTERM to all processes, killing for example the `tee` of a task that is still saving its
-    /// work. Other jobs get `qdel`, because `qsig` reaches only a job's first node.
+    /// Stops a busy single-node job with SIGURG, which only the worker handles. `qdel` would send
+    /// SIGTERM to all processes, including helpers such as `tee` that a task needs while it saves
+    /// its work.
+    ///
+    /// All other jobs get `qdel`. For multi-node jobs there is no choice, because `qsig` reaches
+    /// only the first node.
     fn cancel(
         &self,
         definition: &Definition,
@@ -175,8 +178,8 @@ impl Handler for Pbs {
         true
     }
 
-    /// Returns the first lines of the script. PBS delivers the output only when the job has ended, so
-    /// the script writes it to the job's directory.
+    /// Returns the first lines of the script. They redirect the output to the job's directory,
+    /// because PBS itself delivers output only after the job has ended.
     fn script_start(&self, definition: &Definition, files: &JobFiles) -> String {
         let directory = quote(&files.directory);
         let mut lines = format!("cd {directory} && exec >> output 2>&1 || exit 1\n");

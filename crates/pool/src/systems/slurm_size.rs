@@ -184,8 +184,9 @@ impl SlurmSize {
     ];
 }
 
-/// Returns the option that an argument names, and its value if the argument includes it. Like
-/// Slurm, this accepts abbreviations such as `--cpus-per-t`, and flags before a short option.
+/// Returns the option that an argument names, and the value if it is in the same argument. Like
+/// Slurm, this accepts abbreviations such as `--cpus-per-t`, and combined short options such as
+/// `-Hc4`.
 fn find_option(argument: &str) -> Option<(SizeOption, Option<&str>)> {
     let mut options = SlurmSize::OPTIONS.iter();
     if let Some(long) = argument.strip_prefix("--") {

@@ -112,8 +112,8 @@ impl Handler for Templates {
             // If the id is unknown, use the name in its place so that the job can be cancelled.
             Some((number, id.unwrap_or_else(|| (*word).to_owned()), *line))
         });
-        // Match by id only if listings have not shown the job's name. Otherwise a line with just
-        // the id belongs to another job.
+        // `job.reason` holds the job's line from the last listing. If that line had the job's name,
+        // do not match by id: a line with the id but without the name belongs to another job.
         let is_unnamed =
             |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
         let by_id = jobs.iter().filter(is_unnamed).filter_map(|(number, job)| {

@@ -28,7 +28,7 @@ pub enum Standing {
     Current,
     /// Issued by an earlier authority that is still trusted.
     Superseded,
-    /// Requested by another host, and trusted until that host is revoked.
+    /// Requested by a host other than the holder's, and trusted only until that host is revoked.
     OfOtherHost,
     /// Revoked, or issued by an authority that is no longer trusted.
     Refused,
@@ -43,7 +43,8 @@ pub enum Need {
     Renewal,
     /// The certificate expires within a week, or a key rotation has superseded its authority.
     UrgentRenewal,
-    /// The certificate works, but this host must get a key of its own certified.
+    /// The certificate works, but another host requested it. The holder must generate its own key
+    /// and have that key certified.
     NewKey,
     /// The certificate is expired or not yet valid. A renewal is tried first, then a new key.
     Recovery,
@@ -118,7 +119,7 @@ impl RenewalAttempts {
     }
 }
 
-/// Half of the delay after the first failure. The delay doubles with each failure.
+/// The base of the back-off. After n failures, the delay is this value times 2 to the power of n.
 const FIRST_WAIT_MS: u64 = 1_000;
 const ROUTINE_WAIT_MAX_MS: u64 = 300_000;
 const URGENT_WAIT_MAX_MS: u64 = 30_000;

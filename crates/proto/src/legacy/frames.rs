@@ -207,8 +207,8 @@ fn substitute(frame: &Frame) -> Option<Frame> {
         return Some(noop_for_child(project.master));
     }
     if let Frame::Follow(follow) = frame {
-        // Send a `Watch` instead, because a version 8 master only holds tasks whose outcomes the
-        // user may collect.
+        // Version 8 has no `Follow`, so send a `Watch` for the same task. That is permitted,
+        // because the user may collect the outcome of any task at a version 8 master.
         let ranges = vec![(follow.task, follow.task)];
         return Some(crate::wire::Watch { ranges }.into());
     }
@@ -281,7 +281,8 @@ fn substitute_for_v1(frame: &Frame) -> Option<Frame> {
             attempts: Vec::new(),
         }
         .into(),
-        // Ask for the output of a nonexistent task, so that the foreman replies "not found".
+        // Version 1 has no `FindData`. Ask for the output of a nonexistent task instead, so that
+        // the foreman replies "not found".
         Frame::FindData(find) => Frame::from(ReadOutput {
             ask: find.ask,
             master: find.master,

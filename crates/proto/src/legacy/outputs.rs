@@ -48,16 +48,17 @@ pub enum EntryKind {
     UnchangedPack,
     /// A file at its site, with attributes.
     AttributedAtSite(FileAttributes),
-    /// An output in the template's `direct_dir`, with its file number there. Since wire version 10.
+    /// An output that was written straight to the task template's `direct_dir` instead of a store.
+    /// The number identifies the file in that directory. Since wire version 10.
     Direct(FileAttributes, u64),
 }
 
-/// The details needed to re-encode a list exactly: one slot for each dropped file, then one for
-/// each limit.
+/// Remembers where the dropped files and limits were in a decoded list, so that the list can be
+/// re-encoded exactly. It has one slot for each dropped file, followed by one for each limit.
 ///
-/// The layout is empty for lists that this release writes: returned files, then dropped files, then
-/// limits, with zeros in the unused fields. Earlier workers mix special files in with the returned
-/// files.
+/// An empty layout means the default order: returned files, dropped files, limits, with zeros in
+/// all unused fields. This release always writes that order. Earlier workers mix dropped special
+/// files, such as sockets, in with the returned files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListLayout(ThinVec<EntrySlot>);
 

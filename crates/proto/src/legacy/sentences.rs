@@ -39,8 +39,8 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
 }
 
 fn downgrade_status(status: &mut StatusReply) {
-    // Version 9 commands print `pool_notes` while they wait, so copy every obstacle there,
-    // including a full disk.
+    // While a version 9 client waits for tasks, it prints the `pool_notes`. So copy every note that
+    // explains the wait there, even a note that is not about pools, such as a full disk.
     let typed = status.obstacles().filter(|note| note.typed().is_some());
     let texts = Vec::from_iter(typed.map(|note| note.to_sent_text()));
     status.pool_notes.extend(texts);

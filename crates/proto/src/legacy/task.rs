@@ -335,7 +335,7 @@ fn dependency_to_input(index: usize, dependency: &model::Dependency) -> InputFil
         | model::DependencyKind::Overlay(_) => DependencyKind::Output,
     };
     let placeholder_name =
-        || RelPath::new(&format!(".after-{index}")).expect("a plain word is a path");
+        || RelPath::new(&format!(".after-{index}")).expect("the placeholder name is a valid path");
     let (first, last) = (dependency.first, dependency.last);
     InputFile {
         name: dependency

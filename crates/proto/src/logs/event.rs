@@ -53,8 +53,8 @@ pub enum Event {
         retried_ms: Option<u64>,
     },
     LoadSampled(LoadSample),
-    /// A person's total core time according to the usage ledger. Logged only while it exceeds the
-    /// sum over their finished tasks.
+    /// A person's total core time according to the master's usage accounting. Logged only if that
+    /// total is higher than the sum over the person's finished tasks.
     CoreTimeUsed {
         person: String,
         core_time: crate::Span,

@@ -95,8 +95,9 @@ impl LoadHistory {
         let end_ms = self.samples.last().map_or(0, |last| last.at_ms);
         let mut age_divisor = AGE_DIVISOR;
         while self.samples.len() > SAMPLES_MAX / 4 * 3 {
-            // Limit a merged sample relative to both the whole history and the sample's age, so
-            // that charts of the whole history and of any recent part stay detailed.
+            // A merged sample has two length limits. A fraction of the whole history keeps a chart
+            // of the whole history detailed. A fraction of the sample's age does the same for a
+            // chart of the recent past.
             let longest_ms = (end_ms - begin_ms) / (4 * age_divisor).max(1);
             self.samples.dedup_by(|next, previous| {
                 let span_max_ms = longest_ms.min((end_ms - next.at_ms) / age_divisor.max(1));

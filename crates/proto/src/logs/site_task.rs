@@ -46,12 +46,12 @@ pub struct SiteTask {
     /// Whether a user cancelled the task. A cancellation is not counted as a failure.
     #[serde(skip_serializing_if = "is_default")]
     pub is_cancelled: bool,
-    /// The project's master. `None` in lines from earlier releases, which are imported into the
-    /// usage ledger once.
+    /// The project's master. `None` marks a line from an earlier release. Those lines are imported
+    /// once into the usage ledger, the site's accounting of core time.
     #[serde(skip_serializing_if = "is_default")]
     pub master: Option<MasterId>,
-    /// If set, the line describes no task. Instead it holds the batch job time that was used since
-    /// the previous line with this field.
+    /// If set, this is an accounting line instead of a task. The value is the batch job time that
+    /// the site has used since the previous accounting line.
     #[serde(skip_serializing_if = "is_default")]
     pub paid: Option<Usage>,
 }

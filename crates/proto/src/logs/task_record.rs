@@ -54,8 +54,8 @@ pub struct TaskRecord {
     /// The number of the task that retries this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<TaskId>,
-    /// If the record represents a group of equal failures, the number of tasks whose retries have
-    /// succeeded.
+    /// Only used if this record stands for a group of tasks with the same failure: how many of
+    /// those tasks succeeded when retried.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub repaired: u64,
     /// Set if an input was recomputed, and other tasks have read a different version of it.
@@ -78,7 +78,8 @@ pub struct TaskRecord {
     /// The end of a failed task's standard error.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub stderr: String,
-    /// The error message on standard output, if standard error has only a backtrace or a stop code.
+    /// The error message found on standard output. Only set if standard error has no message, but
+    /// just a backtrace or a stop code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub printed_error: Option<String>,
     /// The names of a failed task's inputs, truncated to fit.
@@ -97,8 +98,8 @@ pub struct TaskRecord {
     /// The phase of an open task, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_phase: Option<Phase>,
-    /// The first task in this task's queue at the master. Identifies the queue, whose reason for
-    /// waiting is in the project overview.
+    /// Identifies the master's scheduling queue in which this task waits, by that queue's first
+    /// task. The project overview gives the reason for waiting under this id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_in_queue: Option<TaskId>,
 }
@@ -147,7 +148,7 @@ impl TaskState {
 }
 
 impl TaskRecord {
-    /// Returns whether `command`, truncated in the same way, equals the recorded command.
+    /// Returns whether the record is for `command`, allowing for the truncation of long commands.
     pub fn has_command(&self, command: &[String]) -> bool {
         Argv::new(command)
             .is_ok_and(|argv| TaskRecord::waiting(self.task, &argv).command == self.command)
@@ -288,8 +289,8 @@ impl TaskRecord {
     }
 }
 
-/// Returns the end of standard error, preceded by the error message if that would otherwise be cut
-/// off.
+/// Shortens standard error to its last bytes. If that cuts off the error message, puts the message
+/// in front of a shorter tail.
 fn shorten_stderr(stderr: &[u8]) -> String {
     let last_bytes =
         |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);

@@ -124,7 +124,8 @@ fn predecessors(body: &TaskBody) -> Vec<(TaskId, TaskId)> {
     all.ranges().rev().take(LISTED_MAX).collect()
 }
 
-/// Identifies a file by 48 bits of its digest, which every JSON parser represents exactly.
+/// Identifies a file by 48 bits of its digest. Every JSON parser represents a number of that size
+/// exactly.
 fn to_logged_file(file: FileRef) -> LoggedFile {
     let number = file.digest.0[..6]
         .iter()

@@ -6,9 +6,9 @@ use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation}
 
 /// A returned output, whose file is kept in a store.
 ///
-/// Frames and journals encode this type as a [`crate::legacy::outputs::OutputEntry`], which
-/// restricts the combinations of fields: an archive is stored at the master and has no attributes,
-/// and an unchanged single file is stored at the master and has attributes.
+/// Frames and journals encode this type as a [`crate::legacy::outputs::OutputEntry`]. That format
+/// imposes two rules. An archive must be stored at the master, without attributes. A single file
+/// with `is_unchanged` must be stored at the master, with attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReturnedFile {
     /// The path in the sandbox.
@@ -24,8 +24,8 @@ pub struct ReturnedFile {
     /// inputs. The user already has the file; the master keeps it for tasks that read the
     /// directory.
     pub is_unchanged: bool,
-    /// Set if the file was written to the template's `direct_dir` instead of a store. The value is
-    /// its file number there. These outputs always have attributes.
+    /// Set if the file was written straight to the task template's `direct_dir` instead of a store.
+    /// The number identifies the file in that directory. These outputs always have attributes.
     pub direct_number: Option<std::num::NonZeroU64>,
 }
 
@@ -99,8 +99,8 @@ impl ReturnedFile {
         !self.is_unchanged && !self.is_archive()
     }
 
-    /// Whether the user downloads this output, which requires that the task wrote it and the master
-    /// has it.
+    /// Whether the user downloads this output. Unchanged inputs and outputs that stay at the site
+    /// are not downloaded.
     pub fn is_for_user(&self) -> bool {
         !self.is_unchanged && !self.location.is_at_site()
     }

@@ -29,8 +29,8 @@ pub enum Explanation {
     EarlierEvents { count: u64 },
     /// The invited person `name` has submitted the task.
     Submitter { name: String },
-    /// The task's position (`row`, from 1) in a submit that has `tasks` tasks and begins with
-    /// `first`.
+    /// The task is number `row` (from 1) of the `tasks` tasks that were submitted together. `first`
+    /// is the first task of that submit.
     Submit {
         row: u64,
         tasks: u64,
@@ -43,7 +43,8 @@ pub enum Explanation {
         resources: Resources,
         is_raised: bool,
     },
-    /// The task's checkpoint. `empty_stops` counts the periodic stops that saved nothing.
+    /// The task's checkpoint. `empty_stops` counts how often the task was stopped to save a
+    /// checkpoint, but saved nothing.
     Checkpoint {
         run_time: Span,
         files: u64,
@@ -239,8 +240,8 @@ impl Sentence<Explanation> {
         Some((*task, wait))
     }
 
-    /// Returns whether this is a state line for a task that may be blocked by more than a busy
-    /// slot.
+    /// Returns whether this line gives a task's state, and that state may involve a wait. Simply
+    /// being next in line for a busy worker does not count.
     pub fn may_wait(&self) -> bool {
         match self {
             Sentence::Typed(line) => {

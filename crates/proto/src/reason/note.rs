@@ -105,8 +105,8 @@ pub enum NoteKind {
     RunningEstimated,
     /// Tasks of one kind fail immediately at a host or site, and are no longer sent there.
     HostFails(HostFailure),
-    /// `task` ran for an entire batch `job` without saving a new checkpoint. An in-place task
-    /// continues anyway.
+    /// `task` ran for an entire batch `job` without saving a new checkpoint. The task fails if that
+    /// happens again, unless it runs in place.
     OutlastsJob {
         task: TaskId,
         job: JobEnd,
@@ -146,7 +146,8 @@ pub enum NoteKind {
         worker: Option<Peer>,
         disk: crate::space::StalledDisk,
     },
-    /// After these in-place `tasks` had succeeded, an earlier attempt was found to be still running.
+    /// These in-place `tasks` succeeded while an earlier attempt was still running in the same
+    /// directory, so their files may be corrupt.
     AttemptsOverlapped { tasks: Vec<TaskId> },
     /// Batch jobs have been pending for a while.
     JobsPending(crate::wire::PendingJobs),
@@ -160,8 +161,8 @@ pub enum NoteKind {
         used: Span,
         contact: Option<String>,
     },
-    /// A deadlock: all running `tasks` wait for subtasks in the same project, which cannot get a
-    /// slot.
+    /// A deadlock: every slot is held by a task that waits for its own subtasks, so the subtasks
+    /// cannot start. `tasks` is the number of waiting parent tasks.
     SubtasksStarved { tasks: u64, first: TaskId },
     /// The master has cancelled `task` and the other tasks of its command, because of `--max-fails`.
     TooManyFailures { tolerated: u64, task: TaskId },

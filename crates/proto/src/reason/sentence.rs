@@ -1,5 +1,5 @@
-//! A message that is sent both as readable text and as a typed value, so that peers which do not
-//! know the type can still print it.
+//! A message that is sent both as readable text and as a typed value, called its kind. A peer that
+//! does not know the kind can still print the text.
 
 use std::fmt::{self, Display};
 

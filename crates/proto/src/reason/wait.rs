@@ -26,8 +26,8 @@ pub struct Wait {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WaitCause {
-    /// The master knows no reason. Every waiting task must have one (guarantee M14), so this is a
-    /// bug except in the middle of an event loop iteration.
+    /// The master knows no reason. This may happen briefly within one event loop iteration. At any
+    /// other time it is a bug, because every waiting task must have a reason (guarantee M14).
     Unknown,
     /// The task depends on `task`, which has not finished.
     Predecessor { task: TaskId },
@@ -39,8 +39,8 @@ pub enum WaitCause {
     Restart(Restart),
     /// The task asked to continue without saving a new checkpoint.
     CheckpointUnchanged,
-    /// Workers were lost while running this task, so it is held back while another task that has
-    /// lost workers is running.
+    /// Workers were lost while running this task. Such suspect tasks run one at a time, and another
+    /// one is running now.
     HeldBack,
     /// No child is connected.
     NoChild,
@@ -94,7 +94,8 @@ pub enum WaitCause {
     /// Similar tasks fail immediately on every child that is large enough. One child is tried again
     /// after `wait`.
     HostsFail { wait: Span },
-    /// The task has exhausted an entire batch `job`, and no worker runs in a larger job.
+    /// The task has used up the time or memory of a whole batch `job`, and no worker runs in a
+    /// larger job.
     NoLargerJob { job: crate::wire::JobEnd },
     /// Like `Behind`, but some of the tasks `ahead` have a higher priority or another submitter.
     BehindOthers { ahead: TasksAhead },

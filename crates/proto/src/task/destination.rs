@@ -81,8 +81,8 @@ pub struct SiteDestination {
 }
 
 impl SiteDestination {
-    /// Returns the files of a result that belong to this destination, each with its target path, or
-    /// with `None` if that path is too long or invalid.
+    /// Returns the result's files that belong to this destination, each with its path in site
+    /// storage. The path is `None` if it would be too long or invalid.
     pub fn files_of<'a>(
         &'a self,
         result: &'a RunResult,

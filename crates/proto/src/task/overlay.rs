@@ -7,9 +7,9 @@ use crate::outcome::{Failure, ReturnedFile};
 use crate::path::HERE;
 use crate::{RelPath, TaskId};
 
-/// A dependency on whatever files a predecessor writes. Used when their names are unknown at
-/// submission, for example with `--output .`. The files replace existing copies, and other files in
-/// the directory are kept.
+/// A dependency on whatever files a predecessor writes. Used when the file names are unknown at
+/// submission, for example with `--output .`. The predecessor's files replace input files with the
+/// same names, and all other inputs are kept.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Overlay {
     /// The directory in the predecessor's sandbox, or `.` for all outputs. It need not exist.

@@ -10,8 +10,8 @@ use crate::{AttemptNo, RelPath, Span, TaskId, tagged_fields};
 /// The state that an unfinished task has accumulated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskProgress {
-    /// Dependencies that are already met. The task waits for them again if the predecessors are
-    /// retried together with it.
+    /// Dependencies that are already met. They are kept so that, if the task and its predecessors
+    /// are retried together, the task waits again.
     pub met: Vec<Dependency>,
     /// Outputs of other tasks, which replace inputs with the same names.
     pub made_inputs: Vec<MadeInput>,
@@ -31,8 +31,8 @@ pub struct TaskProgress {
     /// The number of times that the task was moved away from a host that could not run it. Not
     /// journaled.
     pub moves: u8,
-    /// Whether the parent wants to be told when the task starts, so that it can measure the link.
-    /// Not journaled.
+    /// Whether the master or foreman wants to be told when the task starts. It uses the report to
+    /// measure the network link. Not journaled.
     pub reports_start: bool,
     /// Whether the task uses a project-wide resource. Only the master tracks those, so a site must
     /// not restart the task. Not journaled.
@@ -93,8 +93,8 @@ pub struct Checkpoint {
     pub stderr: Option<InputFile>,
     /// The total run time of the attempts up to this checkpoint. Increases with each checkpoint.
     pub run_time: Span,
-    /// The run time before periodic stops, which counts against the task's time limit. Set by the
-    /// master.
+    /// The total run time of the attempts that ended in a periodic stop. It counts against the
+    /// task's time limit. Set by the master.
     pub charged_time: Span,
     /// The number of consecutive periodic stops that saved nothing. Each doubles the interval.
     pub empty_stops: u8,
@@ -146,8 +146,9 @@ impl MadeInput {
         let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
             return Ok(Vec::new());
         };
-        // `--input-from 1:T=300` is ambiguous. If an output is literally named `T=300`, use it
-        // instead of renaming `T` to `300`, as releases without renaming did.
+        // `--input-from 1:T=300` is ambiguous: it may rename the output `T` to `300`, or refer to
+        // an output called `T=300`. Prefer an output with the literal name, because older releases
+        // had no renaming.
         let literal_name = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
         let literal_name = literal_name.filter(|literal_name| {
             output != name

@@ -43,9 +43,9 @@ fn write(
         .terminator(csv::Terminator::CRLF)
         .flexible(true)
         .from_writer(Vec::new());
-    write_rows(&mut writer).expect("memory takes plain records");
-    let bytes = writer.into_inner().expect("memory can be flushed");
-    String::from_utf8(bytes).expect("the fields are text")
+    write_rows(&mut writer).expect("writing CSV records to a Vec cannot fail");
+    let bytes = writer.into_inner().expect("flushing to a Vec cannot fail");
+    String::from_utf8(bytes).expect("all fields are valid UTF-8")
 }
 
 #[cfg(test)]

@@ -50,8 +50,10 @@ pub fn parse_bytes(text: &str) -> Result<u64, InvalidValue> {
 }
 
 /// Parses memory or disk space. A number without a unit means mebibytes, as in Slurm, HTCondor and
-/// Work Queue. A number of 1 048 576 or more means bytes, because scripts write bytes and no task
-/// needs a terabyte.
+/// Work Queue.
+///
+/// From 1 048 576 on, such a number means bytes instead. As mebibytes it would be a terabyte or
+/// more, which no task needs, whereas scripts do pass byte counts.
 ///
 /// # Errors
 /// Fails if the text is not a size, or the size is too large.

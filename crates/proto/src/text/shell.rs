@@ -4,8 +4,9 @@
 //! The quoting must stay stable, because its output is stored in job logs and in the keys of
 //! Makeflow tasks.
 
-/// A command prefix that runs the following shell command in Bash, or with a warning in `sh` if
-/// Bash is missing. In both shells, `echo` treats escapes as it does in `sh`.
+/// A command prefix that runs the following shell command in Bash. If Bash is missing, the prefix
+/// prints a warning and uses `sh`. Bash's `echo` is configured to treat backslash escapes like the
+/// host's `sh`.
 pub const BASH_OR_SH: [&str; 4] = [
     "sh",
     "-c",

@@ -37,8 +37,8 @@ pub struct WorkerActivity {
     pub release: String,
     /// The disks that have stopped responding.
     pub stalled_disks: Vec<crate::space::StalledDisk>,
-    /// The accounting data for running attempts and unacknowledged results. Sent because a
-    /// restarted foreman no longer has it.
+    /// The submitter and resources to charge for each running attempt and unacknowledged result.
+    /// The worker repeats them because a restarted foreman has lost its own copy.
     pub costs: Vec<(TaskKey, crate::usage::RunCost)>,
     /// The cores of the worker's batch job that the worker does not offer, for example because of
     /// `--cores`.

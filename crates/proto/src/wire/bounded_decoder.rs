@@ -12,8 +12,10 @@ pub(crate) fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, usi
 }
 
 /// A postcard input source that stops sequences from preallocating their declared length. Otherwise
-/// one byte could reserve a mebibyte at each level of nesting. Sequences instead grow as their
-/// elements are decoded, which costs a long valid sequence about a dozen reallocations.
+/// a tiny message could reserve a mebibyte at each level of nesting.
+///
+/// Sequences grow as their elements are decoded instead. Even a long sequence needs only about a
+/// dozen reallocations.
 struct PeerBytes<'de>(Slice<'de>);
 
 impl<'de> Flavor<'de> for PeerBytes<'de> {

@@ -150,8 +150,8 @@ pub(super) fn is_line(text: &str, bytes_max: usize) -> bool {
     text.len() <= bytes_max && !text.contains(char::is_control)
 }
 
-/// Checking the formatted text is enough, because it contains all strings of the typed value, and
-/// decoding has already limited the value's size.
+/// Checks only a message's formatted text. That is enough for a typed message too: the text
+/// contains all of its strings, and decoding has already limited its size.
 impl<T: std::fmt::Display> Bounded for Sentence<T> {
     fn within(&self) -> bool {
         match self {

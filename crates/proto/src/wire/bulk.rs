@@ -51,11 +51,11 @@ pub const GROUP_BYTES: u64 = 16 << 10;
 
 const _: () = assert!(
     FILE_BYTES_MAX / GROUP_BYTES <= u32::MAX as u64,
-    "every group of a file has a number"
+    "every chunk group index must fit in a u32"
 );
 const _: () = assert!(
     10 * PARTS_PER_REQUEST_MAX <= 32 * DIGESTS_PER_REQUEST_MAX,
-    "a request for parts is no longer than one for digests"
+    "a Parts request must fit in REQUEST_BYTES_MAX"
 );
 
 /// The maximum size of an encoded request.
@@ -117,7 +117,7 @@ pub enum BulkRequest {
     Resume(FileRef),
 }
 
-/// A worker that has a file or is about to download it, as seen by its parent.
+/// A worker that, according to its foreman or master, has a file or is about to download it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SitePeer {
     /// The peer's name. It has the same role and site as the requester.
@@ -135,7 +135,7 @@ impl SitePeer {
         let bytes = postcard::to_stdvec(peers).expect("names and addresses always serialize");
         assert!(
             peers.len() <= SITE_PEERS_MAX && bytes.len() <= SITE_PEERS_BYTES_MAX,
-            "an answer names few workers"
+            "the peer list exceeds its size limit"
         );
         with_length_prefix(&bytes)
     }
@@ -202,7 +202,7 @@ impl BulkRequest {
         let bytes = postcard::to_stdvec(self).expect("our own requests always serialize");
         assert!(
             bytes.len() <= REQUEST_BYTES_MAX,
-            "a request for too many digests should have been cut"
+            "the request is too large; the caller must split it"
         );
         with_length_prefix(&bytes)
     }
@@ -226,13 +226,13 @@ pub fn decode_source_url(bytes: &[u8]) -> Option<SourceUrl> {
 pub fn encode_proof(proof: &[u8]) -> Vec<u8> {
     assert!(
         proof.len() <= PROOF_BYTES_MAX,
-        "a proof is of as many groups as were asked for"
+        "the proof exceeds PROOF_BYTES_MAX"
     );
     with_length_prefix(proof)
 }
 
 /// Prefixes `bytes` with their length as a little-endian `u32`.
 fn with_length_prefix(bytes: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(bytes.len()).expect("what is framed was just bounded");
+    let length = u32::try_from(bytes.len()).expect("callers limit the length");
     [length.to_le_bytes().as_slice(), bytes].concat()
 }

@@ -125,7 +125,7 @@ impl Frame {
             length <= bytes_max(kind),
             "a {kind:?} frame of {length} bytes should have been cut"
         );
-        let length = u32::try_from(length).expect("a frame's length was just bounded");
+        let length = u32::try_from(length).expect("the length was checked above");
         buffer[start..start + 4].copy_from_slice(&length.to_le_bytes());
         buffer[start + 4..start + 6].copy_from_slice(&(kind as u16).to_le_bytes());
         buffer[start + 6..start + 8].copy_from_slice(&schema.to_le_bytes());

@@ -1,7 +1,7 @@
 //! The protocol for standbys, backups and fencing, which all deal with copies of a master's state.
 //!
 //! A standby is a second master that mirrors the primary's journal and files, and can take over. A
-//! deputy is a standby's account that has the project owner's rights.
+//! deputy is a user account that runs a standby and was given the project owner's rights.
 //!
 //! A message is `length u32` and a value in postcard. The dialer opens a stream with a
 //! [`CopyRequest`] and gets a [`Reply`]. What follows depends on the request:
@@ -27,7 +27,7 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// Panics if the message is longer than [`MESSAGE_BYTES_MAX`].
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
     let bytes = postcard::to_stdvec(message).expect("plain data always serializes");
-    assert!(bytes.len() <= MESSAGE_BYTES_MAX, "messages are short");
+    assert!(bytes.len() <= MESSAGE_BYTES_MAX, "message too long");
     [&(bytes.len() as u32).to_le_bytes()[..], &bytes].concat()
 }
 
@@ -109,8 +109,8 @@ pub struct MirrorStart {
     pub master: MasterId,
     /// The epoch of the primary.
     pub epoch: Epoch,
-    /// The epoch at which the master last started from a copy. The primary may lack records that
-    /// were acknowledged in earlier epochs.
+    /// The epoch at which the master last started from a copy of its state. Records from before
+    /// that epoch may be missing, even if they were acknowledged.
     pub copy_epoch: Epoch,
     /// The replication stream. If it is new to the standby, a snapshot comes first.
     pub mirror: MirrorId,

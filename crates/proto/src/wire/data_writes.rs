@@ -46,7 +46,8 @@ pub struct FileWrite {
     pub executable: bool,
     /// Whether the receiver can fetch the file from the sender.
     pub sender_has_file: bool,
-    /// If the site writes on behalf of another site, the bucket that its storage must match.
+    /// Set if the receiving site writes on behalf of another site. The write is refused unless the
+    /// receiver's storage is this same bucket.
     pub bucket: Option<Digest>,
 }
 
@@ -69,9 +70,9 @@ pub struct FileVersion {
 impl FileVersion {
     /// Returns whether this version should overwrite an `earlier` version from the same person.
     ///
-    /// A task overwrites a file that was written before the task was submitted, as a repeated
-    /// command would. Two tasks that were unfinished at the same time must not overwrite each
-    /// other's files, because one result would be lost silently.
+    /// A task may overwrite a file that already existed when the task was submitted, just as
+    /// rerunning a shell command would. Two tasks that were unfinished at the same time must not
+    /// overwrite each other's files, because one result would be lost silently.
     ///
     /// # Errors
     /// Fails if the existing version must be kept and has different contents.

@@ -290,8 +290,8 @@ pub struct Offer {
     pub shapes: Vec<(Resources, u32)>,
     /// The highest CPU level of the workers, from 1 to 4 on x86-64, or 0 if unknown.
     pub processor_level: u8,
-    /// The task features that the child supports. For a foreman, the features that both it and at
-    /// least one of its children support.
+    /// The task features that the child supports. A foreman lists a feature only if the foreman
+    /// itself and at least one of its children support it.
     pub capabilities: Capabilities,
     /// The distinct kinds of worker that have features.
     pub featured: Vec<crate::features::FeaturedWorker>,
@@ -301,11 +301,11 @@ pub struct Offer {
     pub protection: ProtectionCounts,
     /// The workers among `shapes` that have counted resources, and how many there are of each kind.
     pub counted: Vec<(crate::counted::CountedWorker, u32)>,
-    /// Whether a foreman's disk is full. Its masters then release the files that they only cache
-    /// there.
+    /// Whether a foreman's disk is full. Masters then let the foreman delete files that it retains
+    /// only as a cache.
     pub is_disk_full: bool,
-    /// A hash of a worker's user and search paths. Workers on one host with different hashes may
-    /// find different programs, so they count as different hosts.
+    /// A hash of a worker's Unix user and search paths, such as `PATH`. Two workers with different
+    /// hashes may find different programs, so they are treated as being on different hosts.
     pub search_paths: u64,
     /// The reserve that a foreman asks for, if its rules allow one.
     pub reserve: Option<Box<ReserveOffer>>,
@@ -429,8 +429,8 @@ pub struct Inventory {
     pub held: Vec<HeldAttempt>,
     /// Whether this is the last page.
     pub last: bool,
-    /// Whether the inventory is authoritative, so that unlisted attempts are gone. A foreman that
-    /// has just started waits for its workers first.
+    /// Whether the inventory is complete, so that the parent may treat unlisted attempts as lost.
+    /// False while a restarted foreman is still waiting for its workers to reconnect.
     pub settled: bool,
     /// Files that a foreman retains. Their master frees any file that it does not know.
     pub retained: Vec<(MasterId, Digest)>,
@@ -531,9 +531,9 @@ pub struct Submit {
     pub template: Arc<Template>,
     /// The new tasks, all of which use `template`.
     pub tasks: Vec<TaskBody>,
-    /// If set, the submit that the template names starts afresh: the master forgets which tasks
-    /// belonged to it, and stores these opaque client bytes with it. See
-    /// `limits::SUBMIT_NOTE_BYTES_MAX`.
+    /// If set, this frame starts the submit `template.submit` afresh, and the master forgets which
+    /// tasks belonged to that submit. The bytes are client data, which the master stores with the
+    /// submit without reading them. See `limits::SUBMIT_NOTE_BYTES_MAX`.
     pub begins: Option<Vec<u8>>,
     /// The tasks' rows in the submit's parameter table. If empty, numbering continues after the
     /// last row.
@@ -541,8 +541,10 @@ pub struct Submit {
     /// If not empty, no task is added. Instead, these failed tasks get the inputs in `tasks` for
     /// their retry.
     pub amends: Vec<TaskId>,
-    /// Used instead of `tasks` if the tasks have several templates or idempotency keys. After a
-    /// crash, the reply to a repeated submit without keys may count only the first groups.
+    /// Used instead of `tasks` if the tasks have several templates or idempotency keys.
+    ///
+    /// If the master crashes partway through a submit without keys, its reply to the resent frame
+    /// may cover only the first groups.
     pub groups: Vec<TaskGroup>,
 }
 

@@ -92,8 +92,8 @@ pub struct Overview {
     /// The oldest submits that have unfinished tasks, plus the most recent submits, ordered by task
     /// id.
     pub submits: Vec<SubmitProgress>,
-    /// The master's frontmost queues of waiting tasks, followed by the frontmost blocked queues
-    /// among the rest.
+    /// The first few of the master's queues of waiting tasks, in scheduling order. They are
+    /// followed by the first few of the remaining queues that are blocked.
     pub queues: Vec<WaitingQueue>,
 }
 

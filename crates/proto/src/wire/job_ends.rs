@@ -1,5 +1,6 @@
-//! Reports that a worker's batch job ended while tasks were running, and why. They let the master
-//! fail a task that no job can finish, instead of retrying it for ever (guarantee S2).
+//! Messages that say that a worker's batch job ended while tasks were running, and why. With these
+//! messages, the master can fail a task that no job can finish, instead of retrying the task for
+//! ever (guarantee S2).
 //!
 //! A pool is the component that submits these jobs.
 
@@ -48,8 +49,9 @@ pub struct JobEnd {
     pub memory_bytes: u64,
 }
 
-/// Lists one master's attempts that were running when a job ended. The worker's parent sends it
-/// once it knows the cause, which may be before or after it reports the attempts as lost.
+/// Lists one master's attempts that were running when a job ended. The worker's foreman sends this
+/// frame as soon as the cause is known. That may be before or after the attempts are reported as
+/// lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobEnded {
     /// The master that owns the tasks.
@@ -58,7 +60,8 @@ pub struct JobEnded {
     pub end: JobEnd,
     /// Whether the worker announced its shutdown. Otherwise its link was lost.
     pub was_announced: bool,
-    /// Whether the worker knew its time limit. If so, other workers report their limits too.
+    /// Whether the worker knew its job's time limit in advance. If so, the master can expect other
+    /// workers to report their limits too.
     pub was_foreseen: bool,
     /// Whether the pool may request more of the resource that the job has used up.
     pub may_grow: bool,

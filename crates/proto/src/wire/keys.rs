@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::TaskId;
 
-/// A task's key, with digests that show whether the task has changed. They do not cover the inputs,
-/// which the master compares itself.
+/// A task's idempotency key, with digests that show whether the task has changed. The digests do
+/// not cover input files, which the master compares itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkKey {
     /// The digest of the key and the category. Each person has a separate key namespace.

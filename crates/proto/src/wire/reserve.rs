@@ -47,8 +47,11 @@ pub struct PoolLimit {
     pub gpus: Option<u32>,
 }
 
-/// Changes a site's reserve. A master sends it only to a foreman whose offer asks for a reserve.
-/// The frame also confirms the losses that the site has reported, and may be empty for that purpose.
+/// Changes a site's reserve. A master sends this frame only to a foreman that has asked for a
+/// reserve.
+///
+/// The frame also acknowledges the lost attempts that the site has reported, so a master may send
+/// it without any changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reserve {
     /// The master that owns the tasks.

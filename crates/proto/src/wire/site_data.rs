@@ -20,8 +20,9 @@ pub struct FindData {
     /// The name of the offered directory, and the path below it. `DIR/*` asks for a tar archive.
     pub path: RelPath,
     /// The requesting person, filled in by the master. `None` if the master is rereading a lost
-    /// file or runs an earlier release. Skipped here because the codec appends it as a tagged
-    /// field.
+    /// file or runs an earlier release.
+    ///
+    /// Serde skips this field, because the codec appends it after the payload as an optional field.
     #[serde(skip)]
     pub person: Option<String>,
 }
@@ -35,8 +36,9 @@ pub struct FoundData {
     pub found: Result<FileRef, DataUnavailable>,
 }
 
-/// The storage paths that the inputs of upcoming tasks came from. A foreman that has storage with
-/// the same name checks it before fetching from its parent.
+/// Tells a foreman from which storage paths the inputs of upcoming tasks were read. If the foreman
+/// has storage with the same name, it looks for each file there before downloading the file from
+/// its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataPaths {
     /// The master of the tasks.

@@ -55,8 +55,8 @@ pub struct StatusReply {
     pub certificates_left: Option<Span>,
     /// The number of workers, at any depth, that use each mechanism to protect keys from tasks.
     pub protection: ThinVec<(Protection, u32)>,
-    /// The text of the [obstacles](StatusReply::obstacles), for readers that may not know their
-    /// types. The codec fills this in for version 9.
+    /// The [obstacles](StatusReply::obstacles) as plain text, for older clients that cannot decode
+    /// typed notes. The codec fills this in for wire version 9.
     pub pool_notes: ThinVec<String>,
     /// The standby, if this master has had one since it started. Filled in by the driver.
     pub standby: Option<Box<StandbyStatus>>,
@@ -315,8 +315,8 @@ pub struct LinkStatus {
 }
 
 impl LinkStatus {
-    /// Returns an upper bound on the encoded size, whatever the driver fills in: three numbers of
-    /// at most ten bytes, two of at most five, the role and two lengths.
+    /// Returns an upper bound on the encoded size. The 64 bytes cover the role, the string lengths
+    /// and the largest encoding of each number, because the driver fills some numbers in later.
     fn weight(&self) -> usize {
         self.peer.site.len() + self.peer.name.len() + 64
     }

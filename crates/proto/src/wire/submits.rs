@@ -32,8 +32,8 @@ pub struct SubmitRecord {
     pub at_ms: u64,
     /// The opaque bytes that the client stored with the submit.
     pub note: Vec<u8>,
-    /// The submit's tasks, as runs of consecutive ids. A frame has the first `limits::BATCH_MAX`
-    /// runs that overlap the queried range.
+    /// The submit's tasks, as ranges of consecutive ids. Only ranges that overlap the query are
+    /// listed, up to `limits::BATCH_MAX`.
     pub runs: Vec<RowRun>,
 }
 

@@ -1,5 +1,6 @@
-//! Frames that decide which master wins when several run from copies of the same state, for example
-//! after a restore. They compare epochs and elapsed times, so they need no synchronised clocks.
+//! Frames that decide which master wins when several masters run from copies of the same state, for
+//! example after a restore. The decision uses only epochs and elapsed times, so it needs no
+//! synchronised clocks.
 
 use std::cmp::Ordering;
 
@@ -22,9 +23,11 @@ pub struct CopyStarted {
 }
 
 impl CopyStarted {
-    /// Returns a child's reply, given that it has seen epoch `known_epoch` for the last `known_for`. The
-    /// child asks for a higher epoch only if the sender took over within that time and its epoch is
-    /// too low.
+    /// Returns the reply of a worker or foreman that first saw the master's epoch `known_epoch` a
+    /// time `known_for` ago.
+    ///
+    /// If the sender took over more recently than that, the sender is the newer master. It must
+    /// then lead by `TAKE_OVER_EPOCHS`, and is told to raise its epoch if necessary.
     pub fn reply(&self, known_epoch: Epoch, known_for: Span) -> Option<RaiseEpoch> {
         let took_over_since = self.take_over_age.is_some_and(|age| age < known_for);
         let epoch = Epoch(known_epoch.0.saturating_add(TAKE_OVER_EPOCHS));
@@ -49,8 +52,9 @@ pub struct RunningMaster {
 }
 
 impl RunningMaster {
-    /// Compares this master with the process `current`, which the foreman has served for `known_for`.
-    /// `Greater` means that this master wins. Returns `None` if they belong to different projects.
+    /// Compares this master with `current`, the master process that the foreman has served for the
+    /// time `known_for`. `Greater` means that this master wins. Returns `None` if the two masters
+    /// belong to different projects.
     pub fn rank(&self, current: MasterProcess, known_for: Span) -> Option<Ordering> {
         let took_over_since = self.take_over_age.is_some_and(|age| age < known_for);
         if self.process.master != current.master {

@@ -105,14 +105,14 @@ fn frame_kind_numbers_are_unique() {
     let numbers: Vec<u16> = FrameKind::ALL.iter().map(|kind| *kind as u16).collect();
     assert!(
         numbers.is_sorted_by(|a, b| a < b),
-        "each number is there once: {numbers:?}"
+        "frame numbers must be unique and ascending: {numbers:?}"
     );
 }
 
 /// Returns the table rows of a page in `docs/` whose first cell satisfies `is_wanted`.
 fn read_doc_table_rows(page: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<String>> {
     let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
-    let page = std::fs::read_to_string(path).expect("a page of the book");
+    let page = std::fs::read_to_string(path).expect("the docs page is readable");
     let tables = page.lines().filter_map(|line| line.strip_prefix("| "));
     let cells = tables.map(|row| {
         row.split(" | ")

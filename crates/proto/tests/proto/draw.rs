@@ -40,7 +40,7 @@ impl Draw {
     }
 
     pub fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.next() % bound as u64).expect("it is below a usize")
+        usize::try_from(self.next() % bound as u64).expect("the value is below the bound")
     }
 
     /// Returns a number of random magnitude, often 0 or `u64::MAX`.
@@ -109,12 +109,12 @@ impl Draw {
         let parts: Vec<String> = (0..=self.below(3))
             .map(|_| format!("p{}", self.text(40).replace('/', "_")))
             .collect();
-        RelPath::new(&parts.join("/")).expect("a path of good parts")
+        RelPath::new(&parts.join("/")).expect("a valid path")
     }
 
     fn random_argv(&mut self) -> Argv {
         let args = self.list_of(200, |draw| draw.text(300));
-        Argv::new(&args).expect("words without NUL, not too long")
+        Argv::new(&args).expect("the arguments are valid")
     }
 
     fn digest(&mut self) -> Digest {
@@ -213,7 +213,7 @@ impl Draw {
 
     pub fn template(&mut self) -> Template {
         let draw_argv =
-            |draw: &mut Self| Argv::new(&[draw.name(), draw.text(300)]).expect("words without NUL");
+            |draw: &mut Self| Argv::new(&[draw.name(), draw.text(300)]).expect("valid arguments");
         let command = match self.below(3) {
             0 => Command::Noop,
             1 => Command::Exec(draw_argv(self)),

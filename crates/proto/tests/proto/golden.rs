@@ -37,6 +37,7 @@ pub fn decoded(bytes: &[u8]) -> Option<Frame> {
     Frame::decode(Header::read(*head).ok()?, payload).ok()
 }
 
+/// Asserts that `lines` match the golden file `name`. `advice` is printed on a mismatch.
 pub fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
     let hex = |bytes: &Vec<u8>| {
         bytes
@@ -161,7 +162,7 @@ fn version_8_keeps_settings_and_user_variables_cannot_spoof_them() {
         ..Submit::default()
     });
     let Some(Frame::Submit(read)) = decoded(&encoded_for(8, &spoofed)) else {
-        panic!("a submit");
+        panic!("expected a Submit frame");
     };
     let environment = submit.template.environment.clone();
     assert_eq!(
@@ -181,6 +182,7 @@ fn frames_are_downgraded_for_version_1() {
     for frame in newer_frames {
         let bytes = encoded_for(1, &frame);
         let reduced = decoded(&bytes).expect("a valid frame");
+        // Byte 6 of the header is the low byte of the schema number.
         assert!(bytes[6] == 1 && reduced != frame, "{frame:?}");
         assert_eq!(encoded_for(1, &reduced), bytes);
     }
@@ -229,9 +231,9 @@ fn legacy_offer_has_the_capabilities_of_its_version() {
     let offered = [1, 8, 9].map(|version| {
         let bytes = encoded_for(version, &samples(FrameKind::Offer)[0]);
         let (head, payload) = bytes.split_first_chunk().expect("a header");
-        let header = Header::read(*head).expect("a valid one");
+        let header = Header::read(*head).expect("a valid header");
         let Ok(Frame::Offer(offer)) = Frame::decode_from(version, header, payload) else {
-            panic!("an offer");
+            panic!("expected an Offer frame");
         };
         [Capabilities::FEATURES, Capabilities::DIRECTORY_PATTERNS]
             .map(|needed| offer.capabilities.contains(needed))

@@ -23,14 +23,14 @@ use crate::draw::Draw;
 use crate::golden::{decoded, encoded, encoded_for};
 use crate::samples::{body, digest, every_outcome, ran, samples, template};
 
-/// Returns the bytes that decoding may allocate: a small multiple of the payload. The worst case is
-/// an environment, where an entry of two bytes becomes two strings.
+/// Returns how many bytes decoding may allocate: a fixed multiple of the payload. The worst case is
+/// a list of environment variables, where two encoded bytes become two `String` values.
 fn allocation_limit(payload: usize) -> usize {
     64 * payload + (64 << 10)
 }
 
-/// Runs `check_decoding_with_header` on a payload with up to three schemas: the first, the last without tagged fields,
-/// and the tagged schema.
+/// Checks the decoding of `payload` under up to three schemas (payload format versions): the oldest
+/// and the two newest that `kind` has.
 fn check_decoding(kind: FrameKind, payload: &[u8]) {
     let headers =
         (1..=9).map(|schema| Header::read(head(payload.len() as u32, kind as u16, schema)));
@@ -56,7 +56,7 @@ fn check_decoding_with_header(header: Header, payload: &[u8]) {
         assert_eq!(
             decoded(&encoded(&frame)).as_ref(),
             Some(&frame),
-            "what is within bounds stays so"
+            "an accepted frame must round-trip"
         );
     }
 }
@@ -180,7 +180,7 @@ fn truncated_and_bit_flipped_frames_decode_safely() {
             );
             assert!(
                 Frame::decode(header, &payload).is_err(),
-                "the header and the payload disagree"
+                "a payload longer than its header says must be refused"
             );
         }
         // To save time on long samples, flip only every ninth bit. A step of nine still varies the
@@ -311,7 +311,7 @@ fn sequences_beyond_their_limit_are_refused() {
     let bytes = postcard::to_stdvec(&long_argv).expect("a text serializes");
     assert!(
         postcard::from_bytes::<Argv>(&bytes).is_err(),
-        "words beyond their limit"
+        "an overlong command line must be refused"
     );
 }
 

@@ -137,7 +137,7 @@ fn returned_file(entry: &OutputEntry) -> ReturnedFile {
         },
         EntryKind::Packed => archive,
         EntryKind::UnchangedPack => unchanged(archive),
-        EntryKind::Unnamed | EntryKind::Special | EntryKind::LowerLimit => panic!("no file"),
+        EntryKind::Unnamed | EntryKind::Special | EntryKind::LowerLimit => panic!("not a returned file"),
     };
     ReturnedFile {
         executable: entry.executable,

@@ -104,7 +104,7 @@ fn version_10_golden_frames_decode_to_the_same_values() {
         assert_eq!(
             Vec::from_iter(received),
             frames,
-            "new variants go to the end"
+            "variant numbers changed; append new variants at the end"
         );
     }
 }
@@ -114,7 +114,7 @@ fn old_peers_get_only_text() {
     for (frame, version) in frames().iter().flat_map(|frame| [(frame, 8), (frame, 9)]) {
         let bytes = encoded_for(version, frame);
         let is_tagged = version == 9 && frame.kind().has_tagged_fields();
-        let header = Header::read(*bytes.first_chunk().expect("a header")).expect("a valid one");
+        let header = Header::read(*bytes.first_chunk().expect("a header")).expect("a valid header");
         assert_eq!(header.schema == 9, is_tagged, "{:?}", frame.kind());
         // Skip `InspectReply` for version 8, which does not have that frame.
         if version == 9 || frame.kind() != FrameKind::InspectReply {
@@ -124,8 +124,8 @@ fn old_peers_get_only_text() {
     }
 }
 
-/// Older clients classify a note by phrases in its text, as the `Sentence` methods do for plain
-/// text. The text and the typed value must therefore classify alike.
+/// Older clients receive only a note's text, and classify the note by matching phrases. This test
+/// checks that they reach the same classification as a client that has the typed value.
 #[test]
 fn note_text_keeps_the_phrases_that_old_peers_match() {
     let classify = |note: &Sentence<Note>| {
@@ -147,13 +147,13 @@ fn note_text_keeps_the_phrases_that_old_peers_match() {
 
     let Some(Frame::StatusReply(received)) = decoded(&encoded_for(9, &status.clone().into()))
     else {
-        panic!("a status");
+        panic!("expected a StatusReply frame");
     };
 
     assert_eq!(received.notes.len(), status.notes.len());
     for (text, typed) in received.notes.iter().zip(&status.notes) {
-        // Skip the failing-host note. An older peer cannot extract its site, and shows it for all
-        // sites.
+        // Skip the `HostFails` note. An older client cannot find the site in that text, and shows
+        // the note for all sites.
         if !text.to_string().contains("--exclude") {
             assert_eq!(classify(text), classify(typed), "{text}");
         }
@@ -219,7 +219,7 @@ fn oversized_or_unprintable_typed_value_is_sent_as_short_text() {
             ..StatusReply::default()
         };
         let Some(Frame::StatusReply(received)) = decoded(&encoded(&status.into())) else {
-            panic!("a status");
+            panic!("expected a StatusReply frame");
         };
         assert!(
             matches!(&received.notes[..], [Sentence::Text(text)] if text.len() <= EXPLAINED_BYTES_MAX)

@@ -389,7 +389,7 @@ pub fn template_in_place() -> Template {
         limits: vec![(7, 1_024, u64::MAX)],
     };
     Template {
-        command: Command::Exec(Argv::new(&["./fold"]).expect("good words")),
+        command: Command::Exec(Argv::new(&["./fold"]).expect("valid argv")),
         grace: Some(Span::secs(30)),
         streams: vec!["input".to_owned()],
         in_place: Some(in_place),
@@ -474,7 +474,7 @@ pub fn template(algorithm: Algorithm) -> Template {
         bytes: 1 << 33,
     };
     Template {
-        command: Command::Exec(Argv::new(&["./fold", "--steps", "", "10"]).expect("good words")),
+        command: Command::Exec(Argv::new(&["./fold", "--steps", "", "10"]).expect("valid argv")),
         environment: vec![("OMP_NUM_THREADS".to_owned(), "2".to_owned())],
         inputs: vec![InputFile {
             name: path("bin/fold"),
@@ -528,7 +528,7 @@ pub fn body() -> TaskBody {
         bytes: 12,
     };
     TaskBody {
-        argv: Argv::new(&["./fold", "größe"]).expect("good words"),
+        argv: Argv::new(&["./fold", "größe"]).expect("valid argv"),
         inputs: [InputFile {
             name: path("seed"),
             file,

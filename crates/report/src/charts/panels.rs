@@ -134,8 +134,8 @@ impl Panels {
         all_axes.collect()
     }
 
-    /// Returns the x scale. It starts at zero unless all panels use markers, as plots over a
-    /// parameter do.
+    /// Returns the x scale. A time axis starts at zero. If all panels use markers, the axis shows a
+    /// parameter instead, and covers only the parameter's range.
     fn x_scale(&self) -> Scale {
         let xs = || {
             let panels = self.panels.iter().flat_map(|panel| &panel.series);

@@ -1,5 +1,6 @@
-//! Plots a replica exchange simulation: each replica's rank on the temperature ladder, round by
-//! round.
+//! Plots a replica exchange simulation, in which copies (replicas) of a system run at different
+//! temperatures and may swap them after each round. A replica's rank is the position of its
+//! temperature, from coldest to hottest.
 
 use super::axes::Axes;
 use super::figure::Figure;
@@ -209,7 +210,7 @@ mod tests {
         assert_eq!(
             figure.matches("line strong").count(),
             4,
-            "two lines and their legend: {figure}"
+            "expected 2 bold lines and 2 legend entries: {figure}"
         );
         assert!(!figure.contains("NaN"));
     }

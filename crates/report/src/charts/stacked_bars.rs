@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(
             figure.matches("class=\"area").count(),
             4,
-            "two and their legend: {figure}"
+            "expected 2 segments and 2 legend entries: {figure}"
         );
         assert!(figure.contains("40 &amp; more") && figure.contains("xxx\u{2026}</text>"));
     }

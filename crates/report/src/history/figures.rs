@@ -86,8 +86,9 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
 
 /// Returns the mean number of running tasks in each bucket.
 ///
-/// Completion events give exact values, but omit attempts that are still running, were lost, or
-/// were dropped from the log. The load samples include these attempts.
+/// Task completion events give exact run times, but only for final attempts that are still in the
+/// log. The master's periodic load samples also cover running and lost attempts. Each bucket uses
+/// the larger of the two values.
 pub(super) fn running(history: &History) -> Vec<f64> {
     let (buckets, samples) = (&history.buckets, history.load.samples());
     let steps = bucket_steps(history);

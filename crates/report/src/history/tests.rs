@@ -28,13 +28,13 @@ pub(crate) fn log() -> String {
 
 #[test]
 fn a_log_is_folded_into_counts_times_and_groups() {
-    let history = History::read(log().as_bytes()).expect("memory can be read");
+    let history = History::read(log().as_bytes()).expect("the sample log is readable");
     assert_eq!(
         (history.submitted, history.done, history.failed),
         (10, 9, 1)
     );
     assert_eq!((history.attempts, history.repeated["evicted"]), (11, 1));
-    assert_eq!(history.unreadable, 1, "the last line is cut");
+    assert_eq!(history.unreadable, 1, "only the truncated last line is unreadable");
     assert!((history.core_s - 181.0).abs() < 0.1);
     let running: u64 = history
         .buckets
@@ -42,7 +42,7 @@ fn a_log_is_folded_into_counts_times_and_groups() {
         .iter()
         .map(|span| span.running_ms)
         .sum();
-    assert_eq!(running, 91_000, "what tasks ran, spread over the time");
+    assert_eq!(running, 91_000, "the buckets add up to the total run time");
     let times = &history.sites["a"].run_times;
     assert_eq!((times.mean(), times.percentile(0.5)), (10.0, 10.0));
     let groups: Vec<_> = history
@@ -73,7 +73,7 @@ fn the_notes_account_for_every_submitted_task() {
 
 #[test]
 fn attempt_rows_sum_to_assigned_total() {
-    let history = History::read(log().as_bytes()).expect("memory can be read");
+    let history = History::read(log().as_bytes()).expect("the sample log is readable");
     let table = tables::attempts(&history);
     let sum_counts = |rows: &[Vec<String>]| -> u64 {
         rows.iter()
@@ -86,7 +86,7 @@ fn attempt_rows_sum_to_assigned_total() {
 
 #[test]
 fn page_lists_worker_changes_and_escapes_text() {
-    let history = History::read(log().as_bytes()).expect("memory can be read");
+    let history = History::read(log().as_bytes()).expect("the sample log is readable");
     let page = report_page("<p>", &history, None);
     assert!(page.contains("a/w1 came with 4 slots") && page.contains("a/w1 left with 4 slots"));
     assert!(!page.contains("<b>\"") && !page.contains("fit <b>") && page.contains("fit &lt;b&gt;"));
@@ -127,7 +127,7 @@ fn workers_are_drawn_by_pool_in_a_bounded_number_of_steps() {
 
 #[test]
 fn stragglers_begin_at_three_times_the_mean() {
-    let history = History::read(log().as_bytes()).expect("memory can be read");
+    let history = History::read(log().as_bytes()).expect("the sample log is readable");
     assert_eq!(figures::run_times(&history).limits, [30.0]);
 }
 

@@ -89,7 +89,7 @@ fn nav_link(address: &str, label: &str, is_current: bool) -> Markup {
     link.text(label)
 }
 
-/// Renders a search form. The query parameters in `preserved` are preserved as hidden fields.
+/// Renders a search form. The query parameters in `preserved` become hidden fields.
 fn search_form(page: &str, preserved: &[(&str, &str)], label: &str, search_text: &str) -> Markup {
     let field = |kind, name, value: &str| {
         let input = tag("input").with("type", kind);
