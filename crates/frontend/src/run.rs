@@ -67,8 +67,8 @@ pub use unstored::{describe_stored_again, store_again};
 /// The settings in which the commands differ.
 #[derive(Clone, Debug)]
 pub struct RunPolicy {
-    /// Whether the master belongs to this command. An embedded master cannot keep a result for a
-    /// later command.
+    /// Whether the master is shared, or embedded in this command. An embedded master cannot keep a
+    /// result for a later command.
     pub master_use: MasterUse,
     /// Whether to limit the number of unfinished tasks to a sliding window, receiving results while
     /// submitting.
@@ -187,8 +187,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Adopts the plan's unfinished earlier tasks, records the plan, and starts submitting its
-    /// other tasks.
+    /// Records the plan and starts submitting its tasks. A task that an earlier command left
+    /// unfinished is adopted instead of submitted again.
     ///
     /// # Errors
     /// Fails if the master cannot be reached, or the record cannot be written.

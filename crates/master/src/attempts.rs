@@ -15,9 +15,10 @@
 //! accept the result, and keeps the result in `arrivals` until its files are downloaded.
 //!
 //! A task returns to its queue if its attempt is lost (`losses`), is interrupted (`checkpoints`),
-//! or needs more resources (`second_tries`, `too_large`). An attempt that was leased before its
-//! predecessors finished waits in `ahead_table` until `successor_attempts` gives it a slot or
-//! withdraws it.
+//! or needs more resources (`second_tries`, `too_large`).
+//!
+//! A task may also be leased before its predecessors have finished. That attempt waits in
+//! `ahead_table` until `successor_attempts` either gives it a slot or withdraws it.
 
 pub(crate) mod ahead_table;
 pub(crate) mod allocation;

@@ -71,7 +71,8 @@ impl MasterJournal {
         &self.position
     }
 
-    /// Returns the LSN of the last record. Replies based on the state wait until it is durable.
+    /// Returns the log sequence number of the last record. Replies based on the state wait until
+    /// that record is durable.
     pub fn last(&self) -> Lsn {
         self.position.last()
     }
@@ -80,8 +81,8 @@ impl MasterJournal {
     pub fn record(&mut self, event: MasterEvent, out: &mut Vec<Effect>) {
         let lsn = self.position.advance();
         if self.has_event_log {
-            // Build the log entry first, because it needs the task's description, which applying an
-            // outcome removes.
+            // Build the log entry first. It needs the task's description, and applying an outcome
+            // removes that description from the state.
             if let Some(entry) = LogEntry::of(&self.state, lsn, &event) {
                 entry.add_core_time(&mut self.core_times);
                 out.push(Output::Local(LogRequest::Add(entry)));

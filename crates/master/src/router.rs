@@ -215,8 +215,8 @@ impl Master {
     }
 
     fn may_lease(&self) -> bool {
-        // Pause leasing during a multi-step update, so that the tasks it has not reached yet do not
-        // start with their old options.
+        // Pause leasing while a large `muster update` is applied in batches. Otherwise the tasks of
+        // later batches could start with their old options.
         !self.is_draining
             && !self.is_stalled
             && self.users.updates.is_empty()

@@ -31,7 +31,8 @@ pub struct ProjectFollower {
 }
 
 impl ProjectFollower {
-    /// Follows the project `name`. Without a client, it connects when it is first read.
+    /// Follows the project `name`. If `client` is `None`, the follower connects on the first
+    /// refresh.
     pub fn new(name: String, location: MasterLocation, client: Option<Client>) -> ProjectFollower {
         let mut project = LiveProject::default();
         project.name = name;
@@ -92,7 +93,8 @@ impl ProjectFollower {
             trouble.get_or_insert_with(|| "no answer within 2 s".to_owned());
         } else if self.project().trouble.is_none() {
             let interval = self.project().status_interval();
-            // Wait briefly for the first status, including the first after a pause.
+            // Wait briefly for the status if there is no recent one, as at startup or after a time
+            // without viewers.
             let is_recent = self
                 .status
                 .age()

@@ -30,7 +30,8 @@ pub(crate) struct TaskDetails {
     pub history: Vec<String>,
 }
 
-/// Searches `within` until a page is full or `LISTS_MAX` requests have been made.
+/// Finds the tasks in `within` that match `choice`. Stops when a page is full or after `LISTS_MAX`
+/// requests.
 pub(crate) async fn find_tasks(
     client: &Client,
     choice: &TaskChoice,

@@ -94,8 +94,8 @@ impl RunNotes {
         }
     }
 
-    /// Adds a task's result. Returns the program that the task did not find, which the warnings
-    /// also report.
+    /// Adds a task's result. If the task tried to run a program that was not found, records a
+    /// warning and returns that program.
     pub fn add(
         &mut self,
         run_result: &RunResult,
@@ -252,7 +252,8 @@ impl Syntax {
         }
     }
 
-    /// Formats the two ways to run tasks without listing their files.
+    /// Formats the two alternatives to declaring each file: running in place, or transferring the
+    /// whole directory.
     pub(crate) fn catch_all_options(self) -> &'static str {
         match self {
             Syntax::CommandLine => "--in-place, or --input . --output .",

@@ -16,7 +16,8 @@ use tokio::time::sleep;
 
 use crate::Client;
 
-/// Returns the first and the last task of each queue that no worker can run, with the reason.
+/// Finds the master's task queues whose tasks no worker can run. Returns each queue's first and
+/// last task, and the reason.
 pub async fn find_blocked(client: &Client) -> Vec<([TaskId; 2], String)> {
     let overview = client.overview().await.ok().flatten().unwrap_or_default();
     let blocked = overview.queues.iter().filter(|queue| queue.is_blocked);
@@ -55,8 +56,8 @@ pub async fn watch_blocked(
     }
 }
 
-/// Polls the master's status and prints each problem once: immediately if it keeps tasks from
-/// starting, and otherwise when it persists.
+/// Polls the master's status and prints each problem once. A problem that keeps tasks from starting
+/// is printed immediately. Other problems are printed only if they persist.
 ///
 /// Large federations are polled less often, because the cost of a status grows with the number of
 /// workers.

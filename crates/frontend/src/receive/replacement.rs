@@ -11,7 +11,8 @@ use crate::records::deliveries::ResultSource;
 pub struct TaskOrigin {
     /// When the task was submitted.
     pub submitted: Option<FileTime>,
-    /// The task's run and number, if this computer has a record of it.
+    /// The `muster run` or `muster submit` that created the task, if this computer has a record of
+    /// it.
     pub recorded: Option<ResultSource>,
     /// Whether the task was cancelled, so that its files may be incomplete.
     pub is_interrupted: bool,
@@ -32,10 +33,11 @@ pub enum Provenance {
     ForeignRetry,
 }
 
-/// An existing file that has a result's name but different contents.
+/// An existing file that has a result's name but different contents. `is_since_submit` is set if
+/// the file was written after the incoming result's task was submitted.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ExistingFile {
-    /// This command wrote the file for the given task.
+    /// The current command has just downloaded the file as a result of the given task.
     JustPlaced(TaskId, Option<ResultSource>, Provenance),
     /// The file is unchanged since a recorded task delivered it.
     Delivered {

@@ -1,10 +1,10 @@
 //! Chooses the file names for downloaded results, so that they do not overwrite the user's edits or
 //! other results.
 //!
-//! The downloader calls `ResultPlaces::choose` for each file. It looks up the origin of any
-//! existing file in this command's results and in the records, and `replacement` decides which file
-//! keeps the name. The other file gets its task number as a suffix, for example `result.txt.t2`,
-//! and the user gets a note.
+//! The downloader calls `ResultPlaces::choose` for each file. If the name is taken, `choose` finds
+//! out which task wrote the existing file, and the `replacement` module decides which of the two
+//! files keeps the name. The other file gets its task number as a suffix, for example
+//! `result.txt.t2`, and the user gets a note.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
@@ -51,7 +51,8 @@ struct PlacementState {
     deliveries: Option<DeliveryFinder>,
     /// The most recently written results.
     written: HashMap<FileKey, WrittenResult>,
-    /// The previous contents of `written`. Even older results are protected by their change times.
+    /// The previous generation of `written`. Results older than both maps are still not
+    /// overwritten, because their change times are later than `started_at`.
     older: HashMap<FileKey, WrittenResult>,
     /// The files written for each task, until `take_files` removes them.
     files: HashMap<TaskId, Vec<PlacedFile>>,
@@ -64,7 +65,8 @@ pub struct PlacedFile {
     pub path: PathBuf,
     /// The first 64 bits of the file's digest; 0 for a directory.
     pub digest: u64,
-    /// The requested path, if it is occupied by a file that this command did not write.
+    /// Set if the result was renamed to protect a file that this command did not write. Holds the
+    /// path that was requested.
     pub wanted: Option<PathBuf>,
 }
 
@@ -89,11 +91,11 @@ const GENERATION_RESULTS_MAX: usize = 100_000;
 pub struct ResultNotes {
     /// Results that were renamed because their name was taken.
     pub apart: Vec<RenamedResult>,
-    /// The number of files overwritten by results of tasks from libraries or other computers, and
-    /// the first few paths.
+    /// The count and the first few paths of the overwritten files. Covers only results of tasks
+    /// that were submitted through a library or from another computer.
     pub replaced: (usize, Vec<PathBuf>),
-    /// The number of `--output .` results moved aside because another task had the same name, and
-    /// the first of them.
+    /// The count and the first example of the `--output .` results that were moved aside because
+    /// another task returned a file of the same name.
     pub set_aside: Option<(u64, RenamedResult)>,
     /// Results that could not be written.
     pub unplaced: Vec<UnplacedResult>,
@@ -413,8 +415,8 @@ impl PlacementState {
         ))
     }
 
-    /// Returns the deliveries to `path` from at least `first_run` on. Ignores unreadable records,
-    /// because files are then still protected by their change times.
+    /// Returns the recorded downloads to `path`. Runs before `first_run` may be missing. Ignores
+    /// unreadable records, because files are then still protected by their change times.
     fn deliveries_to(&mut self, path: &Path, first_run: u64) -> &[Delivery] {
         let (Ok(state), Ok(path)) = (dirs::state(), std::path::absolute(path)) else {
             return &[];

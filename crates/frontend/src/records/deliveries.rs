@@ -1,6 +1,7 @@
 //! Finds the task that produced a local file, using this computer's records of earlier runs.
 //!
-//! A *delivery* is the download of one result file to a local path.
+//! A *run* is one `muster run` or `muster submit`. A *delivery* is the download of one result file
+//! to a local path.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -37,8 +38,8 @@ impl ResultSource {
 
     /// Returns whether a file from `next` may overwrite a file from this task.
     ///
-    /// This is allowed if this task failed and `next` is its retry or belongs to a later run, or if
-    /// `next` is the same task, run again by a restored master.
+    /// Overwriting is allowed in two cases. First, this task failed, and `next` is its retry or
+    /// belongs to a later run. Second, `next` is the same task, which a restored master ran again.
     pub fn may_be_overwritten_by(self, next: ResultSource) -> bool {
         if (self.run, self.number) != (next.run, next.number) {
             return !self.has_succeeded && self.run < next.run;
@@ -75,6 +76,7 @@ pub(crate) struct DeliveryFinder {
     index: RunIndex,
     searched_dirs: BTreeSet<String>,
     unread_runs: BTreeSet<u64>,
+    /// The runs that are already loaded into `deliveries`.
     read: BTreeSet<u64>,
     deliveries: Deliveries,
 }

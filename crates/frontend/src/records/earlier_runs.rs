@@ -48,11 +48,11 @@ pub struct EarlierRun {
     pub ended_ms: u64,
     /// The changes to the directory during the first submit (`None`) and during each retry.
     pub changes: BTreeMap<Option<FileTime>, DirectoryChanges>,
-    /// The submits and retries after which the directory has not been scanned for changes yet, each
-    /// with the time at which its last task ended.
+    /// The submits and retries that still need a scan of the directory for changes. The keys are as
+    /// in `changes`. Each value is the time at which the last task ended.
     pub unscanned: BTreeMap<Option<FileTime>, u64>,
-    /// The files that all tasks share, keyed by the time at which a retry read them; `None` for the
-    /// first submit.
+    /// The files that all tasks share. The key is `None` for the first submit. For a retry, the key
+    /// is the time at which the retry read the files again.
     pub shared: HashMap<Option<FileTime>, FileSet>,
     /// See [`RunEntry::Undeclared`].
     pub undeclared: Vec<String>,
@@ -90,7 +90,8 @@ pub struct Submitted {
 pub struct Write {
     /// The index of the run.
     pub run: usize,
-    /// The identity of the task, unless all tasks of the run share the file.
+    /// The identity of the task that changed the file. `None` if all tasks of the run share the
+    /// file.
     pub identity: Option<u64>,
     /// The task's id at the master, and the id of the original task if this one is a retry.
     pub tasks: [TaskId; 2],
@@ -113,6 +114,7 @@ struct ReplayState {
 }
 
 impl EarlierRun {
+    /// Adds the submit or retry `read_at` to `unscanned`, if it needs a scan of the directory.
     fn expect_scan(&mut self, read_at: Option<FileTime>) {
         if self.start.version > 0
             && self
@@ -161,7 +163,8 @@ impl EarlierRuns {
         let mut replay = ReplayState::default();
         record.read_entries(&mut |entry| self.add_entry(run, entry, &mut replay))?;
         // A killed command could not record which tasks its local workers had started. Assume that
-        // the first unfinished tasks had, one per slot, and invalidate their earlier outcomes.
+        // each worker slot had started one unfinished task, in submission order. Invalidate the
+        // earlier outcomes of these tasks.
         let is_open = |identity: &&u64| self.tasks[*identity].open.is_some();
         let started = replay
             .order
@@ -298,8 +301,9 @@ impl EarlierRuns {
         task.end = (!end.is_cancelled).then_some((end, Submitted { run, planned }));
     }
 
-    /// Marks files as results if they are missing from `inputs_before_kill`, the inputs of an attempt that was
-    /// killed.
+    /// Reclassifies files that a killed attempt left behind. A file that is not among that
+    /// attempt's inputs (`inputs_before_kill`) was created by the task, so it is a result and not
+    /// an input.
     fn mark_leftovers(&self, files: &mut [TouchedFile], inputs_before_kill: Option<&InputsByPath>) {
         for file in files {
             if inputs_before_kill.is_some_and(|inputs_before_kill| {

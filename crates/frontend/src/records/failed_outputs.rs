@@ -17,7 +17,8 @@ use crate::receive::result_places::is_after;
 struct SuspectOutput {
     name: String,
     run: u64,
-    /// The cutoff time. If the file was written after it, another task or the user has replaced it.
+    /// The file is suspect only if it was last written by this time. A later write means that
+    /// another task or the user has replaced the file.
     until_ms: u64,
 }
 
@@ -71,9 +72,9 @@ fn find_suspect_outputs(
         .take(RUNS_MAX)
     {
         let mut record = record?;
-        // Skip runs that depend on this command: an input directory may contain their outputs, but
-        // this command does not read them. Also skip this command's own earlier runs if it writes
-        // to the whole directory.
+        // Skip two kinds of runs. The first kind depends on the new command, so its outputs are not
+        // read, even if they are in an input directory. The second kind is an earlier run of the
+        // same command, if that command writes to the whole directory.
         let is_own_earlier_run = record.start.command == start.command
             && (start.is_in_place
                 || start

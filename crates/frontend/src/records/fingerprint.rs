@@ -38,7 +38,8 @@ pub struct FileSet {
     /// The inputs, by the names under which tasks see them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub inputs: BTreeMap<String, InputState>,
-    /// Other paths and patterns on this host that the command names, and that tasks may create.
+    /// Local paths and patterns that appear in the command but are not inputs. Tasks may create
+    /// them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub named: Vec<String>,
 }

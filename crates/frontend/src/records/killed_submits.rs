@@ -1,7 +1,7 @@
 //! Repairs the local index of submitted tasks after a command was killed while submitting.
 //!
-//! The master may have accepted tasks whose numbers the command never recorded. Without those
-//! numbers, a resume would start the tasks a second time, and a wait would not record their
+//! The master may have accepted tasks whose ids the command never recorded. Without the ids,
+//! `--resume` would start the tasks a second time, and `muster wait` would not record their
 //! results.
 
 use std::collections::BTreeSet;
@@ -20,8 +20,8 @@ use crate::Client;
 pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandError> {
     let mut index = SubmittedTasks::read(client.numbering().await?.master)?;
     let (state, mut seen_keys) = (dirs::state()?, BTreeSet::new());
-    // Go from newest to oldest. A resume may share the key of an earlier submit, and unrecorded
-    // tasks then belong to the newest command.
+    // Go from newest to oldest. A resumed command may reuse the key that identifies an earlier
+    // submit at the master. Unrecorded tasks then belong to the newest command with that key.
     for command in index.commands.iter().rev() {
         if let Some((key, run)) = command.key.zip(command.run)
             && seen_keys.insert(key)

@@ -35,7 +35,8 @@ pub struct LastSubmit {
     pub progress: SubmitProgress,
     /// The command's tasks in argument order, including tasks that a resume reused.
     pub ranges: Vec<TaskRange>,
-    /// The newest task, for detecting a restored master. `None` if an older release submitted it.
+    /// The newest task. A master that lacks it was restored from an older state. `None` if an older
+    /// release submitted the task.
     pub newest: Option<TaskIdentity>,
 }
 
@@ -67,7 +68,8 @@ impl LastSubmit {
         }
     }
 
-    /// Sets the command's tasks. Each range comes with the number of its first row.
+    /// Sets `ranges` from `selection`, in argument order. Each range in `selection` comes with the
+    /// position of its first task in the argument list.
     pub(crate) fn select(&mut self, selection: &mut [(u64, TaskRange)]) {
         selection.sort();
         let adjacent_ranges =
@@ -134,7 +136,8 @@ impl LastSubmit {
         Ok(())
     }
 
-    /// Whether a master with this numbering still has the submit's tasks.
+    /// Returns whether the master still has the submit's tasks. `numbering` describes the task ids
+    /// that the master has issued.
     pub fn is_in(&self, numbering: &Numbering) -> bool {
         self.newest.is_none_or(|newest| numbering.contains(newest))
             && self

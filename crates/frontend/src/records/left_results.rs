@@ -34,7 +34,8 @@ pub struct UndeliveredResults {
     _locks: Vec<DirLock>,
 }
 
-/// Pairs of task number and result, and the digest and path of each result file.
+/// Two lists: the recovered results with their task numbers, and the result files as digest and
+/// path.
 type MatchedResults = (Vec<(u64, RunResult)>, Vec<(Digest, PathBuf)>);
 
 /// Stores the path of the run's job log in its scratch directory. `UndeliveredResults::find` needs
@@ -85,8 +86,8 @@ impl UndeliveredResults {
 
     /// Returns the results of the tasks with these `numbers`.
     ///
-    /// Failed tasks run again, because killing the run may have caused the failure. Tasks whose
-    /// files are missing also run again.
+    /// Omits failed tasks, because killing the run may have caused the failure, and tasks whose
+    /// files are missing. The omitted tasks run again.
     pub fn match_tasks(
         &self,
         ensemble: &Ensemble,
@@ -139,8 +140,8 @@ impl UndeliveredResults {
         (results, files)
     }
 
-    /// Finds a direct output, which a local worker left outside its store. The run may have moved
-    /// it to `output_dir` just before it was killed.
+    /// Finds a direct output: a file that a local worker handed straight to the command, bypassing
+    /// its content store. The killed command may already have moved the file to `output_dir`.
     fn find_direct(&self, output: &ReturnedFile, output_dir: &Path) -> Option<(Digest, PathBuf)> {
         let number = output.direct_number?.get();
         let paths = self

@@ -1,7 +1,7 @@
 //! Looks up a master's tasks in this computer's run records.
 //!
-//! A task has an *id* at the master and a *number* within its run. A retry keeps the number but
-//! gets a new id.
+//! A *run* is one `muster run` or `muster submit`. A task has an *id* at the master and a *number*
+//! within its run. A retry keeps the number but gets a new id.
 
 use muster_proto::task_set::tasks_of;
 use std::collections::btree_map::Entry as MapEntry;
@@ -47,8 +47,8 @@ pub struct RecordedRun {
     pub planned: HashMap<u64, PlannedTask>,
     /// The ended tasks, by their numbers in the run and their ids at the master.
     pub ended: BTreeMap<(u64, TaskId), TaskEntry>,
-    /// The files that all tasks share, keyed by the time at which a retry read them; `None` for the
-    /// first submit.
+    /// The files that all tasks share. The key is `None` for the first submit. For a retry, the key
+    /// is the time at which the retry read the files again.
     pub shared: HashMap<Option<FileTime>, (FileSet, InputsByPath)>,
     /// The listings of the input directories.
     pub directories: Directories,
@@ -118,8 +118,10 @@ impl RecordedTasks {
         Ok(origins)
     }
 
-    /// Returns the recorded `tasks` and the latest retries of all tasks that their runs depend on,
-    /// directly or indirectly. The earliest run comes first.
+    /// Returns `tasks` and their ancestors, earliest run first. Tasks without a record are omitted.
+    ///
+    /// An ancestor is a task that the run of one of `tasks` depends on, directly or indirectly. If
+    /// an ancestor was retried, its latest retry is returned instead.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
@@ -192,7 +194,8 @@ impl RecordedTasks {
         let is_left_out =
             run.start.version == 0 && run.start.job_log.is_empty() && number > LEGACY_TASKS_MAX;
         if !is_listed && !is_left_out {
-            // Read on, because the run may still have been submitting when its record was loaded.
+            // Read the record's new lines, because the run may still have been submitting when the
+            // record was loaded.
             run.read_new_entries()?;
         }
         let retry = read_at.and_then(|time| run.retried.get(&(number, time)));

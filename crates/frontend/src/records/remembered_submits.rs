@@ -28,9 +28,11 @@ pub struct RememberedSubmit {
     pub directory: String,
     /// The arguments of `muster submit`.
     pub arguments: Vec<String>,
-    /// Run-length encoded mapping from tasks to argument rows: first task, first row, count.
+    /// Maps tasks to argument rows; a row holds the arguments of one task. Each entry covers
+    /// consecutive tasks as `(first task, first row, count)`.
     pub(super) runs: Vec<(u64, u64, u64)>,
-    /// The last task, for detecting a restored master. `None` if an older release submitted it.
+    /// The last task. A master that lacks it was restored from an older state. `None` if an older
+    /// release submitted the task.
     #[serde(default)]
     pub(super) last: Option<TaskIdentity>,
     /// `None` if an older release made the submit.

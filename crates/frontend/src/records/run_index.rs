@@ -50,9 +50,11 @@ impl RunIndex {
         )
     }
 
-    /// Returns the runs that may have written to `directory`: those started in it or in an
-    /// ancestor, and those with results outside their own directories. Skips the index keys in
-    /// `searched`, and adds the new ones to it.
+    /// Returns the runs that may have written to `directory`. These are the runs started in
+    /// `directory` or an ancestor, and the runs listed under `OUTSIDE_KEY`.
+    ///
+    /// `searched` has the directories that earlier calls looked up. They are skipped, and this call
+    /// adds its own.
     pub(super) fn runs_writing_to(
         &self,
         directory: &Path,

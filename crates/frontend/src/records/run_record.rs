@@ -46,8 +46,8 @@ pub struct RunStart {
     pub directory: String,
     /// The command line, without the path of this program.
     pub words: Vec<String>,
-    /// The path of the job log. A `muster run` without a log still has a path, which identifies the
-    /// command. Empty for `muster submit`.
+    /// The path of the job log. Empty for `muster submit`. A `muster run` that writes no job log
+    /// gets a path too, which only serves to identify the command.
     pub job_log: String,
     /// The number of tasks in the run.
     pub tasks: u64,
@@ -58,8 +58,8 @@ pub struct RunStart {
     pub is_in_place: bool,
     /// Whether the command has a resume option.
     pub is_resume: bool,
-    /// Whether the command writes the tasks' stdout and stderr to files. No other command can do
-    /// that on its behalf.
+    /// Whether the command writes the tasks' stdout and stderr to files. Another command that
+    /// receives the results cannot write these files.
     pub has_stream_files: bool,
     /// The tasks that must succeed before some tasks of this run can start.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -67,7 +67,7 @@ pub struct RunStart {
     /// The tasks' dependencies, with selectors such as `here` resolved.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<TaskDependency>,
-    /// The tasks and commands that this run depends on, directly or through other steps.
+    /// The earlier runs that this run depends on, directly or indirectly.
     pub earlier_steps: EarlierSteps,
     /// Whether the record stores the fingerprints of inputs. Records of earlier releases do not.
     pub has_fingerprints: bool,
@@ -92,7 +92,8 @@ pub struct RunStart {
     pub own_files: Vec<String>,
     /// What `muster wait` needs to know about the tasks.
     pub description: Option<SubmitDescription>,
-    /// The values that the arguments resolved to, if the master cannot store them for a retry.
+    /// The resolved environment and dependencies, which a retry needs. Recorded here only if the
+    /// master cannot store them.
     pub context: Option<SubmitContext>,
     /// The digest of the argument rows, if they come from a file.
     pub table: Option<u64>,
@@ -194,8 +195,10 @@ impl RunStart {
         self.words.first().is_some_and(|command| command == "map")
     }
 
-    /// Returns the arguments of the command. For a map, returns arguments of `muster run` that only
-    /// say where the tasks run, because [`RunEntry::Map`] describes the tasks.
+    /// Returns the arguments of the command.
+    ///
+    /// For a `muster.map`, builds `muster run` arguments whose only options select where the tasks
+    /// run. The tasks themselves are described by [`RunEntry::Map`].
     pub fn arguments(&self) -> Vec<String> {
         if !self.is_map() {
             return self.words.iter().skip(1).cloned().collect();
@@ -254,8 +257,8 @@ pub enum RunEntry {
     Directory(u64, Listing),
     /// Files that all tasks name, and that were written while the tasks ran.
     Touched(Vec<TouchedFile>),
-    /// The directories of the tasks finished so far were scanned, and had these changes since the
-    /// start.
+    /// The result of scanning the finished tasks' directories: the files that have changed since
+    /// the run started.
     Examined(DirectoryChanges),
     /// Release 0.5: the files that were modified while tasks without declared outputs ran in place.
     Undeclared(Vec<String>),
@@ -296,7 +299,8 @@ pub struct PlannedTask {
     /// When a retry reread the task's inputs, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_at: Option<FileTime>,
-    /// The digest of the task's options and variables, unless a retry may have changed them.
+    /// The digest of the task's options and environment variables. `None` if a retry may have
+    /// changed them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub options: Option<u64>,
 }
@@ -381,7 +385,8 @@ pub struct TaskEntry {
     /// The path and content digest of the task's outputs, up to a limit. A directory has digest 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered: Vec<(String, u64)>,
-    /// The sizes of the leading entries of `delivered`, which are the files that Muster wrote.
+    /// The sizes of the files that Muster downloaded. These files come first in `delivered`, in the
+    /// same order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered_bytes: Vec<u64>,
     /// The task's outputs in site storage, up to a limit.

@@ -1,8 +1,9 @@
-//! The keys of the sites that `muster site add` has set up in this account.
+//! Locates the keys and certificates of the sites that `muster site add` has set up. In this file,
+//! the *account* is the Unix user, who may have keys too.
 //!
-//! Each site has its keys in `sites/SITE/keys` below the state directory, separate from the
-//! account's own keys, so that they can share a home directory. A process selects at most one site
-//! when it starts.
+//! Each site has its keys in `sites/SITE/keys` below the state directory. Several sites and the
+//! account can therefore share one home directory without mixing their keys. A process selects at
+//! most one site when it starts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -127,7 +128,8 @@ pub fn all() -> Vec<SiteKeys> {
     sites
 }
 
-/// Returns the site whose keys a client of this project needs, or `None` for the account's keys.
+/// Chooses the keys with which a client connects to `project`. Returns the site that has these
+/// keys, or `None` to use the account's keys.
 pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
     let sites = all();
     let project_site = sites

@@ -38,7 +38,7 @@ pub struct DirectoryChanges {
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     pub files: Listing,
-    /// The changes during the run that a resume has already reported.
+    /// The changed files that a resume has already reported to the user.
     pub reported: BTreeSet<String>,
 }
 

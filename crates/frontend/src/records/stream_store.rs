@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn eviction_keeps_the_size_limit_and_spares_failures() {
-        let state = tempfile::tempdir().expect("a directory");
+        let state = tempfile::tempdir().expect("a temporary directory is created");
         let mut writer = StreamWriter::new(state.path());
         writer.bytes_max = 8 << 20;
         let mut add = |n: u8, has_succeeded| {
@@ -174,25 +174,25 @@ mod tests {
             };
             writer
                 .add(&streams, has_succeeded)
-                .expect("a disk")
-                .expect("bytes")
+                .expect("the segment is written")
+                .expect("the streams are not empty")
         };
         let failed = add(0, false);
         let done = Vec::from_iter((1..=200).map(|n| add(n, true)));
 
-        let [stdout, stderr] = failed.read(state.path()).expect("the failure stays");
+        let [stdout, stderr] = failed.read(state.path()).expect("the failed task's streams are not evicted");
         assert_eq!(
             (stdout.len(), stderr, failed.written),
             (64 << 10, vec![0], [70_001, 1])
         );
         assert_eq!(done[0].read(state.path()), None);
-        let [stdout, stderr] = done[199].read(state.path()).expect("the latest stays");
+        let [stdout, stderr] = done[199].read(state.path()).expect("the newest streams are not evicted");
         assert_eq!((stdout.last(), stderr), (Some(&200), vec![200]));
         let segments = fs::read_dir(state.path().join(STREAMS_DIR))
-            .expect("segments")
+            .expect("the segment directory exists")
             .flatten();
         let bytes: u64 = segments
-            .map(|entry| entry.metadata().expect("a file").len())
+            .map(|entry| entry.metadata().expect("the segment has metadata").len())
             .sum();
         assert!((6 << 20..=8 << 20).contains(&bytes), "{bytes}");
     }

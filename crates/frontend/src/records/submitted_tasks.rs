@@ -3,8 +3,8 @@
 //! The index also holds data that belongs to no single run: the master's names, the order of the
 //! commands, and what `muster wait` has reported. The file is `records/masters/ID`.
 //!
-//! Ids are stored with their *incarnation*, the start of the master that issued them, because a
-//! master that is restored from a backup may lose tasks.
+//! Each start of a master is an *incarnation*. Task ids are stored with the incarnation that issued
+//! them, because a master that is restored from a backup may lose tasks.
 
 mod history;
 
@@ -47,8 +47,8 @@ pub(super) enum IndexEntry {
     Part(SubmitRange),
     /// The user has been told the outcomes of these tasks, or that they are lost.
     Reported(Incarnation, Vec<TaskRange>),
-    /// Outputs of these tasks could not be written. The master keeps them, unless an earlier
-    /// release moved them to the given directory.
+    /// Outputs of these tasks could not be written locally. The string is empty if the master still
+    /// has the outputs. Otherwise it is the directory to which an earlier release moved them.
     Unplaced(Vec<TaskIdentity>, String),
     /// Maps tasks to their rows in a recorded run.
     InRun(Incarnation, RunPart, Vec<RowRun>),
@@ -192,8 +192,8 @@ impl SubmitRecorder {
         }
     }
 
-    /// Locks the index until the recorder is dropped, so that other commands wait for a task's
-    /// output directory to be recorded before they download its result.
+    /// Locks the index until the recorder is dropped. Other commands then do not download a task's
+    /// result before the task's output directory is recorded.
     pub fn hold_results(&self) {
         // Ignore errors. Without file locking, an early result just goes to the receiving command's
         // directory.
@@ -616,6 +616,6 @@ fn path_of(master: MasterId) -> Result<PathBuf, CommandError> {
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of masters that are checked for one name: the current one and 16 former ones.
 const MASTERS_PER_NAME_MAX: usize = 17;
-/// How far back to search for a command's earlier entry. Bounds how many commands may start while
-/// another is still submitting.
+/// How many recent commands are searched when a command updates its own entry. Fewer commands than
+/// this may start while another command is still submitting.
 const CONCURRENT_COMMANDS_MAX: usize = 1_000;

@@ -18,11 +18,12 @@ use crate::describe::sandbox_path::local_path;
 /// The tasks that a retry should not repeat, because that could destroy newer results.
 #[derive(Debug, Default)]
 pub struct Superseded {
-    /// Tasks for which a later task with the same command or output has succeeded, or whose result
-    /// the user has edited. Dependent tasks can use the local files instead.
+    /// Tasks whose results were replaced. Either a later task with the same command or output has
+    /// succeeded, or the user has edited the result. Dependent tasks can use the local files.
     pub replaced: TaskSet,
-    /// Tasks without named outputs that were followed by a successful, independent run in the same
-    /// directory. That run may have been the corrected command.
+    /// Tasks whose results may have been replaced. Their outputs are not declared by name, and an
+    /// unrelated run has since succeeded in the same directory. That run may have been the
+    /// corrected command.
     pub maybe_replaced: TaskSet,
     /// Tasks that `muster retry --run` has already repeated, without success.
     pub repeated: TaskSet,
@@ -63,7 +64,8 @@ impl Superseded {
         Ok(superseded)
     }
 
-    /// Returns whether a retry skips the task, unless the user selects it by number.
+    /// Returns whether the task is superseded. A retry skips a superseded task unless the user
+    /// selects it by number.
     pub fn contains(&self, task: muster_proto::TaskId) -> bool {
         [&self.replaced, &self.maybe_replaced, &self.repeated]
             .iter()
@@ -137,8 +139,8 @@ impl LaterResults {
             }
         }
         let runs = runs.split_off(&(oldest + 1));
-        // Also ask the master, because the results of in-place tasks are on disk even if no command
-        // has waited for them and recorded them.
+        // Also ask the master which tasks succeeded. An in-place task writes its results directly
+        // to disk, so they can exist before any command has recorded the outcome.
         let submitted = records.submitted.last_tasks(client, &runs);
         let states = client
             .task_states(&submitted.values().map(|(task, _)| (*task, *task)).collect())

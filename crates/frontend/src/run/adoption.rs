@@ -34,7 +34,7 @@ pub(super) struct Adoption {
     pub outdated: TaskSet,
     /// The failed and cancelled tasks that will run again and whose results were not collected.
     pub unsuccessful: TaskSet,
-    /// The finished tasks at this master that are not run again.
+    /// The *kept* tasks: tasks that have finished at this master and are not run again.
     pub kept_tasks: Vec<(u64, TaskId)>,
     /// The run number and record entries of each kept task. Needed by `muster.map`, which returns
     /// their results too.
@@ -43,6 +43,7 @@ pub(super) struct Adoption {
     pub recoverable: BTreeMap<u64, (RunPart, u64)>,
     /// The outputs of recoverable tasks that could not be written to their destinations.
     pub unplaced: BTreeMap<u64, KeptOutputs>,
+    /// The results that killed runs left on this host.
     pub left: UndeliveredResults,
 }
 
@@ -58,7 +59,7 @@ pub(super) struct AdoptedTask {
     pub was_printed: bool,
 }
 
-/// The adopted tasks, in the order in which they are moved to the end of the ensemble.
+/// The adopted tasks. Their rows are moved to the end of the ensemble, in the order of `tasks`.
 #[derive(Debug, Default)]
 pub(super) struct Adopted {
     pub tasks: Vec<AdoptedTask>,
@@ -175,7 +176,7 @@ async fn cancel_followers(
     Ok(client.discard(&users_tasks.into_iter().collect()).await?)
 }
 
-/// Sends this command's options for the adopted tasks. The master applies the changed options.
+/// Asks the master to apply this command's options to the adopted tasks.
 async fn update_options(
     client: &Client,
     plan: &RunPlan,

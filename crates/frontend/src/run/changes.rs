@@ -32,12 +32,13 @@ pub(super) struct Comparison<'a> {
     ensemble: &'a Ensemble,
     start: &'a RunStart,
     earlier: &'a EarlierRuns,
-    /// The identities (digests that match tasks across runs) of the planned tasks. `runs` holds the
-    /// earlier runs of this command.
+    /// The identities of the planned tasks. An identity is a digest that matches a task across
+    /// runs.
     planned_identities: HashSet<u64>,
+    /// The earlier runs of this command or its tasks, as indices into `earlier.runs`.
     pub runs: HashSet<usize>,
-    /// The earliest submit time of a task with no recorded outcome, whose written files are
-    /// therefore unknown.
+    /// The earliest submit time among the tasks without a recorded outcome. These tasks may have
+    /// written any file that is newer.
     open_since: Option<FileTime>,
     versions: TaskVersions,
     old_versions: OldVersions,
@@ -165,7 +166,8 @@ impl<'a> Comparison<'a> {
         (state, edited)
     }
 
-    /// Returns whether the inputs of an unfinished task have changed since it was submitted.
+    /// Returns whether the inputs of an unfinished task have changed since it was submitted. Inputs
+    /// that the task uses in place are checked only if `counts_in_place` is set.
     pub fn is_outdated(
         &mut self,
         position: u64,
@@ -289,8 +291,8 @@ impl<'a> Comparison<'a> {
                     identity == task.identity
                 })
         });
-        // A file that the task modified counts as its result if some recorded task created that
-        // file.
+        // A file that the task only modified is ambiguous. Count it as a result if any recorded
+        // task originally created it.
         let was_result = writes.iter().any(|write| write.touch == Touch::Written)
             && !self.ensemble.executes(path);
         task_writes.any(|write| {
@@ -308,8 +310,8 @@ impl<'a> Comparison<'a> {
         } = change;
         let (path, writes) = (&input.path, self.earlier.writes_to(&input.path));
         if self.is_edited_and_sent(change) {
-            // The file is an input, such as a generated configuration, only if it was written
-            // before the task's run.
+            // The edited result counts as an input only if it was produced before this task's run.
+            // An example is a generated configuration file.
             return task.end.is_some() && writes.iter().all(|write| write.run < task.submitted.run);
         }
         let mut current = writes
@@ -355,7 +357,8 @@ impl<'a> Comparison<'a> {
         !is_unclear
     }
 
-    /// Whether the task depended on the task that wrote a file, and so read that version.
+    /// Returns whether `task` depended on the task that made `write`. If so, `task` read the file
+    /// as that write left it.
     fn is_predecessor(&self, task: ComparedTask<'_>, write: &Write) -> bool {
         let start = &self.earlier.runs[task.submitted.run].start;
         let writer = &self.earlier.runs[write.run].start;
@@ -393,8 +396,8 @@ impl<'a> Comparison<'a> {
         !self.is_written_by_command(&change.input.path) || self.is_edited_and_sent(change)
     }
 
-    /// Returns whether the changed file is an earlier result of this command that was uploaded as
-    /// an input and has since been edited.
+    /// Returns whether the changed file is an earlier result of this command that the user has
+    /// edited. Covers only files that tasks get as uploaded inputs.
     fn is_edited_and_sent(
         &self,
         Change {
@@ -444,8 +447,10 @@ impl<'a> Comparison<'a> {
                 .any(|write| write.touch == Touch::Written && self.runs.contains(&write.run))
     }
 
-    /// Returns the changes to the shared inputs and to the task's own inputs. With
-    /// `has_old_digest`, only files that the legacy digest omits need to be found.
+    /// Returns two lists: the changed shared inputs, and the changed inputs of this task alone.
+    ///
+    /// `has_old_digest` is set for a record of release 0.4, which has one digest for all inputs.
+    /// The caller checks that digest, so only the files that it omits need to be found here.
     fn changes(&mut self, task: ComparedTask<'_>, has_old_digest: bool) -> [Rc<[Change]>; 2] {
         let (run, planned) = (
             &self.earlier.runs[task.submitted.run],
@@ -594,8 +599,9 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Whether a delivered file looks damaged by a power failure: it is empty, is shorter without
-/// having been edited, or now ends in zeros. The whole file is read only in the last case.
+/// Returns whether a delivered file looks damaged by a power failure. There are three signs: the
+/// file is empty, has shrunk without an edit, or now ends in zeros. Only the last case requires
+/// reading the whole file.
 fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
     let check = || {
         let ((_, digest), &bytes) = end

@@ -234,8 +234,9 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// Records that the user has the results, so that they are not reported as lost if the master
-    /// is restored.
+    /// Finishes the records: scans the runs' directories for changes, and notes which results the
+    /// user has received. These results are not reported as lost if the master is later restored
+    /// from a backup.
     pub async fn finish(self) {
         if let Err(error) = self.recorder.lock().await.scan_directories() {
             tracing::warn!(%error, "the files in the run's directory could not be recorded");

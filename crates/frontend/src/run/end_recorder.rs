@@ -29,8 +29,8 @@ pub(super) struct EndRecorder {
     pending: BTreeMap<RunPart, Vec<PendingOutcome>>,
     writers: BTreeMap<u64, RecordWriter>,
     finder: TouchFinder,
-    /// The runs that have received results, each with the latest end time of a task that had
-    /// started.
+    /// The runs that have received results, each with the time at which its last task ended. Tasks
+    /// that never started are ignored.
     last_end_times: BTreeMap<RunPart, u64>,
     warnings: Vec<String>,
     has_failed: bool,
@@ -133,7 +133,7 @@ impl EndRecorder {
     }
 
     /// Writes the pending outcomes, and blocks while examining their files. Write errors are
-    /// returned as warnings, so that they do not block results.
+    /// returned as warnings, so that results are still delivered.
     pub fn write(&mut self) -> Vec<String> {
         for (part, outcomes) in std::mem::take(&mut self.pending) {
             if let Err(error) = self.write_run(part, outcomes)
@@ -212,9 +212,9 @@ impl EndRecorder {
                     .push(file.path.symlink_metadata().map_or(0, |found| found.len()));
             }
             if let Some(planned) = found.planned {
-                // If the result went to a different destination, record it under a different
-                // identity (the bitwise complement), so that a resume does not count the planned
-                // task as done.
+                // A result that went to another destination than planned must not make a resume
+                // skip the task. A resume matches tasks by their identity digest, so record the
+                // digest with its bits inverted.
                 let is_elsewhere = |dir: &PathBuf| {
                     start.has_stream_files
                         || !files.is_empty()

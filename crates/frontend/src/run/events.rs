@@ -54,8 +54,8 @@ pub struct DeliveredTask<'a> {
     pub was_printed: bool,
     /// The task's place in this command's ensemble, if the command submitted or resumed it.
     pub row: Option<EnsembleTask<'a>>,
-    /// The master's record of the task. Fetched only if there is no `row`, for example for a failed
-    /// task or with `RunPolicy::lists_successes`.
+    /// The master's record of the task. Never fetched if `row` is set. Otherwise it is fetched when
+    /// needed, for example for a failed task or with `RunPolicy::lists_successes`.
     pub listed: Option<&'a TaskRecord>,
     /// The first task and the description of the submit, if this computer submitted the task.
     pub submit: Option<(TaskId, &'a SubmitDescription)>,

@@ -29,6 +29,7 @@ pub(super) struct FinalScan {
 /// What is known about the end of a run, or of one of its retries.
 #[derive(Clone, Copy)]
 pub(super) struct RunEnd {
+    /// The start time of the retry, or `None` for the original run.
     pub read_at: Option<FileTime>,
     /// When the last recorded task ended, in milliseconds since 1970.
     pub ended_ms: u64,

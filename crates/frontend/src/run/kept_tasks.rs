@@ -43,15 +43,16 @@ pub struct KeptTasks {
     pub unclear: BTreeSet<String>,
     /// Directories in the command that are too large to compare.
     pub too_large: BTreeSet<String>,
-    /// Changes in the directory of `--in-place` tasks to files that the command does not name.
+    /// Files in the directory of `--in-place` tasks that have changed, but that the command does
+    /// not mention.
     pub unnamed: UnnamedChanges,
     /// Warnings about sites and masters.
     pub warnings: Vec<String>,
 }
 
 impl KeptTasks {
-    /// Returns a suffix for the summary line if kept tasks ran before a change to a file that they
-    /// may have read.
+    /// Returns a suffix for the summary line, such as `; 3 kept tasks ran before config.ini
+    /// changed`. Empty if no such file has changed.
     pub fn describe_older_tasks(&self) -> String {
         let files = &self.unnamed.since_run;
         if files.is_empty() {

@@ -1,7 +1,8 @@
 //! Plans a call of Python's `muster.map`, and records its new tasks. On a resume, finished tasks
 //! are *kept*, and tasks that the master still has are *adopted* instead of being submitted again.
 //!
-//! The library's queue submits the tasks, because they may depend on its other tasks.
+//! This module submits nothing. The Python library's task queue does that, because the map's tasks
+//! may depend on other tasks in that queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -130,8 +131,9 @@ impl MapCall {
     }
 
     fn plan(self, master: String) -> Result<(RunPlan, Warnings), CommandError> {
-        // A map writes no job log, but a resume cancels unwanted tasks that have the same log path.
-        // Use a unique path to protect the tasks of other calls.
+        // The job log path identifies a command, even though a map writes no log. A resume cancels
+        // earlier tasks with the same path that it no longer wants. A unique path therefore
+        // protects the tasks of other calls.
         let job_log = dirs::state()?.join(format!("map-{}", wall_ms()));
         let mut start = RunStart {
             master,

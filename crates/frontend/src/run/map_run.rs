@@ -176,8 +176,10 @@ impl MapRun {
         last.write(client)
     }
 
-    /// Records results. For each result that could not be saved, returns the directory that holds
-    /// its files instead, or `None` if the caller must leave it at the master.
+    /// Records results, and returns the tasks whose outputs could not be saved.
+    ///
+    /// Each of these tasks maps to the fallback directory that holds its files. `None` means that
+    /// the caller must leave the result at the master.
     pub(crate) async fn add_results(
         self: Arc<Self>,
         client: &Client,

@@ -203,9 +203,12 @@ impl Origins {
         local_dir
     }
 
-    /// Returns the task's submit directory as its destination, if the awaited tasks come from
-    /// several directories. Adds a note about the destination, once, if the task comes from another
-    /// directory.
+    /// Chooses the destination for a task that was submitted from `directory` without
+    /// `--output-dir`.
+    ///
+    /// Returns `directory` if this command receives tasks from several directories. Otherwise
+    /// returns `None`, which means the current directory. The first time that outputs come from
+    /// another directory, a note tells the user where they go.
     fn submit_dir_as_destination(&mut self, outcome: &Outcome, directory: &str) -> Option<PathBuf> {
         self.directories.insert(directory.to_owned());
         let destination =

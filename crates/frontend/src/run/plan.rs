@@ -46,7 +46,8 @@ pub struct Repeat {
     pub run: Option<RunPart>,
     /// The earlier task for each task in the plan.
     pub tasks: Vec<TaskId>,
-    /// Whether only the files are sent, because the master repeats the tasks itself.
+    /// Whether the master reruns the existing tasks, so that this command only sends their new
+    /// input files.
     pub is_amendment: bool,
 }
 
@@ -108,8 +109,9 @@ impl RunPlan {
         Arc::get_mut(&mut self.ensemble).expect("a plan is shared only while it is submitted")
     }
 
-    /// Finds the results that the workers of a killed run have left. Call this before the command
-    /// creates its scratch directory, because doing so deletes the directories of dead commands.
+    /// Finds the results that the workers of a killed run have left. Must be called before this
+    /// command creates its scratch directory, which also deletes the directories of killed
+    /// commands.
     pub fn find_left_results(&mut self) {
         if !self.adoption.recoverable.is_empty() {
             self.adoption.left = UndeliveredResults::find(&self.start.locate(&self.start.job_log));
@@ -132,8 +134,9 @@ impl RunPlan {
         })
     }
 
-    /// Returns the entry for the `here` selector after a resume that had nothing to submit, if this
-    /// master ran any of the skipped tasks.
+    /// Returns the entry that makes `muster wait here` select the tasks that a resume skipped. Used
+    /// when the resume has nothing to submit. Returns `None` if this master ran none of the skipped
+    /// tasks.
     pub fn kept_selection(&self) -> Option<LastSubmit> {
         let kept = self.adoption.kept_tasks.iter();
         let mut selection = Vec::from_iter(kept.map(|&(number, task)| (number, (task, task))));

@@ -30,8 +30,9 @@ pub(crate) struct PlanRecorder {
     /// The files that all tasks share, until they are recorded.
     shared: Option<FileSet>,
     directories: HashSet<u64>,
-    /// For a retry, the tasks as first submitted. Their identities are reused, because the retry
-    /// may have different variables.
+    /// For a retry, the tasks as first submitted. A retry reuses their identities, the digests that
+    /// match tasks across runs. Recomputing an identity could change it, because the environment
+    /// variables may differ.
     originals: HashMap<u64, PlannedTask>,
     /// The position after the last recorded task.
     pub(super) rows_end: u64,

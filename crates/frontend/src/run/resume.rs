@@ -1,6 +1,6 @@
-//! Decides for each planned task whether its earlier outcome is *kept*, an earlier task still at
-//! the master is *adopted*, or the task runs again. These rules make reruns correct and avoid
-//! repeated work (guarantee U2).
+//! Decides what a resume does with each planned task. It *keeps* the earlier outcome, *adopts* an
+//! earlier task that is still at the master, or runs the task again. These rules make reruns
+//! correct and avoid repeated work (guarantee U2).
 //!
 //! Tasks are matched across runs by their *identity*, a digest of the command and its file names.
 //! Finished tasks are found in the local records, and open (unfinished) tasks at the master. The
@@ -37,8 +37,8 @@ use crate::{Client, FileError};
 pub struct LoggedEnds {
     /// Whether each finished task succeeded, keyed by its position in the ensemble.
     pub ends: BTreeMap<u64, bool>,
-    /// Whether the user gave the log explicitly. If so, it overrides the records on which tasks
-    /// have finished.
+    /// Whether the user gave the log explicitly. If so, the log decides which tasks have finished,
+    /// even if the run records disagree.
     pub is_named: bool,
 }
 
@@ -58,8 +58,8 @@ pub struct Resume {
     predecessor_runs: BTreeMap<TaskId, u64>,
     /// The states of the tasks that are open, or whose results the master still has.
     pending: HashMap<TaskId, KnownState>,
-    /// The pending tasks of a killed run from an earlier release: those that match a planned task,
-    /// by position, and the rest.
+    /// The pending tasks of a killed run from an earlier release. The map has the tasks that match
+    /// a planned task, keyed by position. The set has the remaining tasks.
     unrecorded: (BTreeMap<u64, TaskId>, TaskSet),
     stored: CheckedOutputs,
     /// Successful in-place tasks whose files may be corrupt. They count as failed.
@@ -222,8 +222,8 @@ impl Resume {
         Ok(())
     }
 
-    /// Submits tasks that retry earlier failed writes to site storage, so that [`Resume::ask`]
-    /// finds them.
+    /// Retries failed writes to site storage, by submitting a new task for each. Call this before
+    /// [`Resume::ask`], which then finds the new tasks.
     ///
     /// # Errors
     /// Fails if the master cannot be reached.
@@ -429,8 +429,8 @@ struct Decision<'a> {
     /// The index of a run whose tasks are adopted.
     joined_run: Option<usize>,
     kept_parts: KeptParts,
-    /// The newest unfinished run that this one depends on. Set only with `--input .`, where its
-    /// results change every task's input.
+    /// The newest unfinished run that the plan depends on. Set only with `--input .`, because that
+    /// run's results then become inputs of every task.
     unfinished_step: Option<u64>,
 }
 
@@ -644,8 +644,9 @@ impl Decision<'_> {
             || compares_all && self.comparison.is_overtaken(submitted)
     }
 
-    /// Returns whether a predecessor of task `number` was resubmitted after that task's earlier
-    /// run. Compares task ids if `task` is known at this master, and run numbers otherwise.
+    /// Returns whether the task `number` is older than one of its predecessors, which means that
+    /// the predecessor was resubmitted. Compares task ids if the task has an id (`task`) at this
+    /// master, and run numbers otherwise.
     fn has_newer_predecessor(
         &self,
         number: u64,
@@ -685,8 +686,8 @@ impl Decision<'_> {
         let has_succeeded = match recorded {
             Some(Some((end, _))) if end.kept.is_some() => None,
             Some(end) if !log.is_named => end.map(|_| success.is_some()),
-            // Ignore the log entry: it has the same command, but belongs to a different or earlier
-            // task.
+            // Ignore the log entry. The records show that it came from another task with the same
+            // command line, or from an outdated attempt.
             None | Some(None) if last_of_command().is_some() => None,
             // Trust the record, because the log has only the last task with this command, which may
             // have had other options.
@@ -726,8 +727,9 @@ impl Decision<'_> {
         (state, Vec::new())
     }
 
-    /// Marks for cancellation the unwanted tasks of a killed `muster run` with the same job log,
-    /// because their results would overwrite this run's results.
+    /// Marks leftover tasks for cancellation, because their results would overwrite this run's
+    /// results. A leftover task belongs to a killed `muster run` with the same job log, and is not
+    /// in the new plan.
     fn drop_unwanted(&mut self) {
         let (resume, job_log) = (self.resume, &self.plan.start.job_log);
         let planned_identities = BTreeSet::from_iter(resume.planned_identities.values());

@@ -57,7 +57,7 @@ pub trait RetryCommand {
 
 /// A retry at one master.
 pub struct Retry<'a> {
-    /// The client's runtime. Files are read outside of it.
+    /// The client's async runtime. Input files are read outside the runtime.
     pub runtime: &'a Runtime,
     pub client: &'a Client,
     /// The master's name in records.
@@ -120,9 +120,9 @@ impl Retry<'_> {
         Ok(retried)
     }
 
-    /// Returns whether a later run has replaced one of the task's predecessors. The master would
-    /// then use an outdated file or an outdated failure. A task that continues from a checkpoint
-    /// keeps its old inputs.
+    /// Returns whether a later run has replaced one of the task's predecessors. A retry by the
+    /// master would then use the predecessor's outdated file or failure. Always false for a task
+    /// that continues from a checkpoint, because that task keeps its old inputs.
     fn has_superseded_predecessor(&self, task: &TaskRecord) -> bool {
         !(self.changes.continues && task.has_checkpoints)
             && predecessors_of(&self.submits, task.task)
@@ -149,8 +149,8 @@ impl Retry<'_> {
 
     /// Reads and uploads the input files again, for those `tasks` that this host submitted.
     ///
-    /// If `as_new` is set, submits them as new tasks instead. Returns the tasks for which this
-    /// succeeded, each with its new number if it has one.
+    /// If `as_new` is set, the tasks are also submitted as new tasks. The result maps each task
+    /// that was sent to its new number, or to itself if only its files were uploaded.
     fn read_again(&self, tasks: &[&TaskRecord], as_new: Option<&TaskSet>) -> NewNumbers {
         // A new master reuses task numbers, so the last matching submit wins.
         let group_of = |record: &TaskRecord| {
@@ -172,8 +172,8 @@ impl Retry<'_> {
         // Go in task number order, so that each task follows its predecessors.
         for group in grouped.chunk_by(|a, b| a.0 == b.0) {
             let ((submit, is_changed), _) = group[0];
-            // Skip a task that was blocked by a predecessor that the master will retry, because the
-            // master retries both together.
+            // Skip a task that failed only because its predecessor failed, if the master is going
+            // to retry the predecessor. The master then retries both.
             let is_retried_with_predecessor = |record: &&TaskRecord| {
                 let blocker =
                     prevented_by(record).filter(|blocker| !new_numbers.contains_key(blocker));
@@ -212,8 +212,11 @@ impl Retry<'_> {
         new_numbers
     }
 
-    /// Asks the master to retry the `tasks` that were not already `submitted` under a new number,
-    /// and the successors that failed because of any of the tasks. Returns all new numbers.
+    /// Asks the master to retry `tasks`, and the successors that failed because of them. Returns
+    /// all new numbers.
+    ///
+    /// This host has already resubmitted the tasks in `submitted`, so the master retries only their
+    /// successors.
     fn retry_at_master(
         &self,
         tasks: &[&TaskRecord],
@@ -312,8 +315,8 @@ impl Retry<'_> {
     }
 }
 
-/// Returns the predecessors of the `selected` tasks that do not run again, and whose results later
-/// runs have replaced.
+/// Returns the predecessors of the `selected` tasks whose results a later run has replaced.
+/// Predecessors that are selected themselves are omitted.
 ///
 /// # Errors
 /// Fails if a record cannot be read, or the master cannot be reached.

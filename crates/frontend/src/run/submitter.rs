@@ -1,5 +1,5 @@
-//! Submits the tasks of a plan, and records the ids that the master assigns in the run's record and
-//! in the master's local index.
+//! Submits the tasks of a plan. Writes them to the run's record, and adds the ids that the master
+//! assigns to this computer's index of submitted tasks.
 //!
 //! A resumed run may also *adopt* tasks: it waits for an earlier run's tasks instead of submitting
 //! them again.
@@ -283,8 +283,9 @@ impl Submitter {
     }
 }
 
-/// Attaches the signed output directory and a submit key to the plan's tasks. For a new submit,
-/// returns the note with its arguments for the master to store.
+/// Attaches the signed output directory and a submit key to the plan's tasks. The key identifies
+/// the submit at the master. For a new submit, returns the signed command-line arguments, which the
+/// master stores for retries.
 fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
     let (signer, base) = (Signer::open()?, local_path(&plan.start.directory));
     let output_dir = if plan.has_output_dir {
@@ -312,8 +313,8 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
     Ok(note)
 }
 
-/// Returns the run that the plan's tasks belong to, and the run's record if this command must write
-/// its exit entry.
+/// Returns the run that the plan's tasks belong to. Also returns a writer for the run's record, if
+/// this command has to record the run's exit status.
 fn open_record(
     plan: &mut RunPlan,
     policy: &RunPolicy,

@@ -1,9 +1,9 @@
 //! Finds the files that an ended task has written.
 //!
 //! A sandboxed task returns the files that it wrote. An in-place task runs in the user's directory,
-//! so its files are inferred: those that its command names and that were modified between its
-//! submission and its end. A later edit is therefore never attributed to the task, however late the
-//! result is received.
+//! so its files must be inferred. A file counts if the command names it, and it was modified
+//! between the task's submission and the task's end. A later edit is therefore never attributed to
+//! the task, however late the result is received.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;
@@ -238,8 +238,8 @@ impl<'a> Search<'a> {
             && !is_after(time, self.until_ms)
     }
 
-    /// Adds a file if it was written while the task ran, and returns whether it was. A new file
-    /// that the task's command names always counts.
+    /// Adds a file if it was written while the task ran. Returns whether the file was added. A new
+    /// file that the task's command names (`is_named`) is always added.
     fn add(&mut self, path: String, metadata: &Metadata, is_named: bool) -> bool {
         let (original, modified) = (
             self.original_fingerprint(&path),
@@ -273,9 +273,9 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Records a directory as a lost result if it changed after the task ended and has no file
-    /// newer than the submit. That means that the results were deleted before they could be
-    /// recorded.
+    /// Records a directory as a lost result if its new files were deleted before they could be
+    /// recorded. The sign is that the directory changed after the task ended, but contains no file
+    /// newer than the submit.
     fn add_if_cleared(&mut self, path: &str, directory: &Metadata, files: &[(String, Metadata)]) {
         let submitted_at = self.task.read_at.unwrap_or(self.task.run.start.file_time);
         if is_after(

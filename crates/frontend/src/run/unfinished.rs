@@ -25,8 +25,8 @@ pub struct UnfinishedRun {
     pub start: RunStart,
     /// The tasks, if the run is a call of `muster.map`.
     pub map: Option<Arc<MapSpec>>,
-    /// The identities (digests of command and file names) of the run's tasks. A very large run
-    /// lists only the tasks that it has reached.
+    /// The identities (digests of command and file names) of the run's tasks. For a very large run,
+    /// tasks that were never submitted may be missing.
     identities: HashSet<u64>,
     /// The identities of the submitted tasks, by their numbers in the run.
     submitted: HashMap<u64, u64>,
@@ -132,8 +132,8 @@ impl UnfinishedRun {
     }
 }
 
-/// Counts the tasks that an interrupted run did not reach, and for which a resume would keep the
-/// outcome of an earlier run.
+/// Counts the tasks that the interrupted `run` was going to repeat but did not reach. A resume
+/// would keep their outcomes from an earlier run.
 ///
 /// # Errors
 /// Fails if a record cannot be read.

@@ -1,9 +1,12 @@
 //! Finds changes to *unnamed* files: files that `--in-place` tasks may read from the user's
 //! directory although their command does not mention them.
 //!
-//! These changes never cause a rerun, so a resume must report them for the tasks that it *keeps*.
-//! Directory snapshots, with a *stamp* of each file's size and modification time, show whether a
-//! file changed during a run or after it. This module does not guess who wrote a file.
+//! These changes never cause a rerun. A resume must therefore warn about them if it *keeps* tasks,
+//! that is, does not run them again.
+//!
+//! Directory snapshots show whether a file changed during a run or after it. A snapshot has a
+//! *stamp* for each file, a hash of its size and modification time. This module does not guess who
+//! wrote a file.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -89,7 +92,8 @@ impl UnnamedChanges {
 struct Search<'a> {
     plan: &'a RunPlan,
     earlier: &'a EarlierRuns,
-    /// The related runs: those of this command, and of the steps before and after it.
+    /// The *related* runs: runs of this command, of the commands that it depends on, and of the
+    /// commands that depend on it.
     related_runs: HashSet<usize>,
     has_open_tasks: bool,
     /// The files and directories that this command names, and Muster's own files.
@@ -97,7 +101,7 @@ struct Search<'a> {
     named_by_others: HashSet<&'a str>,
     /// The files that first appeared during a run, and whether that run is related.
     created: HashMap<&'a str, bool>,
-    /// Each path and stamp that a run has left behind, and whether a related run did so.
+    /// The path and stamp of each file as a run left it. The value is true if that run is related.
     final_stamps: HashMap<(&'a str, u64), bool>,
     stamps: HashMap<String, u64>,
 }
@@ -231,8 +235,11 @@ impl<'a> Search<'a> {
         Ok([changed_after, changed_during.cloned().collect()])
     }
 
-    /// For a single-task command, returns the unnamed files that earlier steps have rewritten since
-    /// it ran. Single-task commands are often merge scripts that find their inputs themselves.
+    /// Returns the unnamed files that were rewritten after the run `merge`, by reruns of commands
+    /// that originally preceded it.
+    ///
+    /// Applies only to single-task commands, because they are often merge scripts that find their
+    /// inputs themselves.
     fn find_merged_files(&self, merge: &EarlierRun) -> Vec<String> {
         let (runs, start) = (&self.earlier.runs, &self.plan.start);
         if !start.is_single {
@@ -299,9 +306,9 @@ impl<'a> Search<'a> {
             || self.is_being_written(path, stamp)
     }
 
-    /// Whether this command or a related step accounts for a change to a file. A file that was
-    /// written during a kept task's run may be that task's result, which is lost if an unrelated
-    /// command overwrites it.
+    /// Returns whether a change to a file is explained by this command or a related run. Other
+    /// changes must be reported, because an unrelated command may have overwritten a kept task's
+    /// result.
     fn is_rewritten_by_related_run(&self, path: &str, stamp: u64) -> bool {
         self.is_named(path)
             || self.final_stamps.get(&(path, stamp)) == Some(&true)

@@ -30,8 +30,8 @@ pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
     else {
         return None;
     };
-    // Only these failures are retried. The others protect an existing file, which a later write
-    // could replace.
+    // Only these failures are retried. Any other failure means that the site refused to overwrite
+    // an existing file, and a retry could destroy that file.
     matches!(
         run_result.result,
         Err(Failure::NotStored(
@@ -46,8 +46,8 @@ pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
     })
 }
 
-/// Retries the write for the `tasks` that failed to write to site storage, unless they were already
-/// retried or their outputs are gone. Returns the new task for each.
+/// Submits a new task for each of `tasks` whose write to site storage failed. Skips tasks that were
+/// already retried or whose outputs are gone. Returns a map from failed task to new task.
 ///
 /// # Errors
 /// Fails if the master cannot be reached, or the records cannot be read or written.
@@ -88,7 +88,8 @@ pub async fn store_again(
             continue;
         };
         let new_task = match client.submit(&template, vec![body]).await {
-            // Skip the task: its files are gone or too many, or the site still refuses them.
+            // The submit was refused, so skip the task. Its outputs may be gone, there may be too
+            // many, or the site may still reject them.
             Err(error) if error.exit_code() != ExitCode::Unreachable => continue,
             submitted => submitted?[0].0,
         };

@@ -10,15 +10,17 @@ use tokio::sync::watch;
 /// does not block the window.
 #[derive(Debug)]
 pub struct Window {
-    /// The number of unfinished tasks allowed beyond those that fill the workers' slots.
+    /// How many tasks may wait at the master, in addition to the tasks that fill the workers'
+    /// slots.
     backlog: u64,
     /// The slots of the master's workers, as last reported.
     slots: u64,
-    /// The estimated size of one task: its command line, plus its template if resources differ per
-    /// task.
+    /// The estimated size of one task in bytes. Includes the command line, and the task's settings
+    /// if each task requests its own resources.
     command_bytes: u64,
     /// Whether the master's limits have shrunk the window. A capped window does not grow.
     is_capped: bool,
+    /// The end of the window: rows below this index may be submitted.
     end: watch::Sender<u64>,
 }
 

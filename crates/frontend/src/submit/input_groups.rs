@@ -69,7 +69,7 @@ impl InputGroups {
             let mut first_task_inputs = tasks.inputs().take(1).flatten();
             if files.is_empty() || first_task_inputs.any(|file| failures.contains_key(&file.digest))
             {
-                // Other files may fit even if one large file does not, so try its task alone.
+                // The first task may be the only one that is too large, so try it alone.
                 count_max = 1;
             } else {
                 // Use a quarter of what fitted, because sandboxes and results may need space on the

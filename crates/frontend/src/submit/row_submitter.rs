@@ -1,9 +1,10 @@
 //! Submits an ensemble's prepared tasks in order. Each task comes from one *row* of arguments.
 //!
 //! Consecutive rows with equal resources and time limits share a *template*, their common settings.
-//! A `Submit` frame may have several templates, but then it has no row numbers: the master
-//! continues numbering from the submit's last row. Rows that need explicit numbers are sent in one
-//! frame per template.
+//!
+//! There are two forms of `Submit` frame. A frame with one template lists its row numbers. A frame
+//! with several templates does not, so it can only carry the rows that directly follow the last
+//! submitted row.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;

@@ -1,5 +1,7 @@
-//! Submits an ensemble (the tasks of one command, one per *row* of arguments) in batches called
-//! *parts*, so that its first tasks run while its last files are still being read.
+//! Submits an *ensemble*: the tasks of one command, one task per *row* of arguments.
+//!
+//! The tasks are sent in batches called *parts*, so that the first tasks run while the files of
+//! later tasks are still being read.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -46,8 +48,8 @@ impl SubmittedPart {
 /// Options for submitting an ensemble.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SubmitOptions {
-    /// The note for the master to store with a new submit. If `None`, the tasks are added to an
-    /// existing submit.
+    /// If set, the tasks begin a new submit, and the master stores these bytes (the signed
+    /// command-line arguments) with it. If `None`, the tasks are added to an existing submit.
     pub begins: Option<Vec<u8>>,
     /// Records each task before it is submitted.
     pub recorder: Option<Arc<Mutex<PlanRecorder>>>,
@@ -60,9 +62,10 @@ pub(crate) struct SubmitOptions {
 
 /// Submits the unsubmitted tasks of `ensemble`, and reports each part on `submitted`.
 ///
-/// A part waits until its first row is below `window_end`, and is no larger than the initial
-/// window. When `stop` becomes true, a submit request in progress is completed, but uploads are
-/// abandoned.
+/// `window_end` is the number of rows that may be submitted so far. A part waits until its first
+/// row is below that number. The initial value also limits the size of a part.
+///
+/// When `stop` becomes true, a submit request in progress is completed, but uploads are abandoned.
 ///
 /// # Errors
 /// Fails if a file that all tasks need cannot be read, or the master cannot be reached or refuses.

@@ -9,7 +9,7 @@ use crate::submit::submit_ensemble::SubmittedPart;
 /// A run-length encoded map from task id to row.
 #[derive(Debug, Default)]
 pub struct TaskRows {
-    /// The ranges, sorted by first task.
+    /// Sorted by first task.
     runs: Vec<Run>,
     submitted: u64,
 }

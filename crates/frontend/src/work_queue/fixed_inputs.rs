@@ -68,7 +68,7 @@ impl FixedInputs {
         bytes
     }
 
-    /// Returns whether `submit` must wait for a large file's upload. It need not if the same file
+    /// Returns whether `submit` must wait for a large file's upload. Returns false if the same file
     /// was just uploaded, so that tasks with the same program do not each wait.
     fn must_wait_for(&mut self, now_ms: u64, metadata: &Metadata) -> bool {
         self.recent_uploads

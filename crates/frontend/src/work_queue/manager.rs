@@ -1,7 +1,8 @@
 //! Submits, waits for and cancels tasks, as a Work Queue manager does.
 //!
 //! A task has an *id*, which the application sees, and a *number* in the underlying Muster queue.
-//! It is *held* in this process while its category is at its concurrency limit.
+//! While its category is at its concurrency limit, a task is *held* back instead of being sent to
+//! the master.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -116,7 +117,8 @@ impl SharedManager {
         Ok(manager)
     }
 
-    /// Waits for a task to end, optionally limited to a tag, and removes it.
+    /// Waits for a task to end, and removes that task from the manager. If `tag` is given, only
+    /// tasks with that tag count.
     pub fn wait(&self, tag: Option<&str>, timeout: Duration) -> Result<Waited, CallError> {
         let clock = Clock::start();
         let started_at = clock.now();
@@ -232,7 +234,8 @@ impl Manager {
         true
     }
 
-    /// Returns the oldest uncollected task, optionally limited to a tag.
+    /// Returns the oldest task that no wait has returned yet. If `tag` is given, only tasks with
+    /// that tag count.
     pub fn first_task(&self, tag: Option<&str>) -> Option<u64> {
         self.tasks.first(tag)
     }

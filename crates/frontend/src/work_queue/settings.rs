@@ -216,8 +216,8 @@ impl Settings {
             .collect()
     }
 
-    /// Converts a priority to an integer: in thousandths, or, in LIFO order, scaled so that newer
-    /// tasks rank higher.
+    /// Converts a Work Queue priority to an integer. Normally the result is in thousandths. In LIFO
+    /// order, the priority is rounded and the task id breaks ties, so that newer tasks rank higher.
     fn priority(&self, id: u64, priority: f64) -> i32 {
         if self.is_lifo {
             (priority.round() * LIFO_TASKS + id as f64 % LIFO_TASKS) as i32
@@ -290,7 +290,7 @@ mod tests {
         };
         settings
             .template(0, 1, &task, &settings.allocate(&task))
-            .expect("it is valid")
+            .expect("the settings give a valid template")
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub(super) struct Entry {
     pub category: String,
     pub priority: f64,
     pub allocated: Amounts,
+    /// The task's deadline, in milliseconds since 1970.
     pub end_ms: Option<u64>,
     pub stage: Stage,
 }
@@ -36,7 +37,8 @@ pub(super) enum Stage {
     Held,
     /// At the master, with this number in the underlying queue.
     Sent { number: u64 },
-    /// Ended, with a report that the application has not collected.
+    /// Ended, with a report that the application has not collected. `place` is the report's key in
+    /// `reports`.
     Ended { place: u64 },
 }
 
@@ -93,7 +95,7 @@ impl TaskTable {
         Some((entry, self.reports.remove(&sequence)))
     }
 
-    /// Returns the oldest task, optionally limited to a tag.
+    /// Returns the oldest task. If `tag` is given, only tasks with that tag count.
     pub fn first(&self, tag: Option<&str>) -> Option<u64> {
         match tag {
             Some(tag) => first_with_tag(&self.by_tag, tag),
@@ -101,7 +103,7 @@ impl TaskTable {
         }
     }
 
-    /// Returns the task that ended first, optionally limited to a tag.
+    /// Returns the task that ended first. If `tag` is given, only tasks with that tag count.
     pub fn first_ended(&self, tag: Option<&str>) -> Option<u64> {
         let report = match tag {
             Some(tag) => self

@@ -1,6 +1,8 @@
-//! Tracks leases ahead, and limits their depth, number and size. A *lease ahead* gives a task to a
-//! site before its predecessors have finished there, so that the site can continue a chain without
-//! the master (guarantee F8).
+//! Tracks leases ahead, and limits their depth, number and size.
+//!
+//! A *lease ahead* gives a task to a site while the task's predecessors are still unfinished there.
+//! The site can then continue a chain of dependent tasks without the master (guarantee F8). The
+//! *depth* is the number of consecutive leases ahead in a chain.
 //!
 //! `chains::leases_ahead` chooses the tasks, and `successor_attempts` manages their attempts.
 
@@ -23,16 +25,16 @@ pub(crate) struct LeasesAhead {
     candidates: BTreeSet<TaskId>,
     /// Leases whose tasks may be about to start, and so may need a slot.
     starting: BTreeSet<TaskId>,
-    /// The earliest time at which successors that wait for slots may be recalled again.
+    /// The earliest time for the next recall of successors that are waiting for a slot.
     next_recall: Time,
 }
 
 /// A lease ahead that has no slot.
 #[derive(Debug)]
 struct HeldLease {
-    /// The task's predecessor on the longest path of leases ahead.
+    /// The task's deepest predecessor.
     predecessor: TaskId,
-    /// The length of the longest path of leases ahead when the task was leased.
+    /// The depth of the lease when it was granted.
     level: u64,
     priority: i32,
     bytes: usize,
@@ -172,8 +174,8 @@ impl LeasesAhead {
         if let Some(site) = self.sites.get_mut(&child) {
             site.bytes -= lease.bytes;
             if !site.active.remove(&(lease.priority, task)) {
-                // The lease was recalled for higher-priority tasks. Check the task again, because
-                // they may have slots by now.
+                // The lease was recalled in favour of higher-priority tasks. Those tasks may have
+                // slots by now, so make this task a candidate again.
                 self.candidates.insert(task);
             }
         }
@@ -183,7 +185,8 @@ impl LeasesAhead {
         self.leases.len()
     }
 
-    /// Returns the first lease on the path to `task`, if the path has reached `DEPTH_AHEAD_MAX`.
+    /// If the chain of leases ahead that ends at `task` has reached `DEPTH_AHEAD_MAX`, returns the
+    /// chain's first task.
     fn start_of_full_path(&self, mut task: TaskId) -> Option<TaskId> {
         for _ in 1..DEPTH_AHEAD_MAX {
             task = self.leases.get(&task)?.predecessor;
@@ -191,7 +194,7 @@ impl LeasesAhead {
         self.leases.contains_key(&task).then_some(task)
     }
 
-    /// Returns the predecessor at the end of the longest path of leases ahead, and its level.
+    /// Returns the depth and the id of the deepest predecessor.
     fn deepest(&self, predecessors: &[TaskId]) -> (u64, TaskId) {
         let level = |task: &TaskId| self.leases.get(task).map_or(0, |lease| lease.level);
         let levels = predecessors.iter().map(|task| (level(task), *task));

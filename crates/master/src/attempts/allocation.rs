@@ -50,8 +50,8 @@ impl CategoryUsage {
             // when there is a limit.
             resources.disk_bytes = bytes.min(requested.disk_bytes);
         }
-        // Always allocate the highest CPU usage seen, because a task that exceeds its cores is not
-        // killed and retried with more.
+        // Always allocate the highest CPU usage seen. A low guess would never be corrected by a
+        // retry, because a task is not killed for using too many cores.
         if let Some(cores) = self.cores.greatest() {
             let whole_cores = cores.saturating_sub(CORES_TOLERANCE).div_ceil(1_000).max(1);
             resources.cores_milli =
@@ -85,8 +85,8 @@ impl Histogram {
         self.counts.last_key_value().map(|(amount, _)| *amount)
     }
 
-    /// Returns the cheapest allocation for first attempts, assuming that a task that exceeds it is
-    /// rerun with the largest measured amount.
+    /// Returns the allocation for first attempts that minimizes the total cost. The cost includes
+    /// rerunning each task that exceeds the allocation with the largest measured amount.
     fn first_attempt_allocation(&self, mode: AllocationMode) -> Option<u64> {
         let greatest = self.greatest()?;
         let weight = |(tasks, wall): (u64, u64)| match mode {
@@ -133,6 +133,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
+    /// Builds a usage from entries of `(task count, memory in MiB, run time in seconds)`.
     fn usage(tasks: &[(u64, u64, u64)]) -> CategoryUsage {
         let mut usage = CategoryUsage::default();
         for (count, mib, seconds) in tasks {

@@ -1,5 +1,6 @@
-//! Tracks arriving results: a child has reported them, and their files are being downloaded. The
-//! files are reference-counted here, because no journal record refers to them yet.
+//! Tracks *arriving* results: a child (worker or foreman) has reported the result, and the master
+//! is downloading its files. The files are reference-counted here, because no journal record refers
+//! to them yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,8 +83,9 @@ impl Arrivals {
         self.fetches.cancel(task, result);
     }
 
-    /// Frees space for one result if several are partly downloaded and none can complete. Returns
-    /// the stored files of the other results, which are fetched again later.
+    /// Resolves a deadlock in which partly downloaded results fill the disk, so that none can
+    /// complete. One result continues, and the others are deferred. Returns the deferred results'
+    /// files, which are to be deleted now and fetched again later.
     pub(super) fn defer_stuck(
         &mut self,
         tasks: &mut LiveTasks,

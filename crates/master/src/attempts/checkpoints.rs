@@ -1,10 +1,11 @@
 //! Resumes interrupted tasks from their checkpoints, so that they give the same result as an
 //! uninterrupted run (guarantee M13).
 //!
-//! A program either exits with [`EXIT_CODE_RESTART`] to request a restart, or is stopped: by its
-//! worker or site, for being too slow, or at its checkpoint interval. The worker reports a snapshot
-//! of the task's files, which replaces the previous snapshot. The task keeps its slot while the
-//! files are downloaded, and runs again without using up a retry.
+//! A program can request a restart by exiting with [`EXIT_CODE_RESTART`]. It is also interrupted
+//! when its worker or site stops it, when it is too slow, and at each checkpoint interval.
+//!
+//! The worker then reports a snapshot of the task's files, which becomes the new checkpoint. The
+//! task keeps its slot while the files are downloaded, and runs again without using up a retry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -246,9 +247,9 @@ fn next_checkpoint(
     let previous = open_task.body.checkpoint().cloned().unwrap_or_default();
     let wall = run_result.measured.wall;
     if run_result.interruption.is_none() {
-        // The result came through a peer that speaks wire version 8, so build the checkpoint from
-        // its outputs. An in-place task, which runs in the user's directory, returns no files in
-        // that version and is assumed to have saved.
+        // The result came through a peer with wire version 8, which reports no snapshot, so build
+        // the checkpoint from the outputs. In that version, an in-place task (one that runs in the
+        // user's directory) returns no files. Assume that it has saved its progress.
         let mut next = previous.clone();
         next.merge(&Vec::from_iter(
             run_result.outputs.iter().map(ReturnedFile::to_input),

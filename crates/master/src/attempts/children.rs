@@ -154,8 +154,8 @@ impl Attempts {
         self.adopt(now, journal, child, held, out);
     }
 
-    /// Adopts an attempt whose predecessors have not finished, provided that the child holds them
-    /// too. Returns whether the attempt was adopted.
+    /// Adopts an attempt whose predecessors have not finished, provided that the same child holds
+    /// all of these predecessors. Returns whether the attempt was adopted.
     fn adopt_ahead(
         &mut self,
         now: Time,
@@ -188,8 +188,8 @@ impl Attempts {
     }
 }
 
-/// Starts the grace period of the child at a lost link, and returns the child. The length of the
-/// period depends on the run time that no checkpoint has saved.
+/// Handles a lost link, and returns its child. The child keeps its leases for a grace period, whose
+/// length depends on how much of its tasks' run time no checkpoint has saved.
 pub(crate) fn disconnect_child(
     now: Time,
     state: &DurableState,
@@ -214,8 +214,8 @@ pub(crate) fn clear_lessee(
     peer: Peer,
     out: &mut Vec<Effect>,
 ) {
-    // Keep the record while recovery still waits for the child, because it may have disconnected
-    // before listing its attempts from earlier epochs.
+    // Keep the record while the master's recovery still waits for the child. The child may have
+    // disconnected before listing the attempts that it got before the master restarted.
     let is_awaited = recovery.is_some_and(|recovery| recovery.awaited.contains(&peer));
     if !is_awaited && journal.state().lessees.contains(&peer) {
         journal.record(MasterEvent::Cleared(peer), out);

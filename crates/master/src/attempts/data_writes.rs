@@ -1,7 +1,8 @@
 //! Ensures that a result's outputs are written to site storage before the outcome is recorded.
 //!
-//! The result is not acknowledged meanwhile, so its child keeps the files. After a lost link or a
-//! restart the child reports it again, and the writes are repeated: each is idempotent.
+//! The master does not acknowledge the result meanwhile, so the child (worker or foreman) that
+//! reported it keeps the files. After a lost link or a restart, the child reports the result again.
+//! The writes are then repeated, which is safe because they are idempotent.
 //!
 //! ```text
 //!            bucket                     any answer          the site lacks the file
@@ -44,6 +45,7 @@ pub(crate) struct DataWrites {
     sites: BTreeMap<String, SiteWrites>,
     /// The task and the file index of each unanswered request.
     pending_requests: BTreeMap<u64, (TaskId, usize)>,
+    /// A counter that numbers both the requests and the results.
     count: u64,
     due: Option<Time>,
 }
@@ -147,7 +149,8 @@ impl DataWrites {
         }
     }
 
-    /// Returns the last failure that holds up the writes of a task, or of the tasks ahead of it.
+    /// Returns the last failure of the task's writes to `site`. If the task is still queued,
+    /// returns the last failure of the first task that is being written.
     pub fn obstacle(&self, task: TaskId, site: &str) -> Option<WriteFailure> {
         let active = &self.sites.get(site)?.active;
         let files = active.get(&task).or_else(|| active.values().next())?;

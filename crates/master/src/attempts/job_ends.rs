@@ -7,13 +7,16 @@
 //!                           pool may ask for one
 //! ```
 //!
-//! A task "uses up" a job if it had most of the job's time, or had the job's memory to itself, and
-//! saved no new checkpoint. A task that had less is first retried on a worker with more time or
-//! memory. The higher requirement is stored in a *variant*, a modified copy of the task's template.
+//! A task "uses up" a job if it saved no new checkpoint although it had the whole job. That means
+//! most of the job's time, or all of its memory. A task that had only part of the job is first
+//! retried on a worker with more time or memory. The higher requirement is stored in a *variant*, a
+//! modified copy of the task's template.
 //!
-//! An in-place task, which runs in the user's own directory, only causes a warning, because it may
-//! keep checkpoints that Muster cannot see. The counts are not journaled, so a master restart costs
-//! the task two more jobs.
+//! An in-place task (one that runs in the user's own directory) is never failed this way, because
+//! it may keep checkpoints that Muster cannot see. The master only warns.
+//!
+//! Used-up jobs are not journaled. After a master restart, a task can therefore use up two more
+//! jobs.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +41,7 @@ use crate::{DurableState, Effect};
 pub(crate) struct JobEndTracker {
     /// Tracks how the jobs of directly connected workers end.
     pub workers: JobEnds,
-    /// Attempts whose job is known to have ended, but which are not yet reported as ended.
+    /// Attempts whose job has ended. They wait here until their leases have ended too.
     pending: Vec<PendingInterruption>,
     exhausted_jobs: BTreeMap<TaskId, ExhaustedJob>,
     next_check: Time,
@@ -49,8 +52,11 @@ struct PendingInterruption {
     attempt: CutAttempt,
     end: JobEnd,
     loss: Loss,
+    /// Whether the worker knew the job's time limit in advance.
     was_foreseen: bool,
+    /// Whether the worker's pool may request a larger job.
     may_grow: bool,
+    /// The number of tasks that were running in the job.
     running: u32,
 }
 
@@ -251,8 +257,8 @@ impl Attempts {
                 });
                 return None;
             }
-            // The culprit is unknown, so raise each task's memory request until only half as many
-            // tasks fit in a job.
+            // Several tasks shared the job, and any of them may have used too much memory. Raise
+            // each task's request so that only half as many tasks fit in a job.
             JobEndCause::Memory if interruption.running > 1 => {
                 let share = (end.memory_bytes / u64::from(interruption.running / 2)) >> 20 << 20;
                 self.change_variant(state, task, |settings| {

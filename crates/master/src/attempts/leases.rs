@@ -115,9 +115,9 @@ impl Leases {
         let mut batches: BTreeMap<ChildId, Vec<Assigned>> = BTreeMap::new();
         for placement in placements {
             let (task, child) = (placement.key.task, placement.child);
-            // Switch to inputs that were recomputed after being lost, unless the task has a
-            // checkpoint. Such a task tries its original inputs first, because a cache may still
-            // have them.
+            // If a lost input has been recomputed, switch the task to the new file. A task with a
+            // checkpoint is the exception: it tries its original inputs first, because a cache may
+            // still have them.
             let state = journal.state();
             if !state.recomputed.is_empty() && state.saved_time(task) == Span::ZERO {
                 update_inputs(journal, &self.tasks, task, out);
@@ -218,8 +218,8 @@ impl Leases {
             .assign(child, assignment, template_of, gate_lsn, out);
     }
 
-    /// Records that a child may hold leases, before its first task is sent. After a restart,
-    /// recovery waits only for the inventories of recorded children.
+    /// Journals that a child may hold leases, before its first task is sent. A restarted master
+    /// waits only for the journaled children to report their attempts.
     pub(super) fn record_lessee(
         &mut self,
         journal: &mut MasterJournal,
@@ -280,8 +280,8 @@ impl Leases {
         true
     }
 
-    /// Takes the open tasks that were told to exit, and whose attempts were lost or did not exit in
-    /// time.
+    /// Takes the tasks whose graceful stop has ended without a result: the attempt was lost, or did
+    /// not exit in time.
     pub fn take_stopped(&mut self, now: Time, state: &DurableState) -> Vec<TaskId> {
         self.stopping.take_finished(now, state, &self.tasks)
     }

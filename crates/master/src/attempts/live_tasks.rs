@@ -1,5 +1,7 @@
-//! In-memory state for each open (unfinished) task that has been attempted in this epoch, that is,
-//! since the master last started: its stage and its attempt counters.
+//! The stage and the attempt counters of each open (unfinished) task.
+//!
+//! This state is kept only in memory. It therefore covers only the current *epoch*, the time since
+//! the master last started. A *child* is a worker or foreman.
 
 use muster_proto::{AttemptId, AttemptNo, Epoch, TaskId, TemplateId};
 use muster_sched::{ArrivingResult, ChildId, RunClock, SeqMap};
@@ -22,7 +24,7 @@ pub(crate) struct LiveTask {
     pub outdated_cores_milli: u32,
     /// How many of `attempts` a child returned without starting them.
     pub returned: u32,
-    /// Runs that a site has started without the master, and that `attempts` does not include.
+    /// How many times a site has started the task without the master. Not included in `attempts`.
     pub site_runs: u8,
     /// The adjusted template that the task uses because an earlier attempt ran out of a resource.
     pub variant: Option<TemplateId>,
@@ -30,7 +32,7 @@ pub(crate) struct LiveTask {
     pub stalls: u8,
     /// The run time of the leased attempt.
     pub clock: RunClock,
-    /// The run time of the speculative run, if there is one.
+    /// The run time of the speculative run (a duplicate of a slow attempt), if there is one.
     pub speculative_clock: RunClock,
     /// Attempts that were lost in this epoch.
     pub losses: u32,
@@ -111,8 +113,9 @@ impl LiveTasks {
         })
     }
 
-    /// Returns whether a reported attempt could be one that the master created with the task's
-    /// current inputs. The check is looser for earlier epochs, whose attempt counts are not known.
+    /// Returns whether an attempt that a child reports is plausible. The master must have created
+    /// the attempt, and the task's inputs must not have changed since. The check is looser for
+    /// earlier epochs, whose attempt counts are not known.
     pub fn may_exist(&self, state: &DurableState, attempt: AttemptId) -> bool {
         let AttemptId { key, attempt_no } = attempt;
         let outdated = state.outdated.get(&key.task);
@@ -173,8 +176,9 @@ impl LiveTasks {
         self.0.remove(&task)
     }
 
-    /// Notes that an attempt's result was acknowledged while its task is queued. A disconnected
-    /// child may hold another run of the attempt, which must not be adopted.
+    /// Marks an attempt as finished, if its task is back in the queue. Called when the attempt's
+    /// result is acknowledged. A disconnected child may still be running a copy of the attempt, and
+    /// that copy must not become the task's lease.
     pub(super) fn close_attempt(&mut self, state: &DurableState, attempt: AttemptId) {
         if self.may_exist(state, attempt)
             && let Some(live) = self.get_mut(attempt.key.task)

@@ -115,8 +115,8 @@ impl Attempts {
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
             leases.sched.exclude(child, key);
-            // Do not count this as an attempt for a task that runs in the user's directory, because
-            // a site that cannot see the directory never started the program.
+            // An in-place task runs in the user's directory. A site that cannot see that directory
+            // never started the program, so the attempt does not count.
             let was_refused =
                 attempt_no.epoch == state.epoch && super::job_ends::is_in_place(state, task);
             leases.tasks.or_default(task).returned += u32::from(was_refused);
@@ -133,8 +133,8 @@ impl Attempts {
         leases
             .history
             .add(now, task, TaskEvent::Lost(attempt_no, loss));
-        // Do not fail a task whose predecessors have no outcomes yet, because its unconfirmed
-        // inputs may have caused the losses.
+        // Do not fail a task whose predecessors have no outcomes yet. The task ran on outputs that
+        // the master has not accepted, and these may have caused the losses.
         if is_exhausted && !state.is_dependent(task) {
             let kind = OutcomeKind::GivenUp(Failure::LostTooOften);
             return Some(outcome_without_site(task, kind, attempts));
@@ -210,8 +210,8 @@ impl Attempts {
     }
 }
 
-/// Ends an attempt that could not fetch an input that an earlier task left at a site. The task
-/// stays out of the queues until the file is available.
+/// Ends an attempt that could not fetch the input `file`, which is an earlier task's output stored
+/// at a site. The task stays out of the queues until the file is available.
 pub(crate) fn suspend_for_output(now: Time, leases: &mut Leases, run: &ReportedRun, file: FileRef) {
     let AttemptId { key, attempt_no } = run.attempt;
     leases.sched.remove_file(run.child, file);

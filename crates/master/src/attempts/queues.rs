@@ -32,6 +32,7 @@ use crate::{DurableState, Effect, MasterEvent};
 pub(crate) struct Queues {
     pub variants: Variants,
     pub classes: TemplateClasses,
+    /// Tasks that were interrupted because their worker's batch job ended.
     pub cut_tasks: JobEndTracker,
     /// Tasks that are ready to run but that a user has put on hold.
     pub held: TaskSet,
@@ -86,8 +87,8 @@ impl Queues {
         &self.too_large
     }
 
-    /// Returns whether recovery keeps `task` out of its queue. A child may still hold an attempt at
-    /// the task, even if another attempt was just lost.
+    /// Returns whether recovery keeps `task` out of its queue. This applies even if an attempt was
+    /// just lost, because a child that has not reconnected yet may hold another attempt.
     pub fn is_recovering(&self, task: TaskId) -> bool {
         self.recovery().is_some_and(|recovery| recovery.holds(task))
     }
@@ -165,7 +166,8 @@ impl Queues {
         self.class_of(state, &mut leases.sched, template)
     }
 
-    /// Returns the scheduler class of a variant, or of first attempts with a submitted template.
+    /// Returns the scheduler class for `template`. For a template as submitted, this is the class
+    /// of its tasks' first attempts.
     pub fn class_of(
         &mut self,
         state: &DurableState,
@@ -274,7 +276,8 @@ impl Queues {
         if !self.suspects.take_turn(state) {
             return;
         }
-        // `requeue` makes a task the current suspect, unless it is no longer suspected.
+        // Loop because a task may no longer be suspected. `requeue` then queues it normally, and
+        // the next suspect gets the turn.
         while let Some((task, avoid)) = self.suspects.pop_unless_running() {
             if state.open.contains_key(&task) {
                 self.requeue(state, leases, task, avoid);

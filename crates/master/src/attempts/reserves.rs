@@ -1,5 +1,5 @@
-//! Gives each site a reserve: waiting tasks, called entries, that it may start while the master is
-//! unreachable (guarantee F8).
+//! Gives each site a *reserve*: waiting tasks that the site may start while the master is
+//! unreachable (guarantee F8). Each task in a reserve is an *entry*.
 //!
 //! This module tracks the sites. After a reconnect, it reconciles a site's reserve with the site's
 //! inventory, the list of what it holds. `plan` decides which site should hold which task, `deal`
@@ -63,7 +63,7 @@ struct ReserveSite {
     sent_enabled: Option<bool>,
     /// Withdrawals to send on the next tick.
     withdrawn: Vec<TaskId>,
-    /// Whether the site has reported a loss that has not been confirmed yet.
+    /// Whether the site has reported a lost attempt that the master has not confirmed yet.
     has_loss: bool,
     /// The last failure counts sent to the site over its current link.
     sent_failures: BTreeMap<FailureLimit, u64>,
@@ -73,7 +73,7 @@ struct ReserveSite {
     /// Whether the site has reported an empty reserve since it was last enabled or disabled.
     has_reported_empty: bool,
     planned: SiteSummary,
-    /// The number of reserved tasks that had their inputs at the site's last status.
+    /// The number of reserved tasks whose inputs the site had, according to its last status.
     ready_tasks: u64,
 }
 
@@ -111,8 +111,8 @@ impl Reserves {
         self.sites.insert(foreman.clone(), site);
     }
 
-    /// Marks a foreman as disconnected, and moves its reserved tasks to the end of the queue
-    /// because it may now be running them.
+    /// Marks a foreman as disconnected. Its reserved tasks move to the end of the master's queue,
+    /// because the site may now be running them.
     pub fn disconnect(
         &mut self,
         now: Time,
@@ -235,8 +235,8 @@ impl Reserves {
         }
     }
 
-    /// Schedules a confirmation for a loss that a site has reported. Without it, the site would
-    /// restart the task by itself when its link fails.
+    /// Schedules a confirmation for a lost attempt that a site has reported. Without the
+    /// confirmation, the site would restart the task by itself if its link to the master failed.
     pub fn confirm_loss(&mut self, link: LinkId) {
         if let Some((_, site)) = self.site_at(link) {
             site.has_loss = true;

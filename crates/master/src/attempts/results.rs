@@ -77,13 +77,15 @@ impl Leases {
         })
     }
 
-    /// Ignores a run, and closes its attempt so that no other run of the attempt is adopted.
+    /// Ignores a run. Also closes its attempt, so that a copy of the attempt at another child
+    /// cannot become the task's lease.
     pub fn ignore_run(&mut self, state: &DurableState, run: &ReportedRun) {
         self.tasks.close_attempt(state, run.attempt);
     }
 
-    /// Handles an accepted run. Returns the run unless it must wait for files, predecessors or
-    /// writes.
+    /// Handles an accepted run. Returns the run if it is ready for `settle_run`. Returns `None` if
+    /// it must first wait for downloads, for its predecessors' outcomes, or for writes to site
+    /// storage.
     pub fn take_run(
         &mut self,
         now: Time,
@@ -114,8 +116,8 @@ impl Leases {
         let destination = unwritten_destinations(state, key.task, run_result).first();
         let is_complete = files.is_empty() && !state.is_dependent(key.task);
         let must_wait = !is_complete || destination.is_some();
-        // A late run replaces the current attempt. If it can become the outcome immediately,
-        // `conclude` cancels the current attempt instead.
+        // A late run replaces the task's current attempt. Cancel that attempt here, unless the run
+        // becomes the outcome immediately, in which case `conclude` cancels it.
         if !is_current && (is_interrupted || must_wait) {
             self.replace_attempt(state, run.attempt);
         }
@@ -212,8 +214,8 @@ impl Leases {
         }
     }
 
-    /// Tells a child to drop the result of `task` if it needs a file that cannot be fetched from
-    /// `link`. Returns whether the result is dropped. The caller ends the attempt.
+    /// Handles a file that cannot be fetched from `link`. If the result of `task` needs the file,
+    /// tells the child to drop the result and returns true. The caller then ends the attempt.
     pub fn give_up_result(
         &mut self,
         state: &DurableState,
@@ -272,8 +274,9 @@ impl Leases {
 }
 
 impl Attempts {
-    /// Takes an arriving result once its files are stored and its predecessors have outcomes. If
-    /// the child has lost its link, it must first report the result again.
+    /// Takes an arriving result once its files are stored and the task's predecessors have
+    /// outcomes. Returns `None` if the child has lost its link since the report; the child must
+    /// then report the result again.
     pub fn take_arrived(
         &mut self,
         now: Time,
@@ -417,8 +420,8 @@ impl Attempts {
 
     /// Drops the in-memory state of a finished task.
     pub fn end_task(&mut self, now: Time, state: &DurableState, outcome: &Outcome) {
-        // Dequeue the task. If it was waiting for a file that it has now produced itself, it may
-        // have been requeued.
+        // Dequeue the task, because it may have just been requeued. That happens if the task was
+        // waiting for a file that its own result contains.
         self.leases.sched.remove(state.key(outcome.task));
         self.leases.sched.forget_moves(state.key(outcome.task));
         if outcome.is_done() {

@@ -1,5 +1,6 @@
-//! Chooses between two attempts at a task when a lost child reconnects. The attempt that has run
-//! longer continues.
+//! Chooses between two attempts at a task when a lost child (worker or foreman) reconnects. The
+//! attempt that has run longer continues. The other is cancelled, and remembered so that it is
+//! never leased again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +13,10 @@ use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
 use crate::attempts::results::ReportedRun;
 
-/// The cancelled attempts of each unfinished task, with the link on which each was cancelled. They
-/// must not be leased again: a foreman may still list one before it reads the cancellation, but
-/// will never report its end.
+/// The cancelled attempts of each unfinished task, with the link on which each was cancelled.
+///
+/// A foreman may list an attempt as running before it reads the cancellation. The master must not
+/// lease that attempt again, because the foreman will never report its end.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedAttempts(BTreeMap<TaskId, BTreeSet<(LinkId, AttemptNo)>>);
 
@@ -47,16 +49,17 @@ pub(crate) fn should_replace_lease(
     let Some((attempt_no, child)) = leases.tasks.lease_of(task) else {
         return false;
     };
-    // If the leased attempt itself turns up while its holder is disconnected, its worker has moved
-    // to another foreman.
+    // Another child reports the leased attempt, and the lease holder is disconnected. This means
+    // that the attempt's worker has moved to another foreman.
     let has_moved =
         attempt_no == held.attempt.attempt_no && leases.children.link_of(child).is_none();
     let is_ahead = has_moved || held.run_time > run_time(now, state, &leases.tasks, task);
     is_ahead && held.run_time > Span::ZERO && !leases.stopping.contains(task)
 }
 
-/// Returns whether an interrupted run without a lease has saved more progress than the task has
-/// made otherwise.
+/// Returns whether `run`, the result of an attempt that has lost its lease, brings a better
+/// checkpoint. The checkpoint must cover more run time than the task's current attempt or stored
+/// checkpoint.
 pub(crate) fn has_later_checkpoint(
     now: Time,
     state: &DurableState,

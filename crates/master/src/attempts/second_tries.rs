@@ -75,8 +75,8 @@ impl SecondTries {
             let wanted = wanted_amount(variants, submitted, resource, previous)?;
             let current = variants.current_settings(tasks.variant_of(task), origin, submitted);
             let largest_available = largest_at_workers(workers, submitted, current, resource);
-            // Allow one try even without a larger worker if one may still connect: after a restart,
-            // or while no worker is eligible at all.
+            // A larger worker may still connect after a master restart, or while no worker is
+            // eligible at all. In these cases, allow one try even though no larger worker is known.
             let may_grow = largest_available == 0 || workers.may_return;
             let earlier = self.tasks.get(&task);
             let is_repeated = earlier
@@ -128,8 +128,9 @@ impl SecondTries {
     }
 }
 
-/// Returns the amount that the attempt's variant requested. Growing from this amount, instead of
-/// from the reported limit, prevents endless reruns on a worker that enforces a lower limit.
+/// Returns the amount that the attempt's variant requested. The next request grows from this
+/// amount, not just from the limit that the worker reported. Otherwise a worker that enforces a
+/// lower limit would cause endless reruns.
 fn granted_amount(
     state: &DurableState,
     variants: &Variants,

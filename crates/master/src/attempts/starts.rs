@@ -1,6 +1,9 @@
 //! Master startup: chooses the epoch and the next task and template numbers, and announces the
-//! process to children. In a *take-over*, the master starts from a copy of another master's state,
-//! and skips the numbers that the original may have used since the copy was made.
+//! process to children (workers and foremen). The *epoch* is a number that increases with each
+//! start.
+//!
+//! In a *take-over*, the master starts from a copy of another master's state. It skips the numbers
+//! that the original may have used since the copy was made.
 //!
 //! `docs/decisions/0013-identifiers.md` lists all identifiers, and explains why none is ever
 //! reused.
@@ -53,8 +56,8 @@ impl Start {
                 templates,
             )
         } else {
-            // Skip some template numbers even on a plain restart, because a file system that was
-            // rolled back looks the same.
+            // Skip some template numbers even on a plain restart. The master cannot tell a restart
+            // from a file system that was rolled back to an older state.
             (0, rng.below(1 << 16))
         };
         let mut templates = TemplateNumbers(state.template_count);
@@ -118,8 +121,9 @@ impl Start {
         }
     }
 
-    /// Raises the epoch above that of an earlier take-over. The children must reconnect, so that
-    /// they learn the new epoch and reconcile the leases that they ignored.
+    /// Raises the epoch at the request of a child that has seen a higher epoch from an earlier
+    /// take-over. Closes the children's links, so that they reconnect, learn the new epoch and
+    /// reconcile their leases.
     pub fn raise_epoch(
         &self,
         journal: &mut MasterJournal,

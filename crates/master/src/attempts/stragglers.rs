@@ -50,8 +50,10 @@ impl Leases {
         let open_task = state.open.get(&task);
         let is_ahead = open_task.is_some_and(|open_task| open_task.body.lease_ahead().is_some());
         // Do not copy a task with unfinished predecessors, because only their site has its inputs.
-        // A task that was leased before its predecessors finished also needs a child that reports
-        // which of their results it used, which older releases do not.
+        //
+        // A task that was leased before its predecessors finished (`is_ahead`) can be copied only
+        // to a recent child. The child must report which predecessor results the task used, which
+        // older releases do not.
         if state.is_dependent(task)
             || self.is_result_in_use(state, placement.key)
             || is_ahead && !self.sched.is_capable(child, Capabilities::LEASES_AHEAD)
@@ -71,8 +73,9 @@ impl Leases {
         }
     }
 
-    /// Returns whether a task has an arriving result that a copy must not replace, because it is a
-    /// failure or its site may have started successors with it.
+    /// Returns whether the task has a result that is still being uploaded and that a copy must not
+    /// replace. This applies to a failure, and to a result that successors at its site may already
+    /// be using.
     fn is_result_in_use(&self, state: &DurableState, key: TaskKey) -> bool {
         matches!(self.tasks.stage_of(key.task), Some(TaskStage::Arriving { result, .. })
             if result.ran.result.is_err() || state.successors_of(key.task).next().is_some())

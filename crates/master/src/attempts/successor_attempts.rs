@@ -42,8 +42,8 @@ impl Leases {
         }
     }
 
-    /// Notes that `child` has the current run of a task, which has succeeded or still may.
-    /// Successors at that child may start, and successors elsewhere are withdrawn.
+    /// Notes that `task` is running or has succeeded at `child`. Successors that were leased ahead
+    /// to the same child may start. Successors at other children are withdrawn.
     pub(super) fn note_predecessor_at(
         &mut self,
         state: &DurableState,
@@ -97,8 +97,8 @@ impl Leases {
 }
 
 impl Attempts {
-    /// Gives slots to the leases ahead that their sites may have started. If that oversubscribes a
-    /// site, recalls them, so that it gives back those that have not started.
+    /// Gives slots to the leases ahead that may have started. If a site then has more leases than
+    /// slots, recalls these leases. The site returns the ones that it has not started.
     pub fn start_successors(&mut self, now: Time, journal: &MasterJournal, out: &mut Vec<Effect>) {
         let state = journal.state();
         let mut surplus: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();

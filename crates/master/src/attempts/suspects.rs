@@ -5,8 +5,8 @@
 //! fails, and the tasks that merely shared its workers succeed.
 //!
 //! Workers may also die for unrelated reasons, so a task is a suspect only if it was present at
-//! most of the recent deaths. A worker has not died if it reconnects with the task, or if it was
-//! told to exit and returned its tasks.
+//! most of the recent deaths. Two cases do not count as a death: the worker reconnects with the
+//! task, or the worker was told to exit and returned its tasks.
 //!
 //! A task that runs alone at the end of a workload is present at every death, whatever the cause. A
 //! suspect therefore fails only if another task has succeeded since it became a suspect. The more
@@ -43,8 +43,8 @@ pub(crate) struct WorkerDeaths {
     before: u32,
     /// The total number of worker deaths when the task became a suspect.
     suspected_at: u32,
-    /// The deaths that count as evidence: the task was the only running suspect, and another task
-    /// had succeeded since it became one.
+    /// The deaths that count as evidence against the task. A death counts if the task was the only
+    /// running suspect, and some other task had succeeded since the task became a suspect.
     alone: u8,
 }
 
@@ -60,8 +60,9 @@ impl WorkerDeaths {
         self.alone = self.alone.saturating_sub(1);
     }
 
-    /// Returns whether the task was present at `SUSPECT_DEATHS_MIN` or more deaths, and at three
-    /// quarters of all deaths since its first.
+    /// Returns whether the task is a suspect. It must have been present at `SUSPECT_DEATHS_MIN` or
+    /// more deaths. These must be at least three quarters of all deaths since the first one that
+    /// involved the task.
     fn is_suspect(self, total_deaths: u32) -> bool {
         let recent_deaths = total_deaths.saturating_sub(self.before);
         self.count >= SUSPECT_DEATHS_MIN && u32::from(self.count) * 4 >= recent_deaths * 3
@@ -104,8 +105,8 @@ impl Suspects {
         self.deaths_at_last_success = self.total_deaths;
     }
 
-    /// Adds a suspect to the waiting list unless it is its turn. Returns whether the task must
-    /// wait.
+    /// Returns whether `task` is a suspect that must wait for its turn. If so, adds the task to the
+    /// waiting list.
     pub(super) fn hold_back(
         &mut self,
         live_tasks: &LiveTasks,

@@ -26,8 +26,8 @@ impl TemplateClasses {
         self.by_template.get(&template).copied()
     }
 
-    /// Returns the class of a variant, or of first attempts with a submitted template. Creates the
-    /// class if necessary.
+    /// Returns the class for `template`, creating the class if necessary. If the template has a
+    /// variant for first attempts, returns that variant's class.
     pub fn acquire(
         &mut self,
         state: &DurableState,
@@ -61,8 +61,8 @@ impl TemplateClasses {
             ));
         }
         if origin != template || definition.allocation != AllocationMode::Fixed {
-            // Keep this class separate from other templates' classes, because a change of
-            // allocation moves all its waiting tasks to a variant of this template.
+            // Do not share this class with other templates. When the automatic allocation changes,
+            // all waiting tasks of the class move to a new variant of this template.
             spec.template = Some(template);
         }
         let class = sched.acquire_class(spec);

@@ -1,5 +1,5 @@
-//! Allocates template numbers from one durable counter, so that a number is not reused after a
-//! restart (guarantee M11).
+//! Allocates the numbers of templates (settings that many tasks share). The counter is durable, so
+//! that a number is not reused after a restart (guarantee M11).
 //!
 //! Foremen and workers cache templates by number, even while the master restarts. A reused number
 //! would make them run another submit's command.
@@ -28,7 +28,8 @@ impl TemplateNumbers {
     }
 }
 
-/// A reserved number, which the scheduler uses for the group of all unlimited classes.
+/// A reserved number. The scheduler uses it to group all tasks that have no concurrency or rate
+/// limit.
 const NO_TEMPLATE: TemplateId = TemplateId(0);
 /// The counter wraps at this value. It stays below the range that masters with wire version 8 used
 /// for derived templates.

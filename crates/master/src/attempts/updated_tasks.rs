@@ -1,8 +1,9 @@
 //! Updates queues, leases and reserves after a user has changed, held or released tasks. (A reserve
 //! holds tasks that a site may start while the master is unreachable.)
 //!
-//! A queued task moves to the queue of its new options. An attempt that a child holds is *outdated*:
-//! the child returns it if it has not started, and otherwise it continues with its old resources.
+//! A queued task moves to the queue for its new options. An attempt that a child (worker or
+//! foreman) already holds becomes *outdated*. The child returns an outdated attempt that has not
+//! started. A running attempt continues with its old resources.
 
 use muster_proto::outcome::{Failure, Resource};
 use muster_proto::task::Template;
@@ -142,8 +143,8 @@ impl Leases {
             }
     }
 
-    /// Returns whether an attempt may predate its task's last update. For an updated task, this is
-    /// assumed of every attempt from before a restart.
+    /// Returns whether an attempt may predate its task's last update. If the task was ever updated,
+    /// all attempts from before the master's last restart count as outdated.
     fn is_outdated(&self, state: &DurableState, task: TaskId, attempt_no: AttemptNo) -> bool {
         let last_outdated = AttemptNo {
             epoch: state.epoch,

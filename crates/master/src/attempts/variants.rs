@@ -48,7 +48,8 @@ pub(crate) struct VariantSettings {
     pub processor_level: u8,
     /// The time that a worker must have left.
     pub time_need: Option<TimeNeed>,
-    /// The capabilities needed for the inputs that the tasks received from other tasks.
+    /// The protocol capabilities that a child needs to handle the inputs that the task gets from
+    /// other tasks.
     needs: Capabilities,
     /// Whether the variant is for first attempts.
     is_first: bool,
@@ -228,7 +229,8 @@ impl Variants {
             let mut resources = self
                 .usage_of(category)?
                 .allocation(mode, &template.resources);
-            // Cap memory and cores by the same worker, so that at least one worker fits the result.
+            // Take both caps, memory and cores, from a single worker, so that at least that worker
+            // can run the tasks.
             let largest = workers.shapes_for(template).max_by_key(|shape| {
                 (
                     shape.memory_bytes.min(resources.memory_bytes),

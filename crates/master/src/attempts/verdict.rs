@@ -37,8 +37,8 @@ pub(crate) enum RunEnd {
 /// Extra facts about a late run, one whose attempt is not the task's current lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LateFacts {
-    /// Whether the task is unfinished, and the attempt could be one that the master created with
-    /// the task's current inputs.
+    /// Whether the attempt is plausible: the task is unfinished, the master may have created the
+    /// attempt, and the task's inputs have not changed since.
     pub may_exist: bool,
     /// Whether another child holds an attempt at the task.
     pub is_held_elsewhere: bool,
@@ -54,7 +54,8 @@ pub(crate) enum Rival {
     Nothing,
     /// An earlier report of the same run, whose files are arriving.
     SameResult,
-    /// A task that is queued or leased again, or an arriving interruption that has saved less.
+    /// The task is queued or leased again. Also used if another, interrupted run is arriving that
+    /// has made less progress.
     UnfinishedWork,
     /// The arriving result of another run.
     OtherResult,
@@ -81,8 +82,8 @@ pub(crate) enum Verdict {
 /// Returns the verdict on a run.
 pub(crate) fn judge(facts: RunFacts) -> Verdict {
     let lacks_input = !matches!(facts.end, RunEnd::Success | RunEnd::Failure);
-    // A missing input is not the fault of a task with unfinished predecessors, because the site may
-    // have lost their outputs before the master had them.
+    // Do not blame a task for a missing input while its predecessors have no outcomes. The site may
+    // have lost the predecessors' outputs before the master received them.
     if !facts.has_valid_basis || facts.is_dependent && lacks_input {
         return Verdict::Discard;
     }

@@ -61,8 +61,8 @@ impl AwaitedOutputs {
             && is_site_disconnected(state, children, digest)
             && let Some(output) = state.site_outputs.get(&digest)
         {
-            // Measure from when the site was first missed. The outputs of a chain are found missing
-            // one by one, and their waits should not add up.
+            // Measure from when the site was first found to be disconnected. In a chain of tasks,
+            // missing outputs are discovered one by one, and their timeouts should not add up.
             let since = self.absent_since(output.holder.clone(), now);
             let due = since + producer.wall.max(FOREMAN_GRACE);
             self.start_timeout(due.max(now), digest);

@@ -125,8 +125,8 @@ impl Dependents {
         !self.due.is_empty()
     }
 
-    /// Returns a task's unmet dependencies, split into one per open predecessor. Returns `None`
-    /// unless a site can meet them without the master.
+    /// Returns a task's unmet dependencies, split into one per open predecessor. They are meant for
+    /// a site that starts the task by itself. Returns `None` if only the master can evaluate them.
     pub fn open_dependencies(&self, state: &DurableState, task: TaskId) -> Option<Vec<Dependency>> {
         if *self.unmet.get(&task)? > PREDECESSORS_AHEAD_MAX {
             return None;
@@ -138,8 +138,8 @@ impl Dependents {
                 Some(name) => names.insert(name) && dependency.first == dependency.last,
                 None => dependency.kind == DependencyKind::Succeeded,
             };
-            // Also give up if the dependency is due for a check, because it may already be met or
-            // impossible.
+            // Also return `None` if the dependency is due for a check, because it may already be
+            // met or impossible.
             if !is_possible || self.due.contains(dependency) {
                 return None;
             }
@@ -341,8 +341,8 @@ pub(crate) fn await_or_enqueue(
     }
 }
 
-/// Adds the outputs of the `met` dependencies to a task's inputs. This is done even if the task has
-/// other unmet dependencies, because its reference keeps the outputs from being deleted.
+/// Adds the outputs of the `met` dependencies to a task's inputs. This happens even if the task
+/// still has unmet dependencies, because becoming an input keeps an output from being deleted.
 pub(crate) fn give_outputs(
     journal: &mut MasterJournal,
     classes: &mut TemplateClasses,

@@ -56,8 +56,8 @@ pub(crate) fn lease_ahead(
     let mut batches: BTreeMap<ChildId, Vec<Assigned>> = BTreeMap::new();
     for _ in 0..PLACEMENTS_PER_CALL_MAX {
         let state = journal.state();
-        // Each granted task is queued to have its own successors checked. Drain the candidates
-        // before that queue, so that the search is breadth-first.
+        // Search breadth-first. Granting a lease queues a check of that task's successors, so
+        // handle all current candidates before these checks.
         if let Some(task) = leases.ahead.pop_candidate() {
             if !state.held.contains(task)
                 && let Some(successor) = as_successor(state, leases, queues, dependents, task)
@@ -96,7 +96,8 @@ fn add_successors(leases: &mut Leases, dependents: &Dependents, predecessor: Tas
     }
 }
 
-/// Returns a task with the site that may start it, if one site holds all its open predecessors.
+/// Checks whether `task` may be leased ahead, and to which site. One site must hold all of the
+/// task's open predecessors.
 fn as_successor(
     state: &DurableState,
     leases: &mut Leases,
@@ -181,7 +182,7 @@ fn grant(
     })
 }
 
-/// The lower bound on the limit for candidate successors per task, for sites with few slots.
+/// Even a site with few slots may get this many successors of one task.
 const BRANCHES_MIN: usize = 4;
-/// The upper bound on the limit for candidate successors per task, for sites with many slots.
+/// Even a site with many slots gets at most this many successors of one task.
 const BRANCHES_MAX: usize = 256;

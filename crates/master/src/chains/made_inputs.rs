@@ -44,8 +44,8 @@ impl DurableState {
         Ok(parts)
     }
 
-    /// Returns a finished task's outputs if the master still has them: because they are
-    /// undelivered, kept for the task's idempotency key, or cached.
+    /// Returns a finished task's outputs, if the master still has them. Looks in three places: the
+    /// undelivered outcomes, the outcomes kept for idempotency keys, and the output cache.
     pub(crate) fn outputs_of(&self, task: TaskId) -> Option<&[ReturnedFile]> {
         let keyed_outcome = || self.keys.get(task)?.held.as_ref();
         let outputs = match self.undelivered.by_task().get(&task) {

@@ -1,9 +1,9 @@
 //! Recomputes lost site outputs, which are files that a task left at its site for later tasks. The
 //! master reruns the file's *maker*, the task that produced it.
 //!
-//! A disconnected site may reconnect with its outputs. The master waits as long as the
-//! recomputation would take, and at least for the grace period of a foreman's leases. Whatever the
-//! site does, waiting therefore at most doubles the time.
+//! A disconnected site may still reconnect with its outputs, so the master waits before it
+//! recomputes them. It waits as long as the recomputation would take, so that waiting at most
+//! doubles the delay. The minimum wait is the grace period of a foreman's leases.
 
 use std::sync::Arc;
 
@@ -22,8 +22,12 @@ use crate::{DurableState, Effect, Maker, MasterEvent, Submitted};
 pub const RECOMPUTE_SESSION: u64 = u64::MAX;
 
 impl DurableState {
-    /// Returns the task to rerun for a lost file: its original producer, or else a task that passed
-    /// the file through and whose own input has since been recomputed with different contents.
+    /// Returns the task to rerun for a lost file. Normally this is the task that first produced the
+    /// file.
+    ///
+    /// The fallback is a task that passed the file through unchanged. That task qualifies only if
+    /// its input has since been recomputed with different contents, so that it no longer needs the
+    /// lost file.
     pub(crate) fn maker_of(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
         let has_recomputed_input = |(_, maker): &(TaskId, &Maker)| {
             let body = self.with_new_inputs(&maker.body);
@@ -101,8 +105,8 @@ pub(crate) fn missing_site_output(
     let Err(Failure::InputMissing(name)) = &run_result.result else {
         return None;
     };
-    // Do not wait for the old file if the task's inputs have been recomputed. It needs the new
-    // contents, even if a later step still has the old ones.
+    // If the task's inputs have been recomputed, it needs the new contents. Do not wait for the old
+    // file, even if that still exists as another task's output.
     if !state
         .recomputed
         .updates(&state.open.get(&task)?.body)
@@ -116,8 +120,8 @@ pub(crate) fn missing_site_output(
         let is_recomputable = state.lineage.is_pending(digest) || state.maker_of(digest).is_some();
         input.name == *name && (is_kept || is_recomputable)
     };
-    // An input received from a predecessor takes precedence over a submitted input of the same
-    // name, even if an earlier step passed the submitted file on as a site output.
+    // Two inputs can have this name: one received from a predecessor, and one submitted by the
+    // user. The received input takes precedence, even if the submitted file is also a site output.
     let received = state
         .open
         .get(&task)?

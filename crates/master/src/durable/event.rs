@@ -86,8 +86,8 @@ pub enum MasterEvent {
     StreamsPacked(Digest, Vec<TaskId>),
     /// A site read the file with this digest from this path in its data directories.
     DataRead(Digest, RelPath),
-    /// The path in `DataRead` belongs to this site, a descendant of the foreman that keeps the
-    /// file.
+    /// Follows `DataRead` if a nested site read the file, rather than the foreman that keeps it.
+    /// Names the site to which the path belongs.
     DataSite(Digest, String),
     /// The named guest submitter is about to submit the tasks in this inclusive range.
     SubmittedBy(TaskId, TaskId, String),
@@ -121,7 +121,7 @@ pub enum MasterEvent {
 pub struct Opened {
     /// The master's id, chosen at random when the journal was created.
     pub master: MasterId,
-    /// Higher than all earlier epochs. A restart increments it by one.
+    /// The number of this start. Higher than all earlier epochs; a restart increments it by one.
     pub epoch: Epoch,
 }
 

@@ -17,10 +17,10 @@ pub struct FailedTasks {
     tasks: BTreeMap<TaskId, OpenTask>,
     /// The estimated total size of the task bodies, in bytes.
     weight: u64,
-    /// For each producer, the number of failed tasks that have not received its output.
+    /// Maps a task to the number of failed tasks that still need its output for their retry.
     awaited: BTreeMap<TaskId, u32>,
-    /// Maps old task numbers to the numbers of their retries. Run-length encoded, and keyed by the
-    /// first old number of each run.
+    /// Maps old task numbers to the numbers of their retries. Consecutive numbers share one entry,
+    /// which is keyed by the first old number.
     retried: BTreeMap<u64, RetriedRun>,
 }
 
@@ -120,7 +120,7 @@ impl FailedTasks {
         (task - first < run.count).then_some((*first, *run))
     }
 
-    /// Records that `task` is retried as `new`, splitting and merging runs as needed.
+    /// Records that `task` is retried as `new`, splitting and merging ranges as needed.
     fn record_retry(&mut self, task: u64, new: u64) {
         if let Some((first, run)) = self.run_of(task) {
             let offset = task - first;
@@ -146,7 +146,7 @@ impl FailedTasks {
         }
     }
 
-    /// Merges the run that begins at `task` into the previous run, if the two are contiguous.
+    /// Merges the range that begins at `task` into the previous range, if the two are contiguous.
     fn join_at(&mut self, task: u64) {
         let next = self.retried.get(&task).copied();
         if let Some((next, (first, run))) = next.zip(self.retried.range_mut(..task).next_back())
@@ -192,7 +192,7 @@ mod tests {
             model
                 .iter()
                 .for_each(|(task, new)| drop(in_order.take(*task, Some(*new))));
-            assert_eq!(in_order, failed, "a compaction gives the same runs");
+            assert_eq!(in_order, failed, "the ranges do not depend on insertion order");
         }
     }
 }

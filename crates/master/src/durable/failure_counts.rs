@@ -7,6 +7,7 @@ use muster_proto::task::{FailureLimit, Template};
 /// The failure count of each limit that is still used by a template.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct FailureCounts {
+    /// The number of templates that use each limit.
     templates: BTreeMap<FailureLimit, u64>,
     /// The failures since the command's start or its last retry. Counts of zero are omitted.
     pub failed: BTreeMap<FailureLimit, u64>,

@@ -1,9 +1,10 @@
 //! The durable history that keeps task and attempt numbers unambiguous across restarts and restores
 //! (guarantee M11).
 //!
-//! A master that starts from a copy of the state does not know what the original did after the copy
-//! was made, and children may hold attempts from either master. `attempts::starts` chooses numbers
-//! that keep the two apart.
+//! Each start of a master has a number, its *epoch*. A master may start from a copy of the state,
+//! and then does not know what the original master did after the copy was made. Workers and foremen
+//! may hold attempts from either master. `attempts::starts` chooses numbers that keep the two
+//! apart.
 
 use muster_proto::limits::{ISSUED_RANGES_MAX, TAKE_OVER_EPOCHS};
 use muster_proto::numbering::Numbering;
@@ -44,8 +45,8 @@ impl DurableState {
         self.starts.location
     }
 
-    /// Returns whether an attempt from an earlier `epoch` ran the same task, with the same inputs,
-    /// that the number `task` denotes in this state.
+    /// Returns whether an attempt from the earlier `epoch` is valid for `task`. The task number
+    /// must have meant the same task then, with the same inputs.
     pub(crate) fn accepts_earlier_attempt(&self, task: TaskId, epoch: Epoch) -> bool {
         let issued = self.numbering.range_of(task);
         let mut foreign = self.starts.foreign_epochs.iter();
@@ -58,8 +59,9 @@ impl DurableState {
             && !has_other_inputs
     }
 
-    /// Returns whether an unfinished task's inputs may still change, because it waits for other
-    /// tasks or reads an output that is recomputed if its site loses it.
+    /// Returns whether an unfinished task's inputs may still change. They may if the task waits for
+    /// other tasks. They also may if an input is stored at a site, because a lost file is
+    /// recomputed.
     fn may_get_other_inputs(&self, task: TaskId) -> bool {
         let received = self
             .open

@@ -47,8 +47,8 @@ impl KeyTable {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the task that a new task with this key from `directory` replaces. An unknown
-    /// directory matches every directory.
+    /// Returns the existing task that is replaced when `key` is submitted again from `directory`.
+    /// An unknown directory matches every directory.
     pub fn find_rival(
         &self,
         person: Option<&str>,
@@ -188,8 +188,8 @@ impl DurableState {
             .then(|| self.inputs_digest(earlier_template, &open_task.body)),
             None => entry.inputs,
         };
-        // The earlier task is outdated if a predecessor has a higher number, because that
-        // predecessor was resubmitted after it.
+        // A predecessor with a higher number than `earlier` was resubmitted later, which makes
+        // `earlier` outdated.
         let mut awaited = body
             .dependencies
             .iter()

@@ -4,10 +4,10 @@
 //!
 //! The lineage is part of the durable state, so replaying the journal restores it.
 //!
-//! Several tasks can have identical outputs, because a step may pass its input on unchanged. Each
-//! task has its own entry. If the file is lost, the task that first produced it runs again, because
-//! the other tasks need the file as an input. The other tasks run again if the recomputed file has
-//! different contents.
+//! A task may *pass on* a file: one of its inputs is also one of its outputs, unchanged. Several
+//! tasks can therefore have the same output, and each has its own entry. If the file is lost, the
+//! task that first produced it runs again. The tasks that passed it on run again only if the
+//! recomputed file has different contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -99,8 +99,8 @@ impl Lineage {
         entries.filter_map(|(_, task)| Some((*task, self.makers.get(task)?)))
     }
 
-    /// Returns whether tasks only passed the file on. It cannot be recomputed, so only the master's
-    /// own copy can replace it.
+    /// Returns whether the file was passed on by tasks but produced by none. Such a file cannot be
+    /// recomputed, so only the master's own copy can replace it.
     pub fn is_only_passed_on(&self, digest: Digest) -> bool {
         !self.sources.contains_key(&digest) && self.passed_on_by(digest).next().is_some()
     }
@@ -179,9 +179,9 @@ impl Lineage {
                 self.add_reader(input.file.digest, outcome.task);
             }
         }
-        // Outputs that went to the master, including symbolic links and empty directories, keep
-        // their version from the original run. If there are any, treat the original task as a
-        // reader of the old contents.
+        // A rerun replaces only the site outputs. Outputs that went to the master, including
+        // symbolic links and empty directories, still come from the original run. They go with the
+        // old contents, so count the original task as a reader of those contents.
         let is_sent_to_master = |output: &ReturnedFile| output.is_archive() || output.is_for_user();
         let origin = body
             .progress
@@ -248,8 +248,9 @@ impl Lineage {
         for digest in &maker.outputs {
             self.gone.remove(digest);
         }
-        // Do not become the source of a file that another maker reads. It may be an ancestor of
-        // this task, as with `gzip` followed by `gunzip`, which would create a cycle.
+        // Do not make this task the source of a file that another maker reads. That maker may be an
+        // ancestor of this task, as with `gzip` followed by `gunzip`, and the lineage would then
+        // have a cycle.
         maker.outputs.retain(|digest| {
             inputs.contains(digest) || !self.needed.contains_key(digest) || wanted.contains(digest)
         });
@@ -274,8 +275,10 @@ impl Lineage {
         self.gone.remove(&digest);
     }
 
-    /// Notes that no site keeps an output any more. Its lineage is kept while another output
-    /// derives from it, and during its recomputation, which may need the makers of its inputs.
+    /// Notes that no site keeps an output any more.
+    ///
+    /// The output's lineage is still kept in two cases: another output derives from it, or it is
+    /// being recomputed. A recomputation may need the makers of the inputs.
     pub(crate) fn free(&mut self, digest: Digest) {
         let is_needed = self.needed.contains_key(&digest) || self.pending.contains(&digest);
         if is_needed && self.sources.contains_key(&digest) {
@@ -452,8 +455,9 @@ impl Lineage {
 }
 
 impl Maker {
-    /// Returns the inputs that must stay available or computable to recompute the outputs. If the
-    /// task only passes inputs on, those files are excluded, or they would keep themselves alive.
+    /// Returns the inputs that must stay available or computable to recompute the outputs. If all
+    /// outputs are just passed on, these files are excluded. Otherwise each would count as needed
+    /// for itself and never be freed.
     fn needed_inputs(&self) -> BTreeSet<Digest> {
         let mut inputs: BTreeSet<Digest> =
             self.inputs().filter(|_| !self.outputs.is_empty()).collect();

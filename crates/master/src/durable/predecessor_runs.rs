@@ -21,11 +21,10 @@ pub struct LeasedAhead {
 }
 
 impl DurableState {
-    /// Returns whether an attempt used the accepted results of its predecessors, as far as those
-    /// are known.
+    /// Returns whether an attempt used the accepted results of its predecessors. An attempt that
+    /// was leased ahead passes as long as any predecessor is still open.
     ///
-    /// An attempt that was leased ahead also fails this check if a child did not pass its `basis`
-    /// on.
+    /// The check also fails if a foreman or worker left the `basis` out of its report.
     pub(crate) fn accepts_basis(&self, task: TaskId, attempt_no: AttemptNo, basis: Basis) -> bool {
         let Some(open_task) = self.open.get(&task) else {
             return true;

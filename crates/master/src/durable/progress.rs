@@ -42,7 +42,8 @@ impl DurableState {
     }
 
     /// Gives an open task the outputs of other tasks, replacing dependencies or inputs with the
-    /// same names. References are updated incrementally, because thousands may arrive one by one.
+    /// same names. File references are updated incrementally, because thousands of inputs may
+    /// arrive one by one.
     pub(crate) fn receive_inputs(&mut self, task: TaskId, made_inputs: &[MadeInput]) {
         let Some(OpenTask { body, .. }) = self.open.get_mut(&task) else {
             return;
@@ -61,8 +62,9 @@ impl DurableState {
     pub(crate) fn make_ready(&mut self, task: TaskId, legacy_inputs: &[InputFile]) {
         self.change_task(task, |body| {
             body.inputs.extend_from_slice(legacy_inputs);
-            // Remember the met dependencies, so that a retry can wait for them again. Omit a
-            // dependency on a failure, because it stays met even if that task is retried.
+            // Remember the met dependencies, so that a retry can wait for them again. Omit
+            // dependencies that required a predecessor to fail, because they stay met even if the
+            // predecessor is retried.
             let met = mem::take(&mut body.dependencies).into_iter();
             let met = met.filter(|dependency| {
                 matches!(

@@ -22,8 +22,8 @@ pub struct Recomputed {
     pub lost: Vec<Digest>,
     /// The outputs that the latest rerun left at its site.
     pub outputs: Vec<ReturnedFile>,
-    /// The first task that read a lost version, or the producer itself if other outputs of its
-    /// earlier run remain.
+    /// The first task that read a lost version. The producer itself counts as a reader if some of
+    /// its outputs still come from its original run.
     pub reader: Option<TaskId>,
 }
 
@@ -83,7 +83,9 @@ impl RecomputedOutputs {
             .collect()
     }
 
-    /// Returns a recomputed input of the finished `task` whose lost version some task has read.
+    /// Checks whether the finished `task` has an input that exists in two versions. Returns the
+    /// input's producer, and a task that read the lost version. Returns `None` if no task has read
+    /// it.
     pub fn mixed_input(&self, task: TaskId, body: &TaskBody) -> Option<MixedInput> {
         body.made_inputs().iter().find_map(|made_input| {
             let self_as_reader = self.update(made_input).map(|_| task);
@@ -99,8 +101,8 @@ impl RecomputedOutputs {
         })
     }
 
-    /// Returns whether the outputs of task `first` have changed, and the last task in
-    /// `first..=last` up to which the answer is the same.
+    /// Returns whether the outputs of task `first` have changed. Also returns a task `end`, at most
+    /// `last`, such that all tasks in `first..=end` have that same state.
     pub fn state_of_range(&self, first: TaskId, last: TaskId) -> (ChangedOutputs, TaskId) {
         match self.0.range(first..=last).next() {
             Some((task, _)) if *task > first => (ChangedOutputs::None, TaskId(task.0 - 1)),

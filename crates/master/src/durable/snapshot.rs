@@ -177,8 +177,9 @@ impl DurableState {
         let open = self.open.iter().map(|(task, open)| (task, open.clone()));
         let failed = self.failed.iter().map(|(task, open)| (task, open.clone()));
         let outcomes = self.undelivered.values().map(Cow::into_owned);
-        // An outcome with packed streams is stored encoded, and is several times larger when it is
-        // decoded. Put at most 512 of them into a batch.
+        // An outcome whose stdout and stderr were moved to a file is kept encoded in memory.
+        // Decoding makes it several times larger, so put at most 512 of these outcomes into a
+        // batch.
         let outcome_weight = |outcome: &Outcome| {
             if self.packed_streams.contains_key(&outcome.task) {
                 outcome.weight().max(BODY_BYTES_MAX / 512)
@@ -192,7 +193,7 @@ impl DurableState {
             .chain(cut_lazily(outcomes, outcome_weight).map(StatePart::Undelivered))
     }
 
-    /// Returns the records of failure counts, holds and the ledger.
+    /// Returns the records of the failure counts, the tasks on hold, and the CPU usage.
     fn control_records(&self) -> impl Iterator<Item = MasterEvent> {
         let failures = self
             .failure_counts

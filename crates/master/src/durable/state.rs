@@ -82,12 +82,13 @@ pub struct DurableState {
     pub usage: muster_proto::usage::UsageTable,
     /// For each open task with recomputed inputs, the last attempt that used the lost inputs.
     pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
-    /// Pairs of an open task and a successor that is already leased to its site.
+    /// Pairs `(predecessor, successor)`, where the successor was leased early to the site that runs
+    /// the open predecessor.
     pub(crate) successors: BTreeSet<(TaskId, TaskId)>,
     /// The paths of the site outputs that sites have read from their data directories.
     pub(crate) data_paths: BTreeMap<Digest, RelPath>,
-    /// The site of each file in `data_paths`, if that site is below the foreman that holds the
-    /// file.
+    /// For files in `data_paths` that a nested site has read, the name of that site. Files that
+    /// their holder read itself have no entry.
     pub(crate) data_sites: BTreeMap<Digest, String>,
     pub(crate) destinations: OpenDestinations,
     pub(crate) output_cache: OutputCache,
@@ -451,8 +452,8 @@ impl DurableState {
             };
             self.lineage.note_kept(file.digest);
             let previous = self.site_outputs.insert(file.digest, output);
-            // The previous holder's copy is now redundant. That need not be recorded for a move to
-            // the master, because the site is connected and is told immediately.
+            // Record the previous holder's copy as redundant. Skip this if the file moved to the
+            // master, because the site is then connected and is told immediately.
             let previous = previous.filter(|_| peer.role != muster_proto::peer::Role::Master);
             let previous = previous.map(|output| (output.holder, file.digest));
             self.surplus_copies.extend(previous);

@@ -91,8 +91,9 @@ impl UndeliveredOutcomes {
 }
 
 impl WaitingOutcome {
-    /// Encodes an outcome if it has a run result. A result from an older worker with a non-default
-    /// `list_layout` stays decoded, because its outputs cannot be split off.
+    /// Encodes an outcome if it has a run result. The outputs are split off and stay decoded. That
+    /// is not possible with the `list_layout` of an older worker, so such an outcome is not
+    /// encoded.
     fn encode(mut outcome: Outcome) -> WaitingOutcome {
         let outputs = match &mut outcome.kind {
             OutcomeKind::Ran {
@@ -186,7 +187,7 @@ mod tests {
     /// Returns a sample outcome. Each bit of `number` switches one optional part on.
     fn outcome(number: u64) -> Outcome {
         let has_bit = |bit: u32| number >> bit & 1 == 1;
-        let name = |text| RelPath::new(text).expect("a name");
+        let name = |text| RelPath::new(text).expect("the path is valid");
         let result = if has_bit(0) {
             Ok(())
         } else {
@@ -246,7 +247,7 @@ mod tests {
         let mut outcomes = UndeliveredOutcomes::default();
         for original in (0..32).map(outcome) {
             outcomes.insert_encoded(original.clone());
-            let waiting = outcomes.by_task().get(&original.task).expect("it waits");
+            let waiting = outcomes.by_task().get(&original.task).expect("the outcome is stored");
             assert_eq!(*waiting.outcome(), original);
             assert_eq!(waiting.state(), state_of(&original));
             assert_eq!(waiting.outputs(), outputs_of(&original));

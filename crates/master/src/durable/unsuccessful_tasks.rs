@@ -57,8 +57,8 @@ impl UnsuccessfulTasks {
         self.cancelled.present_in(range)
     }
 
-    /// Returns the final state of task `first`, and the last task in `first..=last` up to which the
-    /// state is the same.
+    /// Returns the final state of task `first`. Also returns a task `end`, at most `last`, such
+    /// that all tasks in `first..=end` have that same state.
     pub fn state_of_range(&self, first: TaskId, mut last: TaskId) -> (KnownState, TaskId) {
         if first <= self.forgotten {
             return (KnownState::Forgotten, last.min(self.forgotten));

@@ -1,5 +1,5 @@
-//! Applies the journal events that change the options of unfinished tasks, by moving them to
-//! another template, or that release them from a hold.
+//! Applies the journal events for two changes to unfinished tasks: new options, and the release
+//! from a hold. Tasks get new options by moving to another template.
 
 use std::sync::Arc;
 

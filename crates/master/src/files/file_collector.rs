@@ -39,7 +39,8 @@ impl FileCollector {
         }
     }
 
-    /// Keeps a file until a submit names it, because the client was told that it is in the store.
+    /// Protects an announced file until a submit refers to it. The client was told that the master
+    /// has the file, and relies on that. `sender` identifies the client's connection.
     pub fn keep_for_submit(&mut self, now: Time, digest: Digest, sender: u64) {
         self.announced.set(now + ANNOUNCED_GRACE, digest);
         self.senders.insert((digest, sender));

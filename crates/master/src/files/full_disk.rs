@@ -35,8 +35,8 @@ impl Default for OwnDisk {
 }
 
 impl OwnDisk {
-    /// Stores a new measurement, and limits the cache to a quarter of the space that would be free
-    /// without it.
+    /// Stores a new measurement of the disk. Limits the output cache to a quarter of the space that
+    /// would be free if the cache were empty.
     pub fn set_space(&mut self, now: Time, state: &DurableState, space: DiskSpace) {
         self.space = space;
         self.cache_bytes_max = (space.free_bytes + state.output_cache.bytes) / 4;

@@ -37,9 +37,11 @@ impl FullSites {
         self.moving.retain(|_, source| *source != link);
     }
 
-    /// Fetches up to a quarter of a full site's outputs, as far as they fit in the master's
-    /// `space`, unless a move from that site is in progress. Returns whether it also freed any
-    /// files that the site had copied from its data directories.
+    /// Frees space at a full site by fetching up to a quarter of its outputs, as far as they fit in
+    /// the master's `space`. Does nothing while a move from that site is in progress.
+    ///
+    /// Also frees files that the site has copied from its own data directories. Returns whether
+    /// there were any.
     pub(super) fn relieve(
         &mut self,
         state: &DurableState,
@@ -54,9 +56,9 @@ impl FullSites {
         };
         let (data, outputs): (Vec<_>, Vec<_>) =
             outputs_at(state, site).partition(|file| state.data_paths.contains_key(&file.digest));
-        // Free these copies instead of moving them, because the site can reread the originals.
-        // Copies that tasks still need are freed last, because a task fails if the original has
-        // changed in the meantime.
+        // Copies from the site's data directories need not be moved, because the site can reread
+        // the originals. Copies that tasks still need are freed only when no outputs are left to
+        // move, because a task fails if the original has changed.
         let data = data.iter().map(|file| file.digest);
         let unused = Vec::from_iter(
             data.filter(|digest| outputs.is_empty() || !state.is_referenced(*digest)),
@@ -76,8 +78,8 @@ impl FullSites {
         has_freed
     }
 
-    /// Handles the end of a fetch that may have moved an output to the master. If it did, the site
-    /// may delete its copy once the record is durable.
+    /// Handles the end of a download. If the download moved an output to the master, journals the
+    /// move. The site may delete its copy once that record is durable.
     pub fn end_move(
         &mut self,
         journal: &mut MasterJournal,

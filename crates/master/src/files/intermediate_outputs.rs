@@ -12,8 +12,9 @@ use muster_proto::{Digest, Peer};
 #[derive(Debug, Default)]
 pub(crate) struct IntermediateOutputs {
     in_use: BTreeSet<Digest>,
-    /// The outputs without a reader, in the order in which they were released.
+    /// The outputs without a reader, keyed by a release number that counts up.
     unused: BTreeMap<u64, FileRef>,
+    /// The key of each output in `unused`.
     release_numbers: BTreeMap<Digest, u64>,
     releases: u64,
     unused_bytes: u64,

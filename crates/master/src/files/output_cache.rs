@@ -117,7 +117,8 @@ impl CacheEviction {
     /// Evicts the oldest outputs that exceed the limits, or all outputs if the disk has no space
     /// for results.
     ///
-    /// An output that a failed task has not received is kept, because a retry will read it.
+    /// An output is kept if a failed task was still waiting for it, because the task's retry will
+    /// read it.
     pub(super) fn evict(
         &mut self,
         now: Time,

@@ -17,8 +17,8 @@ use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_hol
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The base for the numbers of data requests. It is far above the numbers of output reads, because
-/// a foreman from an older release answers both with the same frame.
+/// The first number for data requests. It is far above the numbers of requests for a task's live
+/// output, because a foreman of an older release answers both kinds with the same frame.
 pub(crate) const FIRST_DATA_REQUEST: u64 = 1 << 62;
 /// The base for the numbers of write requests.
 pub(crate) const FIRST_WRITE_REQUEST: u64 = 1 << 63;
@@ -104,8 +104,8 @@ impl DataRequests {
         ));
     }
 
-    /// Asks a foreman whether a path is writable. Any write in the user's frame is dropped, because
-    /// users may only check.
+    /// Asks a foreman, on behalf of a user, whether a path is writable. Users may not write
+    /// directly, so the `write` field of `request` is dropped.
     pub fn check_writable(
         &mut self,
         state: &DurableState,
@@ -343,6 +343,7 @@ pub(crate) fn insert_data_paths(
             let paths =
                 inputs.filter_map(|input| state.data_paths.get_key_value(&input.file.digest));
             let paths = BTreeMap::from_iter(paths.map(|(digest, path)| (*digest, path.clone())));
+            // Allow 48 bytes per entry for the digest and the encoding overhead.
             for files in cut(paths, |(_, path)| path.as_str().len() + 48) {
                 let frame = DataPaths {
                     master: state.master,

@@ -31,8 +31,8 @@ pub(crate) fn foreman_peer(children: &ChildRegistry, child: ChildId) -> Option<&
 pub(crate) struct UnrecordedOutputs(Vec<(Peer, Vec<FileRef>)>);
 
 impl UnrecordedOutputs {
-    /// Notes the site outputs of an accepted result, and tells the foreman to retain them before it
-    /// may drop the result.
+    /// Notes the site outputs of an accepted result. Tells the foreman to retain these files, so
+    /// that they survive when the foreman drops the result.
     pub fn add_run(&mut self, state: &DurableState, sites: &mut Sites<'_>, run: &ReportedRun) {
         let files: Vec<FileRef> = run.ran.staying().collect();
         let peer = sites.children.peer_of(run.child);
@@ -70,8 +70,8 @@ impl UnrecordedOutputs {
 }
 
 impl Files {
-    /// Records that `peer` produced these outputs, and returns the outputs that it keeps. If a file
-    /// is already available elsewhere, the new copy is released.
+    /// Records that `peer` produced these outputs. Returns the outputs for which `peer` becomes the
+    /// holder. If a file is already available elsewhere, the new copy is released instead.
     pub fn record_site_outputs(
         &mut self,
         journal: &mut MasterJournal,
@@ -102,8 +102,8 @@ impl Files {
 }
 
 impl Sites<'_> {
-    /// Tells a child again which outputs to retain, because it has repeated a result that was
-    /// already accepted.
+    /// Tells a child again which outputs to retain. Called when the child repeats a result that the
+    /// master has already accepted.
     pub fn repeat_retention(&mut self, state: &DurableState, run: &ReportedRun) {
         let peer = self.children.peer_of(run.child);
         let is_held = |file: &FileRef| {

@@ -22,8 +22,9 @@ impl Master {
         // One frame may report two attempts at a task. Only the first outcome is accepted.
         let mut accounted = BTreeSet::new();
         outcomes.retain(|outcome| accounted.insert(outcome.task));
-        // Record the outputs that stay at sites first. Applying an outcome only remembers how to
-        // recompute the outputs that a site is known to keep.
+        // Record the outputs that stay at sites before the outcomes. When an outcome is applied,
+        // the state saves how to recompute the task's site outputs. It skips outputs that are not
+        // recorded yet.
         self.record_site_outputs(out);
         let state = self.journal.state();
         mark_mixed_inputs(state, &mut outcomes);
@@ -36,8 +37,9 @@ impl Master {
             for outcome in &outcomes {
                 self.end_task(now, outcome, out);
             }
-            // Mark batch jobs and tasks replaced by a resubmitted key as delivered, because no user
-            // waits for them.
+            // No user waits for two kinds of tasks: batch jobs, and tasks that were replaced
+            // because their idempotency key was submitted again. Mark these as delivered
+            // immediately.
             let (state, keys) = (self.journal.state(), &mut self.users.keys);
             let is_unwanted =
                 |task: &TaskId| keys.take_replaced(*task) || state.batch_job(*task).is_some();
@@ -50,7 +52,8 @@ impl Master {
             self.journal.record(MasterEvent::Accounted(outcomes), out);
             self.record_delivery(now, unwanted, out);
         }
-        // Requeue even if the recomputation failed. The tasks then find the input missing.
+        // Requeue the tasks that wait for these files, even if the recomputation failed. They then
+        // find the input missing.
         for digest in recomputed {
             self.requeue_waiting(digest);
         }
@@ -106,7 +109,6 @@ impl Master {
         self.give_up(now, outcome, out);
     }
 
-    /// Records `outcome`, if there is one.
     pub(super) fn give_up(&mut self, now: Time, outcome: Option<Outcome>, out: &mut Vec<Effect>) {
         self.account(now, Vec::from_iter(outcome), out);
     }

@@ -134,7 +134,8 @@ impl Master {
         None
     }
 
-    /// Accepts the arriving result of a task, once it is complete.
+    /// Accepts a task's result if all its files are downloaded and nothing else holds it back.
+    /// Returns the outcome if the task ends.
     pub(super) fn accept_arrived(
         &mut self,
         now: Time,

@@ -35,8 +35,9 @@ impl Master {
         awaited_outputs.requeue(self.journal.state(), &mut self.attempts, digest);
     }
 
-    /// Handles a child's reconnect. A foreman's outputs become available again, and the foreman may
-    /// read data files in place of a disconnected foreman of the same site.
+    /// Handles a child's reconnect. If the child is a foreman, its outputs become available again.
+    /// It may also be asked to read the data files that a disconnected foreman of the same site was
+    /// holding.
     pub(super) fn restore_site_outputs(&mut self, child: ChildId, out: &mut Vec<Effect>) {
         let (state, attempts) = (self.journal.state(), &mut self.attempts);
         let awaited_outputs = &mut self.chains.awaited_outputs;
@@ -54,7 +55,7 @@ impl Master {
         }
     }
 
-    /// Makes a task wait for a site output that its child could not get.
+    /// Makes a task wait for a site output that its last attempt could not fetch.
     pub(super) fn wait_for_output(
         &mut self,
         now: Time,
@@ -239,8 +240,8 @@ impl Master {
         for task in self.attempts.leases.advance_writes(now, &self.journal, out) {
             let leases = &self.attempts.leases;
             if let Some(TaskStage::Arriving { result, .. }) = leases.tasks().stage_of(task) {
-                // Delete the copies that the master only fetched to relay them, before the outcome
-                // adds references to them.
+                // The master may have downloaded outputs only to relay them to another site. Delete
+                // these copies now, before the outcome adds references to them.
                 let relayed = result
                     .ran
                     .stored()
@@ -254,7 +255,8 @@ impl Master {
         self.account(now, outcomes, out);
     }
 
-    /// Handles a site's answer to a write. Later tasks read a written output as that site's data.
+    /// Handles a site's answer to a write request. An output that was written is from then on
+    /// tracked as a data file of that site.
     pub(super) fn accept_written(
         &mut self,
         now: Time,

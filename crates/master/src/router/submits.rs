@@ -33,8 +33,8 @@ impl Master {
     ) {
         let (session, sequence, has_keys) = (submit.session, submit.sequence, submit.has_keys());
         self.users.watchers.set_session(link, session);
-        // Detect a resent submit before validating, so that one that was accepted is never refused
-        // later.
+        // Detect a resent submit before validating it. A submit that was already accepted must not
+        // be refused the second time.
         if let Some(answer) = answer_known_session(&self.journal, link, &submit) {
             return out.push(answer);
         }
@@ -190,8 +190,8 @@ impl Master {
         {
             return self.users.keys.await_exit(earlier, body);
         }
-        // The order matters: a cancelled task becomes undelivered, and is also kept as a failed
-        // task if it has a checkpoint.
+        // The order of these checks matters. Cancelling the task adds it to `undelivered`, and also
+        // to `failed` if it has a checkpoint.
         if self.state().open.contains_key(&earlier) {
             self.cancel_tasks(now, &[earlier], out);
         }

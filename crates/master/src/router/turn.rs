@@ -68,8 +68,8 @@ impl Master {
         self.attempts
             .update_reserves(now, &mut self.journal, &self.views.pools, out);
 
-        // 6. Send frames, after the records above. Then move the stdout and stderr of outcomes that
-        //    could not be sent to disk.
+        // 6. Send frames, after the records above. Move the stdout and stderr of unsent outcomes to
+        //    disk.
         let Master {
             journal,
             users,
@@ -170,7 +170,8 @@ impl Master {
                         .promote_lease_ahead(now, &self.journal, task, out);
                     outcomes.extend(self.accept_arrived(now, task, out));
                 } else if !queues.is_recovering(task) {
-                    // Tasks that restart recovery is holding back are queued when it ends.
+                    // A task that is still held back after a restart is queued later, when recovery
+                    // ends.
                     queues.enqueue(self.journal.state(), leases, task, None);
                 }
             }

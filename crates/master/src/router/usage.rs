@@ -106,8 +106,8 @@ impl Master {
         for rows in UsageRow::cut(rows) {
             self.journal.record(MasterEvent::Used(rows), out);
         }
-        // The event log already counts the attempts that became outcomes, so add a person's total
-        // only if the ledger shows more.
+        // The event log already has the time of each task's final attempt. Log a person's total
+        // only if the ledger, which has all attempts, shows more.
         for (person, time) in ledger_times(self.state())
             .iter()
             .filter(|(person, _)| people.contains(*person))

@@ -28,8 +28,9 @@ pub(crate) struct Sender {
     pub part: SubmitPart,
 }
 
-/// Handles a submit that adds no tasks: repeats the answer to a duplicate, or closes the link if
-/// the submit uses the master's own session. Returns `None` for a new submit.
+/// Handles the two kinds of submit that add no tasks. A duplicate gets the original answer again. A
+/// submit with the master's reserved session id closes the link. Returns `None` for any other
+/// submit.
 pub(crate) fn answer_known_session(
     journal: &MasterJournal,
     link: LinkId,

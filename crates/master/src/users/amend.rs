@@ -158,10 +158,12 @@ fn amended_body(
 
 /// Returns whether the user's file `name` may have been written by the failed task.
 ///
-/// Such a file must not become an input, because the retry would repeat part of the work or, with a
-/// checkpoint, skip the earlier steps. Unless the task uses checkpoints, there are two exceptions
-/// that may be the user's corrections: an original input that merely matches an output directory or
-/// pattern, and a new file under `--output .`.
+/// Such a file must not become an input. The retry would repeat part of the work or, if the file is
+/// a checkpoint, skip the earlier steps.
+///
+/// Two kinds of files are taken as the user's corrections instead, unless the task uses
+/// checkpoints. One is an original input that merely matches an output directory or pattern. The
+/// other is a new file under `--output .`.
 fn may_be_task_output(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
     let was_input = || {
         template
@@ -180,8 +182,9 @@ fn may_be_task_output(template: &Template, body: &TaskBody, name: &RelPath) -> b
     })
 }
 
-/// Returns the names of the `inputs` that are `outputs` of a failed task. Packed outputs are
-/// matched by their declarations, because their individual files are unknown.
+/// Returns the names of the `inputs` that are really `outputs` of a failed task. A task with many
+/// outputs returns them in an archive, whose contents the master does not know. In that case,
+/// inputs are matched against the declared output names.
 fn returned_inputs(
     template: &Template,
     body: &TaskBody,

@@ -112,8 +112,9 @@ impl Cancellations {
         cancellation.count += tasks.len() as u64;
         if cancellation.running_tasks == RunningTasks::Stopped {
             tasks.retain(|task| {
-                // A second stop request normally cancels a task at once. Not so with a failure
-                // limit, because the client and the master may both react to the same failure.
+                // A second stop request normally cancels a task at once. A task with `--max-fails`
+                // keeps its time to exit, because the client and the master may both send a stop
+                // for the same failure.
                 let was_stopping = leases.stopping().contains(*task)
                     && state
                         .described(*task)

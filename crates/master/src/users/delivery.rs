@@ -34,10 +34,10 @@ struct Watcher {
     future_from: Option<TaskId>,
     /// The watched tasks, as sorted and disjoint ranges.
     ranges: Vec<(TaskId, TaskId)>,
-    /// Outcomes that were sent and not acknowledged.
+    /// The window: outcomes that are sent or about to be sent, and not acknowledged.
     in_flight: BTreeSet<TaskId>,
-    /// The outcomes in `in_flight` that are not sent yet, in order, each with the pack that it
-    /// waits for, if any.
+    /// The outcomes that have a place in the window but are not sent yet, in order. Each has the
+    /// digest of the pack that must be loaded first, if any.
     queue: VecDeque<(Outcome, Option<Digest>)>,
     /// The number of watched tasks that have no outcome.
     open: u64,
@@ -154,7 +154,8 @@ impl Watchers {
         }
     }
 
-    /// Adds the tasks from `first` on to each link that watches its submitter's future tasks.
+    /// Adds newly submitted tasks, from `first` on, to the links that watch all future tasks of the
+    /// same person.
     pub fn watch_new_tasks(&mut self, state: &DurableState, first: TaskId) {
         for watcher in self.0.values_mut() {
             let Some(from) = watcher.future_from else {
@@ -191,7 +192,8 @@ impl Watchers {
     }
 
     /// Removes acknowledged outcomes from a user's window. Returns the tasks that were still
-    /// undelivered, because several links may watch the same task.
+    /// undelivered. Another link that watches the same tasks may already have acknowledged the
+    /// rest.
     pub fn acknowledge(
         &mut self,
         state: &DurableState,
@@ -302,7 +304,8 @@ impl Watcher {
         outcomes
     }
 
-    /// Queues outcomes, and returns the outcomes ahead of the first that must wait for its streams.
+    /// Appends `outcomes` to the queue. Then removes and returns outcomes from its front, stopping
+    /// at the first whose pack is not loaded yet.
     fn await_streams(&mut self, outcomes: Vec<Outcome>, state: &DurableState) -> Vec<Outcome> {
         for outcome in outcomes {
             let pack = state.packed_streams.get(&outcome.task).copied();

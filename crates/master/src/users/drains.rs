@@ -21,8 +21,8 @@ pub(crate) fn change_drains(
     let mut windows = journal.state().drains.clone();
     change.apply_to(&mut windows);
     if windows != journal.state().drains {
-        // Hold assignments until the change is sent. Otherwise a task could reach a site before the
-        // news that its drain has ended, and be refused.
+        // Hold assignments until the change is sent. Otherwise a site could receive a task before
+        // learning that the drain has ended, and refuse the task.
         journal.record_before_assignments(MasterEvent::Drained(windows), out);
         sched.set_drains(journal.state().master, &journal.state().drains, wall);
         for link in children.foreman_links() {

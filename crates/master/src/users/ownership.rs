@@ -56,7 +56,8 @@ impl Submitters {
         (*last >= task).then_some(name.as_str())
     }
 
-    /// Returns the submitter of a range's first task, and the last consecutive task of that person.
+    /// Returns the submitter of the range's first task. Also returns the last task up to which the
+    /// whole range has that submitter.
     pub(crate) fn of_range(&self, range: TaskRange) -> (Option<&str>, TaskId) {
         let (first, last) = range;
         if let Some((_, (end, name))) = self.ranges.range(..=first).next_back()

@@ -52,7 +52,8 @@ impl UnsentStreams {
         streams
     }
 
-    /// Counts the streams of an outcome, unless they are shorter than the reference to a pack.
+    /// Counts the streams of an outcome towards the limit. Skips tiny streams, of at most 1/8192 of
+    /// the limit, because a reference to a pack would take more memory.
     pub fn add(&mut self, outcome: &Outcome) {
         let bytes = tails(outcome).map_or(0, |[out, err]| out.len() + err.len());
         if bytes > self.bytes_max / 8_192

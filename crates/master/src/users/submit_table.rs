@@ -1,5 +1,8 @@
-//! The submit table: records who submitted which tasks together, and when. A *row* is a task's
-//! position in its submit. A *run* is a range of consecutive tasks with consecutive rows.
+//! The submit table: records who submitted which tasks together, and when. This module also answers
+//! queries about submits and their progress.
+//!
+//! A *row* is a task's position in its submit. Rows are run-length encoded, so a *run* here is a
+//! range of consecutive tasks with consecutive rows, not an execution.
 //!
 //! A client identifies its submit by a key in the template. A submit is kept while any of its tasks
 //! is unfinished, undelivered or kept for a retry. Other submits are evicted oldest first.

@@ -23,7 +23,7 @@ pub(crate) struct Updates(VecDeque<(LinkId, Update)>);
 #[derive(Debug, Default)]
 struct Update {
     request: UpdateTasks,
-    /// The submit whose `--jobs` the tasks share from now on, if that changes.
+    /// If set, the changed tasks move to this submit, and share its `--jobs` limit.
     submit: Option<SubmitKey>,
     remaining: TaskSet,
     /// The template that has replaced each old template.
@@ -93,8 +93,9 @@ pub(crate) fn update_keyed(
     .apply(journal, attempts, tasks, out);
 }
 
-/// Returns the tasks that would start however the `selected` tasks or their successors end, because
-/// they have an `Ended` dependency on them.
+/// Returns the *followers* of the `selected` tasks. A follower has an `Ended` dependency on a
+/// selected task or on one of its successors. It therefore starts even if that task fails or is
+/// cancelled.
 fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(TaskId, TaskId)> {
     let (mut affected, mut followers) = (
         TaskSet::from_iter(selected.iter().copied()),

@@ -37,6 +37,6 @@ impl CallingTasks {
     }
 }
 
-/// How long there must be no progress before a deadlock is reported. Longer than it takes to report
-/// a subtask's start.
+/// How long there must be no progress before a deadlock is reported. This leaves enough time for a
+/// subtask's start to reach the master.
 const DEADLOCK_TIMEOUT: Span = Span::secs(5);

@@ -7,8 +7,8 @@ use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
 
 use crate::Effect;
 
-/// Answers a pool that can start `workers` more workers with the waiting tasks. A drained site gets
-/// an empty answer.
+/// Tells a pool which tasks are waiting. The pool has said that it can start `workers` more
+/// workers. A drained site gets an empty answer.
 pub(crate) fn answer_demand(
     pools: &mut PoolTracker,
     sched: &mut Scheduler,
@@ -52,8 +52,8 @@ pub(crate) fn announce_demand(
     }
 }
 
-/// Returns notes on why no workers are being started for the tasks that no connected worker can
-/// run.
+/// Returns status notes about tasks that no connected worker can run. The notes explain why no
+/// suitable workers are being started.
 pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence<Note>> {
     let excess = sched.excessive_request().map(|request| {
         Sentence::from(NoteKind::ProjectHasTooFew {

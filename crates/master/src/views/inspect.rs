@@ -38,8 +38,8 @@ pub(crate) fn overview(now: Time, status: &StatusView<'_>, explainer: &Explainer
     }
 }
 
-/// Returns the first few queues and any later queues that are blocked. The latter are included
-/// because a task that fits no worker is often near the end. Costs O(children + queues) per queue,
+/// Returns the first few queues, and all later queues that are blocked. Later queues matter because
+/// a task that fits no worker is often near the end. Costs O(children + queues) per queue,
 /// regardless of its length.
 fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
     let sched = &explainer.leases.sched;

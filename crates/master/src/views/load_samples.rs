@@ -116,8 +116,9 @@ impl ProjectActivity {
     }
 }
 
-/// The sample interval is the project's busy time divided by this number, clamped between
-/// `INTERVAL_MIN` and `INTERVAL_MAX`. A busy month takes 44 000 log lines.
+/// The sample interval grows with the time for which the project has been busy. It is that time
+/// divided by this number, clamped between `INTERVAL_MIN` and `INTERVAL_MAX`. A busy month takes 44
+/// 000 log lines.
 const SAMPLES_PER_BUSY_TIME: u64 = 600;
 const INTERVAL_MIN: Span = Span::secs(1);
 const INTERVAL_MAX: Span = Span::secs(60);

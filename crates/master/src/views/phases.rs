@@ -86,8 +86,10 @@ impl PhaseView<'_> {
         }
     }
 
-    /// Returns an unfinished task's phase as far as the master knows it. A leased task counts as
-    /// queued if its child reports activity, because only the worker knows whether it has started.
+    /// Returns an unfinished task's phase as far as the master knows it.
+    ///
+    /// Only the worker knows whether a leased task has started. The task counts as queued if its
+    /// child sends activity reports, which have that detail, and as running otherwise.
     pub(crate) fn open_phase(&self, task: TaskId) -> Phase {
         match self.leases.tasks().stage_of(task) {
             Some(TaskStage::Arriving { .. }) => Phase::Staging,

@@ -58,8 +58,8 @@ impl StatusView<'_> {
         let PhaseView { state, leases, .. } = self.phases;
         let losses = leases.counts().losses();
         let pool_notes = pool_notes(self.pools, &leases.sched);
-        // List untyped pool notes separately. Clients recognise a pool's problem by the note's
-        // type, which a pool from another release may omit.
+        // Also list the plain-text pool notes in a separate field. Clients recognise pool problems
+        // by the note's type, but a pool of another release may send only text.
         let untyped = pool_notes.iter().filter(|note| note.typed().is_none());
         let untyped = untyped.map(Sentence::to_sent_text).collect();
         let activity = self.phases.activity_summary();

@@ -29,7 +29,7 @@ fn m14_a_waiting_reader_gets_the_new_bytes() {
     assert_eq!(
         last_mixed_input(&harness),
         None,
-        "nobody has read the lost bytes"
+        "no task has read the lost version"
     );
 }
 
@@ -72,7 +72,7 @@ fn m10_mixing_outputs_of_two_runs_is_reported() {
     let retry = harness.take_assigned(site)[0];
     harness.succeed(site, retry);
 
-    let mixed_input = last_mixed_input(&harness).expect("a warning");
+    let mixed_input = last_mixed_input(&harness).expect("the outcome reports a mixed input");
     assert_eq!(
         (mixed_input.producer, mixed_input.earlier_reader),
         (TaskId(1), TaskId(1))
@@ -91,7 +91,7 @@ fn m13_reader_discards_a_checkpoint_based_on_lost_contents() {
     assert_eq!(
         third.body.saved_time(),
         Span::secs(10),
-        "a cache may still have the lost bytes"
+        "the checkpoint is kept while a cache may have the lost input"
     );
 
     harness.fail_without_input(site, attempt_of(&third));

@@ -193,7 +193,7 @@ fn master_with_running_task(template: Template) -> (Harness, LinkId) {
 }
 
 fn checkpoint_pattern() -> RelPath {
-    RelPath::new("state*").expect("a good path")
+    RelPath::new("state*").expect("the path is valid")
 }
 
 fn snapshot(seconds: u8) -> Checkpoint {

@@ -1,6 +1,9 @@
-//! Tests of how the master handles workers and foremen that connect, disconnect and fail. After
-//! connecting, a child sends an *inventory* of the attempts that it holds, which is *settled* once
-//! it is known to be complete. A disconnected child keeps its leases for a *grace* period.
+//! Tests of how the master handles children (workers and foremen) that connect, disconnect and
+//! fail.
+//!
+//! After connecting, a child sends an *inventory* of the attempts that it holds. The inventory is
+//! *settled* once the child knows that it is complete. A disconnected child keeps its leases for a
+//! *grace* period. `attempt_no(e, n)` is attempt `n` after the master's start number `e`.
 
 use muster_proto::limits::{FOREMAN_GRACE, LOSSES_PER_TASK_MAX, WORKER_GRACE};
 use muster_proto::machine::{Input, Relation};
@@ -38,7 +41,7 @@ fn a_child_that_reconnects_within_its_grace_keeps_its_leases() {
     assert_eq!(
         harness.take_assigned(other),
         [],
-        "its task is not leased again"
+        "the task is not leased again during the grace period"
     );
     let worker = harness.connect(&identity);
     harness.offer(worker, 1);
@@ -62,7 +65,7 @@ fn beyond_the_grace_the_task_is_leased_elsewhere() {
         harness.disconnect(first);
         let second = harness.add_worker("second", 1);
         harness.advance(Span(grace.0 - 1));
-        assert_eq!(harness.take_assigned(second), [], "{role} is in its grace");
+        assert_eq!(harness.take_assigned(second), [], "{role} keeps its lease");
         harness.advance(Span(1));
         assert_eq!(
             harness.take_assigned(second),
@@ -75,7 +78,7 @@ fn beyond_the_grace_the_task_is_leased_elsewhere() {
         assert_eq!(
             cancelled(&harness.take_frames(reconnected)),
             [old_attempt],
-            "who comes too late is told to stop"
+            "the attempt of a child that reconnects too late is cancelled"
         );
         assert_eq!(harness.status().losses, [("link".to_owned(), 1)]);
     }
@@ -138,7 +141,7 @@ fn an_attempt_that_was_never_made_is_not_adopted() {
     assert_eq!(cancelled(&frames), unknown_attempts);
     assert!(
         frames.iter().any(|frame| matches!(frame, Frame::Assign(_))),
-        "the task is handed out as any"
+        "the task is leased normally"
     );
 }
 
@@ -230,7 +233,7 @@ fn child_without_access_to_a_directory_gets_no_more_tasks_for_it() {
     assert_eq!(
         harness.take_assigned(without_access).len(),
         1,
-        "others run there"
+        "the worker still gets tasks that need no directory"
     );
     let with_access = harness.add_worker("w2", 4);
     assert_eq!(harness.take_assigned(with_access).len(), 4);

@@ -1,6 +1,8 @@
-//! Tests that a master started from an older copy of its state never confuses its tasks or attempts
-//! with those of the original (guarantee M11). A *take-over* is such a start that deliberately
-//! replaces the original.
+//! Tests for a master that starts from an older copy of its state. It must never confuse its tasks
+//! or attempts with those of the original master (guarantee M11).
+//!
+//! In a *take-over*, the copy deliberately replaces the original. Each start has a number, its
+//! *epoch*, and `attempt_no(e, n)` is attempt `n` of epoch `e`.
 
 use std::sync::Arc;
 
@@ -25,7 +27,7 @@ fn copies_issue_distinct_task_and_template_numbers() {
     masters
         .iter_mut()
         .for_each(|harness| harness.submit_tasks(template(0), 1));
-    assert_eq!(last_task(&masters[0]), TaskId(3), "a restart skips nothing");
+    assert_eq!(last_task(&masters[0]), TaskId(3), "a restart skips no ids");
     for (index, current) in masters.iter().enumerate() {
         assert!(last_task(current).0 <= TASK_NUMBER_MAX);
         for other in &masters[..index] {
@@ -137,7 +139,7 @@ fn later_take_over_gets_a_higher_epoch_from_the_clock_or_a_child() {
     assert_eq!(
         restarted.master.epoch().0,
         epoch.0 + 1,
-        "only a take-over is raised"
+        "after a plain restart, a child cannot raise the epoch"
     );
 }
 
@@ -171,7 +173,7 @@ fn last_task(harness: &Harness) -> TaskId {
         .state()
         .numbering
         .last_task()
-        .expect("a task")
+        .expect("a task was submitted")
 }
 
 fn finished_tasks(harness: &Harness) -> Vec<TaskId> {

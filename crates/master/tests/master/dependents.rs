@@ -33,7 +33,7 @@ fn submit_after(harness: &mut Harness, user: LinkId, dependencies: &[(u64, u64, 
 }
 
 fn output(name: &str) -> DependencyKind {
-    Output(RelPath::new(name).expect("a name"))
+    Output(RelPath::new(name).expect("the path is valid"))
 }
 
 fn take_assigned_ids(harness: &mut Harness, worker: LinkId) -> Vec<u64> {
@@ -223,11 +223,11 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     harness.watch(user, &[(1, 2)]);
     harness.deliver(user, &[1, 2]);
     harness.tick();
-    assert!(!is_kept(&harness, 200), "no task needs it");
-    assert!(is_kept(&harness, 201), "a user may want it");
+    assert!(!is_kept(&harness, 200), "the consumed output is freed");
+    assert!(is_kept(&harness, 201), "the final output is kept");
     // A later task needs the freed output after all.
     let freed_input = InputFile {
-        name: RelPath::new("out200").expect("a name"),
+        name: RelPath::new("out200").expect("the path is valid"),
         file: file(200),
         kind: InputKind::Data,
     };
@@ -245,7 +245,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     let missing = Err(Failure::InputMissing(freed_input.name));
     harness.end(site, attempt, AttemptEnd::Ran(ran(missing, &[])));
     let attempt = harness.take_assigned(site)[0];
-    assert_eq!(attempt.0, TaskId(4), "its maker runs again");
+    assert_eq!(attempt.0, TaskId(4), "the output's producer runs again");
     harness.finish(site, attempt, &[200]);
     assert_eq!(take_assigned_ids(&mut harness, site), [3]);
 }

@@ -20,7 +20,7 @@ fn drain(harness: &mut Harness, change: DrainChange, window: &DrainWindow) -> Ve
         Frame::Drains(drains) => Some(drains.windows),
         _ => None,
     });
-    answers.last().expect("an answer")
+    answers.last().expect("the master replies")
 }
 
 fn now_ms(harness: &Harness) -> u64 {
@@ -97,7 +97,7 @@ fn a_worker_gets_no_task_that_would_outlast_it() {
     assert_eq!(harness.take_assigned(worker).len(), 1);
     harness.advance(Span::secs(20));
     harness.submit_tasks(short, 1);
-    assert_eq!(harness.take_assigned(worker), [], "40 s are left");
+    assert_eq!(harness.take_assigned(worker), [], "a 50 s task does not fit in the worker's last 40 s");
     let other = harness.add_worker("w2", 4);
     assert_eq!(harness.take_assigned(other).len(), 2);
 }
@@ -126,7 +126,7 @@ fn s4_every_undrained_site_gets_the_full_demand() {
                 Frame::Demand(demand) => Some(demand.tasks),
                 _ => None,
             });
-            let tasks = demands.last().expect("an answer").into_iter();
+            let tasks = demands.last().expect("the master replies").into_iter();
             tasks.map(|tasks| tasks.count).sum::<u64>()
         })
     };

@@ -1,4 +1,5 @@
-//! Tests that a task is only assigned to a worker whose release supports the features that it uses.
+//! Tests that a task is only assigned to a worker whose release supports all of the task's
+//! features.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
         features: vec!["matlab".to_owned()],
         ..template(0)
     };
-    let argv = Argv::new(&["echo".to_owned(), SLOT_MARK.to_string()]).expect("good words");
+    let argv = Argv::new(&["echo".to_owned(), SLOT_MARK.to_string()]).expect("the arguments are valid");
     let with_slot = TaskBody {
         argv,
         ..TaskBody::default()
@@ -43,7 +44,7 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
             harness.submit_tasks(template(0), 1);
             let old_worker = *worker.get_or_insert_with(|| add_worker(&mut harness, "old", 1));
             assert_eq!(take_assigned_ids(&mut harness, old_worker), [TaskId(2)]);
-            let explanation = harness.explain(1).pop().expect("a state");
+            let explanation = harness.explain(1).pop().expect("the explanation is not empty");
             assert!(
                 explanation.contains("earlier release") && explanation.contains(feature_name),
                 "{explanation}"

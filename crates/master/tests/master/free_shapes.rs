@@ -65,8 +65,8 @@ fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
     assert_eq!(harness.outcomes().len(), 11);
 }
 
-/// Counts how often a two-core task moves between two sites, if it waits at whichever site has it
-/// while the other site reports `startable`.
+/// Counts how often a two-core task moves between two sites. In each round, the site that has the
+/// task reports it as waiting. Both sites report `startable` as their free shapes.
 fn count_moves(startable: Option<Startable>) -> usize {
     let mut harness = Harness::new();
     let [mut holder, mut other] = ["north", "south"].map(|name| {

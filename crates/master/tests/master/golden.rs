@@ -111,7 +111,8 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
     NAMES.into_iter().zip(records).collect()
 }
 
-/// The golden file names, in the order in which `samples` generates the records.
+/// The golden file names, in the order in which `samples` generates the records. A name has the
+/// form `KIND-NAME.SCHEMA`.
 const NAMES: [&str; 62] = [
     "1-opened.1",
     "2-submitted.1",
@@ -317,7 +318,7 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
 
 fn input(name: &str) -> InputFile {
     InputFile {
-        name: RelPath::new(name).expect("a name"),
+        name: RelPath::new(name).expect("the path is valid"),
         file: file(7),
         kind: InputKind::Data,
     }

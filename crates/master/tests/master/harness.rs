@@ -99,7 +99,7 @@ impl Harness {
         let round_trip = |event: &MasterEvent| {
             let mut bytes = Vec::new();
             event.encode(&mut bytes);
-            MasterEvent::decode(&bytes).expect("its own record")
+            MasterEvent::decode(&bytes).expect("an encoded record decodes")
         };
         let journal = self.journal.iter().map(&round_trip).collect();
         let harness = Harness::from_journal(self.now, journal, self.stored, |_| {});
@@ -136,7 +136,7 @@ impl Harness {
                     frame.encode(&mut bytes);
                     assert!(
                         self.lsn_of(gate) <= self.lsn(),
-                        "a gate is a record that was made"
+                        "a frame waits only for a record that is in the journal"
                     );
                     self.sent.push((link, frame, gate));
                 }
@@ -178,7 +178,7 @@ impl Harness {
                 return;
             }
         }
-        panic!("the master never rests");
+        panic!("a deadline is still due after 1000 ticks");
     }
 
     /// Advances the clock. The master gets a tick within ten seconds of each deadline, because a
@@ -348,7 +348,7 @@ impl Harness {
 
     /// Submits a task whose input `in` is the sample file `output` of task `producer`.
     pub fn submit_reader(&mut self, template: Template, producer: u64, output: u8) {
-        let path = |name: &str| RelPath::new(name).expect("a good path");
+        let path = |name: &str| RelPath::new(name).expect("the path is valid");
         let dependency = Dependency {
             first: TaskId(producer),
             last: TaskId(producer),
@@ -495,6 +495,7 @@ impl Harness {
         self.end(link, attempt, AttemptEnd::Lost(loss));
     }
 
+    /// Reports that an attempt has succeeded, with the numbered sample `files` as its outputs.
     pub fn finish(&mut self, link: LinkId, attempt: TaskAttempt, files: &[u8]) {
         self.end(link, attempt, AttemptEnd::Ran(ran(Ok(()), files)));
     }

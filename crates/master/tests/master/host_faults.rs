@@ -117,15 +117,16 @@ fn a_submit_that_fails_everywhere_ends_with_few_extra_runs_and_blames_no_host() 
         let runs = run_all(&mut harness, 200, &hosts);
 
         assert_eq!(harness.outcomes().len(), 200);
-        // Allow some extra runs, because failed tasks move to other hosts until those have failed
-        // too.
+        // Allow some extra runs, because a failed task is tried on other hosts until tasks have
+        // failed there too.
         assert!(runs.iter().sum::<usize>() < 280, "{failure:?}: {runs:?}");
         assert_eq!(notes_of(&mut harness), "");
     }
 }
 
-/// Runs tasks on one-core workers, each on a named host that gives every task the same result.
-/// Failures are immediate, and successes take five rounds. Returns the number of runs per worker.
+/// Runs `tasks` tasks on one-core workers, and returns the number of runs per worker. Each entry of
+/// `hosts` gives a worker's host name and the result of every task there. Failures are immediate,
+/// and successes take five rounds.
 fn run_all(
     harness: &mut Harness,
     tasks: usize,

@@ -51,7 +51,7 @@ fn u3_keys_are_per_user_and_expire_after_the_user_disconnects() {
     assert_eq!(
         submit(&mut harness, user, key(1), TaskBody::default()),
         1,
-        "the owner was connected"
+        "a key does not expire while its user is connected"
     );
 
     harness.cancel(other, &[(2, 2)]);
@@ -69,8 +69,8 @@ fn u3_keys_are_per_user_and_expire_after_the_user_disconnects() {
 #[test]
 fn u3_inputs_are_compared_by_content_regardless_of_source() {
     let (mut harness, user) = master_with_delivered_task();
-    let name = RelPath::new("in").expect("a name");
-    let kind = DependencyKind::of_output(RelPath::new("out7").expect("a name"), name.clone());
+    let name = RelPath::new("in").expect("the path is valid");
+    let kind = DependencyKind::of_output(RelPath::new("out7").expect("the path is valid"), name.clone());
     let from_task = TaskBody {
         dependencies: [Dependency {
             first: TaskId(1),

@@ -205,8 +205,8 @@ fn a_restarted_master_adopts_leases_ahead_and_still_checks_their_results() {
     }
 }
 
-/// Adopting it would hang the task, because the site will read the cancellation and never report
-/// the attempt.
+/// If the master accepted the listed attempt as the task's lease, the task would hang. The site is
+/// about to read the cancellation, and will never report that attempt.
 #[test]
 fn a_successor_that_was_cancelled_is_not_adopted_when_its_site_lists_it_again() {
     let (mut harness, site) = chain(2);

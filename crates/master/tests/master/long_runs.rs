@@ -110,11 +110,11 @@ fn disconnect_site_after(mut harness: Harness, run_time: Span) -> (Harness, Link
 
 fn assert_moves_after(harness: &mut Harness, worker: LinkId, grace: Span) {
     harness.advance(grace - Span::secs(1));
-    assert_eq!(harness.take_assigned(worker), [], "it stays for {grace}");
+    assert_eq!(harness.take_assigned(worker), [], "the task stays at its site for {grace}");
     harness.advance(Span::secs(1));
     assert_eq!(
         harness.take_assigned(worker).len(),
         1,
-        "it moves after {grace}"
+        "the task moves to the worker after {grace}"
     );
 }

@@ -65,7 +65,7 @@ fn master_with_delivered_tasks(cache_bytes: u64, tasks: u8) -> (Harness, LinkId)
 fn can_read(harness: &mut Harness, worker: LinkId, task: u8) -> bool {
     harness.submit_reader(template(0), task.into(), task);
     let Some(reader) = harness.take_tasks(worker).pop() else {
-        let kind = &harness.outcomes().pop().expect("it has failed").kind;
+        let kind = &harness.outcomes().pop().expect("the reader has failed").kind;
         assert!(
             matches!(kind, OutcomeKind::GivenUp(Failure::OutputGone(of, _)) if *of == TaskId(task.into()))
         );

@@ -12,8 +12,8 @@ use muster_proto::{AttemptNo, LinkId, RelPath, Role, Span, TaskId};
 use crate::harness::{Harness, attempt_no, digest, file, peer, template};
 use crate::site_outputs::{SITE_OUTPUT, retentions};
 
-/// Returns a master whose foreman has lost the output of task 1, the link to a second foreman, and
-/// the recomputation that is leased to that foreman.
+/// Returns a master whose first foreman has lost the output of task 1. Also returns the link to a
+/// second foreman, and the attempt that recomputes the output there.
 fn master_with_lost_output() -> (Harness, LinkId, (TaskId, AttemptNo)) {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.offer(holder, 0);
@@ -81,7 +81,7 @@ fn a_recomputation_goes_to_the_head_of_the_queue() {
     assert_eq!(
         harness.take_assigned(other_site)[0].0,
         TaskId(6),
-        "the last that was submitted"
+        "the recomputation (task 6) runs before tasks 3 to 5"
     );
 }
 
@@ -104,7 +104,7 @@ fn recomputations_of_equal_tasks_share_a_template() {
         _ => None,
     });
     let templates: Vec<_> = templates.collect();
-    assert_eq!(templates.len(), 3, "two were submitted together");
+    assert_eq!(templates.len(), 3, "one submit and two recomputations");
     assert_eq!(templates[1], templates[2]);
 }
 
@@ -116,7 +116,7 @@ fn an_output_that_comes_out_different_is_not_recomputed_again() {
     harness.request_missing();
     harness.fail_without_input(other_site, reader);
     let last = harness.outcomes().pop().map(|outcome| outcome.task);
-    assert_eq!(last, Some(TaskId(2)), "it fails by the input's name");
+    assert_eq!(last, Some(TaskId(2)), "the reader fails for its missing input");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn m14_reader_of_a_fixed_digest_fails_if_the_recomputed_output_differs() {
     harness.finish(other_site, recomputation, &[SITE_OUTPUT + 1]);
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
-    let outcome = harness.outcomes().pop().expect("an outcome");
+    let outcome = harness.outcomes().pop().expect("the reader has an outcome");
     assert_eq!((outcome.task, outcome.is_done()), (TaskId(2), false));
 }
 
@@ -188,7 +188,7 @@ fn the_wait_for_a_site_counts_from_its_disconnect() {
     assert_eq!(
         harness.take_assigned(other_site)[0].0,
         TaskId(3),
-        "the repeat"
+        "the recomputation (task 3) is leased"
     );
 }
 
@@ -208,7 +208,7 @@ fn a_site_that_disconnects_during_a_fetch_is_awaited() {
     assert_eq!(
         harness.take_assigned(other_site)[0].0,
         TaskId(3),
-        "the repeat"
+        "the recomputation (task 3) is leased"
     );
 }
 
@@ -276,7 +276,7 @@ fn a_watcher_of_all_tasks_learns_of_the_end_after_a_recomputation() {
 fn the_inputs_of_a_task_are_kept_as_long_as_its_site_outputs() {
     let mut harness = Harness::new();
     let input = InputFile {
-        name: RelPath::new("raw").expect("a good path"),
+        name: RelPath::new("raw").expect("the path is valid"),
         file: file(1),
         kind: InputKind::Data,
     };

@@ -49,7 +49,7 @@ fn an_attempt_that_a_child_still_runs_is_adopted() {
     assert_eq!(
         harness.take_assigned(foreman),
         [(TaskId(2), attempt_no(2, 1))],
-        "only tasks that no child holds"
+        "only the task that no child holds is leased"
     );
     harness.advance(FOREMAN_GRACE);
     harness.succeed(foreman, attempt);
@@ -66,7 +66,7 @@ fn old_tasks_wait_for_the_inventories_of_lessees_and_new_ones_do_not() {
     assert_eq!(
         harness.status().notes.len(),
         1,
-        "the status says what is waited for"
+        "the status has a note about the recovery"
     );
     harness.submit_tasks(template(0), 1);
     assert_eq!(
@@ -79,7 +79,7 @@ fn old_tasks_wait_for_the_inventories_of_lessees_and_new_ones_do_not() {
     assert_eq!(
         harness.take_assigned(worker),
         [(TaskId(2), attempt_no(2, 1))],
-        "all is known, so the rest goes out at once"
+        "task 2 is leased as soon as the last inventory arrives"
     );
     assert_eq!(harness.status().notes, []);
 }
@@ -102,7 +102,7 @@ fn absent_lessee_is_not_awaited_after_a_second_restart() {
     assert_eq!(
         harness.take_assigned(reconnected).len(),
         2,
-        "the next start waits for w1 alone"
+        "the second restart waits only for w1"
     );
 }
 
@@ -166,7 +166,7 @@ fn the_loss_of_an_old_attempt_does_not_end_a_newer_one() {
     assert_eq!(
         harness.take_assigned(foreman),
         [],
-        "w1 has not said what it holds"
+        "nothing is leased before w1 sends its inventory"
     );
     let worker = harness.connect(&peer(Role::Worker, "w1"));
     harness.succeed(worker, newer);
@@ -192,7 +192,7 @@ fn an_attempt_that_was_leased_again_elsewhere_is_cancelled() {
     assert_eq!(
         harness.outcomes().len(),
         1,
-        "but if it has run nevertheless, the first result counts"
+        "the cancelled attempt's result is accepted if it arrives first"
     );
     assert_eq!(
         cancelled(&harness.take_frames(worker)),
@@ -215,7 +215,7 @@ fn an_outcome_survives_restarts_and_is_made_once() {
     assert_eq!(
         acked(&frames),
         [attempt],
-        "the acknowledgement was lost with the process, so it comes again"
+        "the restarted master acknowledges the repeated report"
     );
     assert!(!frames.iter().any(|frame| matches!(frame, Frame::Assign(_))));
 }
@@ -295,7 +295,7 @@ fn repeated_report_of_an_old_failure_uses_no_retry() {
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.fail(foreman, first);
 
-    assert_eq!(harness.counts().accounted, 0, "its third attempt is due");
+    assert_eq!(harness.counts().accounted, 0, "the task still has a retry left");
 }
 
 #[test]

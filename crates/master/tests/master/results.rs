@@ -23,12 +23,12 @@ fn a_result_is_acknowledged_only_after_it_is_durable() {
     let (ack, gate_lsn) = frames
         .iter()
         .find(|(frame, _)| matches!(frame, Frame::Ack(_)))
-        .expect("an acknowledgement");
+        .expect("the result is acknowledged");
     assert_eq!(acked(std::slice::from_ref(ack)), [attempt]);
     assert_eq!(
         *gate_lsn,
         harness.lsn(),
-        "the outcome's record is the last, and the gate waits for it"
+        "the acknowledgement waits for the outcome's journal record"
     );
 }
 
@@ -62,7 +62,7 @@ fn duplicate_report_in_a_frame_is_accepted_once() {
     assert_eq!(
         open.collect::<Vec<_>>(),
         [1],
-        "the other task is still open to its watcher"
+        "the user is told that one task is still unfinished"
     );
 }
 
@@ -91,7 +91,7 @@ fn late_success_is_accepted_and_cancels_the_newer_attempt() {
     assert_eq!(
         acked(&harness.take_frames(second)),
         [new_attempt],
-        "and a child may drop its result"
+        "the redundant result is acknowledged too"
     );
 }
 
@@ -125,7 +125,7 @@ fn the_result_of_an_attempt_that_was_never_made_is_ignored() {
         assert_eq!(
             acked(&harness.take_frames(worker)),
             [unknown_attempt],
-            "it may be dropped"
+            "an ignored result is still acknowledged"
         );
     }
     assert_eq!(harness.outcomes().len(), 0);
@@ -184,7 +184,7 @@ fn result_is_accepted_once_all_its_files_are_stored() {
     assert_eq!(
         harness.counts().leased,
         1,
-        "a result on its way is still leased"
+        "the task counts as leased while its files are downloaded"
     );
     harness.finish_fetch(worker, 2, FetchResult::Stored);
     assert_eq!(harness.outcomes().len(), 1);
@@ -197,7 +197,7 @@ fn a_result_that_is_reported_again_still_waits_for_all_its_files() {
     harness.finish(worker, attempt, &[1, 2]);
     harness.finish(worker, attempt, &[1, 2]);
     harness.finish_fetch(worker, 1, FetchResult::Stored);
-    assert_eq!(harness.outcomes().len(), 0, "the second file has not come");
+    assert_eq!(harness.outcomes().len(), 0, "file 2 is still missing");
     harness.finish_fetch(worker, 2, FetchResult::Stored);
     assert_eq!(harness.outcomes().len(), 1);
 }
@@ -211,12 +211,12 @@ fn a_file_of_a_lost_attempt_does_not_complete_the_next() {
     assert_eq!(
         cancelled(&frames),
         [attempt],
-        "its holder may drop the result"
+        "the attempt with the missing file is cancelled"
     );
     let retry = (T1, attempt_no(1, 2));
     assert!(
         frames.iter().any(|frame| matches!(frame, Frame::Assign(_))),
-        "the only worker gets it again"
+        "the task is leased to the same worker again"
     );
     harness.finish(worker, retry, &[2, 3]);
     // The fetch of file 2 began for the first attempt, and also counts for the second.
@@ -257,14 +257,14 @@ fn a_child_cannot_mark_the_lease_of_another_as_started() {
     assert_eq!(
         harness.status().losses,
         [],
-        "neither was said to run by who holds it"
+        "a start that another worker reports causes no abort"
     );
     harness.start(holder, unfinished);
     harness.advance(Span::secs(60));
     assert_eq!(
         harness.status().losses,
         [("fast_abort".to_owned(), 2)],
-        "both run much longer than their kind"
+        "both slow attempts are aborted"
     );
 }
 
@@ -287,7 +287,7 @@ fn a_straggler_gets_more_time_with_each_abort() {
     harness.start(other, &retry);
     // The limit is now about 3.5 s, because the mean includes the aborted run's time.
     harness.advance(Span::millis(3_300));
-    assert_eq!(aborts(&mut harness), 1, "it is given more time than before");
+    assert_eq!(aborts(&mut harness), 1, "the retry is not aborted yet");
     harness.advance(Span::millis(300));
     assert_eq!(aborts(&mut harness), 2);
 }
@@ -295,7 +295,7 @@ fn a_straggler_gets_more_time_with_each_abort() {
 #[test]
 fn an_aborted_straggler_is_not_adopted_from_an_inventory_sent_before_its_cancellation() {
     let (mut harness, worker, other, attempts) = running_tasks_with_fast_abort();
-    let (slow, quick) = attempts.split_first().expect("all are leased");
+    let (slow, quick) = attempts.split_first().expect("the tasks are leased");
     harness.start(worker, &[*slow]);
     for attempt in quick {
         harness.succeed(worker, *attempt);
@@ -310,7 +310,7 @@ fn an_aborted_straggler_is_not_adopted_from_an_inventory_sent_before_its_cancell
     assert_eq!(
         harness.take_assigned(other),
         [retry],
-        "the worker drops what it was told to end and says no more of it"
+        "the task is retried although the inventory lists the old attempt"
     );
     harness.succeed(other, retry);
     assert_eq!(harness.outcomes().len(), 11);
@@ -374,10 +374,10 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
         Frame::Assign(assign) => assign.templates.first().cloned(),
         _ => None,
     });
-    let (_, larger) = assigned.expect("it is assigned again");
+    let (_, larger) = assigned.expect("the task is assigned again");
     assert_eq!(
         larger.resources.memory_bytes, 150,
-        "as much as a worker has"
+        "the doubled request is capped at the worker's memory"
     );
     let second = (first.0, attempt_no(1, 2));
     harness.end(
@@ -396,7 +396,7 @@ fn a_task_whose_outputs_are_fetched_is_staging_in_the_total_and_at_its_site() {
     let worker = harness.add_worker("w1", 1);
     let attempt = harness.take_assigned(worker)[0];
     let staging = |harness: &mut Harness| {
-        let activity = harness.status().activity.expect("it counts phases");
+        let activity = harness.status().activity.expect("activity is tracked");
         (activity.phases.staging, activity.sites[0].load().staging)
     };
 

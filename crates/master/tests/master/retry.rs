@@ -8,6 +8,8 @@ use muster_proto::{LinkId, RelPath, TaskId};
 
 use crate::harness::{Harness, digest, file, template};
 
+/// Retries tasks, and returns their `(old, new)` numbers. A task that is paired with a number was
+/// already resubmitted by the user under that number.
 fn retry(harness: &mut Harness, user: LinkId, tasks: &[(u64, Option<u64>)]) -> Vec<(u64, u64)> {
     let tasks = tasks
         .iter()
@@ -17,7 +19,7 @@ fn retry(harness: &mut Harness, user: LinkId, tasks: &[(u64, Option<u64>)]) -> V
     harness.receive(user, RetryTasks { tasks });
     let frames = harness.take_frames(user);
     let [Frame::Retried(Retried { tasks })] = &frames[..] else {
-        panic!("no answer but {frames:?}")
+        panic!("expected one Retried frame, got {frames:?}")
     };
     tasks.iter().map(|(task, new)| (task.0, new.0)).collect()
 }
@@ -25,7 +27,7 @@ fn retry(harness: &mut Harness, user: LinkId, tasks: &[(u64, Option<u64>)]) -> V
 fn template_with_input(n: u8) -> Template {
     let mut template = template(0);
     template.inputs.push(InputFile {
-        name: RelPath::new("data").expect("a name"),
+        name: RelPath::new("data").expect("the path is valid"),
         file: file(n),
         kind: InputKind::Data,
     });
@@ -63,7 +65,7 @@ fn a_failed_task_runs_again_under_a_new_number_with_its_input() {
     assert_eq!(
         retry(&mut harness, user, &[(1, None)]),
         [(1, 3)],
-        "asked twice, it runs once"
+        "a repeated request returns the same retry"
     );
     harness.fail(worker, attempts[0]);
     assert_eq!(retry(&mut harness, user, &[(3, None)]), [(3, 4)]);
@@ -106,7 +108,7 @@ fn a_task_that_its_user_has_submitted_again_is_not_kept() {
     assert_eq!(
         retry(&mut harness, user, &[(1, Some(9))]),
         [],
-        "there is no such task"
+        "task 9 does not exist, so the request is ignored"
     );
     assert_eq!(harness.counts().submitted, 3);
 }

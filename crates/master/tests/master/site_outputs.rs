@@ -42,7 +42,7 @@ impl Harness {
     pub fn submit_needing(&mut self) {
         let user = self.add_user();
         let input = InputFile {
-            name: RelPath::new("in").expect("a good path"),
+            name: RelPath::new("in").expect("the path is valid"),
             file: file(SITE_OUTPUT),
             kind: InputKind::Data,
         };
@@ -64,11 +64,12 @@ impl Harness {
     }
 
     pub fn fail_without_input(&mut self, link: LinkId, attempt: TaskAttempt) {
-        let name = RelPath::new("in").expect("a good path");
+        let name = RelPath::new("in").expect("the path is valid");
         let end = AttemptEnd::Ran(ran(Err(Failure::InputMissing(name)), &[]));
         self.end(link, attempt, end);
     }
 
+    /// Simulates a request for `SITE_OUTPUT` that the master's store cannot serve.
     pub fn request_missing(&mut self) {
         self.input(Input::Missed {
             digest: digest(SITE_OUTPUT),
@@ -127,7 +128,7 @@ fn a_result_that_is_arriving_is_not_run_again_when_the_input_is_back() {
     let second = harness.take_assigned(other)[0];
     assert_eq!(second.0, attempt.0);
     harness.fail_without_input(other, second);
-    assert_eq!(harness.take_assigned(other)[0].0, TaskId(3), "the repeat");
+    assert_eq!(harness.take_assigned(other)[0].0, TaskId(3), "task 3 recomputes the input");
     // The first attempt turns out to have finished at the input's site.
     let holder = harness.connect(&peer(Role::Foreman, "f2"));
     harness.offer(holder, 1);
@@ -270,9 +271,9 @@ fn a_task_waits_for_the_disconnected_site_of_its_input() {
     let attempt = harness.take_assigned(other)[0];
     harness.request_missing();
     harness.fail_without_input(other, attempt);
-    assert_eq!(harness.outcomes().len(), 1, "it has not failed");
+    assert_eq!(harness.outcomes().len(), 1, "the reader has no outcome yet");
     harness.advance(Span(FOREMAN_GRACE.0 - 1));
-    assert_eq!(harness.take_assigned(other), [], "nor is it tried in vain");
+    assert_eq!(harness.take_assigned(other), [], "the reader waits for its input");
     let holder = harness.add_foreman("f2");
     assert_eq!(
         harness.take_assigned(holder),

@@ -16,7 +16,7 @@ fn master_with_speculative_run() -> (Harness, LinkId, LinkId, TaskAttempt) {
     harness.submit_tasks(speculative_template, 11);
     let slow = harness.add_worker("slow", 11);
     let attempts = harness.take_assigned(slow);
-    let (straggler, quick) = attempts.split_first().expect("all are leased");
+    let (straggler, quick) = attempts.split_first().expect("the tasks are leased");
     for attempt in quick {
         harness.succeed(slow, *attempt);
     }
@@ -60,7 +60,7 @@ fn s1_a_straggler_at_a_full_site_runs_a_second_time_at_another() {
         harness.submit_tasks(speculative_template, 11);
         let slow = add_site(&mut harness, "slow", 11);
         let attempts = harness.take_assigned(slow);
-        let (straggler, quick) = attempts.split_first().expect("all are leased");
+        let (straggler, quick) = attempts.split_first().expect("the tasks are leased");
         for attempt in quick {
             harness.succeed(slow, *attempt);
         }

@@ -51,10 +51,10 @@ fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
     );
     let mut harness = harness.restart();
     let user = harness.add_user();
-    let found = query(&mut harness, user, Some(1), 1).expect("it is known");
+    let found = query(&mut harness, user, Some(1), 1).expect("the master has the submit");
     assert_eq!(found.note, b"note");
     assert_eq!(runs(&found), [(1, 0, 3), (5, 9, 1), (6, 7, 1), (7, 1, 1)]);
-    let found = query(&mut harness, user, None, 4).expect("it is known");
+    let found = query(&mut harness, user, None, 4).expect("the master has the submit");
     assert_eq!((found.key, runs(&found)), (key(2), vec![(4, 0, 1)]));
     assert!(
         harness
@@ -197,6 +197,7 @@ fn send(harness: &mut Harness, user: LinkId, submit: Submit) {
     harness.tick();
 }
 
+/// Looks up a submit by its key `number`, or without a key by its tasks from `first` on.
 fn query(
     harness: &mut Harness,
     user: LinkId,

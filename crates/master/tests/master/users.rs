@@ -55,7 +55,7 @@ fn a_repeated_submit_adds_nothing_and_gets_the_same_answer() {
     let mut harness = harness.restart();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 3);
-    assert_eq!(harness.take_frames(user), answer, "even after a crash");
+    assert_eq!(harness.take_frames(user), answer, "a restart keeps the answer");
     assert_eq!(harness.counts().submitted, 3);
     harness.submit(user, 2, template(0), 1);
     assert_eq!(harness.counts().submitted, 4);
@@ -72,7 +72,7 @@ fn tasks_are_assigned_only_after_their_submit_is_durable() {
         .journal
         .iter()
         .position(|event| matches!(event, muster_master::MasterEvent::Submitted(_)));
-    let submitted = submitted.expect("it is recorded") as u64 + 1;
+    let submitted = submitted.expect("the submit is in the journal") as u64 + 1;
     for (frame, gate_lsn) in harness.take_gated_frames(worker) {
         assert!(
             gate_lsn.0 >= submitted,
@@ -120,7 +120,7 @@ fn a_watcher_gets_each_outcome_once_and_learns_how_many_are_open() {
     assert_eq!(
         take_outcomes(&mut harness, user),
         (Vec::new(), Some(0)),
-        "a watch of what is all delivered ends at once"
+        "watching only delivered tasks completes immediately"
     );
 }
 
@@ -209,7 +209,7 @@ fn waiting_leased_and_arriving_tasks_are_cancelled_alike() {
     harness.submit_tasks(template(0), 3);
     let worker = harness.add_worker("w1", 2);
     let attempts = harness.take_assigned(worker);
-    assert_eq!(attempts.len(), 2, "the third waits");
+    assert_eq!(attempts.len(), 2, "the third task waits for a slot");
     harness.finish(worker, attempts[0], &[1]);
     let arriving = attempts[0];
     let third = harness.take_assigned(worker);
@@ -221,7 +221,7 @@ fn waiting_leased_and_arriving_tasks_are_cancelled_alike() {
     held.sort_unstable();
     assert_eq!(
         cancelled_attempts, held,
-        "each child that holds one of them is told"
+        "the worker is told to cancel every attempt that it holds"
     );
     assert_eq!(
         harness.take_frames(user),
@@ -238,7 +238,7 @@ fn waiting_leased_and_arriving_tasks_are_cancelled_alike() {
     assert_eq!(
         harness.outcomes().len(),
         3,
-        "what comes late changes nothing"
+        "results that arrive after the cancellation are ignored"
     );
 }
 
@@ -258,7 +258,7 @@ fn overlapping_and_reversed_ranges_name_each_task_once() {
         Frame::Outcomes(outcomes) => Some(outcomes.open),
         _ => None,
     });
-    assert_eq!(open.next_back(), Some(2), "tasks 1 and 6");
+    assert_eq!(open.next_back(), Some(2), "tasks 1 and 6 are unfinished");
     assert_eq!(harness.outcomes().len(), 4);
 }
 
@@ -273,10 +273,10 @@ fn unreferenced_files_are_deleted() {
     assert_eq!(
         harness.forgotten,
         [],
-        "a user may be about to ask for it again"
+        "the output is kept just after its delivery"
     );
     harness.advance(UNNEEDED_GRACE);
-    assert_eq!(harness.forgotten, [], "a later task may need it");
+    assert_eq!(harness.forgotten, [], "the output is still cached");
     harness.advance(muster_proto::limits::OUTPUT_CACHE_AGE_MAX);
     harness.advance(UNNEEDED_GRACE);
     assert_eq!(harness.forgotten, [crate::harness::digest(1)]);
@@ -403,20 +403,20 @@ fn a_foreman_of_an_earlier_release_offers_no_data() {
         ask: 7,
         master: None,
         site: peer(Role::Foreman, "f1").site,
-        path: RelPath::new("genomes/x").expect("a path"),
+        path: RelPath::new("genomes/x").expect("the path is valid"),
         person: None,
     };
     harness.receive(user, find);
-    let request = harness.take_frames(foreman).pop().expect("a request");
+    let request = harness.take_frames(foreman).pop().expect("the foreman gets the request");
     let legacy_frame = {
         let mut bytes = Vec::new();
         request.encode_for(1, &mut bytes);
-        let (head, payload) = bytes.split_first_chunk().expect("a header");
-        let header = muster_proto::wire::Header::read(*head).expect("a valid one");
-        Frame::decode(header, payload).expect("a frame")
+        let (head, payload) = bytes.split_first_chunk().expect("the frame has a header");
+        let header = muster_proto::wire::Header::read(*head).expect("the header is valid");
+        Frame::decode(header, payload).expect("the frame decodes")
     };
     let Frame::ReadOutput(read) = legacy_frame else {
-        panic!("{legacy_frame:?} is not known there")
+        panic!("wire version 1 does not have {legacy_frame:?}")
     };
     let (ask, seen) = (read.ask, Err(OutputUnavailable::Waiting));
     harness.receive(foreman, ReadOutputReply { ask, seen });

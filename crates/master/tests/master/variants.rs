@@ -1,6 +1,8 @@
-//! Tests for tasks that run with different resources or CPU levels than were submitted, either
-//! through automatic allocation or in a *second try*: an automatic rerun after the task exceeded
-//! its memory or hit an illegal instruction.
+//! Tests for tasks that run with other resources or CPU levels than were submitted. A *CPU level*
+//! is an instruction set version, such as x86-64-v3.
+//!
+//! Automatic allocation adjusts resources to the measured usage. A *second try* is an automatic
+//! rerun after a task exceeded its memory or hit an illegal instruction (signal 4).
 
 use std::sync::Arc;
 
@@ -89,7 +91,7 @@ fn allocation_follows_measured_memory_and_grows_when_exceeded() {
     offer(&mut harness, worker, with_memory(8, 1_000), 0);
     for _ in 0..4 {
         let assigned = harness.take_assigned(worker);
-        assert_eq!(assigned.len(), 1, "there is no room for two");
+        assert_eq!(assigned.len(), 1, "the worker has memory for only one task");
         harness.end(
             worker,
             assigned[0],
@@ -109,7 +111,7 @@ fn allocation_follows_measured_memory_and_grows_when_exceeded() {
         Some(104 * MIB)
     );
     let running = assigned(&frames);
-    assert_eq!(running.len(), 8, "as many as there are cores");
+    assert_eq!(running.len(), 8, "one task runs on each core");
     let out_of_memory = Failure::Exhausted {
         resource: Resource::Memory,
         measured: 110 * MIB,
@@ -147,7 +149,7 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
         if attempts == 2 {
             let (old_frames, new_frames) = (harness.take_frames(old), harness.take_frames(new));
             let sent = templates(&[old_frames, new_frames].concat());
-            assert_eq!(sent.last().expect("a template").features, ["x86-64-v3"]);
+            assert_eq!(sent.last().expect("a template was sent").features, ["x86-64-v3"]);
         }
         assert_eq!(harness.outcomes().len(), 2 - attempts);
     }
@@ -186,7 +188,7 @@ fn no_template_number_is_used_again_after_a_restart() {
                 .for_each(|event| durable.apply(event));
             assert_eq!(
                 durable.template_count, task.template.0,
-                "the number is durable first"
+                "the template number is durable before the assignment is sent"
             );
             numbers.push(task.template);
             harness.end(

@@ -35,9 +35,9 @@ fn blocked_queue_is_listed_even_behind_many_other_queues() {
     assert_eq!(
         queues.len(),
         9,
-        "the first eight and the blocked one: {queues:?}"
+        "the first eight queues and the blocked queue are listed: {queues:?}"
     );
-    let (first, wait) = queues[8].reason.wait().expect("a reason");
+    let (first, wait) = queues[8].reason.wait().expect("the queue has a wait reason");
     assert_eq!(
         (first, queues[8].tasks, queues[8].is_blocked),
         (TaskId(201), 3, true)

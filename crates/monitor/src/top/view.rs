@@ -87,7 +87,8 @@ impl View {
         }
     }
 
-    /// Returns whether this key quits `muster top`. Pass other keys to [`press`](Self::press).
+    /// Returns whether this key quits `muster top`. Esc first goes back a page or clears the
+    /// filter, and quits only if neither is possible. Pass other keys to [`press`](Self::press).
     pub fn is_end(&mut self, key: KeyCode) -> bool {
         !self.is_typing && (key == KeyCode::Char('q') || key == KeyCode::Esc && !self.go_back())
     }
@@ -269,8 +270,8 @@ mod tests {
     use super::*;
 
     fn screen(view: &mut View) -> String {
-        let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("memory");
-        terminal.draw(|frame| view.draw(frame)).expect("memory");
+        let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("the test backend cannot fail");
+        terminal.draw(|frame| view.draw(frame)).expect("the test backend cannot fail");
         terminal.backend().to_string()
     }
 
@@ -307,12 +308,12 @@ mod tests {
         assert!(text.contains("campus/c: no answer for 2 s"));
         assert!(!text.contains('\u{1b}'));
         let positions = ["campus/a", "campus/b"].map(|name| text.find(name));
-        assert!(positions[0] < positions[1], "the largest is first");
+        assert!(positions[0] < positions[1], "the largest worker is first");
         view.press(KeyCode::Char('?'));
         assert!(screen(&mut view).contains("Ctrl-C"));
-        assert!(!view.is_end(KeyCode::Esc), "back to the workers");
+        assert!(!view.is_end(KeyCode::Esc), "Esc leaves the help page");
         for key in ['/', 's', '/', 'b', 'q'] {
-            assert!(!view.is_end(KeyCode::Char(key)), "a letter of the filter");
+            assert!(!view.is_end(KeyCode::Char(key)), "typing a filter does not quit");
             view.press(KeyCode::Char(key));
         }
         view.press(KeyCode::Backspace);
@@ -322,7 +323,7 @@ mod tests {
             !text.contains("campus/a") && text.contains("campus/b"),
             "{text}"
         );
-        assert!(!view.is_end(KeyCode::Esc), "all are shown again");
+        assert!(!view.is_end(KeyCode::Esc), "Esc clears the filter");
         assert!(view.is_end(KeyCode::Esc));
     }
 

@@ -11,7 +11,8 @@ use super::{Occurrences, Syntax};
 #[derive(Debug, Default)]
 pub(super) struct DroppedFiles {
     files: Occurrences,
-    /// The directory components of each suggested pattern, keyed by depth and file name pattern.
+    /// The suggested patterns. For example, `out/*/*.csv` has the key `(2, "*.csv")`, where 2 is
+    /// the directory depth, and the value `["out", "*"]`.
     patterns: BTreeMap<(usize, String), Vec<String>>,
     /// Whether several tasks write a file with the same name.
     has_same_name: bool,
@@ -99,6 +100,7 @@ impl DroppedFiles {
         }
     }
 
+    /// Makes the patterns match `name` too, by adding a pattern or replacing directories with `*`.
     fn widen_patterns(&mut self, name: &str) {
         let is_plain = |text: &str| {
             text.chars()

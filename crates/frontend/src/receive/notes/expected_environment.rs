@@ -8,13 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{Syntax, printable};
 
-/// The software environment that was active at submission but is not passed to the tasks.
+/// The software environment that was active at submission but is not passed to the tasks. Holds one
+/// value for each of `VARIABLES`; an empty value is not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpectedEnvironment([String; 3]);
 
 impl ExpectedEnvironment {
-    /// Captures this process's active environments. Expects nothing if the tasks get a `PATH`, use
-    /// `--software` or `--in-place`, or name the environment in their command.
+    /// Captures this process's active environments. Omits the environments that the user has
+    /// already provided for: all of them with an explicit `PATH`, `--software` or `--in-place`, and
+    /// otherwise any that `command` mentions.
     pub fn of(template: &Template, has_software: bool, command: &[String]) -> ExpectedEnvironment {
         if has_software
             || template.in_place.is_some()

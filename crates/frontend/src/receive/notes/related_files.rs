@@ -20,8 +20,11 @@ pub struct RelatedFiles {
 }
 
 impl RelatedFiles {
-    /// Searches next to the paths and arguments that all tasks share, and next to the paths of a
-    /// `sample` of tasks. `is_declared` says whether a path is an input or an output of any task.
+    /// Searches for companion files.
+    ///
+    /// `shared` has the paths and arguments that all tasks share. `sample` has the paths of a few
+    /// tasks, one list per task. `is_declared` says whether a path is an input or output of any
+    /// task.
     pub fn find(
         shared: &[String],
         sample: &[Vec<String>],
@@ -94,8 +97,8 @@ impl RelatedFiles {
         }
     }
 
-    /// Returns a note for each shared input with companions. After a failure, adds one for the
-    /// first of the other inputs.
+    /// Returns a note for each shared input with companions. If a task has failed, also adds a note
+    /// for the first entry of `reported_on_failure`.
     pub fn describe(&self, syntax: Syntax, has_failure: bool) -> Vec<String> {
         let has_files = |(_, files): &(&String, &BTreeSet<String>)| !files.is_empty();
         let shared = self
@@ -119,7 +122,7 @@ impl RelatedFiles {
     }
 }
 
-/// Returns the text of each word except absolute paths, which the task opens on the worker.
+/// Returns the arguments of a command, except absolute paths, which refer to files on the worker.
 pub fn relative_words(words: Vec<CommandWord>) -> impl Iterator<Item = String> {
     words
         .into_iter()

@@ -14,8 +14,8 @@ pub(super) struct UnsentFiles {
     /// Cached listings, keyed by the directory from which tasks were submitted.
     listings: BTreeMap<String, Listings>,
     files: Occurrences,
-    /// Local directories in which a task failed to open a file that does not exist locally either.
-    /// The task was probably trying to create it.
+    /// Directories that exist locally but not in the sandbox. For example, a task failed to open
+    /// `out/a.txt`, and only `out` exists locally. The task was probably trying to create the file.
     directories: Occurrences,
 }
 
@@ -171,8 +171,9 @@ impl Mention<'_> {
             })
         };
         if text.starts_with('/') {
-            // Map a path in the task's sandbox, whose directory is called `box`, back to a relative
-            // path. The original no longer exists, or is on another host.
+            // Convert an absolute sandbox path such as `/tmp/x/box/a.txt` to `a.txt`. A real
+            // sandbox path does not exist locally, because the sandbox was deleted or is on another
+            // host.
             let name = text
                 .split_once("/box/")
                 .map(|(_, rest)| rest.trim_start_matches("here/"));

@@ -84,8 +84,8 @@ impl SpooledStream {
 
 impl Drop for SpooledStream {
     fn drop(&mut self) {
-        // Keep the data if the process has forked since, because the other process may still read
-        // it.
+        // Keep the data if the process has forked since the stream was written, because the other
+        // process may still read the stream.
         if self.forks == FORKS.load(Ordering::SeqCst) {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             let bytes = self.bytes.next_multiple_of(BLOCK_BYTES);

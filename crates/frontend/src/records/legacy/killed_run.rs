@@ -21,8 +21,8 @@ use crate::Client;
 use crate::describe::ensemble::{Ensemble, InputFiles, TaskDigests};
 use crate::submit::submit_ensemble::join_blocking;
 
-/// Returns the killed run's pending tasks in two parts: those that match a task in `ensemble`,
-/// keyed by its position, and the rest.
+/// Returns the killed run's pending tasks in two parts. The map has the tasks that match a task of
+/// the new command, keyed by position in `ensemble`. The set has the remaining tasks.
 pub(crate) async fn find_open_tasks(
     client: &Client,
     name: &str,

@@ -78,8 +78,8 @@ impl ResumeFile {
                     .then_some((record.task, position))
             }));
         }
-        // Drop tasks that belong to a stored submit. The releases that wrote this file stored no
-        // submits, so these are unrelated tasks with the same ids.
+        // Drop tasks for which the master has a submit record. The releases that wrote resume files
+        // created no submit records, so these are unrelated tasks with the same ids.
         let mut from = *first;
         while from <= *last
             && client.stores_submits()

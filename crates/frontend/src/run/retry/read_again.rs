@@ -38,8 +38,8 @@ pub enum Reading<'a> {
 }
 
 impl Retry<'_> {
-    /// Resubmits tasks of one submit, or uploads their files again. Returns the tasks that were
-    /// sent, each with its new number if it has one, and otherwise its original number.
+    /// Resubmits tasks of one submit, or uploads their files again. The result maps each task that
+    /// was sent to its new number, or to itself if only its files were uploaded.
     ///
     /// # Errors
     /// Fails if the arguments or the common files of the submit cannot be read, or the master
@@ -113,9 +113,8 @@ impl Retry<'_> {
         Ok(sent)
     }
 
-    /// Submits the plan that repeats `tasks`, or uploads only its files if `is_amendment` is set.
-    /// Returns the tasks whose files could be read, each with its new number, or its old one if it
-    /// has none.
+    /// Submits the plan that repeats `tasks`, or uploads only their files if `is_amendment` is set.
+    /// Returns the same map as `read_submit`. Tasks with unreadable files are omitted.
     async fn send(
         &self,
         plan: RunPlan,
@@ -157,8 +156,8 @@ impl Retry<'_> {
     }
 }
 
-/// Returns a warning if the `retried_count` tasks get a different version of a shared input than the rest
-/// of their run, so that outdated results do not go unnoticed (guarantee U2).
+/// Returns a warning if a shared input has changed since the original submit. Only the retried
+/// tasks get the new version, so the run's other results may be outdated (guarantee U2).
 fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried_count: usize) -> Option<String> {
     let run = RecordedRun::read(state, part.run).ok()??;
     // No warning is needed if all tasks are retried. That cannot be known for a resumed run, whose
@@ -228,12 +227,12 @@ fn select_rows(
     for record in tasks {
         let matches_task = |row: &u64| {
             if record.is_partial {
-                // Require more than one row: if the arguments came from a pipe, which is gone now,
-                // the rebuilt submit has at most one.
+                // Require more than one row, to rule out arguments from a pipe. A pipe cannot be
+                // read again, so the rebuilt submit would have at most one row.
                 return ensemble.task_count() > 1 && submit.table == table;
             }
-            // If the table has changed, accept the row only if the recorded command contains all of
-            // its values.
+            // If the argument file has changed, accept the row only if every value in the row
+            // appears in the task's recorded command.
             let is_in_command = |value| record.command.iter().any(|word| word.contains(value));
             record.has_command(&ensemble.command_of(*row))
                 && (!has_other_table

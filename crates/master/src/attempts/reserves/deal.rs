@@ -87,8 +87,8 @@ impl Attempts {
         let state = journal.state();
         let entries = tasks.iter().filter_map(|&task| {
             let attempt = state.attempt(task, leases.number_attempt(state, task));
-            // Count the attempt as returned for now, so that an entry that never starts is not
-            // counted.
+            // Book the attempt as returned unstarted. It counts as a real attempt only once the
+            // site starts the entry.
             leases.tasks.or_default(task).returned += 1;
             let assigned = leases.assigned(variants, attempt, state.open.get(&task)?);
             let submitted = state
@@ -217,8 +217,8 @@ impl Reserves {
                     },
                     out,
                 );
-                // Resend the drain windows, because the site may have stored some that have since
-                // ended.
+                // Resend the drain windows (periods in which hosts take no tasks), because the
+                // site's stored copy may be outdated.
                 out.push(send_after(
                     journal.last(),
                     link,

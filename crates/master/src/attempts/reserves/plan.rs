@@ -26,6 +26,7 @@ pub(super) struct Plan {
     pub sites: Vec<(Peer, SiteSummary, Vec<TaskId>)>,
     /// The number of tasks that the planner examined.
     steps: usize,
+    /// Whether planning stopped at the growth limit, so that another plan must follow.
     is_partial: bool,
 }
 
@@ -234,8 +235,9 @@ impl<'a> Planner<'a> {
         {
             return None;
         }
-        // Let the holder keep tasks beyond its target, because run time estimates fluctuate. The
-        // margin is larger for a task with inputs, which would have to be sent again.
+        // Let the current holder keep tasks even if its reserve exceeds the requested duration,
+        // because run time estimates fluctuate. The margin is larger for a task with inputs, which
+        // would have to be sent again.
         let keep_limit_percent = if task_inputs(open_task).next().is_some() {
             300
         } else {

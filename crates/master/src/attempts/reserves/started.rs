@@ -1,5 +1,8 @@
-//! Accounts for what a site did with its reserve, the tasks (entries) that it may start while the
-//! master is unreachable. Started entries become ordinary attempts, and lost runs are counted.
+//! Accounts for what a site did with its reserve.
+//!
+//! A *reserve* is a set of waiting tasks, called *entries*, that the site may start while the
+//! master is unreachable. A started entry becomes an ordinary attempt, and an entry that the site
+//! lost counts as a lost attempt.
 
 use muster_proto::limits::AT_ONCE_MAX;
 use muster_proto::outcome::Loss;
@@ -16,8 +19,11 @@ use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent};
 
 impl Leases {
-    /// Returns the attempt number for a new lease. A task from the child's own reserve keeps the
-    /// number of its entry, so that it runs only once even if the link has just failed.
+    /// Returns the attempt number for a new lease to `child`.
+    ///
+    /// If the task is in that child's reserve, the lease reuses the entry's attempt number. The
+    /// task then runs only once, even if the link has just failed and the site has started the
+    /// entry.
     pub fn number_lease(
         &mut self,
         state: &DurableState,
@@ -109,8 +115,8 @@ impl Leases {
 }
 
 impl Attempts {
-    /// Leases a task to the site that reports its result from a reserve, so that the result is judged
-    /// like the result of any other lease.
+    /// Handles a result for a task that a site ran from its reserve. Leases the task to that site
+    /// retroactively, so that the result is judged like any other.
     pub fn adopt_reserved_run(
         &mut self,
         now: Time,
@@ -124,9 +130,9 @@ impl Attempts {
         {
             return;
         }
-        // Do not adopt an immediate failure that may be the site's fault, so that the task runs
-        // again. A site that lacks the program fails its whole reserve at once, and may reconnect
-        // before the other sites.
+        // An immediate failure may be the site's fault, so grant no lease and let the task run
+        // again. For example, a site that lacks the program fails its whole reserve at once, and
+        // may reconnect before the other sites.
         let run_result = &*run.ran;
         let may_be_site_fault = run_result.result.is_err()
             && run_result.measured.wall < AT_ONCE_MAX
