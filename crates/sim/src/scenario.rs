@@ -74,7 +74,7 @@ pub struct Scenario {
     pub costs: Option<Costs>,
     /// Whether workers at the same site fetch large files from each other.
     pub has_peer_transfers: bool,
-    /// Notes for the report about keys that have no effect, or an unexpected one.
+    /// Warnings for the report, for example about a key that has no effect.
     pub notes: Vec<String>,
 }
 
@@ -149,7 +149,8 @@ pub struct MasterSpec {
     pub link: LinkSpec,
     /// The master's fair-share weight at sites that it shares with other masters. The default is 1.
     pub weight: Option<f64>,
-    /// The minimum latency to any child: the latency of `link`, if the scenario sets one.
+    /// The minimum latency between the master and any child. Equals the latency of `link` if the
+    /// scenario sets that latency, and is zero otherwise.
     pub latency_min: Duration,
     /// The master's relative CPU speed. The scenario's costs are divided by this value.
     pub processor_speed: f64,
@@ -175,7 +176,7 @@ pub struct WorkSpec {
     pub gpus: u32,
     /// The run time after which a task fails.
     pub time_limit: Option<Duration>,
-    /// The person who submits the tasks, unless that is the project's owner.
+    /// The person who submits the tasks, or `None` for the project's owner.
     pub submitter: Option<String>,
     /// Memory per task.
     pub memory: Bytes,
@@ -191,7 +192,8 @@ pub struct WorkSpec {
     pub retries: u16,
     /// Tasks with a higher priority are served first.
     pub priority: i32,
-    /// A straggler is aborted when it has run this many times the mean of its category; at least 1.
+    /// The straggler threshold, at least 1. With a value of 3, a task is aborted after three times
+    /// the mean run time of its category.
     pub fast_abort: Option<f64>,
     /// The scheduling algorithm, or `None` for the default.
     pub algorithm: Option<Algorithm>,
@@ -265,14 +267,16 @@ impl WorkSpec {
 pub struct SiteSpec {
     /// Whether all of these sites share one external link, as on one campus.
     pub shares_link: bool,
-    /// The hours of waiting tasks that each site holds, to run while its master is unreachable.
+    /// The size of each site's reserve, in hours of work. The reserve consists of waiting tasks
+    /// that the site may start while its master is unreachable.
     pub reserve_hours: f64,
     /// The sites' name. If `count` is above 1, each gets a numeric suffix, starting at 1.
     pub name: String,
     /// The number of sites. At least 1, because tables with a count of 0 are dropped.
     pub count: u32,
-    /// The `[[site]]` or `[[master]]` table over whose members these foremen are evenly
-    /// distributed. If `None`, each foreman is a child of every master.
+    /// The name of the parents' `[[site]]` or `[[master]]` table. If that table describes several
+    /// parents, the foremen are divided evenly among them. If `None`, each foreman is a child of
+    /// every master.
     pub parent: Option<String>,
     /// The link between the site and everything outside.
     pub link: LinkSpec,
@@ -339,7 +343,8 @@ pub struct PoolSpec {
     pub eviction: Option<Dist>,
     /// The wall time limit of the batch system.
     pub walltime: Option<Duration>,
-    /// How long before its end a worker is warned. If `None`, workers are killed without warning.
+    /// The time between the warning that a worker gets and its eviction. If `None`, workers are
+    /// killed without warning.
     pub eviction_notice: Option<Duration>,
     /// The hours of the day during which the pool has workers, or `None` for all day.
     pub hours: Option<DailyHours>,
@@ -347,8 +352,8 @@ pub struct PoolSpec {
     pub outages: Option<OutageSpec>,
     /// The periods during which each machine is available and runs a worker.
     pub hosts: Option<HostTimes>,
-    /// How long after its first request a worker is still restarted after evictions, or `None` for
-    /// no restarts.
+    /// The period during which an evicted worker is restarted, counted from the time when the
+    /// worker was first requested. `None` means no restarts.
     pub returns_for: Option<Dist>,
     /// The `muster pool` options, if the pool starts workers on demand.
     pub kept: Option<OnDemandSpec>,

@@ -1,5 +1,6 @@
-//! Chaos tests for master failover, with a primary, its standbys and the catalog. They check that
-//! losing one master's disk loses nothing acknowledged while a standby is in sync (guarantee M15).
+//! Chaos tests for master failover, with a primary, its standbys and the catalog. They check
+//! guarantee M15: while a standby is in sync, every acknowledged record survives the loss of one
+//! master's disk.
 //!
 //! Three hosts run the real state machines and replication backlog from `muster-standby`, and the
 //! catalog uses the real directory code. The master is a simplified model: it appends records that
@@ -27,7 +28,7 @@ pub enum StandbyMutant {
     AcknowledgeBeforeMirror,
     /// A standby takes over although the catalog does not list its mirror as in sync.
     PromoteStaleStandby,
-    /// The primary continues without a standby before the catalog has recorded that.
+    /// The primary continues alone while the catalog still lists its standby as in sync.
     AloneWithoutCatalog,
     /// A record is sent before its file.
     RecordBeforeFile,

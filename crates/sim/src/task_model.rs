@@ -1,4 +1,8 @@
 //! The simulated behaviour of a scenario's tasks: run time, failures and outputs.
+//!
+//! A run is one execution of a task on a worker. A simulated task has the command line `program
+//! MODEL` or `program MODEL JOB`, where `MODEL` is the index of its task model and `JOB` is its
+//! position in a job list.
 
 use std::sync::Arc;
 
@@ -117,8 +121,8 @@ impl TaskModel {
         Some((limit - run.saved_time()).max(Span(1)))
     }
 
-    /// Returns the time that a run still needs after its checkpoint, at least a microsecond, or
-    /// `None` if the run hangs.
+    /// Returns the time that a run needs to finish, not counting the work saved in its checkpoint.
+    /// The time is at least a microsecond. Returns `None` if the run hangs.
     fn time_left(&self, run: &SimulatedRun, speed: f64) -> Option<Span> {
         let total = match self {
             TaskModel::Random(random_tasks) | TaskModel::Listed(random_tasks, _)
@@ -141,7 +145,8 @@ impl TaskModel {
         ))
     }
 
-    /// Returns the result of an attempt whose run time has elapsed. The worker adds its own name.
+    /// Returns the result of an attempt whose run time has elapsed. The worker's name in the result
+    /// is left empty, for the worker to fill in.
     pub fn run_result(&self, run: &SimulatedRun, speed: f64) -> RunResult {
         let (attempt, remaining) = (run.attempt, self.time_left(run, speed));
         let wall = remaining

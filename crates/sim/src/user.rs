@@ -1,4 +1,5 @@
-//! Simulated users: each submits, watches, cancels and queries as its script says.
+//! Simulated users, who submit, watch, cancel and query tasks according to a script. A user also
+//! downloads each task's outputs, and then confirms the delivery to the master.
 //!
 //! A user's process is never killed, but its link can be lost. After reconnecting, it resends any
 //! unacknowledged request and watches its tasks again, as the protocol requires.
@@ -33,8 +34,8 @@ pub struct Script {
     pub status_interval: Span,
     /// Whether the user also fetches outputs that stay at their site.
     pub fetches_site_outputs: bool,
-    /// Whether the user delays confirming deliveries while it submits a task graph, so that the
-    /// master keeps the outputs that later tasks read.
+    /// Whether the user delays its delivery confirmations while submitting a task graph. The master
+    /// then keeps the delivered outputs, which later tasks of the graph may read.
     pub defers_deliveries: bool,
 }
 
@@ -136,28 +137,31 @@ pub struct User {
     retries: BTreeSet<TaskId>,
     /// Failed tasks that were not run again.
     failed: BTreeSet<TaskId>,
-    /// Whether the user watches all of their tasks, which is needed because retries get new task
-    /// numbers.
+    /// Whether the user watches every task number instead of specific ranges. Set by a retry,
+    /// because a retried task gets a new number.
     watches_all: bool,
     fetches_site_outputs: bool,
     has_retries: bool,
     /// The deliveries that are not confirmed yet, if the user defers them.
     deferred: Option<Vec<TaskId>>,
-    /// Whether the user asks on each reconnect which tasks the master still has. Set after a
-    /// restore.
+    /// Set once the master has been restored from a backup. After each reconnect, the user then
+    /// asks which tasks the master still has.
     checks_for_lost_tasks: bool,
     /// The tasks that the master lost when it was restored from a backup.
     lost: BTreeSet<TaskId>,
     /// When to resend the `unanswered` request after it was rejected.
     resubmit_at: Option<Time>,
+    /// The ranges of tasks whose outcomes the user expects.
     ranges: Vec<(TaskId, TaskId)>,
     delivered: TaskSet,
+    /// The outputs that are still being downloaded for each task, with their sizes.
     pending_downloads: BTreeMap<TaskId, BTreeMap<Digest, u64>>,
     /// Outputs being fetched from a site. These may legitimately be absent, because a site can lose
     /// them.
     site_outputs: BTreeSet<Digest>,
-    /// The number of live output requests sent. `output_requests` has the unanswered requests.
+    /// The number of requests for live output sent so far.
     output_requests_sent: u64,
+    /// The task of each unanswered request for live output, by request ID.
     output_requests: BTreeMap<u64, TaskId>,
 }
 

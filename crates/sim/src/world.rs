@@ -73,15 +73,15 @@ pub struct World<B: RoleStateMachine, O> {
         std::collections::BTreeMap<muster_proto::task::DataPlace, muster_proto::wire::FileVersion>,
     network: Network,
     stale_frames: StaleFrames,
-    /// Whether a process has been given the name of another.
+    /// Whether two processes have been given the same name.
     has_shared_names: bool,
     rng: Rng,
     pub config: WorldConfig,
     pub observer: O,
-    /// When the last of the runs started so far ends, unless it is killed.
+    /// The latest planned end time of any run started so far.
     latest_run_end: Time,
-    /// The new end time of each run whose time limit was raised. The run's original end event is
-    /// ignored.
+    /// The new end time of each run whose time limit was raised, by actor, incarnation and run ID.
+    /// The run's original end event is ignored.
     extended_ends: BTreeMap<(ActorId, u32, u64), Time>,
     inputs_this_instant: u64,
     event_count: u64,
@@ -193,6 +193,7 @@ impl Default for WorldConfig {
 struct Host<B: RoleStateMachine> {
     process: Option<Process<B>>,
     clock: HostClock,
+    /// How many times the host's process has started.
     incarnation: u32,
     is_paused: bool,
     role: Role,
@@ -236,12 +237,13 @@ struct Process<B> {
     gated_effects: VecDeque<(Lsn, GatedEffect)>,
     fetches: BTreeMap<u64, Fetch>,
     fetches_started: u64,
-    /// Other processes' fetches that are blocked until more of a file has arrived here, by digest.
+    /// Fetches by other processes that wait for a file which this process is still receiving. Keyed
+    /// by the file's digest.
     followers: BTreeMap<Digest, Vec<ScheduledEvent>>,
     /// The broadcast trees through which this process's workers fetch large files from each other.
     broadcast_trees: BroadcastTrees,
     runs: SmallMap<u64, Box<SimulatedRun>>,
-    /// For each running run, the runs that are queued for its slot.
+    /// The runs that wait for a slot, keyed by the ID of the run that occupies the slot.
     queued_runs: BTreeMap<u64, VecDeque<SimulatedRun>>,
 }
 

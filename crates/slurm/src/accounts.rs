@@ -1,7 +1,8 @@
 //! Minimal emulations of Slurm's `sacctmgr` and `sshare`, which list only a user name.
 //!
-//! Muster accepts any account name. These commands print an empty account list, because workflow
-//! systems check account names against the list unless it is empty.
+//! Muster accepts any account name. Workflow systems validate account names against the list that
+//! these commands print, but skip that check if the list is empty. The commands therefore list no
+//! accounts.
 
 use anyhow::{Result, ensure};
 use clap::Parser;

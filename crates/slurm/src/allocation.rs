@@ -14,8 +14,8 @@ use crate::host::{host_name, os_string};
 use crate::job::{Element, SbatchJob};
 use crate::spool::SpooledJob;
 
-/// The environment variable that passes the allocation to `srun`. It is separate from the `SLURM_*`
-/// variables because some workflow systems remove those.
+/// The environment variable that passes the allocation to `srun`. Its name does not begin with
+/// `SLURM_`, because some workflow systems remove all such variables.
 pub const VARIABLE: &str = "MUSTER_SLURM_JOB";
 
 /// A single job, or one element of a job array.

@@ -28,8 +28,8 @@ use crate::spool::{ControlRequest, Run, SpooledJob};
 /// The name of the subcommand that runs the wrapper.
 pub const NAME: &str = "batch";
 
-/// How a script ended. The wrapper reports this on standard error, because the master gives some
-/// exit codes a special meaning.
+/// How a script ended. The wrapper writes this value to standard error. The task's exit code cannot
+/// carry it, because some exit codes have a special meaning to the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScriptEnd {
     Exit(i32),
@@ -150,8 +150,8 @@ async fn supervise_script(
     job: &SbatchJob,
     files: &SpooledJob,
 ) -> Result<Option<ExitStatus>> {
-    // Catch SIGTERM so that the wrapper keeps running. The worker also sends it to the script,
-    // which gets a grace period.
+    // Catch SIGTERM, so that the wrapper keeps running during the script's grace period. The worker
+    // sends SIGTERM to the script as well.
     let (_terminate, mut child_ended) = (
         signal(SignalKind::terminate())?,
         signal(SignalKind::child())?,

@@ -67,8 +67,8 @@ pub struct SbatchJob {
     /// ID.
     #[serde(skip_serializing_if = "is_default")]
     pub number: Option<u64>,
-    /// Options that are stored only for display, by name. The exception is `exclude`, which is
-    /// enforced.
+    /// Options such as `account` and `comment`, by name. They are stored only for display, except
+    /// that `exclude` is enforced.
     #[serde(skip_serializing_if = "is_default")]
     pub labels: BTreeMap<String, String>,
 }
@@ -100,8 +100,8 @@ impl SbatchJob {
         self.labels.get(name).map_or(default, String::as_str)
     }
 
-    /// Returns the nodes named by `--exclude`. Slurm also accepts a file name, and longer lists
-    /// than Muster supports; those values are ignored with a warning.
+    /// Returns the nodes named by `--exclude`. Prints a warning and excludes no node if Muster does
+    /// not support the value, for example a file name or a very long list.
     fn excluded_names(&self) -> Vec<String> {
         let list = self.label("exclude");
         if list.is_empty() {
@@ -128,8 +128,7 @@ impl SbatchJob {
             command: Command::Exec(task_command(None)?),
             in_place: Some(working_dir),
             running_max: self.running_max,
-            // Enable checkpointing, because that lets a task restart under the same ID, as a
-            // requeued job must.
+            // A requeued job must keep its ID. Checkpointing lets a task restart under the same ID.
             checkpoint: true,
             batch_job: Some(description),
             resources: Resources {

@@ -50,8 +50,8 @@ pub async fn list_from(client: &Client, first: u64) -> Result<Vec<JobWithState>>
 /// Returns all unfinished jobs, and possibly some finished ones. It scans backwards from the newest
 /// task until it has seen every unfinished task.
 pub async fn list_open(client: &Client) -> Result<Vec<JobWithState>> {
-    // Read the last task ID before the counts. A task submitted between the two calls then only
-    // makes the scan go back further.
+    // Read the last task ID before the counts. A task that is submitted between the two calls then
+    // makes the count too high, which lengthens the scan but misses no job.
     let numbering = client.numbering().await?;
     let tasks = client.status().await?.tasks;
     let (mut pages, mut unseen_open) = (Vec::new(), tasks.waiting + tasks.leased);
@@ -140,9 +140,8 @@ impl JobWithState {
     }
 
     pub fn state(&self) -> State {
-        // A task that the master reports as running may only be prefetched by a worker, so check
-        // the job's spool files. Another user's files are unreadable, so assume that their job has
-        // started.
+        // The master also reports a prefetched task as running, so check the job's spool files. The
+        // files of another user's job are unreadable; assume that such a job has started.
         let has_begun = || {
             self.run().map_or_else(
                 || !self.allocation.files().script().exists(),

@@ -22,7 +22,7 @@ pub struct JobOptions {
     /// File for standard output, with %j %J %A %a %x %t %u %N
     #[arg(short = 'o', long)]
     pub output: Option<String>,
-    /// File for standard error [default: that for standard output]
+    /// File for standard error [default: same as --output]
     #[arg(short = 'e', long)]
     pub error: Option<String>,
     /// File for standard input

@@ -1,7 +1,8 @@
 //! Keeps a local record of submitted Slurm jobs.
 //!
-//! If the master loses jobs, for example by being restored from a backup, referring to them is then
-//! an error. A job number never silently comes to mean a different job (guarantee M11).
+//! A master can lose jobs, for example when it is restored from a backup. With the local record, a
+//! command that names a lost job fails, instead of acting on a different job with the same number
+//! (guarantee M11).
 
 use anyhow::{Context as _, Result, bail};
 use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmitRecorder};

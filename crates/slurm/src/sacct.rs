@@ -74,6 +74,7 @@ struct Row {
     step: Option<String>,
     name: String,
     state: State,
+    /// The exit code, and the signal that killed the process. Each is 0 if it does not apply.
     exit: (i32, i32),
     cores: u32,
     start_s: Option<u64>,

@@ -51,7 +51,7 @@ struct Args {
     /// Signal before the time limit: [B:]SIGNAL[@SECONDS]
     #[arg(long, value_parser = parse_warning)]
     signal: Option<TimeLimitSignal>,
-    /// Run after jobs with a smaller number
+    /// Lower the job's priority by this amount
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "100")]
     nice: Option<i32>,
     /// Run again after the loss of a worker [default]
@@ -268,8 +268,8 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
         script.len() as u64 <= SCRIPT_BYTES_MAX,
         "the script is larger than the limit of {SCRIPT_BYTES_MAX} bytes"
     );
-    // DOS line breaks are rejected below, as in Slurm. Other encodings and line endings that
-    // editors produce are converted to plain text.
+    // Convert a script in another encoding, or with bare carriage returns, to plain text. An
+    // otherwise normal script with DOS line breaks is rejected below, as in Slurm.
     let first_break = script.iter().position(|byte| b"\r\n".contains(byte));
     if !script.starts_with(b"#!")
         || first_break

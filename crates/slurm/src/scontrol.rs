@@ -106,8 +106,8 @@ async fn find_jobs(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
 /// Restarts running jobs, and resubmits finished jobs under their original numbers.
 async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
     let mut jobs = find_jobs(client, ids).await?;
-    // An array's first job has the same number as the array. If that job requeues itself, leave the
-    // other elements alone.
+    // An array's first job has the same number as the array, so that number selects every element.
+    // When the first job requeues itself, requeue only that job.
     if env::var("SLURM_JOB_ID").is_ok_and(|current_job| ids == [current_job.as_str()]) {
         jobs.truncate(1);
     }

@@ -111,7 +111,8 @@ impl JobIds {
 }
 
 impl JobSelection {
-    /// Returns the jobs that match `ids`. Without IDs, returns a superset of the jobs in `states`.
+    /// Fetches the jobs that `ids` selects. Without IDs, fetches at least all jobs in the requested
+    /// `states`. The caller applies the other filters with `allows`.
     pub async fn candidates(&self, client: &Client) -> Result<Vec<JobWithState>> {
         let is_open = |name: &String| ["PENDING", "PD", "RUNNING", "R"].contains(&name.as_str());
         let Some(first) = self.ids.numbers().next() else {

@@ -1,9 +1,10 @@
 //! The spool: files through which an emulated Slurm job and commands such as `squeue` and `scancel`
 //! communicate. It holds the job's script, state, steps and pending requests.
 //!
-//! Each `sbatch` call gets a subdirectory of the marker directory by which workers recognise the
-//! user's working directory. Only the user can read the marker, and every worker that can run the
-//! job can access it. Scripts and environments therefore never reach the master.
+//! Each `sbatch` call gets its own spool directory. It lies inside the marker directory, which
+//! workers use to recognise the user's working directory. The marker directory is private to the
+//! user, and is visible to every worker that can run the job. Scripts and environments therefore
+//! need not be sent to the master.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -141,8 +141,8 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
         .map(|number| signal(SignalKind::from_raw(*number)))
         .collect::<io::Result<_>>()?;
     let (mut commands, mut label_threads) = (Vec::new(), Vec::new());
-    // Build all commands before spawning any, because building one truncates output files that the
-    // tasks may share.
+    // Build all commands before spawning any. Building a command truncates its output files, which
+    // other tasks may share.
     for rank in 0..step.tasks.unwrap_or(1) {
         commands.push(task_command(
             args,

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-/// Waits until it has locked `needed` of the job's `cores`. Dropping the returned files releases
-/// them.
+/// Locks `needed` of the job's `cores`, waiting until enough are free. Dropping the returned files
+/// releases the cores.
 pub async fn take_cores(dir: &Path, cores: u32, needed: u32) -> io::Result<Vec<File>> {
     let open = |name: &str| {
         File::options()

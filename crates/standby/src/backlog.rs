@@ -58,8 +58,8 @@ pub struct Cursor {
 }
 
 impl Entry {
-    /// Returns whether a standby that has the records up to `durable` must skip this entry. That
-    /// includes older deletions, which could remove a file that a later record refers to again.
+    /// Returns whether this entry is obsolete for a standby that has the records up to `durable`.
+    /// An older deletion must not be sent, because a later record may refer to the same file again.
     fn is_covered_by(&self, durable: Lsn) -> bool {
         match self.change {
             Change::Record { .. } => self.lsn <= durable,

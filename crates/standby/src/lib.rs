@@ -2,8 +2,9 @@
 //! may acknowledge writes, so that losing one disk loses nothing that was acknowledged (guarantee
 //! M15). The standby's copy of the primary's journal and files is called a *mirror*.
 //!
-//! The catalog has one record for each master, which names its primary and the mirror that is in
-//! sync, if any. Every change to it is a compare-and-swap. Three rules make failover safe:
+//! The catalog has one record for each master. The record names the primary, and also the mirror if
+//! that is in sync. Every change to the record is a compare-and-swap, or *swap* for short. Three
+//! rules make failover safe:
 //!
 //! 1. Before the [`Primary`] adds a mirror to the record, the standby has everything that was
 //!    acknowledged, and each further acknowledgement waits for the standby.

@@ -20,13 +20,15 @@ pub(crate) struct Mirror {
     last_report_at: Time,
     /// When the standby last stored something or was fully caught up.
     last_progress_at: Time,
+    /// The number of items that the standby has reported storing on the current link.
     items: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Snapshot,
-    /// The standby is receiving the records up to `target`, the end of the journal at `since`.
+    /// The standby is catching up in rounds. The current round began at `since`, and ends when the
+    /// standby confirms `target`, which was then the last record in the journal.
     CatchingUp {
         target: Lsn,
         since: Time,
@@ -54,8 +56,8 @@ impl Mirror {
         }
     }
 
-    /// Returns the last record that the primary may acknowledge, or `None` while it does not wait
-    /// for the standby.
+    /// Returns the last record that the primary may acknowledge, or `None` if acknowledgements do
+    /// not wait for the standby yet.
     pub fn limit(&self) -> Option<Lsn> {
         match self.stage {
             Stage::Snapshot | Stage::CatchingUp { .. } => None,
@@ -126,8 +128,8 @@ impl Mirror {
 
 /// How long acknowledgements wait for a standby that responds but stores nothing.
 const STALL_TIMEOUT: Span = Span::secs(10);
-/// Mirroring becomes synchronous once a catch-up round takes at most this long, because the standby
-/// then delays acknowledgements by no more than that.
+/// Mirroring becomes synchronous once a catch-up round takes at most this long. Waiting for the
+/// standby then delays acknowledgements by at most the same time.
 const SHORT_ROUND: Span = Span::secs(1);
 /// After this many catch-up rounds, mirroring becomes synchronous even if that slows the primary.
 const ROUNDS_MAX: u32 = 8;

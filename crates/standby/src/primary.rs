@@ -28,8 +28,9 @@ impl PrimaryConfig {
     /// Returns whether this process may act as the primary when the catalog's record is `found`.
     pub fn may_replace(&self, found: &PrimaryRecord) -> bool {
         let own = &self.own;
-        // The same directory may repeat an epoch, if its last process crashed after updating the
-        // catalog but before journaling that epoch.
+        // The record may have our own epoch if it refers to our state directory. This happens when
+        // the previous process wrote its epoch to the catalog, but crashed before writing the epoch
+        // to the journal.
         let is_repeated = found.epoch == own.epoch && found.copy == own.copy;
         let is_earlier = found.epoch < own.epoch || is_repeated;
         found.process == own.process || is_earlier && (found.standby.is_none() || self.takes_over)
@@ -60,8 +61,8 @@ pub enum PrimaryInput {
     BacklogDropped,
     /// The owner wants the standby to take over.
     HandOver,
-    /// Whether the standby may take over. If not, it still gets the mirror, but the catalog does
-    /// not name it. This takes effect with the next input.
+    /// Sets whether the standby may take over. If not, replication continues, but the record does
+    /// not name the mirror. Takes effect with the next input.
     AllowTakeOver(bool),
     /// The process is shutting down. The standby stays in the record, so that it takes over.
     Leaving,
@@ -70,10 +71,10 @@ pub enum PrimaryInput {
 /// An output of a [`Primary`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PrimaryOutput {
-    /// Call the catalog. Before a swap that names a mirror, the driver must durably mark the state
-    /// directory as unable to start without consulting the catalog.
+    /// Call the catalog. Before a swap that names a mirror, the driver must write a durable marker
+    /// to the state directory. The marker makes a restarted master consult the catalog first.
     Catalog(CatalogCall),
-    /// No standby can take over, so the state directory may start without the catalog again.
+    /// No standby can take over any more, so a restarted master need not consult the catalog.
     Alone,
     /// Start a backlog. Send a snapshot on the link, and then the backlog.
     Begin(LinkId, MirrorId),
@@ -105,8 +106,8 @@ pub struct Primary {
     found: Option<RecordSummary>,
     /// Whether the catalog has ever named this process as the primary.
     is_recorded: bool,
-    /// The expected version of the last swap that tried to name a mirror. `Some` for as long as the
-    /// catalog may name one.
+    /// Set while the record may name a mirror. Holds the version that the latest swap with a mirror
+    /// expected to replace.
     named_at: Option<u64>,
     next_call: NextCall,
     hand_over_until: Option<Time>,
@@ -178,9 +179,8 @@ impl Primary {
         })
     }
 
-    /// Returns whether the mirror may stay in the record. It stays despite a closed link during a
-    /// hand-over or a shutdown, because the standby must then find the record unchanged to take
-    /// over.
+    /// Returns whether the mirror may stay in the record. During a hand-over or a shutdown, the
+    /// mirror stays even if its link is closed. Otherwise the standby could not take over.
     fn is_healthy(&self, mirror: &Mirror) -> bool {
         self.now < mirror.fails_at()
             || self.hand_over_until.is_some()

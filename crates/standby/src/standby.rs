@@ -135,7 +135,8 @@ impl Machine for Standby {
                 self.next_call.hurry(now);
             }
             StandbyInput::Installed(copy) => {
-                // Restart the timeout, because any earlier silence concerned a different mirror.
+                // Restart the timeout. The time without heartbeats before this snapshot must not
+                // count towards a take-over.
                 (self.copy, self.primary_deadline) = (Some(copy), now + PRIMARY_TIMEOUT);
             }
         }

@@ -1,6 +1,8 @@
-//! Scripted tests of a primary, for cases that the simulator's `standby` profile does not generate.
-//! A *swap* is a compare-and-swap of the catalog's record, which *names* the standby once it is in
-//! sync.
+//! Scripted tests of a primary master, for cases that the simulator's `standby` profile does not
+//! generate.
+//!
+//! The catalog has a record of the primary, which also lists the standby once the standby is in
+//! sync. A *swap* is a compare-and-swap of that record.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;
@@ -146,8 +148,8 @@ struct Script {
 }
 
 impl Script {
-    /// Returns a primary with ten journal records, whose swap to name its standby is in flight and
-    /// expects version 1.
+    /// Returns a primary with ten journal records and a standby that has caught up. The primary has
+    /// sent a swap that adds the standby to version 1 of the record, and awaits the answer.
     fn with_pending_swap() -> (Script, MirrorId) {
         let primary = Primary::new(
             Time(0),
@@ -167,7 +169,7 @@ impl Script {
             link: LINK,
             position: None,
         })[..] else {
-            panic!("a mirror begins");
+            panic!("expected the primary to begin a mirror");
         };
         let record = PrimaryRecord {
             standby: Some(mirror),

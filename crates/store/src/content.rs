@@ -281,9 +281,11 @@ impl ContentStore {
 
     /// Moves the file at `path` into the store and returns its digest and length.
     ///
-    /// If the file is on another file system, has other hard links or is locked, it is copied and
-    /// then deleted. The caller must ensure that no process writes to it any more, and that nobody
-    /// else can change the directories in `path`.
+    /// The file is copied and then deleted instead if it is on another file system, has other hard
+    /// links, or is locked.
+    ///
+    /// The caller must ensure that no process still writes to the file, and that no other user can
+    /// change the directories in `path`.
     ///
     /// # Errors
     /// Returns [`ContentError::NotAFile`] for anything but a regular file. This includes symbolic
@@ -291,8 +293,8 @@ impl ContentStore {
     pub fn adopt(&self, path: &Path) -> Result<(Digest, u64), ContentError> {
         let mut source = SourceFile::open(path, OFlags::NONBLOCK | OFlags::NOFOLLOW)?;
         if self.file_system.is_remote() {
-            // Sync to detect a delayed write error, which the program may have ignored when it
-            // closed the file.
+            // Sync to detect a delayed write error. The program that wrote the file may have
+            // ignored that error when closing the file.
             source.file.sync_data()?;
         }
         if let Some(digest) = self.keep_output_in_memory(&source)? {
@@ -388,8 +390,8 @@ impl ContentStore {
     /// Copies a file into the store, checking that it matches `digest`. Calls `on_progress`
     /// periodically.
     ///
-    /// The digest verifies the copy, so the source's modification time may change meanwhile, for
-    /// example because another process seals the source.
+    /// A change of the source's modification time is not an error, because the digest verifies the
+    /// copy. The time changes, for example, when another process seals the source.
     fn copy_source(
         &self,
         source: &mut SourceFile,

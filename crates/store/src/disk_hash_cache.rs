@@ -5,10 +5,9 @@
 //! timestamps and digest. Any write updates the file's ctime, which no process can set back. On a
 //! cache miss the file is hashed again. Copying or sending a file verifies its digest in any case.
 //!
-//! Writes through a memory map are an exception. They update the ctime at the first write to a
-//! page, and again only after the kernel has written that page back, which takes half a minute. The
-//! cache therefore skips recently changed files, and in-memory file systems, which never write
-//! pages back.
+//! Writes through a memory map are an exception. Only the first write to a page updates the ctime,
+//! until the kernel writes that page back about half a minute later. The cache therefore skips
+//! recently changed files. It also skips in-memory file systems, which never write pages back.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata, OpenOptions};
@@ -198,7 +197,7 @@ mod tests {
         fs::write(&path, vec![7; CACHED_FILE_BYTES_MIN as usize]).unwrap();
         let (digest, bytes) = DiskHashCache::open(cache_path.clone()).hash(&path).unwrap();
         assert_eq!(bytes, CACHED_FILE_BYTES_MIN);
-        assert!(!cache_path.exists(), "it was written just now");
+        assert!(!cache_path.exists(), "a recently written file is not cached");
         // Add a record by hand, as if the file had been hashed long after its last change.
         let current_fingerprint = || fingerprint(&fs::metadata(&path).unwrap()).unwrap();
         let cache = DiskHashCache::open(cache_path.clone());
@@ -214,7 +213,7 @@ mod tests {
         assert_eq!(
             entries.get(&current_fingerprint()),
             None,
-            "its time was put back"
+            "a write is detected although the mtime was restored"
         );
         assert_ne!(
             DiskHashCache::open(cache_path).hash(&path).unwrap().0,
@@ -232,7 +231,7 @@ mod tests {
         bytes.push(0);
         fs::write(&cache_path, &bytes).unwrap();
         assert_eq!(DiskHashCache::open(cache_path.clone()).entries.len(), 1);
-        assert!(!cache_path.exists(), "the next record would be out of step");
+        assert!(!cache_path.exists(), "a cache file with a partial record is removed");
         cache.append(&[1; 5], Digest([1; 32])).unwrap();
         let world_writable = std::os::unix::fs::PermissionsExt::from_mode(0o666);
         fs::set_permissions(&cache_path, world_writable).unwrap();

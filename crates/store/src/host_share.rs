@@ -1,17 +1,17 @@
 //! Shares files between the content stores on one host, so that each file is fetched only once.
 //!
 //! Batch systems start many workers on one host, each with its own store. Every store is registered
-//! in a per-host directory. A worker that needs a large file first searches the other stores. If no
-//! store has the file, the worker claims it and the other workers wait. A worker also claims a file
-//! that only a foreman or master has, so that one worker copies it for all. A claim is a file lock,
-//! so it is released when its process dies.
+//! in a per-host directory. A worker that needs a large file first searches the other workers'
+//! stores. If no worker has the file, the worker *claims* it, and the other workers wait. The
+//! claim's holder then copies the file from a foreman or master on the host, or else fetches it. A
+//! claim is a file lock, so it is released when its process dies.
 //!
-//! Workers share files with each other and with their foreman through hard links, so a host has one
-//! copy of a large file however many workers it runs. Tasks can access large files but lack write
-//! permission. Root ignores permissions, so workers that run as root share only small files. If a
-//! task grants itself write permission and modifies a file, the next reader in any store detects
-//! the change. A foreman copies files from a worker instead of linking them, because a result that
-//! has not reached the master may exist nowhere else.
+//! Workers hard-link files from each other and from their foreman, so a host needs only one copy of
+//! a large file. Tasks have no write permission for these files. If a task grants itself permission
+//! and modifies a file, the next reader in any store detects the change.
+//!
+//! Large files are copied instead in two cases. Workers that run as root copy them, because root
+//! ignores permissions. A foreman copies them, because it may hold the only copy of a result.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -42,7 +42,8 @@ pub enum StoreOwner {
     Master,
     /// A foreman, which may temporarily hold the only copy of a result.
     Foreman,
-    /// A worker. Its inputs can be fetched again, and it keeps results until they are fetched.
+    /// A worker. It can fetch its inputs again, and keeps each result until its parent has fetched
+    /// the result.
     Worker,
 }
 
@@ -269,8 +270,8 @@ impl HostShare {
                     // have removed it already.
                     let _ = fs::remove_file(&path);
                 }
-                // A corrupt or unreadable file is left for its owner to detect. A local disk error
-                // recurs in the fetch that follows.
+                // Ignore other errors. The other store's owner will detect a corrupt or unreadable
+                // file. An error of our own disk occurs again when the file is fetched.
                 Err(_) => {}
             }
         }
@@ -399,7 +400,7 @@ mod tests {
                 .unwrap()
                 .count()
                 == 2,
-            "nothing but the two entries"
+            "only the two registrations remain"
         );
     }
 
@@ -445,11 +446,11 @@ mod tests {
         assert_eq!(
             copy_from_store("a", small, 8),
             inode_of(&host.stores[0], small),
-            "again"
+            "a repeated copy is still a hard link"
         );
         let is_root = muster_testkit::require_root("root copies large files");
         let is_linked = copy_from_store("a", large, 100_000) == inode_of(&host.stores[0], large);
-        assert_eq!(is_linked, !is_root, "root's tasks could write to it");
+        assert_eq!(is_linked, !is_root, "only root copies large files");
         let foreman = ContentStore::open(&host.dir.path().join("foreman")).unwrap();
         let foreman_share =
             HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
@@ -459,7 +460,7 @@ mod tests {
             assert_eq!(is_linked, expect_link, "{bytes}");
         }
         let is_linked = copy_from_store("f", large, 100_000) == inode_of(&foreman, large);
-        assert_eq!(is_linked, !is_root, "a worker has a foreman's as it is");
+        assert_eq!(is_linked, !is_root, "a non-root worker links a foreman's file");
         assert_eq!(
             host.stores[1].remove_leftovers().unwrap(),
             0,
@@ -469,7 +470,7 @@ mod tests {
         assert_eq!(reopened.contains(small), Some(8));
         assert!(
             HostShare::open_master_store(&shared, "a").is_err(),
-            "a worker has no originals"
+            "a worker's store cannot be opened as a master's store"
         );
     }
 
@@ -478,7 +479,7 @@ mod tests {
         let host = Host::new();
         let digest = Digest(*blake3::hash(b"contents").as_bytes());
         let ShareResult::Claimed(claim) = host.copy_or_claim(0, digest) else {
-            panic!("no other store has it");
+            panic!("expected a claim, because no store has the file");
         };
         assert!(matches!(
             host.copy_or_claim(1, digest),
@@ -498,7 +499,7 @@ mod tests {
             HostShare::register(&shared, &foreman, "f", StoreOwner::Foreman).unwrap();
         let digest = Digest(*blake3::hash(b"contents").as_bytes());
         let ShareResult::Claimed(claim) = host.copy_or_claim(0, digest) else {
-            panic!("no other store has it");
+            panic!("expected a claim, because no store has the file");
         };
         let mut writer = foreman.writer(8).unwrap();
         writer.write_all(b"contents").unwrap();

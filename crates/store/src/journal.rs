@@ -40,8 +40,8 @@ use segment::{SegmentWriter, activate_manifest, remove_leftovers, write_new_mani
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum segment length. A batch that does not fit starts a new segment, and may exceed
-    /// the limit on its own.
+    /// The maximum segment length. A batch that does not fit starts a new segment. A batch is never
+    /// split, so a very large batch can exceed this limit.
     pub segment_bytes: u64,
 }
 

@@ -4,10 +4,10 @@
 //! so no stale lock is left. The file itself is never removed, because two processes could then
 //! lock two different files with the same name.
 //!
-//! On a network file system, `flock` may fail or apply to one host only. The file therefore also
-//! records the holder's process, host and boot, and its timestamp is refreshed while the lock is
-//! held. A process on another host refuses to use the directory while the timestamp is recent, and
-//! takes over once it is stale. The previous holder detects the takeover through its [`LockWatch`].
+//! On a network file system, `flock` may fail or apply to one host only. The holder therefore also
+//! writes its PID, host name and boot ID to the file, and keeps refreshing the file's timestamp. A
+//! process on another host takes over the directory only if that timestamp is stale. The previous
+//! holder detects the takeover through its [`LockWatch`].
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -157,8 +157,9 @@ impl DirLock {
             let by = Some(recorded.into_holder(this_host));
             return Err(LockError::Held { by });
         }
-        // Record this process as the holder, unless the file has other hard links and so may be
-        // someone else's data. A failed write, as on a full disk, is harmless on a single host.
+        // Record this process as the holder. Skip this if the file has other hard links, because
+        // the write could then destroy unrelated data. A failed write, as on a full disk, is
+        // harmless on a single host.
         let has_single_link = file.metadata().is_ok_and(|metadata| metadata.nlink() == 1);
         let text = has_single_link
             .then(|| RecordedHolder::write(&mut file, this_host).ok())
@@ -257,8 +258,8 @@ impl RecordedHolder {
         file.write_all(text.as_bytes()).map(|()| text)
     }
 
-    /// Returns whether the recorded holder may still be running, although `flock` succeeded or is
-    /// unsupported.
+    /// Returns whether the recorded holder may still be running. `is_locked` is true if our `flock`
+    /// succeeded, and false if the file system does not support locks.
     fn may_be_alive(&self, this_host: &HostId, is_locked: bool, file: &File) -> bool {
         match &self.host {
             Some(host) if host.name != this_host.name => is_recent(file),
@@ -402,7 +403,7 @@ mod tests {
         write_leftover_lock(dir.path(), "7\nlogin1\nsome-boot\n", STALE_AFTER);
         drop(lock().unwrap());
         let lock_text = std::fs::read_to_string(dir.path().join(LOCK_FILE)).unwrap();
-        assert_eq!(lock_text, "", "the next host need not wait");
+        assert_eq!(lock_text, "", "releasing the lock empties the file");
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl SmallDisk {
     /// # Panics
     /// Panics if the disk was not filled.
     pub fn free(&self) {
-        fs::remove_file(self.mount_point.join("filler")).expect("it was filled");
+        fs::remove_file(self.mount_point.join("filler")).expect("the filler file exists");
     }
 }
 

@@ -53,8 +53,9 @@ pub fn encode(record: &impl Record) -> Vec<u8> {
     bytes
 }
 
-/// Checks that records match their golden bytes and round-trip, and that truncated, extended and
-/// newer records are rejected. `newest` is the newest schema of their journal.
+/// Checks that each record encodes to the bytes in its golden file, and decodes back. Also checks
+/// that decoding rejects missing bytes, extra bytes and an unknown schema. `newest` is the highest
+/// schema number that the record type supports.
 ///
 /// Each name ends in a schema number, as in `name.2`. If the record now encodes with a newer
 /// schema, its old golden file must still decode to the same record.

@@ -41,6 +41,7 @@ struct EntryState {
     mode: u32,
     owner: (u32, u32),
     inode: u64,
+    /// The number of hard links.
     names: u64,
     bytes: u64,
     mtime: (i64, i64),
@@ -68,12 +69,12 @@ impl ProtectedTree {
                 .mode(mode)
                 .create(&path)
                 .expect("a directory");
-            fs::set_permissions(path, Permissions::from_mode(mode)).expect("its mode");
+            fs::set_permissions(path, Permissions::from_mode(mode)).expect("the permissions are set");
         };
         let file = |name: &str, contents: &str, mode| {
             let path = root.join(name);
             fs::write(&path, contents).expect("a file");
-            fs::set_permissions(path, Permissions::from_mode(mode)).expect("its mode");
+            fs::set_permissions(path, Permissions::from_mode(mode)).expect("the permissions are set");
         };
         // Reuse the names of a worker's slot and store directories, so that a stray clean-up would
         // hit them.
@@ -161,7 +162,7 @@ impl ProtectedTree {
             last_modification: old,
         };
         for path in self.names() {
-            rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).expect("its times");
+            rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).expect("the timestamps are set");
         }
     }
 
@@ -189,11 +190,11 @@ impl ProtectedTree {
 }
 
 fn leaf(path: &Path) -> EntryState {
-    let metadata = fs::symlink_metadata(path).expect("its metadata");
+    let metadata = fs::symlink_metadata(path).expect("the entry exists");
     let contents = if metadata.is_file() {
-        fs::read(path).expect("its contents")
+        fs::read(path).expect("the file is readable")
     } else if metadata.is_symlink() {
-        let target = fs::read_link(path).expect("its target");
+        let target = fs::read_link(path).expect("the link is readable");
         target.into_os_string().into_encoded_bytes()
     } else {
         Vec::new()
@@ -257,7 +258,7 @@ mod tests {
         assert_eq!(numbers, (1..=numbers.len()).collect::<Vec<_>>());
         assert!(numbers.len() >= 75, "{} cases", numbers.len());
         let names: BTreeSet<&str> = rows().map(|(_, name)| name).collect();
-        assert_eq!(names.len(), numbers.len(), "each has a name of its own");
+        assert_eq!(names.len(), numbers.len(), "the case names are unique");
     }
 
     #[test]
@@ -302,7 +303,7 @@ mod tests {
             mutate(protected.path());
             let result = std::panic::catch_unwind(|| protected.assert_untouched(case));
             fs::remove_dir_all(&base).expect("removed");
-            assert!(result.is_err(), "{case} is told");
+            assert!(result.is_err(), "the change is detected: {case}");
         }
     }
 }

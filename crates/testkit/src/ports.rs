@@ -1,8 +1,10 @@
 //! Reserves ports for servers that a test restarts, or whose address it must know in advance.
 //!
 //! A port that the kernel has chosen (port 0) is not safe for this: while the server is down, the
-//! kernel may give the same port to any other socket. Reserved ports lie below the kernel's
-//! ephemeral range. Tests exclude each other through an abstract Unix socket that is named after
+//! kernel may give the same port to any other socket. Reserved ports therefore lie below the
+//! kernel's ephemeral range.
+//!
+//! A test locks a port against other tests by binding an abstract Unix socket that is named after
 //! the port. `tests/batch/ports.py` uses the same names.
 
 use std::net::{TcpListener, UdpSocket};

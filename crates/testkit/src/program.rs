@@ -32,7 +32,7 @@ pub fn built_program() -> PathBuf {
 pub unsafe fn enter_test_home() -> TempDir {
     let home = TempDir::new().expect("a temporary directory");
     let program = built_program();
-    env::set_current_dir(home.path()).expect("it can be entered");
+    env::set_current_dir(home.path()).expect("the test home is accessible");
     // SAFETY: no other thread reads the environment.
     unsafe {
         env::set_var("MUSTER_BIN", program);

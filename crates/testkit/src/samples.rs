@@ -70,7 +70,7 @@ pub fn file(n: u8) -> FileRef {
 /// Does not panic in practice, because the sample command is valid.
 pub fn template() -> Template {
     Template {
-        command: Command::Exec(Argv::new(&["./fold"]).expect("good words")),
+        command: Command::Exec(Argv::new(&["./fold"]).expect("the arguments are valid")),
         environment: Vec::new(),
         inputs: Vec::new(),
         outputs: Vec::new(),
@@ -174,7 +174,7 @@ pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
 }
 
 fn path(kind: &str, n: u8) -> RelPath {
-    RelPath::new(&format!("{kind}{n}")).expect("a good path")
+    RelPath::new(&format!("{kind}{n}")).expect("the path is valid")
 }
 
 /// The attempts mentioned in a sequence of frames, grouped by what the frames say about them.

@@ -19,8 +19,8 @@ use std::{env, thread};
 
 /// Returns whether the test runs as root, and records the case as skipped otherwise.
 ///
-/// When root runs `cargo xtask test`, a test that calls this runs twice: first as an unprivileged
-/// user, then as root. A case that runs in either is not listed as skipped.
+/// When root runs `cargo xtask test`, a test that calls this function runs twice: first as an
+/// unprivileged user, then as root. A case is listed as skipped only if both runs skip it.
 #[must_use]
 pub fn require_root(case: &str) -> bool {
     let is_root = rustix::process::geteuid().is_root();
@@ -66,7 +66,7 @@ fn record(event: &str, case: &str, reason: &str) {
         return println!("{event}: {case}: {reason}");
     };
     let thread = thread::current();
-    let test = thread.name().expect("the thread of a test has its name");
+    let test = thread.name().expect("the caller runs on a named test thread");
     let fields = [event, test, case, reason].map(|field| field.trim().replace(['\t', '\n'], " "));
     let log = OpenOptions::new().append(true).open(log);
     // Use a single write, so that lines from concurrent tests do not interleave.

@@ -1,9 +1,9 @@
 //! The two kinds of stream that carry a transfer's file data: QUIC, and TLS over TCP.
 //!
-//! Every transfer has a QUIC stream, which carries the request and the reason for any abort. A TCP
-//! stream only replaces the direction that carries the file data, and fails when the QUIC
-//! connection is closed. Permissions, revocation and verification are therefore the same for both
-//! kinds.
+//! Every transfer has a QUIC stream, which carries the request and the reason for any abort. A
+//! transfer may also have a TCP stream, which carries only the file data. Closing the QUIC
+//! connection also ends the TCP stream. Permissions, revocation and verification therefore work the
+//! same way for both kinds.
 
 use std::time::Duration;
 
@@ -201,8 +201,8 @@ impl Sink for Direction<SendStream> {
         let Some(tcp) = &mut self.tcp else {
             return self.quic.write_some(bytes).await;
         };
-        // Also watch the QUIC stream, because a receiver can report a stalled TCP stream only
-        // there.
+        // Also watch the QUIC stream. If the TCP stream stalls, the receiver reports that by
+        // stopping the QUIC stream.
         let written = tokio::select! {
             biased;
             written = tcp.write(bytes) => written.ok(),

@@ -85,8 +85,9 @@ impl Drop for Curl {
     }
 }
 
-/// Returns whether an error from [`Curl::finish`] is worth a retry, because the transfer was
-/// interrupted (curl exit codes 18, 52 and 56) or the HTTP status indicates a temporary problem.
+/// Returns whether an error from [`Curl::finish`] is worth a retry. This applies to an interrupted
+/// transfer (curl exit codes 18, 52 and 56), and to an HTTP status that indicates a temporary
+/// problem.
 pub fn is_transient(error: &io::Error) -> bool {
     let message = error.to_string();
     let was_interrupted = ["(18)", "(52)", "(56)"]
@@ -136,7 +137,7 @@ mod tests {
         }
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("{a}[1-2]");
-        std::fs::write(&path, "contents").expect("room");
+        std::fs::write(&path, "contents").expect("the file is written");
         let download = |url: &str| {
             let (curl, mut output) = Curl::for_user(url)?;
             let mut contents = String::new();
@@ -144,8 +145,8 @@ mod tests {
             curl.finish().map(|()| contents)
         };
         let existing_url = format!("file://{}", path.display());
-        assert_eq!(download(&existing_url).expect("it is there"), "contents");
-        let error = download(&format!("{existing_url}c")).expect_err("it is not there");
+        assert_eq!(download(&existing_url).expect("the file exists"), "contents");
+        let error = download(&format!("{existing_url}c")).expect_err("the file is missing");
         assert!(error.to_string().contains("curl: (37)"), "{error}");
     }
 }

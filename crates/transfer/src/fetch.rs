@@ -28,9 +28,11 @@ use crate::open_files::IncomingFile;
 /// Fetches a batch of files from `peer` over one stream of its bulk connection. Returns one result
 /// per file, in order.
 ///
-/// Files that are already in the store, or in the peer's store on the same host, are not requested.
-/// Files that arrived before an interruption are kept. Files that were already reported through
-/// `report` are removed from `batch` and get no result.
+/// A file is not requested if the store already has it, or can copy it from the peer's store on the
+/// same host. Files that arrived before an interruption are kept.
+///
+/// `report` is called with files that are stored before the batch is complete. If it accepts them,
+/// these files are removed from `batch` and get no result.
 pub async fn fetch(
     connections: &ConnectionPool,
     store: &StoreHandle,
@@ -224,8 +226,8 @@ impl SmallFileFetch<'_> {
             .sum()
     }
 
-    /// Waits for the peer to push the files, and requests them at the same time, because the peer
-    /// may not push all of them.
+    /// Requests the files, and at the same time waits for the peer to push them. The request is
+    /// needed because the peer may push only some of the files.
     async fn run_with_pushes(
         &mut self,
         link: &Link,
@@ -263,8 +265,9 @@ impl SmallFileFetch<'_> {
             .collect()
     }
 
-    /// Requests the files at the indexes in `missing`. Returns the index and push sequence number
-    /// of each file that the peer has pushed instead.
+    /// Requests the files at the indexes in `missing`. For a file that was already pushed, the peer
+    /// answers only with the push's sequence number. Returns the index and sequence number of each
+    /// such file.
     async fn run(
         &mut self,
         link: &Link,

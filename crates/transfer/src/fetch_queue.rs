@@ -179,8 +179,8 @@ impl FetchQueue {
         digests
     }
 
-    /// Removes a link. Returns each digest whose result the state machine still expects, once per
-    /// request.
+    /// Removes a link. Returns the digests of its unfinished fetches. A file that was requested
+    /// twice is listed twice.
     pub fn remove_link(&mut self, link: LinkId) -> Vec<Digest> {
         let Some(queue) = self.queues.remove(&link) else {
             return Vec::new();
@@ -290,8 +290,10 @@ impl SizeClass {
         self.next_urgency() == Some(Urgency::Background) && self.streams.iter().any(is_urgent)
     }
 
-    /// Dequeues the files for one stream, unless too many streams are open. Less urgent streams
-    /// count only towards the total limit.
+    /// Dequeues the files for one stream, unless too many streams are open.
+    ///
+    /// At most `streams_max` open streams may be as urgent as the next file, or more urgent.
+    /// Counting the less urgent streams too, the limit is higher by `URGENT_STREAMS_MAX`.
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let urgency = self.next_urgency()?;
         let competing = self.streams.iter().filter(|other| **other >= urgency);
@@ -389,7 +391,7 @@ mod tests {
                 (digest, FetchResult::Stored)
             );
             let next = batches(&mut queue);
-            assert_eq!(next.len(), 1, "another of its kind");
+            assert_eq!(next.len(), 1, "one new batch starts");
             assert_eq!(next[0].wanted[0].bytes, bytes);
         }
     }
@@ -404,10 +406,10 @@ mod tests {
         };
         (0..6).for_each(|n| queue.push(LINK, large(n), Urgency::Background));
         let background = batches(&mut queue);
-        assert_eq!(numbers(&background), [0, 1, 2, 3], "nothing else is wanted");
+        assert_eq!(numbers(&background), [0, 1, 2, 3], "background fetches use idle streams");
         (10..15).for_each(|n| queue.push(LINK, large(n), Urgency::Staging));
         let staged = batches(&mut queue);
-        assert_eq!(numbers(&staged), [10, 11], "two more may begin");
+        assert_eq!(numbers(&staged), [10, 11], "more urgent files get two extra streams");
         queue.finish(&background[0], vec![FetchResult::Stored]);
         queue.push(LINK, large(20), Urgency::Interactive);
         assert_eq!(numbers(&batches(&mut queue)), [20]);
@@ -418,7 +420,7 @@ mod tests {
         assert_eq!(
             numbers(&others),
             [12],
-            "four are under way that are no later"
+            "at most four streams have `Staging` urgency or higher"
         );
         for batch in staged.iter().chain(&others) {
             queue.finish(batch, vec![FetchResult::Stored]);
@@ -426,10 +428,10 @@ mod tests {
         assert_eq!(
             numbers(&batches(&mut queue)),
             [13, 14],
-            "and no late one yet"
+            "background files still wait"
         );
         queue.raise_urgency(large(5).digest, Urgency::Staging);
-        assert_eq!(numbers(&batches(&mut queue)), [5], "it is needed now");
+        assert_eq!(numbers(&batches(&mut queue)), [5], "a file with raised urgency starts");
     }
 
     #[test]
@@ -451,7 +453,7 @@ mod tests {
         assert_eq!(
             queue.finish(&started[0], vec![FetchResult::Stored]),
             [],
-            "the machine has heard of its end"
+            "a fetch on a removed link is not reported again"
         );
         assert!(queue.in_progress.is_empty());
     }
@@ -484,7 +486,7 @@ mod tests {
         queue.finish(&started[0], vec![FetchResult::Stored]);
         assert!(queue.has_forgotten());
         queue.push(LINK, wanted, Urgency::Staging);
-        assert!(!queue.has_forgotten(), "it is wanted again before it went");
+        assert!(!queue.has_forgotten(), "a new fetch cancels the removal");
         queue.forget(wanted.digest);
         queue.push(LINK, wanted, Urgency::Staging);
         let started = batches(&mut queue);

@@ -15,8 +15,11 @@ pub enum ShareDir {
     /// An explicitly configured directory.
     Path(PathBuf),
     /// A directory below the system's temporary directory, specific to the user, federation and
-    /// site. Masters register in a separate directory that only client commands search, because
-    /// there may be a network between a master and its children even on one host.
+    /// site.
+    ///
+    /// Masters register in a separate directory, which only client commands search. Foremen and
+    /// workers do not search it, because their connection to a master may cross a network even if
+    /// both run on one host.
     PerUser,
 }
 
@@ -61,9 +64,9 @@ impl ShareDir {
             .ok()
     }
 
-    /// Opens the store of the master `peer`, if it is registered on this host with the same `port`
-    /// that the caller connected to. A different port means that there is a proxy in between, which
-    /// files must not bypass.
+    /// Opens the store of the master `peer`, if that master runs on the same host. `port` is the
+    /// port that the caller connected to. If the master listens on a different port, a proxy lies
+    /// in between. The result is then `None`, so that files do not bypass the proxy.
     pub fn open_master_store(
         &self,
         credentials: &Credentials,

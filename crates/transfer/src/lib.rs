@@ -70,8 +70,8 @@ struct PoolState {
     by_peer: BTreeMap<Peer, (u64, Link)>,
     /// The push state of each connection to a master or foreman.
     pushes: BTreeMap<Peer, Arc<Pushes>>,
-    /// The sequence number of the newest connection. It distinguishes a connection from a later one
-    /// to the same peer.
+    /// The sequence number of the newest connection. These numbers distinguish successive
+    /// connections to the same peer.
     last_number: u64,
     /// Decides which other workers each worker fetches large files from.
     trees: BroadcastTrees,

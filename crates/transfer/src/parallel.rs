@@ -49,8 +49,8 @@ pub async fn accept(link: Link, connections: &ConnectionPool, store: StoreHandle
     }
 }
 
-/// Adds connections as the transfer rate grows. Returns, which closes them, once the transfers have
-/// ended.
+/// Adds connections as the transfer rate grows. Once the transfers have ended, closes the added
+/// connections and returns.
 async fn scale_connections(link: &Link, credentials: &Credentials, store: &StoreHandle) {
     let (mut server_tasks, mut dialled, mut last_used) = (Tasks::new(), 0, Instant::now());
     loop {
@@ -104,7 +104,8 @@ async fn serve_parallel(primary: &Link, link: Link, store: StoreHandle) {
         link: primary.add_parallel(link),
     };
     let mut server = Tasks::new();
-    // Serve with an empty pool, which disables pushed files. They use only the primary connection.
+    // Serve with an empty pool, so that no files are pushed (sent unrequested) on this connection.
+    // Pushes use only the primary connection.
     server.spawn_on(
         &added.link.runtime(),
         "parallel server",

@@ -282,8 +282,8 @@ pub(super) async fn send(
         let open_result = store.open_parts(digest, ranges.clone()).await;
         match open_result.map_err(|error| log_read_error(&error))? {
             Some(PartsSource { reader, progress }) => {
-                // Release the upload permit if the file is still arriving, because the file is open
-                // anyway and sending may have to wait for other peers.
+                // Keep the upload permit only for a complete file. A file that is still arriving is
+                // open anyway, and sending it may involve long waits for other peers.
                 let permit = progress.is_none().then_some(permit);
                 break (reader, progress, permit);
             }

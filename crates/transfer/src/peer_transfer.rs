@@ -207,8 +207,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 3;
 /// How long peer transfers pause after repeated failures. Network problems are rarely fixed sooner.
 const FAILURE_PAUSE: Span = Span::secs(600);
-/// The maximum number of workers served at once. It allows for the workers that the parent assigns
-/// to this one, plus workers whose original source has gone away.
+/// The maximum number of workers served at once. This is more than the parent assigns to one
+/// source, because further workers connect when their own source disappears.
 const SERVED_MAX: usize = 16;
 
 #[cfg(test)]
@@ -245,8 +245,8 @@ mod tests {
         let first = worker(&authority, "w1", dir.path());
         let port = first
             .open_listener(LOCALHOST)
-            .expect("no peer has failed to answer");
-        assert_eq!(first.open_listener(LOCALHOST), Some(port), "it stays open");
+            .expect("peer transfers are not paused");
+        assert_eq!(first.open_listener(LOCALHOST), Some(port), "the listener is reused");
         for (client, kind, is_served) in [
             (peer(Role::Worker, "campus", "w2"), LinkKind::Bulk, true),
             (peer(Role::Worker, "campus", "w2"), LinkKind::Control, false),
@@ -291,7 +291,7 @@ mod tests {
         );
         let address = SocketAddr::new(
             LOCALHOST,
-            first.open_listener(LOCALHOST).expect("it has not failed"),
+            first.open_listener(LOCALHOST).expect("peer transfers are not paused"),
         );
         let site_peer = |name: &str| SitePeer {
             name: name.to_owned(),

@@ -36,8 +36,8 @@ pub struct Pushes {
 
 #[derive(Debug, Default)]
 struct Outgoing {
-    /// Small files that were recently transferred on the connection. The value is the push number,
-    /// for a pushed file that the peer has not requested yet.
+    /// Small files that were recently transferred on the connection. A pushed file maps to its push
+    /// number until the peer requests the file. All other files map to `None`.
     known: BTreeMap<Digest, Option<u64>>,
     known_by_age: VecDeque<Digest>,
     queue: VecDeque<FileRef>,
@@ -80,8 +80,9 @@ impl Pushes {
         }
     }
 
-    /// Records that the peer has or is receiving these files. Returns each file's push number if
-    /// the file was pushed and this is the first request since.
+    /// Records that the peer has these files, or is receiving them. Returns the push number of each
+    /// file that was pushed. Each number is returned only once, so that a repeated request gets the
+    /// file's contents.
     pub(super) fn record_transfers(&self, digests: &[Digest]) -> Vec<Option<u64>> {
         let mut outgoing = lock(&self.outgoing);
         let is_open = !outgoing.is_closed;
@@ -259,8 +260,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The number of files that a connection remembers, to avoid pushing a file twice. The limit is
-/// high because a site prefetches inputs for its reserve (tasks that it may run while the master is
-/// unreachable) long before those tasks are assigned.
+/// high because a site may fetch inputs long before their tasks are assigned. It does so to keep
+/// working while its master is unreachable.
 const KNOWN_FILES_MAX: usize = 65_536;
 /// The memory limit for pushed files that have not been requested: one full send queue, and as much
 /// again in flight.

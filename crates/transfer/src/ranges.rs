@@ -88,8 +88,8 @@ impl RangeReader {
         while self.offset < self.file.bytes
             && (self.requested.is_empty() || self.link.window().room() > 0)
         {
-            // Do not block while ranges are pending, because the peer may allow another stream only
-            // after one of them has been read.
+            // Wait for a new stream only if no range is pending. Otherwise the wait could deadlock,
+            // because the peer may allow another stream only after we have read a pending range.
             let wait_limit = if self.requested.is_empty() {
                 STALL_TIMEOUT
             } else {

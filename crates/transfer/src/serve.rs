@@ -79,8 +79,8 @@ struct Uploader {
 }
 
 impl Uploader {
-    /// Fails if an upload of `bytes` does not fit on the disk. Unless an earlier upload was already
-    /// rejected, first waits briefly for the master to free space.
+    /// Waits briefly for the master to free enough disk space for an upload of `bytes`, and fails
+    /// otherwise. Does not wait if an earlier upload on this connection was already rejected.
     async fn wait_for_free_space(
         &self,
         store: &StoreHandle,
@@ -159,8 +159,8 @@ impl RequestHandler {
             Err(RequestError::Peer(error)) if streams.fall_back_after(error) => {}
             Err(RequestError::Peer(error)) => {
                 if error == TransferError::Stalled {
-                    // The peer's disk may have stalled. `Busy` makes the peer retry once it reads
-                    // again.
+                    // The peer has stopped reading, possibly because its disk has stalled. `Busy`
+                    // makes the peer retry later.
                     return streams.refuse(RefusalReason::Busy);
                 }
                 if error == TransferError::Protocol {

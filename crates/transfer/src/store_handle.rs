@@ -1,10 +1,11 @@
 //! The async interface through which transfers use the content store, and report store events to
 //! the daemon's state machine.
 //!
-//! One thread performs lookups, small writes and removals in request order, so a lookup never finds
-//! a file that an earlier request is about to remove. Large files are received and sent on other
-//! threads. They need no further ordering, because they are looked up here first and are removed
-//! only when complete.
+//! The store thread performs lookups, small writes and removals in request order. A lookup
+//! therefore never finds a file that an earlier request is about to remove.
+//!
+//! Large files are received and sent on other threads. This is safe because each fetch starts with
+//! a lookup on the store thread, and a file is removed only after it is complete.
 
 mod jobs;
 
@@ -51,6 +52,7 @@ pub struct StoreHandle {
     url_sources: Arc<UrlSources>,
     /// Whether large files are downloaded from their source URLs.
     uses_url_sources: bool,
+    /// A local source of files, such as a site's datasets, that is tried before any peer.
     own_source: Option<Arc<dyn LocalSource>>,
 }
 
@@ -130,8 +132,8 @@ impl StoreHandle {
 
     /// Shares files with other stores of this host.
     ///
-    /// A worker waits for files that other workers are fetching. A master or foreman does not wait,
-    /// because those workers might be fetching from it.
+    /// A worker waits for files that other workers are fetching. A master or foreman must not wait,
+    /// because it may be the source that those workers are fetching from.
     #[must_use]
     pub fn with_host_share(self, host_share: Option<HostShare>, is_worker: bool) -> StoreHandle {
         StoreHandle {
@@ -208,8 +210,8 @@ impl StoreHandle {
         }
     }
 
-    /// Returns for each of `wanted` whether it is available without a transfer from `peer`: it is in the store, or it
-    /// is small and could be copied from the peer's store on this host.
+    /// Returns, for each file in `wanted`, whether the store has the file. If `peer` runs on the
+    /// same host, first tries to copy missing small files from the peer's store.
     ///
     /// # Errors
     /// Fails if the store's thread has exited.
@@ -295,8 +297,8 @@ impl StoreHandle {
         Ok(())
     }
 
-    /// Removes a partial file after a disk error. Its parts use space, and a file server may have
-    /// dropped parts that are recorded as written.
+    /// Removes a partial file after a disk error, to free its space. The file is also unreliable,
+    /// because a file server may have lost parts that we recorded as written.
     pub(super) async fn discard_parts(&self, digest: Digest) {
         lock(&self.incoming_parts).remove(&digest);
         let store = Arc::clone(&self.store);

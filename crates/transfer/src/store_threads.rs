@@ -42,7 +42,8 @@ impl StoreThreads {
         }
     }
 
-    /// Runs a short IO operation. The disk counts as stalled if it takes several seconds.
+    /// Runs a short IO operation. If the operation takes several seconds, the disk counts as
+    /// stalled.
     ///
     /// # Errors
     /// Returns the error of `work`.

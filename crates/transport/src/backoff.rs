@@ -24,8 +24,9 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Dials with a short timeout. QUIC retransmits its first packet at growing intervals, so
-    /// redialling reaches a peer that has just started sooner than waiting would.
+    /// Dials with a short timeout, after which the caller should dial again. QUIC resends its first
+    /// packet at growing intervals, so one long attempt would be slow to reach a peer that has just
+    /// started.
     pub async fn dial(
         &self,
         address: SocketAddr,

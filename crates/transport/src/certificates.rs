@@ -1,8 +1,9 @@
-//! Requests certificates from the federation's authority: with an invitation, with this host's
-//! credentials, or as a renewal.
+//! Requests certificates from the federation's authority. A request is authenticated by an
+//! invitation, by the local host's credentials, or by the certificate that is being renewed.
 //!
-//! If the authority is unreachable, a foreman may instead reply to a worker with `Reserve`: shared
-//! credentials that it keeps for its site's workers.
+//! Each foreman stores one set of shared credentials for the workers of its site. If the authority
+//! is unreachable, the foreman may answer a worker's request with these credentials, in a `Reserve`
+//! reply.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -127,8 +128,8 @@ pub(crate) async fn renew_with_signer(
             credentials.trusted().learn(&trust);
             credentials.replace(leaf.into())
         }
-        // A worker adopts the shared credentials only if its own are unusable, or urgently need
-        // renewal and expire sooner.
+        // A worker switches to the shared credentials if its own credentials are unusable. It also
+        // switches if renewal is urgent and the shared credentials are valid for longer.
         Answer::Reserve(shared) if should_adopt_shared(credentials, &shared) => {
             credentials.adopt(&accept_shared(credentials, &shared, credentials.peer())?)
         }
@@ -141,8 +142,8 @@ fn should_adopt_shared(current: &Credentials, shared: &Credentials) -> bool {
         || current.need() == Need::UrgentRenewal && current.expires_ms() < shared.expires_ms()
 }
 
-/// Checks that the `shared` credentials from a foreman were issued by the same authority as
-/// `current` and suit the worker `wanted`. Returns them under that worker's name.
+/// Returns a foreman's `shared` credentials under the name of the worker `wanted`. Fails unless
+/// `current` trusts their issuer, and their role and site match `wanted`.
 fn accept_shared(
     current: &Credentials,
     shared: &Credentials,

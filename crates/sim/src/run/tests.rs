@@ -26,7 +26,7 @@ fn simulate(text: &str, seed: u64) -> RunReport {
     run(&scenario, &options)
 }
 
-/// Runs a scenario with space-separated `KEY=VALUE` overrides, and lists its tasks.
+/// Runs a scenario with space-separated `KEY=VALUE` overrides. The report lists every task.
 fn simulate_with_overrides(text: &str, changes: &str) -> RunReport {
     let pairs = changes
         .split(' ')
@@ -56,7 +56,7 @@ fn assert_attempts_add_up(report: &RunReport) {
     assert_eq!(
         report.received + lost,
         report.assigned,
-        "received and lost make assigned: {:?}",
+        "received plus lost attempts equal assigned attempts: {:?}",
         report.losses
     );
 }
@@ -125,7 +125,7 @@ fn evicted_attempts_are_counted_and_rerun() {
     assert_eq!(report.received, 10);
     assert!(report.losses["evicted"] >= 2, "{:?}", report.losses);
     assert!(report.core_days.lost > 0.0);
-    assert_eq!(report.workers, 2, "they come back under their names");
+    assert_eq!(report.workers, 2, "evicted workers keep their names");
     assert_attempts_add_up(&report);
 }
 
@@ -194,7 +194,7 @@ fn crashed_master_recovers_from_its_journal() {
     let report = simulate(&text, 3);
     assert!(report.is_complete);
     assert_eq!(report.received, 10);
-    assert_eq!(report.core_days.lost, 0.0, "what ran went on");
+    assert_eq!(report.core_days.lost, 0.0, "the crash loses no work");
     assert_attempts_add_up(&report);
 }
 
@@ -225,7 +225,7 @@ fn results_and_waits_are_shown_by_master_category_pool_and_site() {
     let group = |by: &str, name: &str| {
         let mut groups = report.groups.iter();
         let actual = groups.find(|group| (&*group.by, &*group.name) == (by, name));
-        actual.cloned().expect("a group")
+        actual.cloned().expect("the report has the group")
     };
     let [c, d] = ["c", "d"].map(|name| group("category", name));
     assert_eq!((c.received, c.failed, d.received, d.failed), (10, 0, 0, 2));
@@ -271,8 +271,8 @@ fn stragglers_are_judged_by_their_category() {
     );
 }
 
-/// A worker exists only while tasks are waiting or running, and the report accounts for all of its
-/// time.
+/// An on-demand pool has workers only while tasks are waiting or running. The report divides the
+/// workers' time into queued, used and idle time.
 #[test]
 fn on_demand_pool_starts_workers_for_waiting_tasks() {
     let pool_keys = "max_workers = 2\nbacklog = 2\nidle_timeout = \"1min\"\nqueue = \"30s\"\n";
@@ -312,8 +312,8 @@ fn idle_pool_keeps_min_workers() {
     assert_eq!((last, report.workers), (Some(vec![1]), 2));
 }
 
-/// Returns the share of one site's core time that a master with 10-minute tasks gets while
-/// competing with a master with 2-hour tasks.
+/// Lets a master with 10-minute tasks and a master with 2-hour tasks compete for one site. Returns
+/// the first master's share of the core time.
 fn short_master_share(weight: &str) -> f64 {
     let report = simulate(
         &format!(
@@ -346,7 +346,8 @@ at_once = 20
         ),
         1,
     );
-    // Derive the number of long tasks from the mean run time.
+    // Derive the number of long tasks from the mean run time. A long task takes 110 minutes more
+    // than a short task.
     let all = report.received as f64;
     let long = all * (report.execution_minutes.mean - 10.0) / 110.0;
     10.0 * (all - long) / (10.0 * (all - long) + 120.0 * long)
@@ -390,9 +391,9 @@ cores = 8
     let report = simulate(&text, 1);
     let alone = report.timeline.iter();
     let alone = alone.filter(|point| point.at_s > 3_660 && point.running == 1);
-    let first = alone.map(|point| point.at_s).next().expect("it runs");
-    // The small tasks ahead of the wide task take an hour, and the last of them up to 15 minutes
-    // more.
+    let first = alone.map(|point| point.at_s).next().expect("the wide task runs");
+    // The wide task is submitted after 61 minutes. The small tasks ahead of it start within another
+    // hour, and run for at most 15 minutes.
     assert!(first < 8_640, "{first}");
     assert!(report.is_complete);
 }
@@ -462,7 +463,7 @@ fn long_tasks_after_many_quick_ones_are_shared_out() {
             text += "site = \"s\"\n";
         }
         let report = simulate(&text, 1);
-        // The last ten tasks of each worker take four seconds.
+        // The 20 long tasks arrive after 10 s. Split evenly between two workers, they take 4 s.
         assert!(report.makespan_s < 14.1, "{}", report.makespan_s);
     }
 }

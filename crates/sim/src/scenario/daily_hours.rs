@@ -4,8 +4,8 @@ use std::str::FromStr;
 
 use muster_proto::{Span, Time};
 
-/// Daily opening hours, in microseconds since midnight. If `closes` is before `opens`, it is on the
-/// next day.
+/// Daily opening hours, in microseconds since midnight. If `closes` is less than `opens`, the pool
+/// closes on the next day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DailyHours {
     opens: u64,

@@ -71,14 +71,14 @@ mod tests {
     #[test]
     fn parses_and_sorts_availability_intervals() {
         let text = "host,from,to\nb,0,1h\na,7200,3h\na,10,20\na,5,5\n";
-        let times = HostTimes::read(text).expect("a table");
+        let times = HostTimes::read(text).expect("the table is valid");
         let hosts: Vec<_> = times.hosts().collect();
         let secs = |from, to| (Span::secs(from), Span::secs(to));
         assert_eq!(
             hosts,
             [&[secs(10, 20), secs(7_200, 10_800)][..], &[secs(0, 3_600)]]
         );
-        let error_for = |text| HostTimes::read(text).expect_err("no table").to_string();
+        let error_for = |text| HostTimes::read(text).expect_err("the table is invalid").to_string();
         assert!(error_for("host,from\na,1\n").contains("a heading such as to"));
         assert!(error_for("host,from,to\na,1,late\n").starts_with("has \"late\" in row 2"));
     }

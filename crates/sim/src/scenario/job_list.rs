@@ -40,8 +40,8 @@ pub struct ListedTask {
     pub input_bytes: Option<u64>,
     /// The size of the output, if the list states it. 0 means no file.
     pub output_bytes: Option<u64>,
-    /// Whether the list has no run time for this job, so that one is drawn from the work's
-    /// distribution.
+    /// Whether the list omits this job's run time. The run time is then drawn from the distribution
+    /// in the `[[work]]` table.
     pub is_untimed: bool,
     /// The number of nodes on which the job ran, or 0 if the list does not state it.
     pub nodes: u32,
@@ -51,7 +51,7 @@ pub struct ListedTask {
     pub links: Option<Box<TaskLinks>>,
 }
 
-/// The settings shared by jobs with the same template.
+/// The category, resources and other settings that several jobs can have in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobKind {
     pub category: String,
@@ -174,8 +174,9 @@ impl FoundJobs {
         *self.counts.entry(reason).or_default() += 1;
     }
 
-    /// Adds a job that a batch system has run with this time limit. Batch systems let jobs overrun
-    /// their limits, so the limit is raised if it would cut the recorded run time short.
+    /// Adds a job from a batch system's records. A recorded job may have run for longer than its
+    /// `time_limit`. The limit is then raised to the run time, so that the simulated job can
+    /// finish.
     fn push_recorded(&mut self, mut found: FoundJob, time_limit: Option<Span>) {
         if let Some(limit) = time_limit.filter(|limit| limit.0 > 0) {
             if limit < found.job.run_time {
@@ -255,8 +256,8 @@ fn check_submitters(jobs: &[FoundJob]) -> Result<(), InvalidJobs> {
     Ok(())
 }
 
-/// Returns whether `text` is in one of the non-CSV formats, which must not be normalised like a
-/// spreadsheet export.
+/// Returns whether `text` is in a supported format other than CSV. The caller may normalise a CSV
+/// export from a spreadsheet, but must leave these formats unchanged.
 pub fn has_fixed_format(text: &str) -> bool {
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
     wfformat::is_json(text)

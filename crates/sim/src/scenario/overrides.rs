@@ -13,6 +13,7 @@ use super::suggestions::nearest_words;
 #[derive(Debug)]
 pub(super) struct OverrideSet<'d> {
     all: &'d [ParsedOverride<'d>],
+    /// For each override in `all`, whether it has matched a key.
     used: Vec<bool>,
     /// Every key that could be overridden, with and without its path.
     settable: BTreeSet<String>,
@@ -74,7 +75,7 @@ impl<'d> OverrideSet<'d> {
         last
     }
 
-    /// Returns whether there is an override below `path`.
+    /// Returns whether an override sets a key inside the table at `path`.
     pub fn has_key_below(&self, path: &str) -> bool {
         self.all.iter().any(|change| {
             let rest = change.key.strip_prefix(path);

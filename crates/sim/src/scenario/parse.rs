@@ -79,7 +79,8 @@ pub(super) struct LoadContext<'d> {
 }
 
 impl<'d> LoadContext<'d> {
-    /// Returns the location of `span`, which is within `enclosing`.
+    /// Returns the line of the byte range `span`. If the `enclosing` value comes from an override,
+    /// returns the location of that override instead.
     pub fn locate(&self, enclosing: SourceLocation<'d>, span: Range<usize>) -> SourceLocation<'d> {
         match enclosing {
             SourceLocation::Override(text) => SourceLocation::Override(text),
@@ -240,8 +241,8 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
     let hosts = keys.host_times("hosts")?;
     let total_workers = keys.count("total_workers", 1..=WORKERS_MAX)?;
     let machines = match &hosts {
-        // 0 stands for one machine per worker, and is replaced when the workers are distributed
-        // over the sites.
+        // 0 means one machine per worker. `resolve_totals` later replaces the 0 with the number of
+        // machines at each site.
         None if total_workers.is_some() => keys.count("machines", 1..=WORKERS_MAX)?.unwrap_or(0),
         Some(hosts) => u32::try_from(hosts.hosts().len()).unwrap_or(WORKERS_MAX),
         None => keys.require("machines", |keys, key| keys.count(key, 1..=WORKERS_MAX))?,

@@ -20,7 +20,7 @@ use super::suggestions::{is_likely_typo, suggest};
 use super::validate::{Reference, ReferenceKind};
 use super::{Bytes, DailyHours, Dist, Duration, HostTimes, Rate};
 
-/// A table with the context for reading it.
+/// Reads the keys of one TOML table, and remembers which keys were requested.
 #[derive(Debug)]
 pub(super) struct TableReader<'r, 'd> {
     reader: &'r mut LoadContext<'d>,
@@ -30,14 +30,16 @@ pub(super) struct TableReader<'r, 'd> {
     title: String,
     /// The table's path in overrides. Empty for the scenario itself.
     path: String,
-    /// Whether an override without a path applies to this table.
+    /// Which forms of override apply to this table.
     reach: OverrideReach,
     known_keys: Vec<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OverrideReach {
+    /// Overrides apply with or without a path, for example `latency=1ms`.
     Bare,
+    /// Only overrides with a path apply, for example `link.latency=1ms`.
     Dotted,
 }
 
@@ -394,8 +396,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
             || self.reader.overrides.has_key_below(&path)
     }
 
-    /// Calls `read` for each `[[key]]` table. In overrides, a table is identified by the value of
-    /// its `label` key.
+    /// Calls `read` for each `[[key]]` table. `label` is the key that identifies a table in
+    /// overrides. For example, with the label `name`, `pool.condor` is the pool named `condor`.
     pub fn each<T>(
         &mut self,
         key: &'static str,
@@ -443,7 +445,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         Ok(values)
     }
 
-    /// Refuses keys that were not requested.
+    /// Consumes the reader. Fails if the table has a key that was not requested.
     pub fn finish(self) -> Result<(), InvalidScenario> {
         self.refuse_unknown()
     }
@@ -487,7 +489,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
     /// Returns the value from an override, or else from the file.
     fn find_value(&mut self, key: &'static str, reach: OverrideReach) -> Option<FoundValue<'d>> {
         self.known_keys.push(key);
-        // Bare overrides skip `[claims]`, so that `workers=10` does not change a published figure.
+        // `[claims]` holds published results to compare with. An override without a path, such as
+        // `workers=10`, must not change them.
         let bare = (reach == OverrideReach::Bare && self.path != "claims").then_some(key);
         match self
             .reader
@@ -621,8 +624,8 @@ const MEAN_MIN: Span = Span::millis(1);
 /// Maximum value in `[claims]`: above any reported value, and small enough to be an exact integer
 /// in an `f64`.
 const CLAIM_MAX: f64 = 1e15;
-/// The maximum length of a name. Two names, with numbers and dashes, must fit into a worker's name
-/// such as `campus12-condor-345678`.
+/// The maximum length of a name. A worker's name, such as `campus12-condor-345678`, must have space
+/// for a site name, a pool name and two numbers.
 const NAME_BYTES_MAX: usize = 24;
 /// The maximum digits in a site number plus a worker number.
 const DIGITS_MAX: usize = 5 + 8;

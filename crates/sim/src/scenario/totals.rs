@@ -27,8 +27,8 @@ impl Scenario {
 }
 
 impl PoolSpec {
-    /// Returns this pool's share for the site with the 0-based index `number`, out of `count`
-    /// sites.
+    /// Returns a copy of this pool with one site's share of the workers. `number` is the site's
+    /// 0-based index among `count` sites.
     pub fn at_site(&self, number: u32, count: u32) -> PoolSpec {
         let share = self.total_workers.map_or(u32::MAX, |total| {
             total / count + u32::from(number < total % count)
@@ -40,8 +40,9 @@ impl PoolSpec {
     }
 }
 
-/// Returns how many of a pool's `total` workers are not added by events; at least one. Events that
-/// would exceed the total are reduced or dropped.
+/// Returns the number of workers that the pool `name` starts with: `total` minus the workers that
+/// events add later. Reduces or drops events if necessary, so that at least one initial worker
+/// remains.
 fn subtract_added(events: &mut Vec<EventSpec>, name: &str, mut total: u32) -> u32 {
     events.retain_mut(|event| {
         if let EventAction::Add { pool, workers } = &mut event.action

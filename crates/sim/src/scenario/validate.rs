@@ -1,8 +1,8 @@
 //! Validates a scenario as a whole: references, the hierarchy of foremen, and whether every task
 //! can run.
 //!
-//! A "kind" is a `[[master]]` or `[[site]]` table. If its `count` is above 1, its members are named
-//! with a numeric suffix, such as `campus1` and `campus2`.
+//! A `[[master]]` or `[[site]]` table describes a group of identical members. If its `count` is
+//! above 1, the members are named with a numeric suffix, such as `campus1` and `campus2`.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ impl Validator<'_, '_> {
             .error(message)
     }
 
-    /// Checks that names are unique, including the numbered names of a kind's members.
+    /// Checks that names are unique, including the numbered names of a group's members.
     fn check_names(&self) -> Result<(), InvalidScenario> {
         let Scenario {
             masters,
@@ -405,8 +405,8 @@ enum RootMasters<'a> {
     Kind(&'a str),
 }
 
-/// Returns whether `name` names a member of `kind`: the kind's own name if `count` is 1, or else
-/// that name followed by a number.
+/// Returns whether `name` names a member of a group. For the group `campus`, the member is `campus`
+/// if `count` is 1. Otherwise the members are `campus1`, `campus2` and so on.
 fn is_member_name(name: &str, kind: &str, count: u32) -> bool {
     match count {
         0 => false,
@@ -418,7 +418,8 @@ fn is_member_name(name: &str, kind: &str, count: u32) -> bool {
     }
 }
 
-/// Returns whether two kinds have the same name, possibly with a number appended.
+/// Returns whether the names of two groups could be confused. For example, a group `campus` with
+/// several members collides with a group `campus2`.
 fn names_collide(one: &str, one_count: u32, other: &str, other_count: u32) -> bool {
     let numbered = |many: &str, count: u32, name: &str| {
         let number = name.strip_prefix(many).unwrap_or_default();

@@ -136,7 +136,9 @@ fn read_settings(
     })
 }
 
-/// Reads `run` and `runs`, which apply to the listed jobs without a run time.
+/// Reads the run times for listed jobs that have none. The key `runs` gives a run time per
+/// category, and the key `run` gives a distribution for all other categories. Returns a note if the
+/// list's own run times take precedence over these keys.
 fn read_run_times(
     keys: &mut TableReader<'_, '_>,
     spec: &mut WorkSpec,

@@ -14,6 +14,7 @@ pub(super) struct Record {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordKind {
+    /// A master has started with this epoch.
     Opened(Epoch),
     /// References this file, as a submit or a result does.
     Names(u8),
@@ -52,12 +53,14 @@ pub(super) fn digest_of(file: u8) -> Digest {
     Digest([file; 32])
 }
 
-/// The replication role stored in a state directory: a primary without a standby, a primary with
-/// one, or a standby's mirror.
+/// The replication role that is stored on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
+    /// A primary without a standby.
     Alone,
+    /// A primary with a standby.
     Paired,
+    /// A standby's copy of the primary's state.
     Mirror(MirrorId),
 }
 
@@ -104,7 +107,8 @@ impl Disk {
     }
 }
 
-/// Returns whether the last record about a file references it rather than releases it.
+/// Returns whether the records still reference a file, that is, no release follows its last
+/// reference.
 pub(super) fn is_needed<'a>(
     records: impl DoubleEndedIterator<Item = &'a Record>,
     file: u8,

@@ -25,8 +25,9 @@ pub(super) struct Host {
     /// The random ID of the current process, or 0 while the host is down.
     pub number: u64,
     pub paused_until: Time,
+    /// The disk commits no records until this time.
     pub slow_until: Time,
-    /// The rate of the host's clock, in thousandths.
+    /// The speed of the host's clock. 1000 is exact.
     rate: u64,
 }
 
@@ -76,8 +77,8 @@ impl Host {
 }
 
 impl World {
-    /// Starts a master on a host's disk. For a promoted standby, `promoted` is its process ID as
-    /// recorded in the catalog.
+    /// Starts a master on a host's disk. If the master is a promoted standby, `promoted` is the
+    /// process ID that the standby has recorded in the catalog.
     pub fn start_primary(&mut self, host: usize, promoted: Option<u64>) -> Result<(), Finding> {
         let (process_id, id) = (promoted.unwrap_or_else(|| self.rng.next()), self.rng.next());
         let host = &mut self.hosts[host];
@@ -170,8 +171,9 @@ impl World {
         }
     }
 
-    /// Simulates one step of the master: commits pending records, may delete a file whose release
-    /// is acknowledged, and may append a new record.
+    /// Simulates one step of the master. First commits the pending records. Then picks a random
+    /// file, and deletes it if the journal no longer needs it. Finally, appends a new record in
+    /// half of the steps.
     fn simulate_master_step(&mut self, host: usize) {
         let Host {
             disk,

@@ -156,8 +156,8 @@ impl World {
         }));
     }
 
-    /// Commits a standby's pending records, then reports its progress or reconnects. It dials a
-    /// random host, so that it sometimes reaches a replaced primary.
+    /// Commits a standby's pending records. The standby then reports its progress, or reconnects.
+    /// To reconnect, the standby dials a random host, which is sometimes a replaced primary.
     pub fn tick_standby(&mut self, host: usize) -> Result<(), Finding> {
         let Host {
             disk,

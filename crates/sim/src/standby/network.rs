@@ -1,5 +1,5 @@
-//! The network for the standby chaos tests. Each link carries ordered streams, which partitions
-//! delay.
+//! The network for the standby chaos tests. Each link carries ordered streams of messages. A
+//! partition delays messages, but does not drop them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

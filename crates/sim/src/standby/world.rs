@@ -332,8 +332,9 @@ impl World {
                 let is_only_copy =
                     !(0..HOSTS).any(|other| other != host && self.may_be_primary(other));
                 self.crash(host, duration);
-                // Usually spare the only complete copy, so that most tests can recover. The
-                // remaining tests verify that a stale standby never takes over.
+                // If this disk has the only complete journal, erase it in only 5 % of cases, so
+                // that most tests can recover. The other tests verify that a stale standby never
+                // takes over.
                 if !is_only_copy || self.rng.permille(50) {
                     self.hosts[host].disk = Disk::empty(CopyId(self.rng.next()));
                 }

@@ -17,10 +17,11 @@ use crate::chaos_task::{CORRECTION, digest_from_seed, path};
 /// The delay before a rejected request is resent.
 const RETRY_DELAY: Span = Span::secs(1);
 
-/// Maximum number of task ranges that a user watches individually, before it switches to watching
-/// all tasks. Chaos tests stay below this limit, because a restore can lose individual submits.
+/// The maximum number of task ranges that a user watches individually. With more ranges, the user
+/// watches all tasks. Chaos tests stay below this limit, because a master that is restored from a
+/// backup can lose individual submits.
 pub(super) const SEPARATE_RANGES_MAX: usize = 256;
-/// How many task numbers after each submit a cancellation also covers.
+/// A cancellation also targets this many task numbers after the last task of each submit.
 const NEIGHBOURS: u64 = 8;
 
 impl User {
@@ -148,8 +149,8 @@ impl User {
         }
     }
 
-    /// Remembers a failed task for a later retry. Also starts tracking an unknown task ID, as a
-    /// retry has.
+    /// Remembers a failed task for a later retry. Also adds an unknown task ID to the expected
+    /// ranges, because a retried task has a new ID.
     pub(super) fn track_outcome(&mut self, outcome: &Outcome) {
         let task = outcome.task;
         if self.watches_all
@@ -169,8 +170,8 @@ impl User {
         }
     }
 
-    /// Queues a retry of two thirds of the failed tasks, and first corrects the inputs of half of
-    /// those. The master also retries their dependents.
+    /// Queues a retry of two thirds of the failed tasks. Half of the retried tasks first get
+    /// corrected inputs. The master also retries the tasks that depend on a retried task.
     fn plan_retry(&mut self) {
         let tasks: Vec<TaskId> = self
             .failed
@@ -251,8 +252,8 @@ fn corrected_body(body: &TaskBody) -> TaskBody {
     body
 }
 
-/// Adds a shared input to a template, but only if it has a submit key. Without a key, the template
-/// itself is the only thing that identifies the submit, so it must not change.
+/// Adds a shared input to a template whose `submit` field identifies its submit. Any other template
+/// stays unchanged, because only its contents identify the submit.
 fn corrected_template(template: &Template) -> Arc<Template> {
     let mut template = template.clone();
     template

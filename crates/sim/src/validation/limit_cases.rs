@@ -188,8 +188,8 @@ impl LimitCase {
     }
 }
 
-/// Converts the layers to real tasks. The master must be fresh, because dependencies assume that
-/// task IDs start at 1. `store` is called with the contents of each input.
+/// Converts the layers to real tasks. The master must not have had any tasks before, because the
+/// dependencies assume that task IDs start at 1. `store` is called with the contents of each input.
 ///
 /// # Errors
 /// Returns any error from `store`.

@@ -155,9 +155,9 @@ fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String
     toml
 }
 
-/// Returns the pool keys that reproduce a worker's kill in the real run. The worker starts after
-/// `restart_delay`, is evicted at the kill time, restarts after the same delay, and then outlives
-/// the work.
+/// Returns the TOML keys for a worker's pool that simulate the worker being killed, as in the real
+/// run. The kill is modelled as an eviction, and `restart_delay` as a wait in the batch queue. The
+/// work ends before a second eviction would happen.
 fn eviction_keys(workload: &Workload, worker: usize, restart_delay: Span) -> String {
     let kill = workload.kills.iter().find(|(killed, _)| *killed == worker);
     kill.map_or_else(String::new, |(_, at)| {
@@ -207,7 +207,7 @@ mod tests {
             assert_eq!(report.received, workload.lengths.len() as u64, "{kind:?}");
             assert!(
                 (lower_bound_s..lower_bound_s + 3.0).contains(&report.makespan_s),
-                "{kind:?}: {lower_bound_s} s at least, not {}",
+                "{kind:?}: expected just over {lower_bound_s} s, got {}",
                 report.makespan_s
             );
             assert_eq!(losses > 0, !workload.kills.is_empty(), "{kind:?}");

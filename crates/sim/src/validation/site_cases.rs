@@ -32,6 +32,7 @@ struct Submit {
     tasks: u32,
     /// The values from which each task's core count is drawn.
     cores: &'static [u64],
+    /// The smallest and the largest memory request of a task.
     memory_mib: (u64, u64),
     /// Whether the run time grows with the memory, and the largest tasks come first.
     is_sorted: bool,

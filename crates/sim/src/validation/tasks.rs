@@ -86,7 +86,8 @@ pub fn output_bytes(own_bytes: u64, length: Span) -> u64 {
     own_bytes + seconds(length).len() as u64 + 1
 }
 
-/// Returns the command of a task: it sleeps, and writes a unique output file if it has files.
+/// Returns a command that sleeps for `seconds`. If `has_files`, the command also writes a unique
+/// output file.
 fn command(seconds: &str, has_files: bool) -> Argv {
     let argv = if has_files {
         Argv::new(&["/bin/sh", "-c", SCRIPT, "task", seconds])

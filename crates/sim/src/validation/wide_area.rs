@@ -79,8 +79,9 @@ impl WorkShape {
         }
     }
 
-    /// Returns a lower bound on the makespan. It is the longer of the sleep time and the input
-    /// upload time, plus one round trip, or two if there are files.
+    /// Returns a lower bound on the makespan. Takes the time for sleeping or the time for uploading
+    /// the inputs, whichever is longer. Then adds one round trip, and a second round trip if the
+    /// tasks have files.
     pub fn least_time(self, link: WideAreaLink) -> Span {
         let slots = u64::from(SITE_WORKERS * SITE_WORKER_CORES);
         let steps = self.steps();

@@ -76,9 +76,9 @@ struct Channel {
     paths: Vec<usize>,
     /// The last rate computation that visited this channel.
     round: u64,
-    /// During a rate computation, the unallocated bandwidth. `waiting` counts the transfers that
-    /// have no rate yet.
+    /// The bandwidth that the current rate computation has not allocated yet.
     left: f64,
+    /// The number of transfers that have no rate yet in the current computation.
     waiting: u64,
     /// The fraction of the bandwidth in use since `load_since`.
     load: f64,
@@ -143,8 +143,8 @@ impl Bandwidth {
         StartedTransfer { path, completes_at }
     }
 
-    /// Queues a file behind the other files that this method has queued on the path's channels.
-    /// Returns its start time, which is no earlier than `ready`.
+    /// Queues a file on each channel of `path`, behind the files from earlier calls. Returns when
+    /// the file's transfer starts, which is no earlier than `ready`.
     pub fn take_turn(&mut self, ready: Time, path: &Path, bytes: u64) -> Time {
         let ends = path
             .channels
@@ -158,8 +158,9 @@ impl Bandwidth {
         start
     }
 
-    /// Returns when a file starts on a path's only connection, no earlier than `ready`. A
-    /// connection sends its files in order, except that much smaller files overtake larger ones.
+    /// Queues a file on a path whose transfers share one connection. Returns when the file's
+    /// transfer starts, which is no earlier than `ready`. Files of similar size are sent in order,
+    /// but a much smaller file may overtake them.
     pub fn start_in_order(&mut self, ready: Time, path: Path, bytes: u64) -> Time {
         let rates = path
             .channels
@@ -279,8 +280,9 @@ impl Bandwidth {
             })
             .collect();
         limited.sort_unstable_by(|a, b| b.cmp(a));
-        // Process channels in order of increasing fair share. A share never falls while rates are
-        // assigned, so a stale heap entry can only be too small, and is reinserted.
+        // Process channels in order of increasing fair share. Assigning a rate can raise the share
+        // of other channels, but never lowers it. An outdated heap entry is therefore reinserted
+        // with its new share.
         let mut shares: BinaryHeap<Reverse<(u64, ChannelId)>> = channels
             .iter()
             .map(|channel| Reverse((self.share_of(*channel).to_bits(), *channel)))

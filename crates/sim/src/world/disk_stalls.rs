@@ -37,8 +37,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Returns `event` if it can be handled now. If it needs a stalled disk, defers it and returns
-    /// `None`.
+    /// Returns `event` if the event can be handled now. An event that needs a stalled disk is
+    /// deferred instead, and the result is `None`.
     pub(super) fn defer_if_disk_stalled(
         &mut self,
         event: ScheduledEvent,

@@ -71,9 +71,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         spec.peer.name = name;
     }
 
-    /// Resolves a name conflict between a dialler and already connected processes, and returns
-    /// whether the new connection is accepted. If the older connection is alive, the dialler is
-    /// rejected and renamed. If the older connection is silent, it is closed.
+    /// Returns whether `listener` accepts the new connection from `dialler`.
+    ///
+    /// Another process may already be connected under the dialler's name. If its connection is
+    /// alive, the dialler is rejected and renamed. Otherwise that old connection is closed.
     pub(super) fn admit_name(&mut self, conn: ConnId, dialler: ActorId, listener: ActorId) -> bool {
         if !self.has_shared_names {
             return true;

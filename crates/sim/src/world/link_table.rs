@@ -12,8 +12,8 @@ pub(super) struct Link {
     pub conn: ConnId,
     pub side: ConnectionSide,
     pub peer: ActorId,
-    /// Whether this end is a child that is still sending its inventory, the list of its attempts
-    /// that it sends after connecting.
+    /// Whether this end is a child that has not finished sending its inventory. The inventory lists
+    /// the child's attempts, and is sent after each connect.
     pub is_sending_inventory: bool,
 }
 

@@ -1,4 +1,7 @@
 //! Opens and closes connections between simulated processes, and delivers their frames.
+//!
+//! A direction of a connection is "cut" while a network partition blocks it. An endpoint is
+//! "silent" while it receives no packets, and closes if that lasts for `IDLE_TIMEOUT`.
 
 use muster_proto::machine::{FetchResult, Input, Relation};
 use muster_proto::peer::Role;
@@ -23,7 +26,7 @@ pub(super) enum CloseMode {
 }
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Schedules the next attempt to dial a parent.
+    /// Schedules the next attempt to dial a parent. `dial` is the index of that parent's dialer.
     pub(super) fn schedule_dial(&mut self, actor: ActorId, dial: usize) {
         let host = &mut self.actors[actor.0];
         let (incarnation, latency_us) = (host.incarnation, host.details.spec.latency_us);

@@ -1,8 +1,7 @@
 //! Mutants: bugs that are injected deliberately, to verify that the chaos checkers detect them.
 //!
-//! The production state machines contain no mutants, so each mutant changes an output before it is
-//! performed, or an input before it is delivered. All hooks are in this file, and do nothing unless
-//! their mutant is active.
+//! The production state machines contain no mutants. Instead, a mutant alters a state machine's
+//! inputs or outputs. The hooks in this file do nothing unless their mutant is active.
 
 use std::sync::Arc;
 
@@ -60,28 +59,28 @@ pub enum Mutant {
     BlameForHost,
     /// Attempts lost to a full disk are blamed on their tasks.
     BlameForDisk,
-    /// Of two processes with one name, the newer connection always closes the older one.
+    /// A new connection always displaces a connected process that has the same name.
     PushOffNamesake,
     /// Workers receive different templates under the same template ID.
     ReuseTemplateNumbers,
-    /// A snapshot holds only the files that `--checkpoint` names, and no other output.
+    /// A checkpoint holds only the files that `--checkpoint` names, and no other output.
     SaveOnlyState,
-    /// A snapshot does not hold standard output.
+    /// A checkpoint does not hold standard output.
     SaveNoStdout,
     /// Inputs that a task has deleted reappear when it resumes.
     SaveNoDeletions,
     /// A program that saves a checkpoint and exits on request is reported as done.
     StoppedIsDone,
-    /// A master drops the snapshots of runs that were stopped.
+    /// A master drops the checkpoints of runs that were stopped.
     DropSnapshots,
     /// A restart resets the counts of `--retries`.
     ForgetRetries,
     /// A submitted input takes precedence over another task's output of the same name.
     LocalFileWins,
-    /// The retry after an out-of-memory failure is sized for workers that lack a feature which the
-    /// task needs.
+    /// After an out-of-memory failure, the master chooses the retry's memory by looking at all
+    /// workers, including workers that cannot run the task.
     SizeByAnyWorker,
-    /// `--delay` spaces leases instead of starts.
+    /// `--delay` sets the time between leases, instead of the time between task starts.
     PaceLeases,
     /// A run whose worker reconnects is cancelled, regardless of its progress.
     CancelReturningRun,
@@ -289,8 +288,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Returns whether the active mutant hides from `actor` that a file from `source` did not fit
-    /// on its disk.
+    /// Returns whether the `PinInputs` mutant suppresses a disk-full error. It does so when `actor`
+    /// fetches a file from one of its children.
     pub(super) fn hides_full_disk(&self, actor: ActorId, source: ActorId) -> bool {
         self.has_mutant(Mutant::PinInputs) && self.parents(source).contains(&actor)
     }

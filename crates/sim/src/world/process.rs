@@ -130,8 +130,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.handle_input(actor, Input::Local(input));
     }
 
-    /// Replaces a journal's durable records with `records` if that shortens it. Returns whether it
-    /// did.
+    /// Replaces a journal's durable records with `records`, but only if the journal becomes
+    /// shorter. Returns whether the records were replaced.
     pub fn compact_journal(&mut self, actor: ActorId, records: Vec<Vec<u8>>) -> bool {
         self.actors[actor.0].journal.compact(records)
     }

@@ -60,8 +60,8 @@ impl Processor {
         self.busy_until = now;
     }
 
-    /// Returns the earliest end of the event loop's current turn. Short delays are not simulated,
-    /// because they would not reduce the number of frames.
+    /// Returns when the event loop's current turn ends, or `Time(0)` if the CPU is at most 1 ms
+    /// behind. Such short turns are not simulated, because they would not make batches larger.
     pub fn turn_end(&self, now: Time) -> Time {
         let is_behind = self.channels.is_some() && self.busy_until > now + Span::millis(1);
         if is_behind { self.busy_until } else { Time(0) }
@@ -163,6 +163,6 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 }
 
-/// The maximum fraction of a CPU that keep-alives use. Beyond it, a real process would lose
-/// connections; the simulated process continues slowly.
+/// The maximum fraction of a CPU that keep-alives use. With a higher load, a real process would
+/// lose connections, whereas the simulated process only becomes slow.
 const KEEP_ALIVE_SHARE_MAX: f64 = 0.95;

@@ -186,8 +186,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Asks a run to exit gracefully. A queued run is reported as lost instead, and a scenario task
-    /// without checkpoints is killed.
+    /// Asks a run to exit gracefully. There are two exceptions. A run that is still queued is
+    /// reported as lost. A run from a scenario is killed if its task makes no checkpoints.
     pub(super) fn stop_run(&mut self, actor: ActorId, run: u64) {
         let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
         self.extended_ends.remove(&(actor, incarnation, run));
@@ -226,8 +226,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 .stop_after
                 .map_or(elapsed, |existing| existing.min(elapsed)),
         );
-        // Schedule a new end event. It is no later than the original one, which will then find the
-        // run gone.
+        // Schedule a new `RunDone` event. The original event does not fire earlier, and is ignored
+        // because the run has been removed by then.
         let end = if is_modelled {
             now
         } else {
@@ -297,8 +297,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };
-        // A run's output is its task ID. If the run has ended, return wrong output, which the
-        // worker must not pass on.
+        // The simulated output of a run is its task ID. If the run has ended, return deliberately
+        // wrong output, to test that the worker discards it.
         let run_spec = process.runs.get(request.run.0);
         let written = run_spec.map(|run_spec| run_spec.attempt.key.task.to_string());
         let chunk = OutputChunk {

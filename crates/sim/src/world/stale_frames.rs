@@ -54,8 +54,9 @@ impl StaleFrames {
         attempts.map(|assigned| assigned.attempt_no).max()
     }
 
-    /// Resets the epochs that a restarted receiver has seen, so that it gets no stale frames for
-    /// now. It could not recognise them, and a real new link would never carry any.
+    /// Stops sending stale frames to a restarted receiver until it has seen an epoch again. Before
+    /// then, the receiver could not tell that a frame is stale. In reality, a new link never
+    /// carries stale frames.
     pub(super) fn receiver_started(&mut self, actor: ActorId) {
         for ((_, to), history) in &mut self.by_link {
             if *to == actor {

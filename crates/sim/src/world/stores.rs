@@ -1,8 +1,8 @@
 //! Simulated content stores: their capacity, and which files survive a power cut.
 //!
-//! A size-limited disk is enlarged until it can hold the files of the largest task seen so far.
-//! Each task's own files therefore always fit, but little else does. That is the minimum under
-//! which Muster promises progress (guarantee X11).
+//! A size-limited disk is enlarged until it can hold the files of the largest task seen so far. The
+//! files of one task therefore always fit, with little space to spare. Muster promises to make
+//! progress even with such a small disk (guarantee X11).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -107,8 +107,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     ) -> bool {
         if self.config.cache_disk_bytes.is_some() {
             let host = &mut self.actors[actor.0].details;
-            // Count the template's inputs too, because they are fetched even if a task's own input
-            // of the same name replaces them.
+            // Count all of the template's inputs. The worker fetches a template input even if the
+            // task overrides it with an input of the same name.
             let inputs = run
                 .template
                 .files()

@@ -1,4 +1,7 @@
 //! Tests of the simulated world with a minimal state machine.
+//!
+//! The tests search a log with lines such as `0 link down`, in which actor 0 is the master and
+//! actor 1 is the worker. A cut is a network partition in one direction.
 
 use muster_proto::machine::{Deadline, FetchResult, Gate, Machine, Urgency};
 use muster_proto::peer::Role;
@@ -18,7 +21,7 @@ fn a_short_cut_delays_frames_and_loses_none() {
     let before = world.observer.numbers_received();
     world.run_until(secs(30));
     let after = world.observer.numbers_received();
-    assert!(after.len() > before.len() + 15, "what was held back came");
+    assert!(after.len() > before.len() + 15, "the delayed frames arrive after the cut");
     assert!(
         after.windows(2).all(|two| two[1] == two[0] + 1),
         "in order, without a gap: {after:?}"
@@ -39,13 +42,13 @@ fn long_cut_times_out_each_end_separately_and_the_child_reconnects() {
         downs.iter().all(|at| (secs(19)..=secs(23)).contains(at)),
         "{downs:?}"
     );
-    assert_ne!(downs[0], downs[1], "no common clock");
+    assert_ne!(downs[0], downs[1], "the two ends time out at different times");
     world.run_until(secs(70));
     let ups = world.observer.times("up");
-    assert_eq!(ups.len(), 4, "both have it again");
+    assert_eq!(ups.len(), 4, "both ends report the new link");
     assert!(
         ups[2] > secs(60) && ups[2] < secs(64),
-        "within the greatest pause: {ups:?}"
+        "the worker redials within 4 s: {ups:?}"
     );
 }
 
@@ -62,7 +65,7 @@ fn one_way_cut_times_out_the_receiver_first() {
     assert_eq!(
         world.observer.count("up"),
         2,
-        "nothing gets through to make a new one"
+        "no new link opens during the cut"
     );
 }
 
@@ -111,7 +114,7 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
     let sent = world.observer.times("1 left");
     assert_eq!(
         durable[0], sent[0],
-        "the frame leaves at the instant its record is safe"
+        "the frame is sent as soon as its record is durable"
     );
     let mut lost = 0;
     for seed in 0..20 {
@@ -124,13 +127,13 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
         assert_eq!(
             world.observer.count("1 left"),
             0,
-            "nothing was said that a crash could undo"
+            "no frame is sent before its record is durable"
         );
         lost += usize::from(world.journal(WORKER).appended() == Lsn(0));
     }
     assert!(
         (1..20).contains(&lost),
-        "a tail that was not durable is lost at times: {lost}"
+        "only some crashes lose the unsynced record: {lost}"
     );
 }
 
@@ -152,7 +155,7 @@ fn fetch_succeeds_only_if_the_peer_has_the_file() {
     world.kill_process(WORKER, None);
     assert!(
         world.contents(WORKER).is_empty(),
-        "a worker's store is scratch"
+        "a crash empties the worker's store"
     );
 }
 
@@ -306,7 +309,7 @@ impl Machine for TestMachine {
                     master: MasterId(1),
                     attempts,
                 });
-                let link = self.link.expect("a clock that runs has a link");
+                let link = self.link.expect("the machine ticks only while connected");
                 out.push(Output::Send { link, frame, gate });
             }
             Input::Frame { .. }

@@ -139,8 +139,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
-    /// Returns whether a file is sent without a request, as small files between masters and foremen
-    /// are.
+    /// Returns whether a file is pushed, that is, sent without a request. Masters and foremen push
+    /// small files to each other.
     fn is_pushed(&self, actor: ActorId, source: ActorId, bytes: u64) -> bool {
         self.are_schedulers(actor, source) && bytes <= PUSHED_BYTES_MAX
     }
@@ -204,7 +204,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns the latency between a child and its parent, given in either order. Returns `None` if
-    /// the parent has no simulated CPU, which only scenarios add.
+    /// the parent has no simulated CPU. Only simulations of scenarios give hosts a CPU.
     pub(super) fn latency_us(&self, one: ActorId, other: ActorId) -> Option<u64> {
         let (lower, upper) = if self.parents(one).contains(&other) {
             (one, other)
@@ -302,8 +302,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Lets `actor` forward a large file while receiving it, provided that its source has the file
-    /// or is streaming it too.
+    /// Lets `actor` forward a large file that is still arriving. This requires a source that either
+    /// has the whole file or is streaming the file too.
     fn start_streaming(&mut self, actor: ActorId, fetch: u64) {
         let process = self.actors[actor.0].process.as_ref();
         let Some(pending) = process.and_then(|process| process.fetches.get(&fetch)) else {
@@ -384,8 +384,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Wakes the transfers that are waiting on `peer`, after its own fetch has progressed or
-    /// failed.
+    /// Wakes the transfers that wait for a file from `peer`. Called when the peer's own fetch of
+    /// that file has progressed or failed.
     fn resume_followers(&mut self, peer: ActorId, digest: Digest) {
         let process = self.actors[peer.0].process.as_mut();
         let followers = process.and_then(|process| process.followers.remove(&digest));
@@ -639,9 +639,11 @@ fn transfer_id(actor: ActorId, fetch: u64) -> u64 {
 /// The bits of a transfer ID that hold the fetch number.
 const FETCH_BITS: u64 = 0xffff_ffff;
 
-/// Returns the maximum rate of a transfer over a short, lossy path, as measured with the real
-/// transport and the proxy of `muster bench transfer`. Nearby peers use Cubic, which treats packet
-/// loss as congestion. For distant peers, the transport follows the delivery rate.
+/// Returns the maximum rate of a transfer over a short, lossy path. The formula was measured with
+/// the real transport and the proxy of `muster bench transfer`.
+///
+/// Nearby peers use Cubic, which treats packet loss as congestion. Distant peers adapt to the
+/// measured delivery rate instead, so the result for them is `None`.
 fn lossy_bytes_per_s(round_trip_us: u64, loss_ppm: u64) -> Option<u64> {
     if loss_ppm == 0 || round_trip_us >= LONG_ROUND_TRIP_US {
         return None;

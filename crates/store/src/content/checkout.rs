@@ -1,6 +1,8 @@
-//! Places stored files in a sandbox, by copying or hard-linking them. A file is hashed first,
-//! unless its seal (a mark that any write invalidates) or its stamp (a snapshot of its metadata)
-//! shows that it is unchanged since it was last verified.
+//! Places stored files in a sandbox, by copying or hard-linking them.
+//!
+//! A file is verified by hashing, unless it is known to be unchanged since the last verification.
+//! Two things can show this: a *seal*, which is a mark that any write invalidates, and a *stamp*,
+//! which is a snapshot of the file's metadata.
 
 use crate::publish::close;
 use crate::sparse::SparseWriter;
@@ -43,8 +45,9 @@ pub enum FileUse {
     Data,
     /// The file is executed.
     ///
-    /// The first execution may fail with `ETXTBSY` if another thread forked during the copy,
-    /// because its child holds the file open for writing until it calls `exec`. Retry in that case.
+    /// The first execution may fail with `ETXTBSY`, and should then be retried. This happens if
+    /// another thread forks during the copy: the child process keeps the file open for writing
+    /// until `exec`.
     Program,
 }
 
@@ -58,8 +61,8 @@ pub struct ExclusiveLink {
 }
 
 impl ExclusiveLink {
-    /// Returns whether the file's attributes prove that it was not modified, without reading it.
-    /// Returns false if its attributes or links have changed.
+    /// Returns whether the file's metadata proves that its contents were not modified. Returns
+    /// false if the metadata, including the link count, has changed.
     pub fn is_untouched(&self) -> bool {
         let stamp = |metadata: &Metadata| {
             (
@@ -82,7 +85,7 @@ impl AsFd for ExclusiveLink {
 
 impl ContentStore {
     /// Hard-links a stored file to `target` for exclusive use. Returns `None` if another process is
-    /// using the file, or if it cannot be locked or linked.
+    /// using the file, or if locking or linking is impossible.
     ///
     /// This is for tasks that can write regardless of permissions. Before dropping the link, the
     /// caller must remove `target`, and call [`verify`](Self::verify) if the file was touched.

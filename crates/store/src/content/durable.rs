@@ -1,10 +1,11 @@
 //! Syncs files to disk before they are acknowledged, for stores that hold the only copy (guarantee
 //! X10).
 //!
-//! Once a journal record refers to a file, the sender may delete its copy. The files of a batch of
-//! records are therefore synced together, before the records. Until then, a file can be visible
-//! without being synced. After a restart, a file that no record refers to is verified before the
-//! store reports that it has the file.
+//! Once a journal record refers to a file, the file's sender may delete its own copy. Before a
+//! batch of records is written, all files that the batch refers to are therefore synced.
+//!
+//! A file without a record may be visible but not synced, so a power cut can damage it. After a
+//! restart, the store verifies such a file before reporting it as present.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

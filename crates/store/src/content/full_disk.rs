@@ -1,9 +1,11 @@
 //! Records when a store's disk was last full.
 //!
-//! A full disk may truncate a running program's output, and space may be free again before the
-//! program exits. Any code that frees space therefore first records that the disk was full. The
-//! time is also recorded in the store's neighbours: the other shared stores on the same host and
-//! disk.
+//! A full disk may truncate a running program's output. If space is freed before the program exits,
+//! the cause would go unnoticed. Any code that frees space therefore first records that the disk
+//! was full.
+//!
+//! The time is also recorded in the store's neighbours: the other shared stores on the same host
+//! and disk.
 
 use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io;

@@ -161,7 +161,7 @@ mod tests {
             assert_eq!(
                 cache.get(path, STAMP),
                 None,
-                "and the old digest is forgotten"
+                "a lookup with a changed stamp removes the entry"
             );
         }
         assert!(cache.is_empty() && cache.paths_by_use.is_empty());

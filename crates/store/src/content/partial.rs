@@ -41,9 +41,10 @@ pub struct Partial {
     contents: File,
     pairs: File,
     present: Mutex<ChunkRanges>,
-    /// The file's metadata after our last write, or `None` if another process may have written to
-    /// it. The mutex also serializes writers, which would otherwise spin on the kernel's inode
-    /// lock.
+    /// The file's metadata after our last write. `None` if another process may have modified the
+    /// file.
+    ///
+    /// The mutex also serializes writers, which would otherwise spin on the kernel's inode lock.
     last_write_stamp: Mutex<Option<Stamp>>,
     /// Detects other writers. Without a watch, the complete file is hashed again.
     watch: Option<OpenWatch>,
@@ -127,8 +128,8 @@ impl Partial {
             offset += count as u64;
             io::IoSlice::advance_slices(&mut slices, count);
         }
-        // Also check the size, because `truncate` does not open the file, so the watch cannot see
-        // it.
+        // Also check the size. The watch only sees a file being opened, and `truncate` works
+        // without opening the file.
         *last_write_stamp = is_unmodified
             .then(|| stamp_of(&self.contents))
             .flatten()
@@ -281,8 +282,8 @@ impl ContentStore {
         Ok(partial)
     }
 
-    /// Reserves space for a file to grow to `bytes`. Only this process's other partial files
-    /// respect the reservation.
+    /// Reserves space for a file to grow to `bytes`. The reservation is only a counter in this
+    /// process, which prevents other partial files from taking the space.
     fn reserve_space(&self, file: &File, bytes: u64) -> io::Result<SpaceReservation> {
         let disk = rustix::fs::fstatvfs(file)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -435,8 +436,9 @@ pub(super) fn leaf_hash(start: ChunkNum, bytes: &[u8], is_root: bool) -> Hash {
     Hash::from_bytes(hasher.finalize_non_root())
 }
 
-/// The minimum file size for an `OpenWatch`. Smaller files are simply hashed again, because a user
-/// has few inotify instances and closing one takes milliseconds.
+/// The minimum file size for an `OpenWatch`. Smaller files are simply hashed again, because watches
+/// are expensive: each user has only a few inotify instances, and closing an instance takes
+/// milliseconds.
 const WATCHED_BYTES_MIN: u64 = 32 << 20;
 /// Free space that transfers leave for other writes, such as the few lines that a task prints.
 const SPACE_LEFT_BYTES: u64 = 1 << 20;

@@ -1,10 +1,11 @@
 //! Reads parts of a stored file, each with its own proof.
 //!
-//! BLAKE3 is a hash tree, in which each parent node is a pair of child hashes. The pairs between a
-//! part and the root prove that the part belongs to the digest. Large files are transferred with
-//! these proofs, in the bao format, in units (groups) of 16 KiB. As a result, corruption is
-//! detected within one group, an interrupted transfer can resume, and parts can be forwarded before
-//! the rest has arrived.
+//! BLAKE3 is a hash tree over 1 KiB chunks, in which each parent node is a pair of child hashes.
+//! The pairs between a part and the root prove that the part belongs to the digest.
+//!
+//! Large files are transferred with these proofs, in the bao format, in groups of 16 chunks. As a
+//! result, corruption is detected within one group, an interrupted transfer can resume, and parts
+//! can be forwarded before the rest has arrived.
 //!
 //! An object's hash pairs are computed on first use and stored in `proofs/a/<digest>`, at 64 bytes
 //! per group.

@@ -17,10 +17,10 @@ use super::{ContentError, ContentStore};
 use crate::disk;
 
 impl ContentStore {
-    /// Restores and syncs the files in an earlier process's redo log, and removes the log.
+    /// Restores and syncs the files in the redo log of a crashed daemon, and removes the log.
     ///
-    /// Files that the earlier process had deleted reappear. They are deleted again later, because
-    /// no journal record refers to them.
+    /// This also restores files that the daemon had already deleted. These files are deleted again
+    /// later, because no journal record refers to them.
     ///
     /// # Errors
     /// Fails if a file cannot be read or written. The rest of the log is kept.

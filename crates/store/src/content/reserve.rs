@@ -1,10 +1,12 @@
 //! Reserves disk space for the journal, so that stored files can never fill the disk permanently
 //! (guarantee X11).
 //!
-//! A stored file is deleted only after a journal record says that it is no longer needed. On a full
-//! disk, that record could never be written. A placeholder file, the reserve, therefore occupies
-//! some space, which also works under a quota. The reserve is deleted when the journal needs the
-//! space, and the store accepts no new files until it has been recreated.
+//! A stored file is deleted only after a journal record says that the file is no longer needed. On
+//! a full disk, that record could never be written.
+//!
+//! The store therefore keeps a placeholder file, the reserve, and deletes it when the journal needs
+//! space. This also works under a quota. The store then accepts no new files until the reserve has
+//! been recreated.
 
 use std::fs::{self, File};
 use std::io;

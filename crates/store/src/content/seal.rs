@@ -136,7 +136,7 @@ fn file_times(second: i64, nanoseconds: u32) -> Timestamps {
     }
 }
 
-/// Returns the Unix time one second ago, which no later write can produce.
+/// Returns the Unix time one second ago. Any later write gives a file a newer time than this.
 fn one_second_ago() -> i64 {
     let now = UNIX_EPOCH.elapsed();
     now.map_or(0, |now| now.as_secs().saturating_sub(1)) as i64
@@ -186,11 +186,11 @@ mod tests {
         assert!(!is_sealed_now(&file, DIGEST));
         assert!(seal(&file, DIGEST).unwrap());
         assert!(is_sealed_now(&file, DIGEST));
-        assert!(!is_sealed_now(&file, Digest([8; 32])), "of other contents");
+        assert!(!is_sealed_now(&file, Digest([8; 32])), "the seal is invalid for another digest");
         file.write_all(b"").unwrap();
-        assert!(is_sealed_now(&file, DIGEST), "nothing was written");
+        assert!(is_sealed_now(&file, DIGEST), "an empty write keeps the seal");
         file.write_all(b"!").unwrap();
-        assert!(!is_sealed_now(&file, DIGEST), "at once");
+        assert!(!is_sealed_now(&file, DIGEST), "a write breaks the seal immediately");
     }
 
     #[test]

@@ -37,8 +37,9 @@ pub(super) struct Segments {
     durability: Durability,
     /// Never held during file IO, so an event loop may take this lock.
     index: Mutex<Index>,
-    /// Held while segments are written or synced. The kernel reports a failed write only once, so
-    /// without the lock another thread could consume the writer's error.
+    /// Held while segments are written or synced. The kernel reports a write error only once.
+    /// Without the lock, a thread that syncs could receive the error, and the writing thread would
+    /// miss it.
     appender: Mutex<Appender>,
     /// Recently used segments, newest first.
     open_files: Mutex<VecDeque<(u64, Arc<File>)>>,
@@ -57,8 +58,8 @@ struct Segment {
     synced_bytes: u64,
     /// The digests of all appended entries, including removed ones.
     digests: Vec<Digest>,
-    /// Whether a sync has failed or the file was deleted. The segment's entries then have to be
-    /// copied, because a second sync would succeed without writing them.
+    /// Whether a sync has failed or the file was deleted. The entries must then be copied to
+    /// another segment. Repeating the sync would report success without writing the data.
     is_broken: bool,
 }
 
@@ -230,8 +231,8 @@ impl Segments {
                 end = location.end();
             }
             disk::write_at(&file, &buffer, end - buffer.len() as u64)?;
-            // NFS reports an exceeded quota only on a flush, so flush while the senders still have
-            // their copies.
+            // NFS reports an exceeded quota only on a flush. Flush now, while the peers that sent
+            // these files still have their own copies.
             flush(&file, Durability::Unsynced)
         };
         if let Err(error) = write() {

@@ -34,8 +34,8 @@ pub enum SmallFiles {
 pub(super) struct SeparateFiles {
     /// The files that this process has listed, written or found.
     known: BTreeSet<Digest>,
-    /// Objects that were reported as missing to a local command, which may now copy them into the
-    /// store.
+    /// Objects that a `muster` command on the same host may be about to add, because the command
+    /// was told that they are missing.
     expected: BTreeSet<Digest>,
 }
 
@@ -116,8 +116,9 @@ impl ContentStore {
         Ok(self.path(digest))
     }
 
-    /// Returns whether the store may have the object, without accessing the disk. A file that
-    /// another process has added unexpectedly is missed, which only costs a second transfer.
+    /// Returns whether the store may have the object, without accessing the disk. The answer can be
+    /// wrongly false if another process has added the file without notice. The file is then merely
+    /// transferred again.
     pub fn may_have(&self, digest: Digest) -> bool {
         let separate = lock(&self.separate_files);
         self.segments.is_none()
@@ -135,8 +136,8 @@ impl ContentStore {
         expected.insert(digest);
     }
 
-    /// Removes an object from the segments. Returns true if it was there and has no known separate
-    /// file.
+    /// Removes an object from the segments. Returns false if no segment had the object, or if a
+    /// separate file is known to remain.
     pub fn remove_small(&self, digest: Digest) -> bool {
         self.segments
             .as_ref()
@@ -144,7 +145,8 @@ impl ContentStore {
             && !lock(&self.separate_files).known.contains(&digest)
     }
 
-    /// Compacts one segment if `need` justifies it, and returns whether it did.
+    /// Compacts one segment, if any segment qualifies under `need`. Returns whether a segment was
+    /// compacted.
     ///
     /// # Errors
     /// Fails on an IO error, or if there is no space even for one compaction step. No data is lost.

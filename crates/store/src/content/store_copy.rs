@@ -25,11 +25,11 @@ pub enum LinkPolicy {
     Never,
     /// Only small files. Sandboxes always get copies of them, so no task can reach the shared file.
     SmallFiles,
-    /// All files that tasks cannot write to. When running as root, this means only small files,
-    /// because root ignores permissions.
+    /// All files, relying on permissions to keep tasks from writing to them. A process that runs as
+    /// root links only small files, because root ignores permissions.
     AllFiles,
-    /// All files. For stores that hold only copies of the user's files, and whose sandboxes get a
-    /// copy of every writable file.
+    /// All files, even as root. This is safe if the store holds only copies of the user's files,
+    /// and tasks get their own copy of every file that they can write.
     Always,
 }
 
@@ -45,9 +45,11 @@ impl LinkPolicy {
 }
 
 impl ContentStore {
-    /// Imports a file from the store in the directory `other_root`. The file is hashed, unless it can be
-    /// linked and its seal shows that it is unchanged since its last verification. During a copy,
-    /// `on_progress` is called periodically.
+    /// Imports a file from the store in the directory `other_root`. During a copy, `on_progress` is
+    /// called periodically.
+    ///
+    /// The file is verified by hashing. A hard-linked file skips this step if it has a seal, a mark
+    /// that shows that the file is unchanged since its last verification.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the other store has no readable file of this length, and

@@ -84,7 +84,7 @@ fn import_copies_and_adopt_moves() {
     assert_eq!(
         world.store.import(&world.dir.path().join("alias")).unwrap(),
         stored,
-        "links may lead to inputs"
+        "import follows a symbolic link"
     );
     assert!(file.exists());
     assert_eq!(world.store.adopt(&file).unwrap(), stored);
@@ -125,7 +125,7 @@ fn only_regular_files_are_adopted() {
     for path in &paths {
         let error = world.store.adopt(path).unwrap_err();
         assert!(matches!(error, ContentError::NotAFile { .. }), "{error}");
-        assert!(path.symlink_metadata().is_ok(), "and it stays where it was");
+        assert!(path.symlink_metadata().is_ok(), "a rejected path is not removed");
     }
     for path in &paths[1..] {
         assert!(matches!(
@@ -176,7 +176,7 @@ fn import_by_digest_tolerates_new_mtime_but_not_new_contents() {
     let world = World::new();
     let file = world.file("input", b"before");
     let digest = digest_of(b"before");
-    // Simulates another process that seals the file.
+    // Simulates another process that marks the file as verified by changing its timestamp.
     let set_time = || {
         let file = File::options().write(true).open(&file).unwrap();
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
@@ -298,14 +298,14 @@ fn contents_are_placed_as_links_or_copies() {
     fs::write(&copied, b"written by the task").unwrap();
     assert!(
         world.store.verify(digest).unwrap(),
-        "a copy is the task's own"
+        "writing to a copy leaves the object intact"
     );
     assert!(
         world
             .store
             .checkout(digest, &linked, CheckoutMode::HardLink, FileUse::Data)
             .is_err(),
-        "nothing is replaced"
+        "checkout does not overwrite an existing file"
     );
     assert!(
         world

@@ -1,6 +1,7 @@
-//! Hashes a file while it is written, and keeps its BLAKE3 hash tree, so that the file need not be
-//! read again before it is sent in verified parts. The tree's leaves are 16 KiB groups, and each
-//! inner node is a pair of child hashes.
+//! Hashes a file while it is written, and keeps its BLAKE3 hash tree.
+//!
+//! The tree is needed to send the file in verified parts, so keeping it saves reading the file
+//! again. The tree's leaves are 16 KiB groups, and each inner node is a pair of child hashes.
 
 use std::io::Write;
 use std::ops::RangeInclusive;

@@ -1,9 +1,10 @@
 //! Objects that carry the permissions and modification time of the user's original file.
 //!
 //! A task reads a large input directly from the store, through an overlay mount that redirects
-//! writes, so the stored file must have the original attributes. Tasks get copies instead if
-//! extended attributes are unavailable, or if the same contents are needed with different
-//! attributes.
+//! writes. The stored file must therefore have the original file's attributes.
+//!
+//! The task gets a copy instead in two cases: if the file system has no extended attributes, or if
+//! the stored file already has the attributes of another original.
 //!
 //! The store normally marks a verified file with a special modification time, its seal. Here the
 //! seal is an extended attribute instead, derived from the digest, mode and modification time. A
@@ -35,8 +36,8 @@ pub(super) enum AttributeSeal {
 impl ContentStore {
     /// Gives a stored file the permissions and modification time of the user's original.
     ///
-    /// Returns its path, or `None` if the file already has different attributes or cannot carry
-    /// any.
+    /// Returns the stored file's path. Returns `None` if the attributes cannot be applied, for
+    /// example because the file already has those of another original.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]

@@ -160,8 +160,8 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
 
 /// A temporary file, removed when dropped unless it was published.
 ///
-/// The file stays locked while it is open, which tells [`remove_leftovers`] in any process that it
-/// is still in use.
+/// The file stays locked while it is open. The lock keeps [`remove_leftovers`], in any process,
+/// from deleting a file that is in use.
 #[derive(Debug)]
 pub(super) struct TempFile {
     pub(super) file: File,
@@ -210,8 +210,8 @@ impl TempFile {
         digest: Digest,
         usage: FileUse,
     ) -> io::Result<()> {
-        // Flush first. `seal` marks the file as verified through its modification time, which NFS
-        // would overwrite when the last bytes reach the server.
+        // Flush before sealing. `seal` marks the file as verified by setting its modification time.
+        // On NFS, bytes that reach the server later would overwrite that time.
         flush(
             &self.file,
             store.durability_for_new_file(digest, &self.file)?,

@@ -1,6 +1,9 @@
-//! Tests that plant malicious entries in the directory where a host's stores are registered, in
-//! other stores, and in place of claim (lock) files. Lookups must never change a directory outside
-//! the stores, called the protected tree. `crates/testkit/hostile-cases.md` lists the cases.
+//! Tests that file sharing between a host's stores is safe against malicious entries, such as
+//! symbolic links and pipes.
+//!
+//! The tests plant these entries in the directory where stores are registered, in other stores, and
+//! in place of claim (lock) files. The links point into an unrelated directory, called the
+//! protected tree, which must stay unchanged. `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 

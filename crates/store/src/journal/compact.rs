@@ -179,8 +179,8 @@ impl Compaction {
         Ok(())
     }
 
-    /// Writes the replacement records. Their numbers end at the number of the last replaced record,
-    /// so that later records keep their numbers.
+    /// Writes the replacement records. They are numbered so that later records keep their numbers.
+    /// For example, three records that replace records 1 to 10 get the numbers 8 to 10.
     ///
     /// # Errors
     /// Fails if there are more records than the journal has ever had. Also fails on an IO error.

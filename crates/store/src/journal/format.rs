@@ -238,9 +238,9 @@ fn read_array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
 
 /// The base format version, used by all journal segments.
 pub(super) const VERSION: u16 = 1;
-/// The manifest version used once the daemon's content store may pack small objects into its own
-/// segment files. The layout is unchanged. The higher number makes older releases, which cannot
-/// read those objects, refuse to open the state.
+/// The manifest version of a daemon whose content store packs small objects into shared files.
+/// Older releases cannot read those objects, and the higher version makes them refuse to open the
+/// state. The journal's own layout is the same as in `VERSION`.
 pub(super) const VERSION_WITH_SEGMENTS: u16 = 2;
 /// The length of a file header. Its fields and their sizes in bytes are: magic (8), version (2),
 /// padding (2), salt (4), generation (8), number (8), LSN (8) and checksum (4).

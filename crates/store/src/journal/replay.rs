@@ -88,8 +88,8 @@ pub(super) struct Replay {
     pub(super) manifest: FileHeader,
     /// The segment being read.
     pub(super) segment: SegmentReader,
-    /// The following segment. Its first record number marks the end of the current segment, even if
-    /// the current file has more bytes.
+    /// The following segment. The current segment ends just before this segment's first record,
+    /// even if the current file has more bytes.
     next_segment: Option<SegmentReader>,
     /// The number that the next record must have.
     pub(super) next_lsn: Lsn,

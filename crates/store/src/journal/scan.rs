@@ -1,11 +1,15 @@
 //! Reads one journal segment file, and distinguishes a torn write (an unacknowledged write
 //! interrupted by a crash) from corruption.
 //!
-//! A batch is written only after the previous batch is durable. If a bad frame is followed by an
-//! intact frame of a later batch, the bad frame was already acknowledged, so the file is corrupt.
-//! An intact frame of the same batch proves nothing by itself, because a crash may preserve any
-//! subset of the last write's sectors. However, a sector that never reached the disk reads as
-//! zeros. If no zeroed sector precedes the intact frame, the file is also corrupt.
+//! Records are written in batches, and a batch is written only after the previous batch is durable.
+//! A bad frame is judged by the intact frames that follow it.
+//!
+//! If an intact frame belongs to a later batch, the bad frame was already acknowledged, so the file
+//! is corrupt.
+//!
+//! An intact frame of the same batch can result from a crash, which may preserve any subset of the
+//! last write's sectors. The lost sectors read as zeros. The write was therefore torn if a zeroed
+//! sector lies between the two frames. Otherwise the file is corrupt.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};

@@ -45,8 +45,8 @@ impl SegmentWriter {
     /// Reopens the last segment of `replay`, truncates it after the last complete record, and syncs
     /// it.
     ///
-    /// The last batch is rewritten because an earlier process's fsync may have failed. The kernel
-    /// then marks pages as clean although they never reached the disk.
+    /// The last batch is written again, because its fsync may have failed before the restart. After
+    /// a failed fsync, the kernel marks pages as clean although they never reached the disk.
     pub(super) fn resume(replay: &Replay, segment_bytes: u64) -> io::Result<Self> {
         let SegmentReader {
             path,
@@ -114,9 +114,11 @@ pub(super) fn write_new_manifest(dir: &Path, header: FileHeader) -> io::Result<(
 }
 
 /// Raises the format version of the journal in `dir`, so that older releases refuse to open it.
-/// Call this before the daemon's content store first packs small objects into segment files, which
-/// those releases cannot read. The caller must have the journal open, and must not write to it
-/// during this call.
+///
+/// This concerns the content store's segments, which pack small objects, and not the journal's
+/// segments. Older releases cannot read packed objects, so call this before the store writes any.
+///
+/// The caller must have the journal open, and must not write to it during this call.
 ///
 /// # Errors
 /// Fails if the manifest cannot be replaced. The content store must then not use segment files.

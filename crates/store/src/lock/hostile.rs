@@ -93,7 +93,7 @@ fn assert_journal_replaces_symlinks(case: &str) {
             link_count += 1;
         }
     }
-    assert!(link_count >= 2, "a manifest and a segment");
+    assert!(link_count >= 2, "a journal has at least two files");
     drop(Journal::open(&state, Limits::default(), |_, _| {}).unwrap());
     let names = |dir: &Path| {
         let entries = fs::read_dir(dir).unwrap();
@@ -104,7 +104,7 @@ fn assert_journal_replaces_symlinks(case: &str) {
     assert_eq!(
         names(&state),
         names(&reference_dir),
-        "a journal like any other"
+        "the journal has the same files as the reference journal"
     );
     protected.assert_untouched(case);
 }

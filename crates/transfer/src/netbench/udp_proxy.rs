@@ -104,7 +104,7 @@ impl UdpProxy {
         UdpProxy::start_at(host, target, seed, conditions)
     }
 
-    /// Starts a proxy that both ends see at the loopback address `host`.
+    /// Starts a proxy whose sockets are all bound to the loopback address `host`.
     ///
     /// # Errors
     /// Fails if the socket or the thread cannot be created.

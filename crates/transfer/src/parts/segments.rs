@@ -232,8 +232,9 @@ impl Segment {
             // Write the chunk even if the read failed, because the bytes that did arrive are
             // usable.
             let write = self.target.write(writer, chunk);
-            // Read and decrypt the next chunk during the write. The write future returns `Err` to
-            // cancel the read, both on failure and when the segment is complete.
+            // Read and decrypt the next chunk during the write. The read must be cancelled if the
+            // write fails or completes the segment. In both cases, the write future wraps this
+            // function's result in `Err`, which makes `try_join` stop early.
             let write_done = Notify::new();
             let written = async {
                 let open_writer = write.await;

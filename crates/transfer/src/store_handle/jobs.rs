@@ -82,6 +82,7 @@ struct Pack {
     answer: oneshot::Sender<Vec<StoreResult>>,
 }
 
+/// Returns whether the store has a file. If not, notes that a client on the same host may add it.
 fn contains_or_mark_expected(store: &ContentStore, digest: Digest) -> bool {
     let is_stored = store.may_have(digest) && store.has_intact(digest);
     if !is_stored {
@@ -92,8 +93,8 @@ fn contains_or_mark_expected(store: &ContentStore, digest: Digest) -> bool {
 
 fn find_local(store: &ContentStore, peer_store: Option<&PeerStore>, wanted: HashTree) -> bool {
     if wanted.bytes <= SMALL_FILE_BYTES_MAX {
-        // Do not look in the peer's store, because it packs files this small into segments, which
-        // only their owner can read.
+        // Do not look in the peer's store. Files this small are packed into shared segment files,
+        // which only the peer itself can read.
         return store.may_have(wanted.digest) && store.has_intact(wanted.digest);
     }
     store.has_intact(wanted.digest)

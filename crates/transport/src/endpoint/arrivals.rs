@@ -51,8 +51,8 @@ impl<P> Arrivals<P> {
 
 /// Backlog above which the process is overloaded: about a tenth of a second's worth of handshakes.
 const OVERLOAD_BACKLOG: usize = 32;
-/// How long a peer stays queued. This is a little less than `ANSWER_TIMEOUT`, after which it
-/// redials.
+/// How long a peer stays queued. This is a little less than `ANSWER_TIMEOUT`, after which the peer
+/// dials again.
 const WAIT_MAX: Span = Span::millis(1_500);
 
 /// How long a daemon waits for an answer before it dials again: enough for the first packet and

@@ -1,9 +1,12 @@
-//! Serves certificate requests.
+//! Serves certificate requests, and queries for the trust list: the signed list of trusted
+//! authorities and revoked keys.
 //!
-//! Every listening process accepts these requests, including from hosts that have no certificate
-//! yet. A process that can read the authority's key answers the request; any other process forwards
-//! it to its parents. If the authority is unreachable, a foreman can give a worker shared
-//! credentials, which it keeps for its site's workers.
+//! Every listening process accepts certificate requests, even from hosts that have no certificate
+//! yet. A process that can read the authority's key answers the request. Any other process forwards
+//! the request to its parents.
+//!
+//! Each foreman stores one set of shared credentials for the workers of its site. If the authority
+//! is unreachable, the foreman answers a worker with these credentials.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -110,8 +113,9 @@ impl CertificateService {
             let Ok(Some(hold)) = timeout(TRANSFER_TIMEOUT, response).await else {
                 return Some(());
             };
-            // This is a long poll: closing the connection tells the peer to ask again. Allow time
-            // to deliver the reply, then stay open until the list changes or `hold` expires.
+            // A trust query is a long poll. First allow time to deliver the reply. Then keep the
+            // connection open until the list changes or `hold` expires. Closing the connection
+            // tells the peer to ask again.
             if timeout(REFUSAL_TIMEOUT, connection.closed()).await.is_err() {
                 tokio::select! {
                     _ = connection.closed() => {}
@@ -250,6 +254,6 @@ const RELAY_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_sub(Duration::from_se
 /// The timeout for a worker's forwarded request, after which the worker gets the shared
 /// credentials.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// After the authority was unreachable, how long workers get the shared credentials without another
-/// attempt.
+/// How long the authority is assumed to be unreachable after a failed attempt. During this time,
+/// workers get the shared credentials immediately.
 const UNREACHABLE_FOR: Span = Span::secs(30);

@@ -120,8 +120,8 @@ pub(crate) struct DialTimeouts {
     pub before_tcp: Option<Duration>,
 }
 
-/// Dials like [`dial`], with custom timeouts. A busy peer that has begun to answer gets the full
-/// handshake timeout, because a retry would waste its work and add to its load.
+/// Dials like [`dial`], with custom timeouts. Once the peer has begun to answer, the full handshake
+/// timeout applies, because redialling would only add load to a busy peer.
 ///
 /// The peer's certificate may come from a newer authority than this process knows. In that case,
 /// this process renews its own certificate and dials again.
@@ -242,11 +242,10 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
     dialled.is_ok()
 }
 
-/// Returns this account's legacy SSH port forward, set up by release 0.5, if this process can use
-/// it.
+/// Returns the SSH port forward that Muster 0.5 may have set up for the current user, as a proxy.
 pub(super) fn legacy_ssh_tunnel(credentials: &Credentials) -> Option<Proxy> {
-    // Workers cannot use the forward: they see its port file in the shared home directory, but run
-    // on other hosts.
+    // A worker sees the forward's port file through the shared home directory. It cannot use the
+    // forward, because it runs on another host.
     if credentials.peer().role == Role::Worker {
         None
     } else {

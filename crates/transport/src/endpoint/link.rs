@@ -243,8 +243,8 @@ impl Link {
         tokio::time::timeout(limit, answered).await.is_ok() && !self.is_closed()
     }
 
-    /// Returns how long the peer has been silent, if it has not acknowledged packets since an
-    /// earlier call.
+    /// Returns how long the peer has been silent. Returns `None` if the silence is still short, or
+    /// if no packet awaits an acknowledgement.
     ///
     /// Each call probes the peer, so calling this every second detects a lost peer long before the
     /// connection times out.
@@ -274,8 +274,9 @@ impl Link {
     /// Waits until sending has made no progress for `limit` plus four round trips. Detecting a
     /// stall can take up to twice that long.
     ///
-    /// Progress needs both sent data and received acknowledgements. A peer that has stopped reading
-    /// still acknowledges keep-alives, and a peer that is down still causes retransmissions.
+    /// Progress means that data is sent and that acknowledgements arrive. Neither is enough alone:
+    /// a peer that has stopped reading still acknowledges keep-alives, and data is still
+    /// retransmitted to a peer that is down.
     pub async fn wait_until_stalled(&self, limit: Duration) {
         let count_frames = || {
             let statistics = self.connection.stats();
@@ -301,8 +302,8 @@ impl Link {
         &self.trusted
     }
 
-    /// Returns whether the peer has the same key as `credentials`, which means that it is this
-    /// process or a copy of it.
+    /// Returns whether the peer has the same key as `credentials`. The peer is then either this
+    /// process, or a process that uses a copy of its credentials.
     pub fn has_key_of(&self, credentials: &Credentials) -> bool {
         self.keys.first() == credentials.keys().first()
     }

@@ -257,8 +257,9 @@ impl HandshakeContext {
                 connection.set_max_concurrent_bi_streams(limits.bidirectional);
                 connection.set_max_concurrent_uni_streams(limits.unidirectional);
                 let link = Link::new(connection, admitted, carrier, thread, None);
-                // Record where a federation member last connected from. Skip the owner's commands,
-                // each of which has a new key, and workers, which do not run on the member's host.
+                // Record the address from which a federation member (a host or a person) last
+                // connected. Skip commands of the federation's owner, because each command has a
+                // new key. Also skip workers, because they do not run on the member's host.
                 let is_member = link.host_key().is_some() || link.peer().site == PEOPLE;
                 if let Some(key) = link
                     .member_key()

@@ -1,5 +1,5 @@
-//! Connects through the HTTP proxy named in the environment, for networks that block other outbound
-//! traffic.
+//! Connects through an HTTP proxy, for networks that block other outbound traffic. The proxy is
+//! either named in the environment, or reached through the user's SSH tunnel.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -99,8 +99,8 @@ fn host_name_of(target: SocketAddr) -> Option<String> {
         .cloned()
 }
 
-/// Path of the file that holds the local port of this account's SSH tunnel. The file exists only
-/// while the tunnel is up.
+/// Path of the file that holds the local port of the user's SSH tunnel. The file exists only while
+/// the tunnel is up.
 static SSH_TUNNEL_FILE: OnceLock<PathBuf> = OnceLock::new();
 
 /// Lets this process reach its peers through the ssh tunnel whose port is in the file at `path`.

@@ -121,7 +121,7 @@ mod tests {
 
     fn idle_limiter() -> (LinkRate, Instant, Instant) {
         let now = Instant::now();
-        (LinkRate::new(RATE).expect("it is enough"), now, now)
+        (LinkRate::new(RATE).expect("the rate is valid"), now, now)
     }
 
     #[test]
@@ -137,11 +137,11 @@ mod tests {
         assert_eq!(
             send_times[63],
             total - BURST,
-            "64 pieces of a sixteenth of a second"
+            "64 chunks take 1/16 s each"
         );
         assert!(
             send_times.windows(2).all(|pair| pair[0] < pair[1]),
-            "one after the other"
+            "the send times increase"
         );
     }
 
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn chunk_size_scales_with_the_rate() {
         let chunk_bytes = |rate| {
-            RateLimiter::new(LinkRate::new(rate).expect("it is enough")).chunk_bytes(1 << 20)
+            RateLimiter::new(LinkRate::new(rate).expect("the rate is valid")).chunk_bytes(1 << 20)
         };
         assert_eq!(chunk_bytes(LinkRate::MIN), CHUNK_BYTES_MIN);
         assert_eq!(chunk_bytes(10 << 20), 209_715);

@@ -13,16 +13,17 @@ use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
 
 use crate::identity::Credentials;
 
-/// Configures an endpoint whose resets are valid for the peers of an earlier process with the same credentials.
+/// Configures an endpoint so that its stateless resets also apply to connections from before a
+/// restart, as long as the credentials are the same.
 pub(super) fn endpoint_config(credentials: &Credentials) -> EndpointConfig {
     // Use the private key, which survives certificate renewals.
     let certificate = credentials.certificate();
     let secret = certificate.key().secret_der();
     let reset_key = blake3::derive_key("muster 2026 quic stateless reset", secret);
     let mut config = EndpointConfig::new(Arc::new(ResetKey(reset_key)));
-    // Disable the rate limit on resets, because every peer of a restarted parent needs one. At the
-    // default interval of 20 ms, 500 peers would take 10 s, and any non-zero interval answers only
-    // one packet per received batch.
+    // Disable the rate limit on resets, because every peer of a restarted parent needs a reset. At
+    // the default interval of 20 ms, 500 peers would take 10 s. Even a tiny interval would allow
+    // only one reset per batch of received packets.
     config
         .cid_generator(|| Box::new(RandomIds))
         .min_reset_interval(Duration::ZERO);

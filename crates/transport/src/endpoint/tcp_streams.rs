@@ -66,8 +66,8 @@ pub(super) struct TcpPath {
 impl Link {
     /// Returns whether a transfer of `bytes` bytes should try TCP.
     ///
-    /// QUIC stays in use on long or lossy paths, where its congestion control does better, unless
-    /// its packets go through TCP anyway.
+    /// Long or lossy paths use QUIC, whose congestion control does better there. This does not
+    /// apply if the QUIC packets are themselves tunnelled through TCP.
     pub fn prefers_tcp(&self, bytes: u64) -> bool {
         let bytes_min = if self.is_distant() {
             DISTANT_BYTES_MIN
@@ -347,13 +347,15 @@ const DISTANT_BYTES_MIN: u64 = 32 << 20;
 /// short because the peer's kernel answers even under load.
 const NEAR_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 const NEAR_TLS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A stream must deliver this much in each [`PACE_INTERVAL`]. TCP only saves CPU time, which does
-/// not matter at lower rates, so falling back to QUIC is harmless even if the bottleneck is a disk.
+/// A stream that delivers less than this in one [`PACE_INTERVAL`] falls back to QUIC. The fallback
+/// is harmless even if the cause is a slow disk, because TCP only saves CPU time, which does not
+/// matter at low rates.
 const PACE_BYTES: usize = 16 << 20;
 const PACE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a link avoids TCP after a failure.
 const TCP_RETRY_DELAY: Duration = Duration::from_secs(300);
-/// A path is lossy if QUIC has lost more than this share of at least [`PACKETS_MIN`] packets.
+/// A path is lossy if QUIC has lost more than this percentage of its packets. The number of sent
+/// packets is rounded up to [`PACKETS_MIN`], so that a few early losses do not count.
 const LOSS_PERCENT_MAX: u64 = 2;
 const PACKETS_MIN: u64 = 200;
 const BUFFER_BYTES: usize = 128 << 10;

@@ -1,8 +1,10 @@
 //! TLS 1.3 configuration: mutual certificates, no early data and no resumption.
 //!
 //! Certificates and authorities are looked up at each handshake, because both can change while a
-//! process runs. An applicant, a host that is requesting a certificate, may complete a handshake
-//! without one from the authority.
+//! process runs.
+//!
+//! An applicant is a host that is requesting a certificate. It may complete a handshake although
+//! the authority has not certified it yet.
 
 use std::sync::Arc;
 
@@ -130,8 +132,8 @@ struct OwnCertificate(Credentials);
 impl ResolvesServerCert for OwnCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let certificate = self.0.certificate();
-        // Include the authority's certificate for protocols that an applicant may use, because it
-        // may not know the authority yet.
+        // An applicant may not know the authority yet, so include the authority's certificate for
+        // the protocols that applicants use.
         let protocols = [CERTIFICATES_ALPN, tunnel::ALPN];
         let needs_authority = { hello.alpn() }
             .is_some_and(|mut offered| offered.any(|protocol| protocols.contains(&protocol)));
@@ -208,7 +210,8 @@ impl ClientCertVerifier for ClientVerifier {
 enum ServerVerifier {
     /// Accepts servers certified by a currently trusted authority.
     Trusted(Arc<TrustedKeys>),
-    /// Accepts any server that is certified by the authority certificate that it presents.
+    /// Accepts any authority. The server must send its authority's certificate along with its own,
+    /// and the two must match.
     ///
     /// Only certificate requests use this mode. Replies are signed by the authority that the
     /// applicant expects, so an impostor could only withhold them.

@@ -1,6 +1,6 @@
-//! Distributes the trust list, the signed and numbered list of trusted authorities and revoked
-//! keys, between processes that have no link to each other. Masters and catalog replicas poll the
-//! processes that they know for it.
+//! Distributes the trust list between processes that have no link to each other. The trust list
+//! names the trusted authorities and the revoked keys. It is signed, and a newer list has a higher
+//! number. Masters and catalog replicas poll their known peers for a newer list.
 //!
 //! The handshake needs no trusted certificate, because the list itself is signed. The exchange
 //! therefore also works across a key rotation.
@@ -85,8 +85,8 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
     }
 }
 
-/// Sends the trust list to the process at `address`. Returns that process's identity and member key
-/// if it confirms that it has the list.
+/// Sends the trust list to the process at `address`. Returns that process's identity and member
+/// key, or `None` if the process does not confirm receipt.
 pub async fn tell(
     credentials: &Credentials,
     address: SocketAddr,
@@ -143,8 +143,8 @@ pub(super) async fn answer(
         .filter(|_| has_key);
     let number = trusted.number();
     if let Some((_, keys)) = &member {
-        // Remember the authority's address, so that certificate requests reach it even after a
-        // move.
+        // If the query comes from the authority's host, remember that address. Certificate requests
+        // then reach the authority even after it has moved.
         if let (Some(port), 1) = (query.authority_port, keys.len()) {
             credentials.add_parent(SocketAddr::new(
                 connection.remote_address().ip().to_canonical(),
@@ -157,8 +157,8 @@ pub(super) async fn answer(
         if let (Some(dir), Some(key)) = (credentials.authority_dir(), keys.get(1).copied())
             && query.number >= number
         {
-            // Record that the member has the current list. If that fails, it just stays listed as
-            // unconfirmed.
+            // Record that the member has the current list. After a failure, the member just stays
+            // listed as unconfirmed.
             key_files::run_briefly(move || members::confirm(&dir, &key, number).ok()).await;
         }
     }

@@ -58,8 +58,8 @@ pub const FAST_BYTES_PER_S: u64 = 16_000_000;
 const PARALLEL_ACK_PACKETS: u32 = 32;
 /// A loopback address that uses the packet sizes of a real network, for benchmarks and tests.
 pub const SIMULATED_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
-/// A loopback address that never counts as distant, for tests. They need it because on a busy host,
-/// a new connection's measured round-trip time can look like a wide-area link's.
+/// A loopback address whose peer never counts as distant. Tests need this address because a busy
+/// host can make a new connection's round-trip time look like that of a wide-area link.
 pub const NEARBY_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 2);
 /// The requested socket buffer size. The default of 208 KiB drops packets even on loopback. The
 /// kernel may grant less.

@@ -1,8 +1,9 @@
 //! Tests that sites keep working while their master is suspended, crashed or unreachable for hours
 //! (guarantee F8). They do so from a reserve: waiting tasks that they may start without the master.
 //!
-//! Each campaign is compared with the same campaign without the outage. As a control, it also runs
-//! without reserves, which must fail the comparison.
+//! A campaign is a simulated day of work. Each campaign is compared with the same campaign without
+//! the outage. As a control, the campaign also runs without reserves, and must then finish far
+//! fewer tasks.
 
 use std::fmt::Write;
 
@@ -69,11 +70,13 @@ struct Campaign {
     /// The number of four-core workers at each site.
     workers: Vec<u64>,
     run_minutes: u64,
+    /// The standard deviation of the run times, as a percentage of their mean.
     spread_percent: u64,
     has_second_submitter: bool,
     /// Whether the master crashes instead of being suspended. A foreman then also restarts during
     /// the outage.
     crashes: bool,
+    /// Extra TOML keys of the `[[work]]` tables, separated by commas.
     work_keys: &'static str,
 }
 

@@ -39,8 +39,8 @@ fn a_shared_file_crosses_to_each_site_once() {
     assert!(report.is_complete);
     let output_bytes = 80 * 2_000_000;
     let campus = link(&report, "m", "campus");
-    // Allow a few extra inputs, because some of the last tasks move to the other site, which must
-    // fetch them too.
+    // Each of the 80 tasks has its own 1 MB input. Allow a few extra transfers: some of the last
+    // tasks move to the other site, which then fetches their inputs again.
     let inputs = (campus.files_down - 2 * 100_000_000) / 1_000_000;
     assert!((80..=84).contains(&inputs), "{inputs}");
     assert_eq!(campus.files_up, output_bytes);
@@ -121,8 +121,8 @@ fn broadcast_time_barely_grows_with_worker_count() {
         assert_attempts_add_up(&report);
         report.makespan_s
     };
-    // Two transfers share the foreman's 10 MB/s link, and two share each worker's link. The tasks
-    // then take 30 s.
+    // The foreman and each worker serve two transfers at once over a 10 MB/s link, so the 100 MB
+    // file takes 20 s. The tasks then take 30 s.
     let (few, many) = (makespan(2), makespan(200));
     assert!((50.0..51.0).contains(&few), "{few}");
     assert!((50.0..52.0).contains(&many), "{many}");
@@ -191,8 +191,8 @@ fn tasks_are_placed_on_workers_that_cache_their_files() {
         assert!(report.is_complete);
         report.files.iter().map(|file| file.to_workers).sum::<u64>()
     };
-    // Expect one copy per group, plus a few more when workers help other groups after finishing
-    // their own.
+    // Expect one copy of the input per group. A worker that finishes its group helps with another
+    // group, which takes an extra copy.
     for (site, workers) in [("", 20), ("[[site]]\nname = \"s\"\ncount = 2\n", 10)] {
         let copies = copies(site, workers);
         assert!((20..=40).contains(&copies), "{copies}");

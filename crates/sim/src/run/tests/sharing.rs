@@ -1,6 +1,9 @@
 //! Compares Muster's schedules with those of an independent list scheduler. Checks that tasks are
 //! served in the documented order (guarantee S3), and that a slow site does not hold up work that
-//! others could do (guarantee S4).
+//! other sites could do (guarantee S4).
+//!
+//! Smaller scenarios then test GPUs, time limits and priorities. A wide task needs many cores, and
+//! a narrow task needs few.
 
 mod list_scheduler;
 mod workload;
@@ -14,7 +17,8 @@ use super::{assert_near, simulate_with_overrides};
 use crate::run::RunReport;
 use crate::scenario::Scenario;
 
-/// Describes each way in which the end times of tasks are much worse than the list scheduler's.
+/// Returns a message for each metric that is much worse than in the list scheduler's schedule.
+/// `ends[submit][task]` is the second at which a task ended.
 fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     let reference = schedule(workload, Order::Shared);
     let mut delays = Vec::new();
@@ -37,10 +41,12 @@ fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     delays
 }
 
-/// Describes each way in which a run has needlessly moved tasks or files, or started batch jobs.
+/// Returns a message for each kind of waste in a simulation: too many assignments, too many
+/// transferred bytes or too many batch jobs.
 fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
-    // Allow extra assignments for dependent tasks. They are leased to a site in advance, and
-    // returned if it has no slot for them or a higher-priority task is waiting.
+    // Allow extra assignments for tasks with dependencies. The master leases these tasks to a site
+    // in advance. The site returns them if no slot is free, or if a task of higher priority is
+    // waiting.
     let submits = workload.submits.iter();
     let dependent: usize = submits
         .clone()

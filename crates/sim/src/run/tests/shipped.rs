@@ -55,6 +55,7 @@ fn flat_vs_hierarchy_matches_description() {
             .filter(|link| link.upper == "top")
             .map(|link| link.files_down)
             .sum();
+        // Subtract each task's own 4 KiB input, and divide by the 64 MiB of the shared file.
         (sent - report.received * 4_096) >> 26
     };
     let flat = "site.foreman.count=0 pool.node.site=none machines=512 at_once=512";

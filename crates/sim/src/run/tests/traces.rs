@@ -8,7 +8,7 @@ pub(super) fn simulate_with_files(text: &str, files: &[(&str, &str)]) -> RunRepo
         let text = found.map(|(_, text)| (*text).to_owned());
         text.ok_or_else(|| "there is none".to_owned())
     };
-    let scenario = Scenario::load(text, &[], &mut read).expect("a scenario");
+    let scenario = Scenario::load(text, &[], &mut read).expect("the scenario is valid");
     let options = RunOptions {
         lists_tasks: true,
         ..RunOptions::default()
@@ -35,7 +35,7 @@ fn each_job_of_a_list_runs_once_at_its_time() {
     let report = simulate_with_files(&text, &[("jobs.csv", jobs)]);
     assert!(report.is_complete);
     let rows = report.tasks.iter().map(|task| {
-        let started = task.started_s.expect("it ran");
+        let started = task.started_s.expect("the task has started");
         (
             &*task.category,
             task.cores,
@@ -120,5 +120,6 @@ fn a_suspended_master_gets_no_results_and_continues_when_it_wakes_up() {
         .tasks
         .iter()
         .map(|task| (task.ended_s as u64 / 600, task.attempts));
+    // Each pair is a task's end time, in units of 10 minutes, and its number of attempts.
     assert_eq!(Vec::from_iter(ends), [(6, 1), (57, 1), (63, 1)]);
 }

@@ -16,7 +16,7 @@ fn s4_a_slow_site_delays_neither_a_later_batch_nor_a_speculative_batch() {
         // The near site alone would need four rounds of 10 minutes per batch.
         assert!(
             minutes(&report, "c0") > 90,
-            "the first batch meets the slow site"
+            "the slow site delays the first batch"
         );
         assert!(minutes(&report, "c1") < 50, "{keys}");
         let report = simulate_submits(&sites, &[&format!("{batch},speculate = 2")]);

@@ -5,7 +5,8 @@ use csv::StringRecord;
 
 use super::InvalidJobs;
 
-/// The column names, each with a description of its use once a parser has claimed it.
+/// The header of a table. Each entry is a column's name and its meaning, such as "cores". The
+/// meaning is `None` while no parser uses the column.
 pub(super) struct Header(Vec<(String, Option<&'static str>)>);
 
 /// The position of a column, if the table has that column.
@@ -87,8 +88,8 @@ impl Row {
     }
 }
 
-/// Splits lines whose cells are not quoted. The column named `free_text` may contain the separator,
-/// so any surplus cells are joined back into it.
+/// Splits lines whose cells are not quoted. The column named `free_text` may contain the separator.
+/// If a line has more cells than the header, the extra cells are therefore merged into that column.
 pub(super) fn split_unquoted<'a>(
     text: &'a str,
     separator: &'a str,

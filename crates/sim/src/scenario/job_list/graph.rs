@@ -123,8 +123,8 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
         let named = BTreeMap::from_iter(named.iter().map(|file| (&*file.name, file.bytes)));
         Vec::from_iter(named.into_iter().map(|(name, bytes)| {
             let file = files[name].clone();
-            // If no task reads the file, prefer this task's own size, because several tasks may
-            // then use the same output name.
+            // Several tasks may write outputs with the same name but different sizes, as long as no
+            // task reads that name. In that case, use the size that this task states.
             LinkedFile {
                 bytes: bytes.filter(|_| file.readers == 0).or(file.bytes),
                 ..file

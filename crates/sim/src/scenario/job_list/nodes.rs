@@ -4,8 +4,9 @@
 use super::{JobKind, JobList, ListedTask};
 
 impl JobList {
-    /// Replaces each multi-node job that `fits` rejects with one task per node. The tasks keep the
-    /// job's ID and list position, and divide its resources.
+    /// Splits each multi-node job that is too large for a worker into one task per node. `fits`
+    /// tells whether a job fits a worker. The new tasks keep the job's ID and its place in the
+    /// list, and share its resources.
     pub(in crate::scenario) fn split_by_node(&mut self, fits: &dyn Fn(&JobKind) -> bool) {
         let is_too_wide = |job: &ListedTask, kind: &JobKind| job.nodes > 1 && !fits(kind);
         let count = self

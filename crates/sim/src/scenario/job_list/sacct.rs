@@ -58,9 +58,11 @@ pub(super) fn read(
 }
 
 struct SlurmColumns {
+    /// The columns that plain job tables also have.
     plain: Columns,
     job_id: Column,
-    /// A column that is empty for job steps, if there is no `JobID`.
+    /// Set if the table has no `JobID`. A row is then a job step if its cell in this column is
+    /// empty.
     empty_for_steps: Column,
     state: Column,
     start: Column,
@@ -80,7 +82,7 @@ impl SlurmColumns {
         mut plain: Columns,
         defaults: &JobKind,
     ) -> Result<Self, InvalidJobs> {
-        // Claims the first of `names` that exists, but only if `is_needed`.
+        // If `is_needed`, finds the first of `names` in the header and marks that column as used.
         let mut take = |is_needed: bool, names: &[&str], meaning| {
             let names = if is_needed { names } else { &[] };
             names.iter().find_map(|name| header.take(&[name], meaning))
@@ -154,8 +156,8 @@ impl SlurmColumns {
         }
     }
 
-    /// Returns whether a row's job never started. An elapsed time of zero is not enough, because a
-    /// job that ran for less than a second also has that.
+    /// Returns whether a row's job never started. An elapsed time of zero does not prove this,
+    /// because Slurm also reports zero for a job that ran for less than a second.
     fn has_not_started(&self, row: &Row) -> bool {
         let state = row.text(self.state);
         let has_no_time = parse_span(row.text(self.plain.run_time)) == Some(Span::ZERO);

@@ -1,4 +1,4 @@
-//! Reads a job list from a table with a header and one row per job.
+//! Reads and writes job lists as tables with a header and one row per job.
 
 use csv::StringRecord;
 use muster_proto::served_people::OWNER;
@@ -43,6 +43,7 @@ pub(super) const RUN_TIME_MEANING: &str = "run time, seconds or with a unit or [
 pub(super) const INPUT_MEANING: &str = "input size, bytes or with a unit";
 pub(super) const OUTPUT_MEANING: &str = "output size, bytes or with a unit";
 
+/// The header that `write_table` writes.
 const WRITTEN_HEADER: &str = "category,cores,memory,task_priority,submit,run_time,fails,id,after,\
     inputs,outputs,site_outputs,task_gpus,task_time_limit,task_submitter\n";
 const PREFIX_ADVICE: &str = "to simulate GPUs, people or time limits, name their columns \
@@ -157,7 +158,8 @@ fn read_plain(
     if header.find(&["gpus", "user", "time_limit"]).is_some() {
         parsed.columns.push(PREFIX_ADVICE.to_owned());
     }
-    // Submit rows without a time at the start of the list, which may be an absolute date.
+    // Rows without a submit time are submitted when the simulation starts. If the other rows have
+    // absolute dates, the start is the earliest of those dates.
     let start = offset_of(dates.into_iter().min().unwrap_or_default());
     for position in undated {
         parsed.jobs[position].job.at = start;
@@ -198,8 +200,8 @@ impl Columns {
             output: header.take(&OUTPUT, OUTPUT_MEANING),
             priority: header.take(&["task_priority"], "priority"),
             fails: header.take(&["fails"], "1 if the task fails"),
-            // Require the `task_` prefix, because other systems export columns with the bare names,
-            // in unknown units.
+            // Require the `task_` prefix. Other systems export columns with names such as
+            // `time_limit`, whose units are unknown.
             gpus: header.take(&["task_gpus"], "GPUs"),
             time_limit: header.take(&["task_time_limit"], "time limit, seconds or with a unit"),
             submitter: header.take(&["task_submitter"], "person"),

@@ -14,7 +14,7 @@ fn default_kind() -> JobKind {
 /// Parses a job list and formats each job as `ID CATEGORY CORES MEMORY: SUBMIT+RUN`, followed by
 /// its other settings.
 fn list(text: &str) -> Vec<String> {
-    let list = read("t", text, &default_kind()).expect("a list");
+    let list = read("t", text, &default_kind()).expect("the job list is valid");
     let describe = |job: &ListedTask| {
         let kind = &list.kinds[job.kind];
         let (at, run) = (job.at.as_secs_f64(), job.run_time.as_secs_f64());
@@ -93,7 +93,7 @@ fn logs_of_the_parallel_workloads_archive_are_read() {
             "1 program7 4 0: 10+3600 limit=7200 by user3",
             "3 jobs 2 2048000: 30+60 limit=600 by user3"
         ],
-        "the second was cancelled before it ran"
+        "job 2 is skipped because it never ran"
     );
 }
 

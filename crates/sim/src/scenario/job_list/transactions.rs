@@ -31,6 +31,7 @@ struct LoggedTask {
     ended: Option<u64>,
     cores: Option<u32>,
     memory_bytes: Option<u64>,
+    /// The input size and the output size in bytes, or 0 if unknown.
     files: [u64; 2],
     is_done: bool,
 }

@@ -53,6 +53,7 @@ struct File {
     #[serde(alias = "name")]
     id: String,
     size_in_bytes: u64,
+    /// In version 1.4, whether the file is an `input` or an `output` of its task.
     #[serde(default)]
     link: String,
 }

@@ -38,7 +38,9 @@ enum ModelEvent {
 #[derive(Debug)]
 struct Pilot {
     until: Time,
+    /// Incremented on each assignment and eviction, so that stale `Done` events are ignored.
     runs: u32,
+    /// The running task and its start time.
     task: Option<(u64, Time)>,
 }
 
@@ -174,7 +176,7 @@ impl<'s> Month<'s> {
             self.last_new_task += 1;
             self.last_new_task
         });
-        assert!(task <= self.work.tasks, "there is more than can be done");
+        assert!(task <= self.work.tasks, "the scenario has enough tasks for the whole month");
         self.assigned += 1;
         self.pilots[pilot].runs += 1;
         self.pilots[pilot].task = Some((task, self.now));

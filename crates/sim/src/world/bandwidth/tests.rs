@@ -29,7 +29,7 @@ fn ends(bandwidth: &mut Bandwidth, planned: &[PlannedTransfer]) -> Vec<u64> {
         bandwidth.share(now);
         let start = planned.get(started).map(|(at, _, _)| Time(*at));
         let next = bandwidth.next_completion().into_iter().chain(start).min();
-        now = next.expect("something is left to do");
+        now = next.expect("a transfer is still to start or complete");
         for transfer in bandwidth.complete_transfers(now) {
             ends[transfer as usize] = now.0;
             remaining -= 1;
@@ -54,8 +54,8 @@ fn a_channel_is_shared_evenly_by_its_transfers() {
         ends(&[(0, 1_000_000), (0, 1_000_000)]),
         [2_000_000, 2_000_000]
     );
-    // The second transfer starts when the first is half done. They share the channel for a second,
-    // and then the second transfer has it alone.
+    // The second transfer starts when the first is half done. Both share the channel for 1 s, and
+    // then the remaining transfer has the whole channel.
     assert_eq!(
         ends(&[(0, 1_000_000), (500_000, 1_000_000)]),
         [1_500_000, 2_000_000]
@@ -106,8 +106,9 @@ fn cancelled_transfer_frees_bandwidth() {
     assert_eq!(bandwidth.next_completion(), None);
 }
 
-/// In random networks, no link exceeds its capacity, and each transfer is limited either by its own
-/// rate limit or by a saturated link on which no other transfer is faster.
+/// Checks max-min fairness in random networks. No link may exceed its capacity. A transfer that is
+/// below its own rate limit must cross a saturated link, and must be among the fastest transfers on
+/// that link.
 #[test]
 fn rates_are_max_min_fair() {
     let mut rng = Rng::new(5);

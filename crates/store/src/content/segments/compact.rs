@@ -1,5 +1,5 @@
-//! Compacts segments, the append-only files that hold small objects, to reclaim the space of
-//! removed entries.
+//! Compacts segments, the append-only files that hold small objects. Compaction reclaims dead
+//! bytes, which belong to removed entries.
 //!
 //! A segment is emptied from its end: some live entries are copied and synced, and then the segment
 //! is truncated. With small steps, this needs very little free space.
@@ -19,12 +19,13 @@ use crate::publish::Durability;
 /// How urgently space is needed, which decides how much copying a compaction may cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionNeed {
-    /// Used after each removal. Compacts only if that frees more than it copies, and at least half
-    /// a segment.
+    /// Used after each removal. Compacts a segment whose dead bytes exceed both its live bytes and
+    /// half of `SEGMENT_BYTES`.
     Routine,
-    /// Used every few seconds. Compacts if that frees at least as much as it copies.
+    /// Used every few seconds. Compacts a segment that has at least as many dead bytes as live
+    /// bytes.
     Periodic,
-    /// Used when the disk is short of space. Compacts if that frees anything.
+    /// Used when the disk is short of space. Compacts any segment with dead bytes.
     Urgent,
 }
 

@@ -92,6 +92,7 @@ fn x5_corrupt_byte_loses_only_its_own_entry() {
     let dir = tempfile::tempdir().unwrap();
     let files = [b"one", b"two", b"six"].map(|contents| (digest_of(contents), contents.to_vec()));
     open(dir.path()).store_all(&files).unwrap();
+    // Each entry has 43 bytes: a 40-byte header and three bytes of contents.
     let path = segment_path(dir.path(), 1);
     let segment = fs::read(&path).unwrap();
     assert_eq!(

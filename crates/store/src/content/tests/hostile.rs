@@ -1,6 +1,6 @@
 //! Tests that replace the store's files and directories with symbolic links, pipes and devices. The
-//! store must never change a directory outside of it, called the protected tree.
-//! `crates/testkit/hostile-cases.md` lists the cases.
+//! links point into a directory outside the store, called the protected tree, which must stay
+//! unchanged. `crates/testkit/hostile-cases.md` lists the cases.
 
 #![expect(
     clippy::single_range_in_vec_init,
@@ -110,8 +110,8 @@ fn checkout_cases() -> Vec<Case> {
                     .store
                     .checkout(digest, &target, CheckoutMode::HardLink, FileUse::Program);
             assert!(matches!(refused, Err(ContentError::Absent { .. })));
-            assert!(target.symlink_metadata().is_err(), "nothing is left there");
-            assert!(!world.store.verify(digest).unwrap(), "and it goes");
+            assert!(target.symlink_metadata().is_err(), "no target file remains");
+            assert!(!world.store.verify(digest).unwrap(), "the object is corrupt");
         }),
         ("store/placed-upon-a-link", |world, protected| {
             let (digest, _) = world.put(CONTENTS);
@@ -341,7 +341,7 @@ fn adopt_cases() -> Vec<Case> {
                 let (digest, _) = world.store.adopt(&path).unwrap();
                 assert!(path.symlink_metadata().is_err());
                 let object = fs::metadata(world.store.path(digest)).unwrap();
-                assert_eq!(object.nlink(), 1, "a copy");
+                assert_eq!(object.nlink(), 1, "the object is a copy, not a hard link");
             },
         ),
         ("store/adopted-file-with-set-id-bits", |world, _| {
@@ -371,7 +371,7 @@ fn assert_planted_object_is_ignored(world: &World, plant: impl Fn(&Path)) {
     assert_absent(world, digest);
     assert!(
         !world.store.verify(digest).unwrap(),
-        "what has the name goes"
+        "the planted entry fails verification"
     );
     assert!(path.symlink_metadata().is_err());
     plant(&path);
@@ -436,7 +436,7 @@ fn assert_not_adopted(world: &World, plant: impl Fn(&Path)) {
         matches!(result, Err(ContentError::NotAFile { .. })),
         "{result:?}"
     );
-    assert!(path.symlink_metadata().is_ok(), "it stays where it was");
+    assert!(path.symlink_metadata().is_ok(), "a rejected path is not removed");
     assert_eq!(world.list_objects(), []);
 }
 

@@ -34,7 +34,7 @@ fn out_of_order_parts_complete_files_of_any_length() {
         let tree = source.store_bytes(&bytes);
         let partial = Arc::new(target.store.open_partial(tree).unwrap());
         let reserved_bytes = || target.store.reserved_bytes.load(Ordering::Relaxed);
-        assert_eq!(reserved_bytes(), tree.bytes, "there is room for all of it");
+        assert_eq!(reserved_bytes(), tree.bytes, "space is reserved for the whole file");
         let groups = tree.groups();
         let boundaries = [groups, groups * 2 / 3, groups / 3, 0];
         for bounds in boundaries.windows(2).filter(|bounds| bounds[1] < bounds[0]) {
@@ -43,7 +43,7 @@ fn out_of_order_parts_complete_files_of_any_length() {
             receive(&partial, &ranges, &encoded).unwrap();
         }
         assert_eq!(partial.missing(), []);
-        assert_eq!(reserved_bytes(), 0, "others may have the room");
+        assert_eq!(reserved_bytes(), 0, "the reservation is released");
         target.store.publish(&partial).unwrap();
         assert_eq!(fs::read(target.store.path(tree.digest)).unwrap(), bytes);
         assert!(target.store.verify(tree.digest).unwrap());
@@ -137,7 +137,7 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
     let second = target.store.open_partial(tree);
     assert!(
         matches!(second, Err(ContentError::Busy { .. })),
-        "one at a time"
+        "a partial file cannot be opened twice"
     );
     for range in [10..20, 50..101] {
         let ranges = [range];
@@ -151,7 +151,7 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
     assert_eq!(
         target.store.remove_leftovers().unwrap(),
         0,
-        "it is kept for the next"
+        "the partial file is kept for the next transfer"
     );
 
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -160,7 +160,7 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
     let encoded = source.encode_parts(tree, &missing);
     assert!(
         encoded.len() < 42 * GROUP_BYTES as usize,
-        "nothing is sent again"
+        "only the 41 missing groups are sent"
     );
     receive(&partial, &missing, &encoded).unwrap();
     target.store.publish(&partial).unwrap();
@@ -184,7 +184,7 @@ fn partial_file_is_replaced_on_length_mismatch_and_removed_when_old() {
     assert_eq!(
         target.store.remove_old_partials(Duration::ZERO).unwrap(),
         0,
-        "another process receives it"
+        "an open partial file is not removed"
     );
     drop(partial);
     assert_eq!(target.store.remove_old_partials(Duration::ZERO).unwrap(), 1);
@@ -197,7 +197,7 @@ fn partial_contents_are_served_before_the_rest_arrives() {
     let tree = source.store_bytes(&pattern(64 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let mut reader = PartsReader::partial(Arc::clone(&partial), &[0..64]);
-    assert_eq!(reader.read(1 << 20).unwrap(), [], "nothing is here");
+    assert_eq!(reader.read(1 << 20).unwrap(), [], "no group has arrived yet");
     let mut served = Vec::new();
     for range in [0..30, 40..64, 30..40] {
         let ranges = [range];

@@ -142,7 +142,7 @@ fn records_that_are_appended_during_a_compaction_keep_their_numbers() {
     let collect_record =
         |record: &[u8]| read_records.push(String::from_utf8_lossy(record).into_owned());
     compaction.read(collect_record).unwrap();
-    assert_eq!(read_records, OLD, "later records are none of its business");
+    assert_eq!(read_records, OLD, "the compaction reads no later records");
     let compacted = compaction.write(to_payloads(&["all four"]).collect());
     journal.finish_compaction(compacted).unwrap();
     journal.append(b"eight");

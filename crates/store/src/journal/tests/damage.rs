@@ -94,7 +94,7 @@ fn flipped_byte_fails_open_unless_in_last_frame() {
                     assert_eq!(
                         verify(source.path()).unwrap().records,
                         6,
-                        "{context}: room that no record uses"
+                        "{context}: damage in unused space is harmless"
                     );
                 } else if at < last_frame_at {
                     let error = expect_open_error(source.path());
@@ -373,8 +373,8 @@ fn expect_open_error(dir: &Path) -> JournalError {
     error
 }
 
-/// Returns the length of `whole[at..at + kept]` without trailing zeros, which do not count as
-/// written.
+/// Returns the length of `segment[at..at + kept_bytes]` without trailing zeros, which do not count
+/// as written.
 fn length_without_trailing_zeros(segment: &[u8], at: usize, kept_bytes: usize) -> u64 {
     segment[at..at + kept_bytes]
         .iter()

@@ -34,6 +34,7 @@ pub(super) struct RateModel {
     excess_loss: u64,
     /// When the window was last reduced. Losses of packets sent before then are ignored.
     reduced_at: Duration,
+    /// An upper limit on the window, set after congestion.
     ceiling: u64,
     /// How much the next probe raises the ceiling.
     ceiling_step: u64,
@@ -199,8 +200,8 @@ impl RateModel {
         self.window = bytes_in(self.rate(), self.target_rtt()) + self.window_min();
     }
 
-    /// Starts probing for a higher rate. The window allows for the queueing delay caused by other
-    /// senders, so that they do not starve this sender.
+    /// Starts probing for a higher rate. The window also covers the queueing delay that other
+    /// senders cause, because they could otherwise starve this connection.
     fn enter_probe(&mut self) {
         let (former_rate, is_second) = (self.rate(), false);
         self.phase = Phase::Probe {

@@ -101,6 +101,7 @@ fn service_order_key(
 ) -> impl Ord + use<> {
     let fits_standard_worker = fits(submit.size, workload.clusters[0].size);
     let people = cores[submit.project];
+    // The weights are 1, 2 or 3, so the factor 6 keeps the division exact.
     let weighted = 6 * people.iter().sum::<u64>() / workload.weights[submit.project];
     (
         fits_standard_worker,

@@ -14,10 +14,12 @@ pub(super) struct Submit {
     pub size: Size,
     pub at_s: u64,
     pub run_s: Vec<u64>,
-    /// Task `i` depends on task `i - step_width`, if that exists.
+    /// The number of tasks in each stage of a pipeline. After the first stage, task `i` depends on
+    /// task `i - step_width`.
     pub step_width: usize,
     has_time_limit: bool,
-    /// The memory in megabytes and the time limit in seconds of each task, if the tasks differ.
+    /// The memory in megabytes and the time limit in seconds of each task. Empty if all tasks
+    /// request the same.
     per_task_requests: Vec<(u64, u64)>,
     output_mb: u64,
 }
@@ -83,7 +85,8 @@ impl Workload {
         }
     }
 
-    /// Generates a workload in which each task has its own requests, for sites that are unequal.
+    /// Generates a workload in which each task requests its own memory and time limit. Adds one
+    /// site that differs from the others, for example by a slow link.
     pub fn generate_unequal(seed: u64) -> Workload {
         let (mut workload, mut rng) = (Workload::generate(seed), Rng::new(!seed));
         let extra_site =
@@ -243,7 +246,7 @@ const SLOW_SITE: &str = "[[site]]\nname = 'slow'\nlink = { bandwidth = '50kbit/s
 /// A large site whose batch queue takes half a day.
 const BUSY_SITE: &str = "[[site]]\nname = 'busy'\n[[pool]]\nname = 'busy'\nsite = 'busy'\n\
     machines = 200\nmax_workers = 200\nqueue = '12h'\ncores = 8\nmemory = '32GB'\n";
-/// The same link as that of [`SLOW_SITE`], but without a foreman.
+/// A worker without a foreman, whose link is as slow as the link of [`SLOW_SITE`].
 const SLOW_WORKER: &str = "[[pool]]\nname = 'slow'\nlink = { bandwidth = '50kbit/s' }\n\
     machines = 1\nat_once = 1\ncores = 8\nmemory = '32GB'\n";
 /// A site that needs longer to upload a large output than to compute it.
