@@ -27,8 +27,11 @@ fn main() -> Result<()> {
         "tasks that are their template's",
         &assign_frame(&TaskBody::default()),
     )?;
-    measure("tasks with words and an input", &assign_frame(&body()?))?;
-    measure("reports of success", &reports())
+    measure(
+        "tasks with words and an input",
+        &assign_frame(&body_with_input()?),
+    )?;
+    measure("reports of success", &reports_frame())
 }
 
 fn measure(name: &str, frame: &Frame) -> Result<()> {
@@ -56,7 +59,7 @@ fn decode_frame(bytes: &[u8]) -> Result<Frame> {
     Ok(Frame::decode(Header::read(*header)?, payload)?)
 }
 
-fn tasks() -> impl Iterator<Item = TaskId> {
+fn task_ids() -> impl Iterator<Item = TaskId> {
     // Start at a million, so that each id takes three bytes, as it does in a large project.
     (1_000_000..).map(TaskId).take(TASKS)
 }
@@ -74,11 +77,11 @@ fn assign_frame(body: &TaskBody) -> Frame {
         master: MasterId(u64::MAX),
         epoch: ATTEMPT_NO.epoch,
         templates: Vec::new(),
-        tasks: tasks().map(assign_task).collect(),
+        tasks: task_ids().map(assign_task).collect(),
     })
 }
 
-fn body() -> Result<TaskBody> {
+fn body_with_input() -> Result<TaskBody> {
     let input = InputFile {
         name: RelPath::new("photos/p0001.jpg")?,
         file: FileRef {
@@ -94,7 +97,7 @@ fn body() -> Result<TaskBody> {
     })
 }
 
-fn reports() -> Frame {
+fn reports_frame() -> Frame {
     let result = RunResult {
         interruption: None,
         measured: ResourceUsage {
@@ -112,6 +115,6 @@ fn reports() -> Frame {
     };
     Frame::from(Reports {
         master: MasterId(u64::MAX),
-        reports: tasks().map(report).collect(),
+        reports: task_ids().map(report).collect(),
     })
 }

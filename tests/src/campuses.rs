@@ -151,7 +151,9 @@ fn tokens_and_keys_do_not_leak() {
         task_environment.contains("PATH=") && !task_environment.contains(token.trim()),
         "{task_environment}"
     );
-    let processes = fs::read_dir("/proc").expect("/proc can be listed").flatten();
+    let processes = fs::read_dir("/proc")
+        .expect("/proc can be listed")
+        .flatten();
     let args = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
     let args: Vec<String> = args
         .map(|args| String::from_utf8_lossy(&args).replace('\0', " "))
@@ -165,7 +167,8 @@ fn tokens_and_keys_do_not_leak() {
             .windows(text.len())
             .any(|part| part == text.as_bytes())
     };
-    let identity_pem = fs::read_to_string(home.fixture.path("nd/identity.pem")).expect("the site's identity file exists");
+    let identity_pem = fs::read_to_string(home.fixture.path("nd/identity.pem"))
+        .expect("the site's identity file exists");
     let key = identity_pem
         .split("PRIVATE KEY-----\n")
         .nth(1)
@@ -271,11 +274,11 @@ fn roles_limit_what_people_may_do() {
         "{}",
         denied_cancel.stderr
     );
-    let wait_for_first_task = run("eve", &format!("explain {carols_task}"))
+    let explanation = run("eve", &format!("explain {carols_task}"))
         .ended_with(0)
         .stdout;
     for line in ["submitted by carol", "dave may not cancel the task"] {
-        assert!(wait_for_first_task.contains(line), "{wait_for_first_task}");
+        assert!(explanation.contains(line), "{explanation}");
     }
     assert!(
         run("eve", "cancel 1")
@@ -289,7 +292,8 @@ fn roles_limit_what_people_may_do() {
             .stdout,
         "1\n"
     );
-    let secrets = fs::read_to_string(home.fixture.path("carol/identity.pem")).expect("carol's identity file exists");
+    let secrets = fs::read_to_string(home.fixture.path("carol/identity.pem"))
+        .expect("carol's identity file exists");
     assert!(!fs::exists(home.fixture.path("carol/authority.key")).expect("a directory"));
     assert_eq!(
         secrets.matches("PRIVATE KEY").count(),
@@ -348,7 +352,8 @@ fn site_rules_and_site_stop_move_tasks_elsewhere() {
         .run(format!("site start --state-dir {}", dir.display()), SOON)
         .ended_with(0);
     wait_for_running(3);
-    fs::write(dir.join("site.toml"), "banned_projects = 'p'\n").expect("the file system is writable");
+    fs::write(dir.join("site.toml"), "banned_projects = 'p'\n")
+        .expect("the file system is writable");
     until_true("the project is not served", SOON, || {
         foreman
             .log()
@@ -382,7 +387,7 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
     let start = |name: &str, option: &str| {
         let state = copy.display();
         let line = format!("master --project p --listen {second} --state-dir {state} {option}");
-        Daemon::mute_with_state(&fixture, name, line)
+        Daemon::spawn_with_state(&fixture, name, line)
     };
     let other = start("copy-1", "");
     until_true("the copy is refused", LONG, || {

@@ -25,7 +25,7 @@ use crate::wait::{SOON, pass, span, until, until_true};
 /// The replicas of one catalog.
 struct Replicas<'a> {
     fixture: &'a Fixture,
-    all: Vec<Daemon<'a>>,
+    daemons: Vec<Daemon<'a>>,
     addresses: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Replicas<'a> {
         let first = founder.address();
         let mut replicas = Replicas {
             fixture,
-            all: vec![founder],
+            daemons: vec![founder],
             addresses: vec![first.clone()],
         };
         for n in 1..count {
@@ -55,9 +55,11 @@ impl<'a> Replicas<'a> {
             let (host, prefix) = host_of(n);
             let mut other = Daemon::catalog_at(fixture, &format!("c{n}"), join, host, prefix);
             replicas.addresses.push(other.address());
-            replicas.all.push(other);
+            replicas.daemons.push(other);
         }
-        until_true("all replicas are voters", SOON, || replicas.voters() == count);
+        until_true("all replicas are voters", SOON, || {
+            replicas.voters() == count
+        });
         replicas
     }
 
@@ -291,11 +293,11 @@ fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
             };
             let downtime = Duration::from_millis(200 + rng.below(1_800));
             if n % 2 == 0 {
-                replicas.all[victim].kill();
+                replicas.daemons[victim].kill();
                 pass(downtime);
-                replicas.all[victim].start();
+                replicas.daemons[victim].start();
             } else {
-                replicas.all[victim].pause(downtime);
+                replicas.daemons[victim].pause(downtime);
             }
         }
     });
@@ -369,7 +371,7 @@ fn weights_are_validated_and_the_journal_can_be_exported() {
     let nowhere = ["127.0.0.1:9".to_owned()];
     let lost = run_catalog_command(&fixture, &nowhere, "get a --timeout 0.5");
     assert!(lost.ended_with(1).stderr.contains("MU0702"));
-    let journal = replicas.all[0].state_dir().display().to_string();
+    let journal = replicas.daemons[0].state_dir().display().to_string();
     fixture
         .run(format!("journal verify {journal}"), SOON)
         .ended_with(0);
@@ -389,7 +391,7 @@ fn a_single_replica_that_is_killed_loses_no_acknowledged_write() {
     check_histories(&mut replicas, 4, |replicas| {
         for _ in 0..faults {
             pass(Duration::from_millis(200 + rng.below(500)));
-            replicas.all[0].kill_and_start();
+            replicas.daemons[0].kill_and_start();
         }
     });
 }
@@ -402,8 +404,9 @@ fn histories_are_linearizable_while_replicas_are_disconnected() {
     };
     let fixture = Fixture::new();
     let host = |n: usize| u8::try_from(n).expect("the replica index is small");
-    let mut replicas =
-        Replicas::start_at(&fixture, 3, |n| (net.host(host(n)), net.within(host(n))));
+    let mut replicas = Replicas::start_at(&fixture, 3, |n| {
+        (net.host(host(n)), net.command_prefix(host(n)))
+    });
     let faults = if is_soak() { 30 } else { 3 };
     let mut rng = Rng::from_env_or(11);
     let calls = check_histories(&mut replicas, 8, |replicas| {
@@ -415,7 +418,7 @@ fn histories_are_linearizable_while_replicas_are_disconnected() {
             };
             net.cut(victim);
             pass(Duration::from_millis(1_000 + rng.below(2_000)));
-            net.mend(victim);
+            net.reconnect(victim);
         }
     });
     println!("{calls} calls");
@@ -431,19 +434,19 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
     check_histories(&mut replicas, 4, |replicas| {
         let leader = replicas.leader();
         let other = (leader + 1) % 5;
-        replicas.all[leader].kill();
-        replicas.all[other].kill();
+        replicas.daemons[leader].kill();
+        replicas.daemons[other].kill();
         let recovery_time = replicas.wait_until_writable();
         assert!(
             recovery_time < Duration::from_secs(5),
             "writes resume after {recovery_time:?}"
         );
         pass(Duration::from_secs(if is_soak() { 20 } else { 1 }));
-        replicas.all[leader].start();
-        replicas.all[other].start();
+        replicas.daemons[leader].start();
+        replicas.daemons[other].start();
     });
     for n in 0..3 {
-        replicas.all[n].kill();
+        replicas.daemons[n].kill();
     }
     let clock = Clock::start();
     let result = replicas.run("get healed --timeout 4").ended_with(1);
@@ -457,7 +460,7 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
         "the last known value is returned on request"
     );
     for n in 0..3 {
-        replicas.all[n].start();
+        replicas.daemons[n].start();
     }
     replicas.wait_until_writable();
     assert_replicas_agree(&replicas, 5);
@@ -475,7 +478,7 @@ fn a_paused_leader_returns_no_outdated_value() {
             .map(|n| replicas.addresses[n].clone())
             .collect();
         replicas.run("put x old").ended_with(0);
-        replicas.all[leader].signal(Signal::STOP);
+        replicas.daemons[leader].signal(Signal::STOP);
         run_catalog_command(
             &fixture,
             &others,
@@ -487,7 +490,7 @@ fn a_paused_leader_returns_no_outdated_value() {
         let read = thread::scope(|scope| {
             let read = scope.spawn(|| run_catalog_command(&fixture, old, "get x --timeout 10"));
             pass(Duration::from_millis(100));
-            replicas.all[leader].signal(Signal::CONT);
+            replicas.daemons[leader].signal(Signal::CONT);
             read.join().expect("no panic")
         });
         assert_eq!(read.ended_with(0).stdout, format!("new-{round}\n"));
@@ -501,17 +504,17 @@ fn a_wiped_replica_replaces_its_old_member() {
     let mut replicas = Replicas::start(&fixture, 3);
     replicas.run("put x 1").ended_with(0);
     let before = nodes(&replicas);
-    replicas.all[2].kill();
-    fs::remove_dir_all(replicas.all[2].state_dir().join("journal")).expect("a journal");
-    replicas.all[2].start();
+    replicas.daemons[2].kill();
+    fs::remove_dir_all(replicas.daemons[2].state_dir().join("journal")).expect("a journal");
+    replicas.daemons[2].start();
     until_true("the wiped replica is a voter again", SOON, || {
         let now = nodes(&replicas);
         now.len() == 3 && now != before && replicas.voters() == 3
     });
-    replicas.all[0].kill();
+    replicas.daemons[0].kill();
     assert_eq!(replicas.run("get x").ended_with(0).stdout, "1\n");
     replicas.run("put x 2").ended_with(0);
-    replicas.all[0].start();
+    replicas.daemons[0].start();
     assert_replicas_agree(&replicas, 3);
 }
 
@@ -527,12 +530,14 @@ fn replicas_are_added_and_removed_by_hand() {
         let address = other.address();
         replicas.run(&format!("add {address}")).ended_with(0);
         replicas.addresses.push(address);
-        replicas.all.push(other);
+        replicas.daemons.push(other);
     }
     assert_eq!(replicas.voters(), 3);
     let removed = replicas.leader();
     replicas.run(&format!("remove c{removed} --timeout 20"));
-    until_true("two replicas are left", SOON, || nodes(&replicas).len() == 2);
+    until_true("two replicas are left", SOON, || {
+        nodes(&replicas).len() == 2
+    });
     assert_eq!(replicas.run("get x").ended_with(0).stdout, "1\n");
     let wrong = replicas.run("remove unknown").ended_with(2);
     assert!(wrong.stderr.contains("MU0711"), "{wrong:?}");

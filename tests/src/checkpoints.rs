@@ -22,7 +22,10 @@ fn exit_status_85_restarts_the_task_with_its_files() {
     );
     fixture.run(line, SOON).ended_with(0);
     assert_eq!(fixture.read("log"), "1\n2\n3\n4\n");
-    assert!(!fixture.work().join("state").exists(), "the checkpoint file is not downloaded");
+    assert!(
+        !fixture.work().join("state").exists(),
+        "the checkpoint file is not downloaded"
+    );
 }
 
 #[test]
@@ -86,7 +89,7 @@ fn outputs_and_streams_survive_interruptions() {
 }
 
 #[test]
-fn a_checkpoint_wins_over_inputs_and_keeps_deletions() {
+fn checkpoint_overrides_inputs_and_keeps_deletions() {
     let fixture = Fixture::new();
     std::fs::create_dir_all(fixture.work().join("case/todo")).unwrap();
     (0..300).for_each(|n| fixture.write(&format!("case/f{n}"), ""));
@@ -169,7 +172,9 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
             SOON,
         )
         .ended_with(0);
-    until_true("the task has half written its state", SOON, || marker.exists());
+    until_true("the task has half written its state", SOON, || {
+        marker.exists()
+    });
 
     assert!(first.leave().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
@@ -212,7 +217,7 @@ fn worker_shutdown_waits_for_a_slow_save_in_a_child_process() {
 }
 
 #[test]
-fn a_program_that_is_signalled_before_its_worker_and_exits_with_0_is_continued() {
+fn task_resumes_if_sigterm_reaches_it_before_its_worker() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
@@ -354,7 +359,7 @@ fn task_resumes_after_site_stop_but_not_after_cancel() {
 }
 
 #[test]
-fn a_continued_task_finds_its_directory_as_it_left_it() {
+fn resumed_task_has_an_identical_directory() {
     let describe = "find . -name st -prune -o -type l -printf '%p %l\\n' -o -type f -printf '%p %m %n %s %b\\n' -o -printf '%p %m\\n' | sort";
     for (options, before, after) in [
         (
@@ -427,7 +432,9 @@ fn stopping_worker_uploads_its_snapshot_to_a_restarted_master() {
 
     master.kill();
     worker.signal(Signal::TERM);
-    until_true("the worker shuts down", SOON, || worker.log().contains("shutting down"));
+    until_true("the worker shuts down", SOON, || {
+        worker.log().contains("shutting down")
+    });
     master.start();
 
     assert!(worker.leave().success());

@@ -159,7 +159,9 @@ fn workers_that_start_at_once_get_separate_state_directories() {
     let _workers: Vec<_> = (0..12)
         .map(|_| Running::start(fixture.muster(format!("worker {address} --cores 1"))))
         .collect();
-    until_true("all workers are connected", SOON, || count_links(&fixture) == 12);
+    until_true("all workers are connected", SOON, || {
+        count_links(&fixture) == 12
+    });
 }
 
 #[test]

@@ -100,10 +100,10 @@ struct Scenario<'a> {
     master: Daemon<'a>,
     foremen: Vec<Daemon<'a>>,
     workers: Vec<Daemon<'a>>,
-    waiting: Running,
+    wait_command: Running,
     /// One entry for each kill of the master. An entry holds the note that marks the kill in the
     /// ledger, and the tasks whose outcomes were in the master's journal at that moment.
-    accounted: Vec<(String, BTreeSet<u64>)>,
+    finished_at_kill: Vec<(String, BTreeSet<u64>)>,
 }
 
 impl<'a> Scenario<'a> {
@@ -137,8 +137,8 @@ impl<'a> Scenario<'a> {
             master,
             foremen,
             workers,
-            waiting,
-            accounted: Vec::new(),
+            wait_command: waiting,
+            finished_at_kill: Vec::new(),
         }
     }
 
@@ -172,7 +172,7 @@ impl<'a> Scenario<'a> {
                 // count as repeats.
                 let note = format!("{note}, dead");
                 self.ledger.note(&note);
-                self.accounted.push((note, self.journaled()));
+                self.finished_at_kill.push((note, self.journaled()));
                 self.master.start();
             }
             Fault::KillForeman => self.foremen[foreman].kill_and_start(),
@@ -202,7 +202,7 @@ impl<'a> Scenario<'a> {
     /// Waits for all tasks, checks that each has exactly one outcome, and then calls
     /// `check_ledger`.
     fn end(mut self, tasks: u64, check_ledger: impl FnOnce(&Ledger, &[(String, BTreeSet<u64>)])) {
-        let waited = self.waiting.finish(LONG).ended_with(0);
+        let waited = self.wait_command.finish(LONG).ended_with(0);
         let mut outcomes: BTreeMap<u64, u64> = BTreeMap::new();
         for outcome in waited.json_lines() {
             assert_eq!(outcome["ok"], true, "{outcome}");
@@ -220,7 +220,7 @@ impl<'a> Scenario<'a> {
             (Some(tasks), Some(tasks)),
             "{status}"
         );
-        check_ledger(&self.ledger, &self.accounted);
+        check_ledger(&self.ledger, &self.finished_at_kill);
         assert!(self.master.leave().success());
     }
 }
@@ -242,11 +242,11 @@ fn assert_sums(status: &Value) {
 
 /// Returns the tasks that started after `note` was written to the ledger.
 fn started_after(ledger: &Ledger, note: &str) -> BTreeSet<u64> {
-    let note = Line::Driver(format!("driver {note}"));
+    let note = Line::Note(format!("driver {note}"));
     let lines = ledger.lines().into_iter().skip_while(|line| *line != note);
     let tasks = lines.filter_map(|line| match line {
         Line::Start { task, .. } => Some(task),
-        Line::End { .. } | Line::Driver(_) => None,
+        Line::End { .. } | Line::Note(_) => None,
     });
     tasks.collect()
 }

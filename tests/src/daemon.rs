@@ -97,7 +97,11 @@ impl<'a> Daemon<'a> {
     }
 
     /// Starts a process whose command line already includes `--state-dir`.
-    pub fn mute_with_state(fixture: &'a Fixture, name: &str, line: impl CommandLine) -> Daemon<'a> {
+    pub fn spawn_with_state(
+        fixture: &'a Fixture,
+        name: &str,
+        line: impl CommandLine,
+    ) -> Daemon<'a> {
         let mut daemon = Daemon::new(fixture, name, line);
         daemon.has_state_dir_option = true;
         daemon.start();
@@ -105,7 +109,7 @@ impl<'a> Daemon<'a> {
     }
 
     /// Like `mute`, but runs the daemon under the command prefix `prefix`.
-    pub fn mute_at(
+    pub fn spawn_with_prefix(
         fixture: &'a Fixture,
         name: &str,
         line: impl CommandLine,

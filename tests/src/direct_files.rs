@@ -82,7 +82,7 @@ fn output_inherits_the_directorys_default_acl() {
 }
 
 #[test]
-fn a_task_reads_its_input_as_it_was_at_the_submit() {
+fn task_does_not_see_input_changes_after_submit() {
     let fixture = Fixture::new();
     let names = ["a", "b", "c"];
     names

@@ -312,7 +312,9 @@ fn the_list_of_projects_is_served_over_http() {
         .expect("the log has the address");
     let send_request = |request: &str| {
         let mut stream = std::net::TcpStream::connect(http.trim()).expect("HTTP is served");
-        stream.write_all(request.as_bytes()).expect("a sent request");
+        stream
+            .write_all(request.as_bytes())
+            .expect("a sent request");
         let mut text = String::new();
         stream.read_to_string(&mut text).expect("a response");
         text
@@ -381,7 +383,7 @@ fn copy_of_a_registered_master_needs_take_over() {
     let refused = fixture.run(line.clone(), SOON).ended_with(1).stderr;
     assert!(refused.contains(&first.address()), "{refused}");
     let moved = format!("{line} --take-over");
-    let moved = Daemon::mute_with_state(&fixture, "moved", moved);
+    let moved = Daemon::spawn_with_state(&fixture, "moved", moved);
     until_true("the copy has taken over", SOON, || {
         moved.log().contains("registered with the catalog")
     });

@@ -99,7 +99,10 @@ fn a_master_whose_journal_is_full_refuses_submits() {
     let clock = Clock::start();
     let refused = fixture.run(small_submit.as_str(), SOON).ended_with(1);
     assert!(refused.stderr.contains("MU0304"), "{refused:?}");
-    assert!(clock.now() < Time(2_000_000), "the submit is refused within 2 s");
+    assert!(
+        clock.now() < Time(2_000_000),
+        "the submit is refused within 2 s"
+    );
     disk.free();
     // The large submit was blocked all this time, and now succeeds.
     first.finish(LONG).ended_with(0);

@@ -63,7 +63,7 @@ fn an_embedded_run_is_refused_if_it_excludes_all_its_workers() {
 }
 
 #[test]
-fn a_resumed_run_with_other_exclusions_keeps_its_results() {
+fn changing_exclusions_on_resume_keeps_results() {
     let hosts = Hosts::new();
     let host = hosts.host("owner");
     host.output("run echo ::: a");

@@ -57,7 +57,10 @@ fn in_place_tasks_use_the_users_directory_and_environment() {
     let mut command = script(&fixture, text);
     command.env("MASTER", &address);
     let result = finished(command, SOON).ended_with(0);
-    let work = fixture.work().canonicalize().expect("the working directory exists");
+    let work = fixture
+        .work()
+        .canonicalize()
+        .expect("the working directory exists");
     assert_eq!(result.stdout, format!("{0}\n{0}\n", work.display()));
     for name in ["a", "b"] {
         assert_eq!(fixture.read(name), "mine\n0027\n");

@@ -83,7 +83,7 @@ impl Drop for Campuses {
 
 /// Links survive a firewall that blocks and unblocks UDP, and each task runs once.
 #[test]
-fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
+fn work_goes_on_through_nat_a_proxy_and_a_changing_firewall() {
     let Some(mut campuses) = Campuses::create_or_skip() else {
         return;
     };
@@ -116,7 +116,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
             format!("worker 127.0.0.1:9124 --site {name} --keys {keys} --cores 4"),
         ] {
             let process = line.split(' ').next().unwrap_or_default().to_owned();
-            daemons.push(Daemon::mute_at(
+            daemons.push(Daemon::spawn_with_prefix(
                 &fixture,
                 &format!("{process}-{name}"),
                 line,

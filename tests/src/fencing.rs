@@ -36,7 +36,7 @@ fn a_master_that_the_catalog_replaces_exits_and_does_not_start_again() {
 
     let mut successor = owner.start("copy", "master --project p --state-dir copy --take-over");
 
-    assert!(master.fails().contains("the catalog names"));
+    assert!(master.wait_for_failure().contains("the catalog names"));
     assert_eq!(owner.output("run --on p echo followed"), "followed\n");
     successor.stop();
     let refused = owner
@@ -111,12 +111,12 @@ fn foreman_switches_to_the_successor_and_stops_the_old_master() {
             master.signal(Signal::CONT);
         }
 
-        assert!(master.fails().contains("the foreman lab/"));
+        assert!(master.wait_for_failure().contains("the foreman lab/"));
     }
 }
 
 #[test]
-fn a_master_whose_lock_another_host_has_taken_acknowledges_nothing_and_exits() {
+fn master_exits_without_acknowledging_after_losing_its_lock() {
     let hosts = Hosts::new();
     let owner = hosts.host("owner");
     let mut master = owner.start("p", "master --project p");
@@ -129,7 +129,11 @@ fn a_master_whose_lock_another_host_has_taken_acknowledges_nothing_and_exits() {
     fs::write(&lock, holder).unwrap();
 
     let mut submit = Running::start(owner.muster("submit true"));
-    assert!(master.fails().contains("process 77 on other-host"));
+    assert!(
+        master
+            .wait_for_failure()
+            .contains("process 77 on other-host")
+    );
     assert!(
         submit
             .child()
@@ -170,7 +174,7 @@ fn replaced_master_cannot_reuse_its_take_over_flag() {
     let mut first = owner.start("first", "master --project p --take-over");
     until_true("the master replies", SOON, || owner.status("p").is_some());
     let _second = owner.start("second", "master --project p --state-dir copy --take-over");
-    first.fails();
+    first.wait_for_failure();
 
     let refused = owner.run(line).ended_with(1);
 
@@ -182,7 +186,7 @@ fn replaced_master_cannot_reuse_its_take_over_flag() {
 }
 
 #[test]
-fn a_master_whose_name_another_project_takes_exits() {
+fn master_exits_when_another_project_takes_its_name() {
     let hosts = Hosts::new();
     let (owner, catalog) = hosts.owner_with_catalog();
     let mut first = owner.start_registered("p");
@@ -192,5 +196,5 @@ fn a_master_whose_name_another_project_takes_exits() {
 
     let _other = owner.start("other", "master --project p --state-dir other --take-over");
 
-    assert!(first.fails().contains("this master is replaced"));
+    assert!(first.wait_for_failure().contains("this master is replaced"));
 }

@@ -75,13 +75,15 @@ fn damage(dir: &Path) -> usize {
     let mut damaged = 0;
     for path in files_below(dir) {
         if fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.len() == INPUT_BYTES as u64) {
-            fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("the test owns the file");
+            fs::set_permissions(&path, Permissions::from_mode(0o600))
+                .expect("the test owns the file");
             let file = OpenOptions::new().read(true).write(true).open(&path);
             let file = file.expect("the test owns the file");
             let mut byte = [0];
             file.read_exact_at(&mut byte, 9_999_999)
                 .expect("the offset is inside the file");
-            file.write_all_at(&[byte[0] ^ 1], 9_999_999).expect("the byte is written");
+            file.write_all_at(&[byte[0] ^ 1], 9_999_999)
+                .expect("the byte is written");
             damaged += 1;
         }
     }

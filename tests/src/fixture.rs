@@ -51,7 +51,7 @@ impl Fixture {
     }
 
     /// Creates a fixture that prepends `prefix` to every command.
-    pub fn behind(prefix: Vec<String>) -> Fixture {
+    pub fn with_prefix(prefix: Vec<String>) -> Fixture {
         let mut fixture = Fixture::new();
         fixture.set_prefix(prefix);
         fixture
@@ -136,7 +136,8 @@ impl Fixture {
     /// Writes a file into the working directory.
     pub fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
         let path = self.work().join(name);
-        fs::create_dir_all(path.parent().unwrap_or(&path)).expect("the parent directory is created");
+        fs::create_dir_all(path.parent().unwrap_or(&path))
+            .expect("the parent directory is created");
         fs::write(path, contents).expect("the file is written");
     }
 
@@ -280,7 +281,7 @@ impl Running {
     }
 
     /// Starts `command` with the stdout and stderr that the caller has configured.
-    pub fn with_its_streams(mut command: Command) -> Running {
+    pub fn start_without_capture(mut command: Command) -> Running {
         let description = format!("{command:?}");
         Running::new(command.spawn().expect("the program starts"), description)
     }

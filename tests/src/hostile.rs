@@ -63,7 +63,10 @@ fn peers_that_break_the_protocol_are_disconnected() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address().parse().expect("an address");
     let mut refusals = RefusalLog::new(&fixture, &master);
-    for breach in breaches().into_iter().chain(invalid_output_names()) {
+    for breach in protocol_violations()
+        .into_iter()
+        .chain(invalid_output_names())
+    {
         let credentials = issue(&fixture, breach.role);
         let close_reason = wait_for(send(address, &credentials, &breach.bytes));
         let case = breach.case;
@@ -126,7 +129,7 @@ fn breach(case: &'static str, role: Role, bytes: &[&[u8]]) -> Violation {
     }
 }
 
-fn breaches() -> Vec<Violation> {
+fn protocol_violations() -> Vec<Violation> {
     let (user, worker, foreman) = (Role::User, Role::Worker, Role::Foreman);
     let (hello, status) = (hello(), encoded(Status {}));
     let long = [&(1_u32 << 31).to_le_bytes()[..], &status[4..]].concat();
@@ -271,7 +274,10 @@ async fn send(address: SocketAddr, credentials: &Credentials, bytes: &[u8]) -> C
 async fn send_and_never_read(address: SocketAddr, credentials: &Credentials) -> CloseReason {
     let link = open_control_link(address, credentials).await;
     let (mut send_stream, _unread) = link.open().await.expect("the stream");
-    send_stream.write_all(&hello()).await.expect("the Hello is sent");
+    send_stream
+        .write_all(&hello())
+        .await
+        .expect("the Hello is sent");
     let requests = encoded(Status {}).repeat(4_096);
     while send_stream.write_all(&requests).await.is_ok() {}
     link.closed().await

@@ -265,7 +265,7 @@ impl Process<'_> {
     }
 
     /// Waits for the daemon to exit with status 1, and returns its log.
-    pub fn fails(&mut self) -> String {
+    pub fn wait_for_failure(&mut self) -> String {
         let child = self.child.as_mut().expect("the daemon was started");
         let status = until(&format!("{} ends", self.name), SOON, || {
             child.try_wait().unwrap()

@@ -24,7 +24,7 @@ pub enum Line {
     /// An attempt ran to completion.
     End { task: u64, attempt: String },
     /// A note written by the test itself.
-    Driver(String),
+    Note(String),
 }
 
 impl Ledger {
@@ -63,7 +63,7 @@ impl Ledger {
     pub fn starts(&self) -> BTreeMap<u64, u64> {
         count_by_task(self.lines(), |line| match line {
             Line::Start { task, .. } => Some(task),
-            Line::End { .. } | Line::Driver(_) => None,
+            Line::End { .. } | Line::Note(_) => None,
         })
     }
 
@@ -71,7 +71,7 @@ impl Ledger {
     pub fn ends(&self) -> BTreeMap<u64, u64> {
         count_by_task(self.lines(), |line| match line {
             Line::End { task, .. } => Some(task),
-            Line::Start { .. } | Line::Driver(_) => None,
+            Line::Start { .. } | Line::Note(_) => None,
         })
     }
 
@@ -98,7 +98,7 @@ impl Ledger {
         let lines = self.lines().into_iter().enumerate();
         let relevant = lines.filter(|(_, line)| match line {
             Line::Start { task, .. } | Line::End { task, .. } => differs(task),
-            Line::Driver(_) => true,
+            Line::Note(_) => true,
         });
         let absent = expected.keys().filter(|task| !actual.contains_key(task));
         let absent = absent.map(|task| format!("task {task} is missing\n"));
@@ -111,7 +111,7 @@ impl Ledger {
 
 fn parse_line(text: &str) -> Line {
     match text.split(' ').collect::<Vec<_>>()[..] {
-        ["driver", ..] => Line::Driver(text.to_owned()),
+        ["driver", ..] => Line::Note(text.to_owned()),
         [task, attempt, "start"] => Line::Start {
             task: parse_task_id(task),
             attempt: attempt.to_owned(),

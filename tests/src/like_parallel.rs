@@ -115,7 +115,7 @@ fn run(mut command: Command, case: &Case, root: &Path) -> (Effects, String) {
         .stdin(std::process::Stdio::null());
     command.stdout(fs::File::create(&stdout).expect("a file"));
     command.stderr(fs::File::create(&stderr).expect("a file"));
-    let code = Running::with_its_streams(command).finish(SOON).code;
+    let code = Running::start_without_capture(command).finish(SOON).code;
     let escape = |bytes: &[u8]| bytes.escape_ascii().to_string();
     let read = |path| escape(&fs::read(path).expect("a stream"));
     let written = files(&directory)

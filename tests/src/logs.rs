@@ -21,7 +21,9 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
     let line = format!("submit --project p --output notes -- {}", sh(&script));
     fixture.run(line, SOON).ended_with(0);
     let logs = |options: &str| fixture.run(format!("logs 1 --project p {options}"), LONG);
-    until_true("the task has printed a line", SOON, || logs("").stdout == "one\n");
+    until_true("the task has printed a line", SOON, || {
+        logs("").stdout == "one\n"
+    });
     until_true("the task's file can be read", SOON, || {
         logs("--file notes").stdout == "draft\n"
     });

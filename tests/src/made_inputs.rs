@@ -208,7 +208,7 @@ fn readers_of_a_recomputed_output_get_its_new_bytes_and_a_warning() {
 }
 
 #[test]
-fn a_foreman_reads_lost_data_again() {
+fn foreman_rereads_site_data_after_losing_its_cache() {
     let fixture = Fixture::new();
     fixture.write("reference", "known\n");
     let mut master = Daemon::master(&fixture, "p");

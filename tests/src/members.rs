@@ -74,9 +74,11 @@ fn project_creator_owns_its_tasks_and_its_name() {
     master.kill();
     master.address = muster_testkit::reserve_address();
     master.start();
-    until_true("the restarted master registers the project name", SOON, || {
-        owner.status("fold").is_some()
-    });
+    until_true(
+        "the restarted master registers the project name",
+        SOON,
+        || owner.status("fold").is_some(),
+    );
 }
 
 #[test]
@@ -93,9 +95,11 @@ fn an_observer_follows_a_log_to_its_end_and_takes_no_result() {
     let _worker = owner.start("w", format!("worker {}", master.address));
     let mut follow = eve.muster("logs --follow 1");
     follow.stdout(fs::File::create(eve.home.join("seen")).unwrap());
-    let follower = Running::with_its_streams(follow);
+    let follower = Running::start_without_capture(follow);
     let followed_output = || fs::read_to_string(eve.home.join("seen")).unwrap();
-    until_true("the observer sees the first line", SOON, || followed_output() == "first\n");
+    until_true("the observer sees the first line", SOON, || {
+        followed_output() == "first\n"
+    });
 
     owner.write("go", "");
 
@@ -128,13 +132,17 @@ fn p7_a_master_is_reached_after_its_clock_was_ahead() {
     let owner = hosts.host("owner");
     let _master = owner.start("p", "master --project p");
     hosts.set_day(365);
-    until_true("the master replies with the clock a year ahead", SOON, || {
-        owner.status("p").is_some()
-    });
+    until_true(
+        "the master replies with the clock a year ahead",
+        SOON,
+        || owner.status("p").is_some(),
+    );
 
     hosts.set_day(0);
 
-    until_true("the master replies after the clock is reset", SOON, || owner.status("p").is_some());
+    until_true("the master replies after the clock is reset", SOON, || {
+        owner.status("p").is_some()
+    });
 }
 
 #[test]

@@ -39,7 +39,7 @@ impl Net {
             format!("link set {bridge} up"),
         ];
         for host in 0..self.hosts {
-            let (namespace, port) = (self.namespace(host), self.port(host));
+            let (namespace, port) = (self.namespace(host), self.bridge_port(host));
             let address = format!("{}/24", self.address(host + 1));
             lines.extend([
                 format!("netns add {namespace}"),
@@ -55,7 +55,7 @@ impl Net {
     }
 
     /// Returns the prefix that runs a command on `host`.
-    pub fn within(&self, host: u8) -> Vec<String> {
+    pub fn command_prefix(&self, host: u8) -> Vec<String> {
         ["ip", "netns", "exec", &self.namespace(host)]
             .map(str::to_owned)
             .into()
@@ -68,12 +68,12 @@ impl Net {
 
     /// Disconnects a host.
     pub fn cut(&self, host: u8) {
-        assert!(ip(&format!("link set {} down", self.port(host))));
+        assert!(ip(&format!("link set {} down", self.bridge_port(host))));
     }
 
     /// Reconnects a host.
-    pub fn mend(&self, host: u8) {
-        assert!(ip(&format!("link set {} up", self.port(host))));
+    pub fn reconnect(&self, host: u8) {
+        assert!(ip(&format!("link set {} up", self.bridge_port(host))));
     }
 
     fn bridge(&self) -> String {
@@ -84,7 +84,7 @@ impl Net {
         format!("mst{}-{host}", self.number)
     }
 
-    fn port(&self, host: u8) -> String {
+    fn bridge_port(&self, host: u8) -> String {
         format!("mstv{}-{host}", self.number)
     }
 
@@ -102,7 +102,7 @@ impl Drop for Net {
         for host in 0..self.hosts {
             // Deleting a namespace also deletes its interfaces and their veth peers.
             ip(&format!("netns del {}", self.namespace(host)));
-            ip(&format!("link del {}", self.port(host)));
+            ip(&format!("link del {}", self.bridge_port(host)));
         }
         ip(&format!("link del {}", self.bridge()));
     }

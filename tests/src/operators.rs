@@ -19,7 +19,7 @@ fn join(fixture: &Fixture, master: &str, dir: &str, invitation: &str) -> String 
 }
 
 #[test]
-fn an_account_keeps_each_of_its_roles_until_it_replaces_them() {
+fn joining_again_adds_a_role_unless_replace_is_given() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
@@ -110,7 +110,7 @@ fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
         .map(|master| format!("--parent {}", master.address()))
         .join(" ");
     let line = format!("foreman --site nd {parents} --listen 127.0.0.1:0");
-    let mut foreman = Daemon::mute_with_state(&fixture, "foreman", line);
+    let mut foreman = Daemon::spawn_with_state(&fixture, "foreman", line);
     let port = until("the foreman listens", SOON, || {
         fs::read_to_string(fixture.path("state/foremen/nd/port")).ok()
     });

@@ -75,7 +75,7 @@ fn no_task_process_survives_a_killed_root_worker() {
 }
 
 #[test]
-fn a_daemon_that_a_task_leaves_behind_ends_with_it() {
+fn detached_process_is_killed_when_its_task_ends() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
@@ -127,7 +127,9 @@ fn run_with_daemons(fixture: &Fixture) -> Running {
         sh(&script)
     )));
     until_true("both tasks run", SOON, || ledger.starts().len() == 2);
-    until_true("both tasks' daemons run", SOON, || count_daemons(fixture) == 2);
+    until_true("both tasks' daemons run", SOON, || {
+        count_daemons(fixture) == 2
+    });
     run
 }
 

@@ -20,7 +20,7 @@ impl Pages {
         let stdout_file = tempfile::NamedTempFile::new().expect("a file");
         web.env("MUSTER_WEB_TOKEN", TOKEN);
         web.stdout(stdout_file.reopen().expect("a file"));
-        let _web = Running::with_its_streams(web);
+        let _web = Running::start_without_capture(web);
         let address = until("muster web prints its URL", SOON, || {
             let link = fs::read_to_string(stdout_file.path()).ok()?;
             Some(link.strip_prefix("http://")?.split_once('/')?.0.to_owned())
@@ -43,7 +43,9 @@ pub fn get(address: &str, path: &str) -> String {
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\nConnection: close\r\n\r\n"
     );
-    stream.write_all(request.as_bytes()).expect("the request is sent");
+    stream
+        .write_all(request.as_bytes())
+        .expect("the request is sent");
     let mut reply = String::new();
     stream.read_to_string(&mut reply).expect("a text");
     reply

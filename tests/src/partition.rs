@@ -58,7 +58,7 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
     ledger.assert_each_once(tasks as u64);
     let lines = ledger.lines();
     let during = lines
-        .split(|line| matches!(line, Line::Driver(_)))
+        .split(|line| matches!(line, Line::Note(_)))
         .nth(1)
         .expect("the ledger notes the cut");
     let ended = during
@@ -167,7 +167,9 @@ fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
     let damages: [Change; 3] = [
         ("wrong byte", |path| flip_byte(path, 5)),
         ("truncated", |path| {
-            open_for_writing(path).set_len(0).expect("the file is truncated")
+            open_for_writing(path)
+                .set_len(0)
+                .expect("the file is truncated")
         }),
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
@@ -254,7 +256,11 @@ fn a_killed_receiver_resumes_its_transfer() {
     // could finish between two polls, because the data after a lost packet is written in one burst.
     let partial = wait_for_partial(&worker, LARGE_BYTES / 2);
     worker.kill();
-    let missing = LARGE_BYTES - fs::metadata(partial).expect("the partial file is kept").blocks() * 512;
+    let missing = LARGE_BYTES
+        - fs::metadata(partial)
+            .expect("the partial file is kept")
+            .blocks()
+            * 512;
     let before = relay.passed().down;
     worker.start();
     let result = running.finish(LONG).ended_with(0);
@@ -298,7 +304,8 @@ fn flip_byte(path: &Path, offset: u64) {
     let file = open_for_writing(path);
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("a byte");
-    file.write_all_at(&[!byte[0]], offset).expect("the write succeeds");
+    file.write_all_at(&[!byte[0]], offset)
+        .expect("the write succeeds");
 }
 
 /// A file size large enough to leave time for a change during the transfer.

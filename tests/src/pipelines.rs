@@ -200,7 +200,7 @@ fn a_retry_reads_an_intermediate_file_that_was_corrected_by_hand() {
 }
 
 #[test]
-fn a_resume_notices_edits_of_what_tasks_read_in_place() {
+fn resume_detects_edited_inputs_of_in_place_tasks() {
     for first in ["submit --wait", "run"] {
         for command in ["sh d/file", "cat d/file", "grep -rh . d"] {
             let fixture = Fixture::new();

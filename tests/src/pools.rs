@@ -109,7 +109,9 @@ fn a_killed_foreman_finds_its_jobs_again() {
     site.foreman.kill();
     site.foreman.start();
     site.run_tasks(20);
-    until_true("the foreman finds both workers again", LONG, || has_two_workers(&site));
+    until_true("the foreman finds both workers again", LONG, || {
+        has_two_workers(&site)
+    });
     assert_eq!(site.pool_json()["jobs"], before);
     let started = || fs::read_to_string(&jobs).expect("a list").lines().count();
     assert_eq!(started(), 2);
@@ -173,7 +175,7 @@ fn a_failed_prolog_is_shown_to_the_person_who_waits() {
     let (master, stderr_path) = (site.master.address(), fixture.path("said"));
     let mut command = fixture.muster(format!("submit --wait --master {master} -- true"));
     command.stderr(fs::File::create(&stderr_path).expect("a file"));
-    let _waiting = Running::with_its_streams(command);
+    let _waiting = Running::start_without_capture(command);
     until_true("the prolog's failure is reported", LONG, || {
         fs::read_to_string(&stderr_path)
             .expect("a text")

@@ -213,7 +213,7 @@ fn events_follow_survives_log_rotation() {
     fixture.write("log", "1\n2\n");
     let mut events = fixture.muster("events --follow log");
     events.stdout(fs::File::create(fixture.path("work/seen")).expect("a file"));
-    let _events = Running::with_its_streams(events);
+    let _events = Running::start_without_capture(events);
     until_true("muster events prints the log", SOON, || {
         fixture.read("seen") == "1\n2\n"
     });

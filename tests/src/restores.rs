@@ -185,7 +185,7 @@ fn a_workflow_cancels_the_tasks_from_before_a_clean() {
 }
 
 #[test]
-fn a_workflow_adopts_no_task_that_follows_a_rule_which_has_run_again() {
+fn workflow_adopts_no_task_whose_predecessor_was_rerun() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let rules = |word| format!("b:\n\techo {word} > b\nc: b\n\tcat b > c\n");

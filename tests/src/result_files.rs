@@ -32,7 +32,7 @@ fn patterns_match_in_directories_and_follow_no_link() {
 }
 
 #[test]
-fn only_a_pattern_without_a_match_in_any_task_gives_a_warning() {
+fn pattern_warns_only_if_it_matches_in_no_task() {
     for (command, argument, arguments) in [
         ("run -q", "{}", "::: 1 2 3"),
         ("run -q --in-place", "{}", "::: 1 2 3"),

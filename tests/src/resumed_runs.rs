@@ -7,7 +7,7 @@ use crate::fixture::{Fixture, Running};
 use crate::wait::{SOON, until_true};
 
 #[test]
-fn u2_a_resumed_run_leaves_the_tasks_of_a_running_one_alone() {
+fn u2_resume_refuses_tasks_that_another_command_is_running() {
     let fixture = Fixture::new();
     let line = |argument: &str| {
         let script = "echo >> {}.ran; until [ {} = b -o -e go ]; do sleep 0.1; done";

@@ -154,12 +154,12 @@ fn out_of_memory_retry_is_capped_at_the_eligible_workers_size() {
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
     let address = foreman.address();
-    let _large = Daemon::mute_with_state(
+    let _large = Daemon::spawn_with_state(
         &fixture,
         "large",
         format!("worker {address} --name large --memory 1G"),
     );
-    let _small = Daemon::mute_with_state(
+    let _small = Daemon::spawn_with_state(
         &fixture,
         "small",
         format!("worker {address} --name small --memory 75M --feature licence"),

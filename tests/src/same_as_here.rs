@@ -61,7 +61,10 @@ fn list(top: &Path) -> Listing {
                 let contents = fs::read(&path).expect("a file");
                 Entry::File { mode, contents }
             };
-            let name = path.strip_prefix(top).expect("the path is below top").to_owned();
+            let name = path
+                .strip_prefix(top)
+                .expect("the path is below top")
+                .to_owned();
             listing.insert(name, entry);
         }
     }
@@ -107,7 +110,8 @@ impl Case<'_> {
                     let lines = (0..self.rng.below(5)).map(|line| format!("a {n} {line}\n"));
                     fs::write(&path, lines.collect::<String>()).expect("a file");
                     let mode = [0o644, 0o600, 0o755][kind as usize % 3];
-                    fs::set_permissions(&path, PermissionsExt::from_mode(mode)).expect("the test owns the file");
+                    fs::set_permissions(&path, PermissionsExt::from_mode(mode))
+                        .expect("the test owns the file");
                     let seconds = 1_700_000_000 + self.rng.below(1_000_000);
                     let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
                     let file = fs::File::open(&path).expect("a file");

@@ -20,7 +20,8 @@ impl Host {
         for (name, script) in programs {
             let path = fixture.path("bin").join(name);
             fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("a script");
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the script is made executable");
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o755))
+                .expect("the script is made executable");
         }
         Host { fixture }
     }
@@ -30,10 +31,10 @@ impl Host {
     }
 
     pub fn finish(&self, command: Command) -> Ran {
-        finished(self.prepared(command), LONG)
+        finished(self.with_mocks(command), LONG)
     }
 
-    pub fn prepared(&self, mut command: Command) -> Command {
+    pub fn with_mocks(&self, mut command: Command) -> Command {
         let mock_dir = self.fixture.path("bin").display().to_string();
         let path = std::env::var("PATH").expect("PATH is set");
         command

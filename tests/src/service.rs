@@ -35,19 +35,26 @@ fn cron_restarts_a_killed_master() {
     });
     let killed = Command::new("kill").args(["-9", &first]).status();
     assert!(killed.expect("kill runs").success());
-    until_true("the service has exited", SOON, || host.service_pid().is_none());
+    until_true("the service has exited", SOON, || {
+        host.service_pid().is_none()
+    });
     let lines = fs::read_to_string(&table).expect("a table");
     let line = lines
         .lines()
         .find_map(|line| line.strip_prefix("*/5 * * * * "));
     let run_cron_entry = || {
         let mut command = Command::new("setsid");
-        command.args(["--fork", "sh", "-c", line.expect("the crontab has an entry")]);
+        command.args([
+            "--fork",
+            "sh",
+            "-c",
+            line.expect("the crontab has an entry"),
+        ]);
         command.env("MUSTER_STATE", host.fixture.path("state"));
         // Discard the output, because the shell would hold the test's pipes open while the service
         // runs.
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        let started = host.prepared(command).status();
+        let started = host.with_mocks(command).status();
         assert!(started.expect("setsid runs").success());
     };
     run_cron_entry();
@@ -166,7 +173,11 @@ fn install_applies_changes_and_rolls_back_on_failure() {
     );
     let first = host.service_pid();
     install("--listen 127.0.0.1:0").ended_with(0);
-    assert_eq!(host.service_pid(), first, "an identical install does not restart");
+    assert_eq!(
+        host.service_pid(),
+        first,
+        "an identical install does not restart"
+    );
     install("--listen 127.0.0.1:0 --max-open-tasks 2").ended_with(0);
     install(&occupied_port).ended_with(1);
     let before = host.service_pid();

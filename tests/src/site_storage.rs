@@ -201,7 +201,7 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
 }
 
 #[test]
-fn an_empty_directory_is_an_output_and_a_missing_one_is_not() {
+fn output_directory_may_be_empty_but_not_missing() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut storage_site = writable_site(&fixture, &master.address());

@@ -123,7 +123,11 @@ fn a_paused_primary_is_replaced_exits_and_returns_as_the_standby() {
     assert_eq!(owner.output("submit --project p echo second"), "2\n");
     pair.masters[0].signal(Signal::CONT);
 
-    assert!(pair.masters[0].fails().contains("this master is replaced"));
+    assert!(
+        pair.masters[0]
+            .wait_for_failure()
+            .contains("this master is replaced")
+    );
     pair.masters[0].start();
     wait_for_state(owner, "in_sync");
     pair.masters[1].kill();
@@ -283,7 +287,7 @@ fn wiped_primary_refuses_to_start_an_empty_project() {
 }
 
 #[test]
-fn a_submit_whose_files_only_the_lost_primary_had_sends_them_again() {
+fn submit_resends_files_that_were_lost_with_the_primary() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
     let (owner, master_option) = (&pair.owner, format!("--master {}", pair.masters[0].address));
@@ -327,7 +331,7 @@ fn workflow_keeps_its_intermediate_files_across_a_takeover() {
 }
 
 #[test]
-fn a_restart_with_the_same_take_over_does_not_replace_the_standby_that_took_over() {
+fn reused_take_over_flag_does_not_replace_the_new_primary() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
     let owner = &pair.owner;

@@ -107,7 +107,7 @@ fn batch_worker_cleans_up_after_a_killed_worker_and_itself() {
     ]);
     let mut master = Daemon::master(&fixture, "p");
     let line = format!("worker {} --cores 1", master.address());
-    let mut worker = Daemon::mute_with_state(&fixture, "w", line);
+    let mut worker = Daemon::spawn_with_state(&fixture, "w", line);
     fixture.write("in", vec![7; TEST_DATA_BYTES]);
     fixture.run("run --on p cksum in", SOON).ended_with(0);
     worker.kill();
@@ -127,7 +127,7 @@ fn batch_worker_cleans_up_after_a_killed_worker_and_itself() {
 fn disk_shows_a_cache_and_cleans_it_without_touching_a_result() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let _worker = Daemon::mute_with_state(
+    let _worker = Daemon::spawn_with_state(
         &fixture,
         "w",
         format!("worker {} --cores 1", master.address()),

@@ -129,7 +129,9 @@ fn in_place_resume_reruns_for_edited_inputs_and_warns_of_other_changes() {
     fixture.write("deck", "1");
     fixture.write("module", "m");
     let first = Running::start(fixture.muster(line));
-    until_true("the task runs", SOON, || fixture.work().join("began").exists());
+    until_true("the task runs", SOON, || {
+        fixture.work().join("began").exists()
+    });
     fixture.write("deck", "2");
     fixture.write("go", "");
     first.finish(SOON).ended_with(0);
@@ -162,7 +164,7 @@ fn oversized_environment_variable_is_reported() {
 }
 
 #[test]
-fn here_includes_the_tasks_that_a_resumed_run_has_skipped() {
+fn here_selector_includes_tasks_that_a_resume_skipped() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
     let script = || {
@@ -236,7 +238,7 @@ fn submit_reports_failed_predecessors_and_suggests_projects() {
         .run("submit --wait test {} = a ::: a b", SOON)
         .ended_with(1);
 
-    let [doomed, handler] = ["--after-each", "--after-end"].map(|option| {
+    let [after_each, after_end] = ["--after-each", "--after-end"].map(|option| {
         fixture
             .run(format!("submit {option} 1-2 true ::: a b"), SOON)
             .ended_with(0)
@@ -244,12 +246,12 @@ fn submit_reports_failed_predecessors_and_suggests_projects() {
     let typo = fixture.run("submit --project q true", SOON).ended_with(3);
 
     assert!(
-        doomed
+        after_each
             .stderr
             .contains("already failed or were cancelled (task 2)"),
-        "{doomed:?}"
+        "{after_each:?}"
     );
-    assert!(!handler.stderr.contains("warning"), "{handler:?}");
+    assert!(!after_end.stderr.contains("warning"), "{after_end:?}");
     assert!(typo.stderr.contains("projects on this host: p"), "{typo:?}");
 }
 

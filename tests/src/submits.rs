@@ -80,7 +80,9 @@ fn resume_ignores_login_variables_and_waits_for_replaced_tasks() {
             Running::start(command)
         };
         let killed = start("", "old", "FILE:1");
-        until_true("the task runs", SOON, || fixture.work().join("ran").exists());
+        until_true("the task runs", SOON, || {
+            fixture.work().join("ran").exists()
+        });
         drop(killed);
 
         let resumed = start("--resume", value, "FILE:2");

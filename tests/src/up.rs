@@ -122,7 +122,9 @@ fn repeated_up_restarts_only_dead_services() {
     assert_eq!(service_pids(&host), before);
 
     kill_process(before[0], Signal::KILL).expect("the foreman runs");
-    until_true("the killed service has exited", SOON, || service_pids(&host).len() == 1);
+    until_true("the killed service has exited", SOON, || {
+        service_pids(&host).len() == 1
+    });
     host.run("up lab").ended_with(0);
 
     let after = service_pids(&host);
@@ -132,7 +134,7 @@ fn repeated_up_restarts_only_dead_services() {
 }
 
 #[test]
-fn up_offers_data_until_other_data_are_given() {
+fn up_keeps_data_options_until_they_are_replaced() {
     let host = host(&[]);
     let write = |storage: &str| {
         host.run(format!("run --on lab --output-to o=lab:{storage}/o touch o").as_str())
@@ -203,7 +205,9 @@ fn occupied_port_is_replaced_even_on_restart() {
     let port = || read(&host, "state/masters/lab/port").trim().parse::<u16>();
     let first = port().expect("a port");
     kill_process(service_pids(&host)[1], Signal::KILL).expect("the master runs");
-    until_true("the killed service has exited", SOON, || service_pids(&host).len() == 1);
+    until_true("the killed service has exited", SOON, || {
+        service_pids(&host).len() == 1
+    });
     let address = ("127.0.0.1", first);
     let _taken = (UdpSocket::bind(address), TcpListener::bind(address));
 

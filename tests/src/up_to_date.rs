@@ -66,7 +66,7 @@ fn a_rule_runs_again_after_a_change_deep_in_its_directory() {
 }
 
 #[test]
-fn a_rule_runs_again_if_a_run_has_ended_after_repeating_only_its_predecessor() {
+fn rule_reruns_after_only_its_predecessor_was_rerun() {
     let fixture = Fixture::new();
     let (first, second) = ("m: a\n\tcat a > m\n", "b: m\n\tcat m > b\n");
     fixture.write("Makeflow", [first, second].concat());

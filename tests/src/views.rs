@@ -204,7 +204,7 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     let followed = federation.observer.home.join("followed");
     let mut follow = federation.observer.muster("events --project p --follow");
     follow.stdout(fs::File::create(&followed).unwrap());
-    let _follow = Running::with_its_streams(follow);
+    let _follow = Running::start_without_capture(follow);
     until_true("events --follow prints the final counts", SOON, || {
         fs::read_to_string(&followed)
             .unwrap()

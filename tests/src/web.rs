@@ -30,7 +30,10 @@ impl Web {
     /// Starts the server on a background thread.
     pub fn serve(pages: Vec<Page>) -> Web {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener.local_addr().expect("the socket is bound").to_string();
+        let address = listener
+            .local_addr()
+            .expect("the socket is bound")
+            .to_string();
         let offsets = Arc::<Mutex<Vec<usize>>>::default();
         let log = Arc::clone(&offsets);
         thread::spawn(move || {

@@ -167,7 +167,10 @@ fn a_worker_leaves_within_its_time_limit() {
 
     assert_eq!(fs::read_to_string(log).unwrap(), "started\n");
     // With a short time limit, the worker reserves the last tenth (2 s) for shutting down.
-    assert!(clock.now() >= started + Span::secs(18), "the worker exited too early");
+    assert!(
+        clock.now() >= started + Span::secs(18),
+        "the worker exited too early"
+    );
 }
 
 #[test]

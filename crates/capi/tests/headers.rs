@@ -20,8 +20,8 @@ fn headers_match_the_sources() {
 
 fn check_header(name: &str, dir: &str, module: &str, files: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut config =
-        Config::from_file(root.join(format!("cbindgen/{name}.toml"))).expect("the header's cbindgen configuration is valid");
+    let mut config = Config::from_file(root.join(format!("cbindgen/{name}.toml")))
+        .expect("the header's cbindgen configuration is valid");
     config.language = cbindgen::Language::C;
     config.include_guard = Some(format!("{}_H", name.to_uppercase()));
     config.autogen_warning =

@@ -26,7 +26,7 @@ use crate::{CatalogReplica, IncomingRequest, ReplicaOutput, RequestId};
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
     /// The connected replicas that accept forwarded requests.
-    pub takers: BTreeSet<NodeId>,
+    pub capable_replicas: BTreeSet<NodeId>,
     /// The leader to which the requests in `sent` went.
     leader: Option<NodeId>,
     sent: BTreeSet<RequestId>,
@@ -48,7 +48,8 @@ impl CatalogReplica {
     /// client.
     pub(crate) fn can_forward(&self, request: RequestId) -> bool {
         let leader = NodeId(self.raft_node.raft.leader_id);
-        self.forwarding.takers.contains(&leader) && !self.forwarding.received.contains_key(&request)
+        self.forwarding.capable_replicas.contains(&leader)
+            && !self.forwarding.received.contains_key(&request)
     }
 
     /// Sends a request to the leader.
@@ -113,7 +114,7 @@ impl CatalogReplica {
     /// disconnected. Also stops tracking requests that are already answered.
     pub(crate) fn fail_orphaned_forwards(&mut self, out: &mut Vec<ReplicaOutput>) {
         let (forwarding, leader) = (&mut self.forwarding, NodeId(self.raft_node.raft.leader_id));
-        if forwarding.leader != Some(leader) || !forwarding.takers.contains(&leader) {
+        if forwarding.leader != Some(leader) || !forwarding.capable_replicas.contains(&leader) {
             for request in std::mem::take(&mut forwarding.sent) {
                 let response = Response::Error(RequestError::OutcomeUnknown);
                 self.requests.respond(request, response, out);

@@ -200,7 +200,7 @@ pub enum HaltReason {
 /// The state machine of one replica.
 pub struct CatalogReplica {
     id: NodeId,
-    creation: CatalogRecord,
+    first_record: CatalogRecord,
     peer: Peer,
     seed: u64,
     process_run: u64,
@@ -297,7 +297,7 @@ impl CatalogReplica {
             RawNode::new(&raft_config(id, applied.0), log, &logger).map_err(|_| InvalidJournal)?;
         let mut catalog = Self {
             id,
-            creation,
+            first_record: creation,
             peer: config.peer,
             seed: config.seed,
             process_run: config.process_run,
@@ -371,7 +371,7 @@ impl CatalogReplica {
             snapshot: snapshot.cloned(),
             ..LogUpdate::default()
         };
-        let mut records = vec![self.creation.clone()];
+        let mut records = vec![self.first_record.clone()];
         let hard_state = |last_index| HardState {
             commit: log.hard_state().commit.min(last_index),
             ..log.hard_state()
@@ -416,7 +416,7 @@ impl Machine for CatalogReplica {
             } if self.links.contains(&node) => {
                 self.round_trips.insert(node, round_trip);
                 self.forwarding
-                    .takers
+                    .capable_replicas
                     .extend(takes_forwarded.then_some(node));
             }
             ReplicaInput::LinkMeasured { .. } => {}
@@ -424,9 +424,9 @@ impl Machine for CatalogReplica {
             ReplicaInput::LinkUp { node, peer } => self.replica_linked(node, &peer, out),
             ReplicaInput::LinkDown { node } => self.replica_link_lost(node),
             ReplicaInput::Message { from, message } => self.handle_message(now, from, message, out),
-            ReplicaInput::Durable { lsn } => self.records_durable(lsn),
+            ReplicaInput::Durable { lsn } => self.on_records_durable(lsn),
             ReplicaInput::Rewritten { lsn } => {
-                self.records_durable(self.lsn);
+                self.on_records_durable(self.lsn);
                 self.lsn = self.lsn.max(lsn);
                 self.durable = self.lsn;
             }

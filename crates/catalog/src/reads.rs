@@ -30,7 +30,7 @@ pub(crate) struct PendingReads {
 #[derive(Debug)]
 struct ReadRound {
     number: u64,
-    since: Time,
+    started_at: Time,
     requests: Vec<RequestId>,
 }
 
@@ -46,7 +46,7 @@ impl CatalogReplica {
         // Allow three round trips, because a follower asks the leader, which then asks a majority.
         let retry_delay = READ_RETRY.max(Span(3 * self.round_trip().0));
         while let Some(round) = self.reads.rounds.front()
-            && now.since(round.since) >= retry_delay
+            && now.since(round.started_at) >= retry_delay
         {
             let requests = self.reads.rounds.pop_front().map(|round| round.requests);
             self.reads.waiting.extend(requests.into_iter().flatten());
@@ -70,7 +70,7 @@ impl CatalogReplica {
         self.raft_node.read_index(self.read_context(number));
         self.reads.rounds.push_back(ReadRound {
             number,
-            since: now,
+            started_at: now,
             requests: std::mem::take(&mut self.reads.waiting),
         });
     }

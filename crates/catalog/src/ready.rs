@@ -46,7 +46,7 @@ impl CatalogReplica {
             let reads = ready.take_read_states();
             let committed = ready.take_committed_entries();
             self.raft_node.advance_append_async(ready);
-            self.records_durable(self.durable);
+            self.on_records_durable(self.durable);
             self.send_messages(now, is_leader, messages, out);
             self.reads_confirmed(now, reads);
             for entry in committed {
@@ -55,7 +55,7 @@ impl CatalogReplica {
                     return;
                 }
             }
-            // Do not advance the applied index while a snapshot is unsynced. `records_durable`
+            // Do not advance the applied index while a snapshot is unsynced. `on_records_durable`
             // advances it later.
             if !self
                 .unsynced_readies
@@ -97,7 +97,7 @@ impl CatalogReplica {
 
     /// Tells the Raft library which `Ready` states are durable, now that the journal is synced up
     /// to `lsn`.
-    pub(crate) fn records_durable(&mut self, lsn: Lsn) {
+    pub(crate) fn on_records_durable(&mut self, lsn: Lsn) {
         self.durable = self.durable.max(lsn.min(self.lsn));
         let (mut number, mut snapshot) = (None, 0);
         while let Some(unsynced) = self.unsynced_readies.front()

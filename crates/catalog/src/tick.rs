@@ -19,7 +19,7 @@ impl CatalogReplica {
         self.needs_tick = false;
         if std::mem::take(&mut self.is_new) {
             self.lsn.0 += 1;
-            out.push(ReplicaOutput::Record(self.creation.clone()));
+            out.push(ReplicaOutput::Record(self.first_record.clone()));
         }
         if now >= self.next_tick {
             self.tick_raft(now);
@@ -114,7 +114,7 @@ impl CatalogReplica {
 
     pub(crate) fn replica_link_lost(&mut self, node: NodeId) {
         self.links.remove(&node);
-        self.forwarding.takers.remove(&node);
+        self.forwarding.capable_replicas.remove(&node);
         // Report the loss, or the Raft library would wait for responses forever.
         self.raft_node.report_unreachable(node.0);
         if self.outgoing_snapshots.remove(&node).is_some() {
@@ -180,7 +180,7 @@ impl CatalogReplica {
         if !validate::is_valid_message(&message, from, &context) {
             return;
         }
-        let (term, is_answer) = (message.term, is_answer(&message.body));
+        let (term, is_answer) = (message.term, is_follower_ack(&message.body));
         match message.body {
             MessageBody::SnapshotChunk(chunk) => {
                 self.handle_snapshot_chunk(now, from, term, chunk, out)
@@ -236,7 +236,7 @@ impl CatalogReplica {
     }
 }
 
-fn is_answer(body: &MessageBody) -> bool {
+fn is_follower_ack(body: &MessageBody) -> bool {
     matches!(
         body,
         MessageBody::AppendAccepted { .. } | MessageBody::HeartbeatResponse { .. }

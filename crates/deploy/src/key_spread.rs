@@ -28,7 +28,7 @@ pub struct Spread {
     /// The processes that confirmed the list directly to this command.
     reached: BTreeMap<Peer, SocketAddr>,
     /// The host keys of the processes in `reached`.
-    hosts: BTreeSet<Digest>,
+    reached_host_keys: BTreeSet<Digest>,
     /// The processes that were found but did not confirm.
     unconfirmed: BTreeSet<String>,
     /// Hosts that may run a master that this command could not reach.
@@ -72,7 +72,9 @@ impl Spread {
         }
         let mut hosts = authority.members()?;
         hosts.retain(|host| {
-            host.revoked.is_none() && !spread.hosts.contains(&host.key) && has_daemons(host)
+            host.revoked.is_none()
+                && !spread.reached_host_keys.contains(&host.key)
+                && has_daemons(host)
         });
         let wait_for_hosts = async {
             while !hosts.iter().all(|host| authority.has_confirmed(host)) {
@@ -162,7 +164,7 @@ impl Spread {
             match answer {
                 Ok(((peer, host), address)) => {
                     self.reached.insert(peer, address);
-                    self.hosts.extend(host);
+                    self.reached_host_keys.extend(host);
                 }
                 Err((name, address)) => {
                     if let Some(address) = address {
@@ -262,7 +264,7 @@ async fn list_registered_daemons(
 /// 8, which receives it during the handshake and sends no confirmation.
 async fn send_to_legacy_master(address: SocketAddr, args: &MasterLocation) {
     if let Ok(Ok(client)) = timeout(
-        LINK_TIMEOUT,
+        LEGACY_MASTER_TIMEOUT,
         location_at(address, args).connect(CONNECT_TIMEOUT),
     )
     .await
@@ -281,7 +283,7 @@ pub fn location_at(address: SocketAddr, args: &MasterLocation) -> MasterLocation
 }
 
 const SEND_TIMEOUT: Duration = Duration::from_millis(2_500);
-const LINK_TIMEOUT: Duration = Duration::from_secs(1);
+const LEGACY_MASTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for confirmations from hosts that this command cannot find. Those hosts poll
 /// every three seconds.

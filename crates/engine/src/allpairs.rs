@@ -132,7 +132,7 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
         pairs,
         running: Default::default(),
         seconds_per_pair: options.estimated_time,
-        missing: 0,
+        pairs_without_result: 0,
         first_failure: None,
     };
     let exit = run.run()?;
@@ -200,7 +200,7 @@ struct Run<'a> {
     /// The estimated duration of one comparison.
     seconds_per_pair: Option<f64>,
     /// Number of pairs in finished blocks that produced no result.
-    missing: usize,
+    pairs_without_result: usize,
     first_failure: Option<String>,
 }
 
@@ -209,7 +209,7 @@ impl Run<'_> {
         let (mut number, mut done) = (0, 0);
         loop {
             while self.blocks.has_room()
-                && (self.seconds_per_pair.is_some() || self.running.len() < FIRST_BLOCKS)
+                && (self.seconds_per_pair.is_some() || self.running.len() < INITIAL_BLOCKS_MAX)
             {
                 let (width, height) = self.block_size();
                 let Some(block) = self.pairs.next_block(width, height) else {
@@ -245,7 +245,7 @@ impl Run<'_> {
         self.reporter.message(&format!(
             "{done} pairs compared; {} have no result. First failure: {}. Run the same command \
              again to retry those pairs",
-            self.missing,
+            self.pairs_without_result,
             escape_control(failure.trim())
         ));
         Ok(ExitCode::Failed)
@@ -261,13 +261,15 @@ impl Run<'_> {
         };
         // Cap the block size, so that workers do not sit idle while a few large blocks finish.
         let max_pairs = self.total_pairs as f64 / BLOCKS_MIN;
-        let cells = self.seconds_per_pair.map_or(FIRST_PAIRS, |seconds| {
-            let seconds = seconds.max(1e-6);
-            max_pairs
-                .min(target_seconds / seconds)
-                .max(min_seconds / seconds)
-                .max(1.0)
-        });
+        let cells = self
+            .seconds_per_pair
+            .map_or(INITIAL_BLOCK_PAIRS, |seconds| {
+                let seconds = seconds.max(1e-6);
+                max_pairs
+                    .min(target_seconds / seconds)
+                    .max(min_seconds / seconds)
+                    .max(1.0)
+            });
         let side = cells.sqrt().max(1.0);
         let width = self.options.width.unwrap_or(side as usize);
         let height = (cells / width.max(1) as f64).ceil() as usize;
@@ -396,7 +398,7 @@ impl Run<'_> {
             self.write_result(result, &mut text);
         }
         self.results.write(&text)?;
-        self.missing += total.saturating_sub(done);
+        self.pairs_without_result += total.saturating_sub(done);
         if let Some(failure) = &end.failure {
             let stderr = String::from_utf8_lossy(&end.stderr).into_owned();
             let text = if stderr.trim().is_empty() {
@@ -436,8 +438,8 @@ const NEWLINE_PLACEHOLDER: u8 = 0x1e;
 /// The maximum number of pairs in one run. Each pair takes a byte of memory.
 const PAIRS_MAX: usize = 1_000_000_000;
 /// Number of pairs per block until the first timing is known.
-const FIRST_PAIRS: f64 = 9.0;
+const INITIAL_BLOCK_PAIRS: f64 = 9.0;
 /// The maximum number of concurrent blocks until the first timing is known.
-const FIRST_BLOCKS: usize = 8;
+const INITIAL_BLOCKS_MAX: usize = 8;
 /// The pairs are split into at least this many blocks, unless remote blocks would get too short.
 const BLOCKS_MIN: f64 = 200.0;

@@ -192,7 +192,7 @@ fn run_pass(
         let result = schedule.limit_storage(makeflow, graph, limit);
         result.map_err(MakeflowError::Storage)?;
     }
-    let (events, received) = mpsc::channel();
+    let (events, event_receiver) = mpsc::channel();
     send_interrupts(events.clone())?;
     let slots = if nesting.is_repeated() {
         1
@@ -224,7 +224,7 @@ fn run_pass(
         nested_uses: nested_command::count_nested(makeflow),
         local,
         manager,
-        received,
+        received: event_receiver,
         tries: vec![0; makeflow.rules.len()],
         failures: Failures::default(),
         at_workers: 0,

@@ -93,7 +93,7 @@ fn compute(
         options,
         reporter,
         function: Arc::new(CellFunction::new(program, options.start)),
-        known: wavefront.known(),
+        initially_known: wavefront.known(),
         wavefront,
         blocks: Blocks::open(&options.place, reporter)?,
         table,
@@ -110,7 +110,7 @@ struct Run<'a> {
     reporter: &'a dyn Reporter,
     function: Arc<CellFunction>,
     /// The number of cells that were known at the start.
-    known: usize,
+    initially_known: usize,
     wavefront: Wavefront,
     blocks: Blocks,
     table: WavefrontTable,
@@ -124,11 +124,11 @@ struct Run<'a> {
 impl Run<'_> {
     fn run(mut self) -> Result<ExitCode, CommandError> {
         let total = self.options.width * self.options.height;
-        if self.known > 0 {
+        if self.initially_known > 0 {
             self.reporter.message(&format!(
                 "resuming: {} of {total} cells are already in the results file; delete that file to \
                  compute them again",
-                self.known
+                self.initially_known
             ));
         }
         let mut number = 0;

@@ -90,7 +90,8 @@ fn store_bytes(store: &ContentStore, bytes: &[u8]) -> io::Result<Option<FileRef>
 /// Wraps the encoded `Layout` (file metadata) or an output stream as an input of the next attempt.
 /// `name` only appears in messages.
 fn to_snapshot_input(name: &str, file: FileRef) -> InputFile {
-    let name = RelPath::new(&format!("(checkpoint's {name})")).expect("the fixed name is a valid path");
+    let name =
+        RelPath::new(&format!("(checkpoint's {name})")).expect("the fixed name is a valid path");
     InputFile {
         name,
         file,

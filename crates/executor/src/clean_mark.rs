@@ -84,7 +84,10 @@ mod tests {
         let dir = base.path().join("dir");
         fs::create_dir(&dir).expect("the directory is created");
         let mut mark = CleanMark::default();
-        assert!(!mark.is_valid(parent.as_fd(), c"dir"), "a mark that was never set is invalid");
+        assert!(
+            !mark.is_valid(parent.as_fd(), c"dir"),
+            "a mark that was never set is invalid"
+        );
         let changes: [&dyn Fn(); 4] = [
             &|| fs::write(dir.join("file"), "").expect("the file is written"),
             &|| fs::remove_file(dir.join("file")).expect("the file is removed"),
@@ -104,7 +107,10 @@ mod tests {
             assert!(!mark.is_valid(parent.as_fd(), c"dir"), "{index}");
         }
         mark.set(parent.as_fd(), c"");
-        assert!(mark.is_valid(parent.as_fd(), c""), "an empty name marks the parent directory");
+        assert!(
+            mark.is_valid(parent.as_fd(), c""),
+            "an empty name marks the parent directory"
+        );
         fs::write(base.path().join("beside"), "").expect("the file is written");
         assert!(!mark.is_valid(parent.as_fd(), c""));
     }

@@ -89,7 +89,7 @@ pub(super) fn collect(
         collected_names: HashSet::new(),
         links: Vec::new(),
         unsearched_links: Vec::new(),
-        unchanged: Vec::new(),
+        unchanged_inputs: Vec::new(),
         pack: OutputPack::new(sources.slot),
     };
     let applies = |output: &&OutputFile| match output.when {
@@ -190,7 +190,7 @@ struct Collector<'a> {
     /// Symbolic links that a pattern did not follow, and that may hide matches.
     unsearched_links: Vec<RelPath>,
     /// Unmodified inputs below output directories, each with the location of its output.
-    unchanged: Vec<(RelPath, OutputLocation)>,
+    unchanged_inputs: Vec<(RelPath, OutputLocation)>,
     pack: OutputPack<'a>,
 }
 
@@ -386,7 +386,7 @@ impl Collector<'_> {
         if output.location == OutputLocation::Site || self.sources.staged.contains(&bytes) {
             // Record the directory with the unchanged inputs, which are collected for dependent
             // tasks but not delivered to the user.
-            self.unchanged
+            self.unchanged_inputs
                 .extend((!output.is_whole_directory()).then(|| (name.clone(), output.location)));
             return Ok(());
         }

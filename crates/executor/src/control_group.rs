@@ -16,7 +16,7 @@ pub(super) struct ControlGroup {
     name: String,
     /// The parent of the slots' cgroups in cgroup v2. It is looked up before this process moves
     /// into its slot's cgroup.
-    unified: Option<PathBuf>,
+    v2_parent: Option<PathBuf>,
     /// Set up for the first task with a memory limit, because memory accounting slows tiny tasks by
     /// a few percent.
     memory: Option<MemoryControl>,
@@ -62,7 +62,7 @@ impl ControlGroup {
         }
         Self {
             name,
-            unified,
+            v2_parent: unified,
             cpu: joined.and_then(|(group, version)| CpuControl::open(&group, version).ok()),
             ..Self::default()
         }
@@ -86,7 +86,7 @@ impl ControlGroup {
     /// Limits the memory of the next task. Returns whether the kernel enforces the limit.
     pub fn limit_memory(&mut self, bytes_max: Option<u64>) -> bool {
         if bytes_max.is_some() && !std::mem::replace(&mut self.has_tried_memory_setup, true) {
-            let joined = enter_slot_group(&self.name, "memory", self.unified.as_deref());
+            let joined = enter_slot_group(&self.name, "memory", self.v2_parent.as_deref());
             self.memory =
                 joined.and_then(|(group, version)| MemoryControl::open(&group, version).ok());
         }
@@ -400,8 +400,10 @@ mod tests {
         ] {
             let group = tempfile::tempdir().expect("a temporary directory is created");
             fs::write(group.path().join(limit), "").expect("the control file is written");
-            fs::write(group.path().join(events), "low 0\noom_kill 3\n").expect("the control file is written");
-            let memory = MemoryControl::open(group.path(), version).expect("the control files open");
+            fs::write(group.path().join(events), "low 0\noom_kill 3\n")
+                .expect("the control file is written");
+            let memory =
+                MemoryControl::open(group.path(), version).expect("the control files open");
             let mut slot = ControlGroup {
                 memory: Some(memory),
                 has_tried_memory_setup: true,
@@ -410,8 +412,13 @@ mod tests {
             assert!(slot.limit_memory(Some(200 << 20)));
             let written_limit = fs::read_to_string(group.path().join(limit)).expect("read");
             assert_eq!(written_limit, (208_u64 << 20).to_string());
-            assert_eq!(slot.exceeded_memory(), None, "OOM kills of earlier tasks are ignored");
-            fs::write(group.path().join(events), "low 0\noom_kill 4\n").expect("the control file is written");
+            assert_eq!(
+                slot.exceeded_memory(),
+                None,
+                "OOM kills of earlier tasks are ignored"
+            );
+            fs::write(group.path().join(events), "low 0\noom_kill 4\n")
+                .expect("the control file is written");
             assert_eq!(slot.exceeded_memory(), Some(208 << 20));
         }
     }

@@ -101,11 +101,7 @@ impl FunctionServer {
         run.call.is_some()
             && run.argv == self.argv
             && [&run.environment, &run.user_environment] == self.environment.each_ref()
-            && run
-                .software
-                .as_ref()
-                .map(|saved_stdin| saved_stdin.file.digest)
-                == self.software
+            && run.software.as_ref().map(|software| software.file.digest) == self.software
             && has_same_spec()
     }
 

@@ -119,6 +119,11 @@ mod tests {
         let found = find_kept_sandbox(dir.path(), 3);
         assert_eq!(found, Some(dir.path().join(format!("3-{later}"))));
         assert_eq!(find_kept_sandbox(dir.path(), 4), None);
-        assert_eq!(fs::read_dir(dir.path()).expect("the directory can be listed").count(), 3);
+        assert_eq!(
+            fs::read_dir(dir.path())
+                .expect("the directory can be listed")
+                .count(),
+            3
+        );
     }
 }

@@ -68,8 +68,9 @@ mod tests {
         let slot = tempfile::tempdir().expect("a temporary directory is created");
         let contents: Vec<u8> = (0..OUTPUT_CHUNK_BYTES_MAX + 10).map(|n| n as u8).collect();
         fs::write(slot.path().join("out"), &contents).expect("the file is written");
-        let read_from =
-            |from| read_output(slot.path(), &OutputSource::Stdout, from).expect("the output can be read");
+        let read_from = |from| {
+            read_output(slot.path(), &OutputSource::Stdout, from).expect("the output can be read")
+        };
         assert_eq!(
             read_from(0),
             (0, contents[..OUTPUT_CHUNK_BYTES_MAX].to_vec())
@@ -93,7 +94,8 @@ mod tests {
         symlink(temp_dir.path(), sandbox.join("away")).expect("the symbolic link is created");
         symlink("dir", sandbox.join("near")).expect("the symbolic link is created");
         symlink(&secret, slot.join("err")).expect("the symbolic link is created");
-        rustix::fs::mkfifoat(CWD, sandbox.join("pipe"), rustix::fs::Mode::RWXU).expect("the sandbox entry is created");
+        rustix::fs::mkfifoat(CWD, sandbox.join("pipe"), rustix::fs::Mode::RWXU)
+            .expect("the sandbox entry is created");
         let chunk = read_output(&slot, &file("dir/log"), 5).expect("the output can be read");
         assert_eq!(chunk, (5, b"1".to_vec()));
         for name in ["link", "away/secret", "near/log", "pipe", "dir", "none"] {

@@ -437,8 +437,8 @@ pub enum MissingReason {
 pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
-    let mut buffer =
-        postcard::to_extend(message, std::mem::take(out)).expect("serializing into a Vec cannot fail");
+    let mut buffer = postcard::to_extend(message, std::mem::take(out))
+        .expect("serializing into a Vec cannot fail");
     let length = buffer.len() - start - HEADER_BYTES;
     assert!(
         length <= FRAME_BYTES_MAX,
@@ -524,8 +524,9 @@ mod tests {
             let mut decoded = Vec::new();
             for chunk in bytes.chunks(size) {
                 decoder.push(chunk);
-                while let Some(message) =
-                    decoder.next_message::<ToSupervisor>().expect("the frame decodes")
+                while let Some(message) = decoder
+                    .next_message::<ToSupervisor>()
+                    .expect("the frame decodes")
                 {
                     decoded.push(message);
                 }

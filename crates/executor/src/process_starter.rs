@@ -79,7 +79,9 @@ impl Drop for ProcessStarter {
 impl ServerProcess {
     /// The socket for requests.
     pub fn link(&self) -> &OwnedFd {
-        self.link.as_ref().expect("the socket stays open until drop")
+        self.link
+            .as_ref()
+            .expect("the socket stays open until drop")
     }
 
     /// Returns the fork server's PID.

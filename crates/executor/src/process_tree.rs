@@ -260,7 +260,12 @@ mod tests {
             .spawn()
             .expect("the shell starts");
         let mut lines = BufReader::new(shell.stdout.take().expect("stdout is piped")).lines();
-        let grandchild = parse_pid(&lines.next().expect("the grandchild prints its PID").expect("text"));
+        let grandchild = parse_pid(
+            &lines
+                .next()
+                .expect("the grandchild prints its PID")
+                .expect("text"),
+        );
         let expected = [Pid::from_child(&shell), grandchild.expect("a PID")];
 
         for table in [ProcessTable::open(), ProcessTable::take_snapshot()] {

@@ -296,7 +296,8 @@ mod tests {
         remove_tree(&top).expect("removed");
         assert!(!top.exists());
         assert_eq!(
-            fs::read_to_string(base.join("kept")).expect("the link target outside the tree survives"),
+            fs::read_to_string(base.join("kept"))
+                .expect("the link target outside the tree survives"),
             "kept"
         );
         remove_tree(&top).expect("removing a missing tree succeeds");

@@ -336,7 +336,7 @@ impl Sandbox {
         let (slot, work) = (self.slot.as_fd(), self.work.as_fd());
         (self.slot_trees).reclaim(
             TreeDirectories { slot, work },
-            self.cache_bytes_max / IDLE_SHARE,
+            self.cache_bytes_max / IDLE_TREES_CACHE_DIVISOR,
         )?;
         self.unmount_layer()?;
         self.enter(0)?;
@@ -445,7 +445,7 @@ fn is_low_on_inodes(disk: &StatVfs) -> bool {
 }
 
 /// A slot's idle trees may use the cache size divided by this number.
-const IDLE_SHARE: u64 = 8;
+const IDLE_TREES_CACHE_DIVISOR: u64 = 8;
 /// The number of free inodes below which a disk counts as full: enough for the sandboxes and
 /// streams of a few slots.
 const FREE_INODES_MIN: u64 = 64;

@@ -123,8 +123,8 @@ struct SlotSupervisor<'a> {
     /// Buffer for reading from the link.
     buffer: Vec<u8>,
     /// Encoded results that are to be sent together.
-    unsent: Vec<u8>,
-    /// When to send `unsent`, even if more runs are queued.
+    unsent_messages: Vec<u8>,
+    /// When to send `unsent_messages`, even if more runs are queued.
     flush_at: Option<Time>,
     /// The size of the slot's input copies, as last reported to the worker.
     reported_copies_bytes: u64,
@@ -187,7 +187,7 @@ impl<'a> SlotSupervisor<'a> {
             shared: Arc::default(),
             software: SoftwareDir::new(request.slot_dir.as_ref(), request.slot),
             buffer: vec![0; READ_BYTES],
-            unsent: Vec::new(),
+            unsent_messages: Vec::new(),
             flush_at: None,
             reported_copies_bytes: 0,
         })
@@ -213,7 +213,10 @@ impl<'a> SlotSupervisor<'a> {
                 };
                 let outputs = self.store.end_attempt();
                 if !outputs.is_empty() {
-                    encode(&FromSupervisor::SmallOutputs(outputs), &mut self.unsent);
+                    encode(
+                        &FromSupervisor::SmallOutputs(outputs),
+                        &mut self.unsent_messages,
+                    );
                 }
                 self.disarm_if_childless()?;
                 // Do not log function calls. Recovery identifies results by command line, and all
@@ -276,7 +279,7 @@ impl<'a> SlotSupervisor<'a> {
         let staged_ms = wall_ms();
         let staging_result = self.sandbox.stage_inputs(&self.store, run, self.umask);
         let quota = DiskQuota::new(run, &self.sandbox, self.clock.now());
-        let mut upkeep = PeriodicWork::Quota(quota);
+        let mut periodic_work = PeriodicWork::Quota(quota);
         let software = match staging_result {
             Ok(()) => self.prepare_software(run)?,
             Err(reason) => Err(reason),
@@ -294,12 +297,13 @@ impl<'a> SlotSupervisor<'a> {
         let mut finished = match start_result {
             Ok((pid, start_time, checkpoint_before)) => {
                 let mut program = self.track_program(run, pid, start_time, kernel_limits_memory);
-                match self.wait_for_end(run, &mut program, &mut upkeep)? {
+                match self.wait_for_end(run, &mut program, &mut periodic_work)? {
                     LinkState::Open => {
                         self.sandbox.restore_slot_mode()?;
                         // Check the disk quota once more, because the task may have exceeded it
                         // after the last periodic check.
-                        if let (None, PeriodicWork::Quota(quota)) = (&program.stop, &mut upkeep)
+                        if let (None, PeriodicWork::Quota(quota)) =
+                            (&program.stop, &mut periodic_work)
                             && let Some(reason) = quota.check_final(&self.sandbox)?
                         {
                             program.stop(reason, Span::ZERO);
@@ -313,7 +317,7 @@ impl<'a> SlotSupervisor<'a> {
                             self.sandbox.dir(),
                         )?;
                         let mut finished = self.build_result(run, program, checkpoint_action)?;
-                        if let PeriodicWork::Quota(quota) = &mut upkeep {
+                        if let PeriodicWork::Quota(quota) = &mut periodic_work {
                             self.add_disk_usage(quota, &mut finished)?;
                         }
                         // Copy a failed task's sandbox now, before `clean_up` empties it.
@@ -419,18 +423,18 @@ impl<'a> SlotSupervisor<'a> {
         software: Option<&Software>,
     ) -> Result<Pid, ExitReason> {
         let path = self.sandbox.path();
-        let place = ProgramContext {
+        let context = ProgramContext {
             dir: self.sandbox.dir(),
             umask: self.umask,
             sandbox: Some((&path, self.temp_path)),
             software,
         };
         let Some(call) = &run.call else {
-            return self.starter.start(run, &place);
+            return self.starter.start(run, &context);
         };
         let mut server = match self.server.take() {
             Some(server) => server,
-            None => FunctionServer::start(&mut self.starter, run, &place)?,
+            None => FunctionServer::start(&mut self.starter, run, &context)?,
         };
         server.send_call(call);
         Ok(self.server.insert(server).pid())
@@ -707,7 +711,10 @@ impl<'a> SlotSupervisor<'a> {
         let bytes = self.sandbox.copies_bytes();
         if bytes.abs_diff(self.reported_copies_bytes) >= 1 << 20 {
             self.reported_copies_bytes = bytes;
-            encode(&FromSupervisor::CopiesKept(bytes), &mut self.unsent);
+            encode(
+                &FromSupervisor::CopiesKept(bytes),
+                &mut self.unsent_messages,
+            );
         }
     }
 
@@ -716,7 +723,7 @@ impl<'a> SlotSupervisor<'a> {
     fn queue_result(&mut self, finished: FinishedRun) -> io::Result<()> {
         encode(
             &FromSupervisor::Finished(Box::new(finished)),
-            &mut self.unsent,
+            &mut self.unsent_messages,
         );
         let now = self.clock.now();
         let due = *self.flush_at.get_or_insert(now + LINGER);
@@ -724,15 +731,15 @@ impl<'a> SlotSupervisor<'a> {
     }
 
     fn send(&mut self, message: &FromSupervisor) -> io::Result<()> {
-        encode(message, &mut self.unsent);
+        encode(message, &mut self.unsent_messages);
         self.flush()
     }
 
     fn flush(&mut self) -> io::Result<()> {
         self.flush_at = None;
-        if !self.unsent.is_empty() {
-            self.link.write_all(&self.unsent)?;
-            self.unsent.clear();
+        if !self.unsent_messages.is_empty() {
+            self.link.write_all(&self.unsent_messages)?;
+            self.unsent_messages.clear();
         }
         Ok(())
     }

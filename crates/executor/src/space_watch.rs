@@ -15,7 +15,7 @@ pub(super) struct SpaceWatch {
     pub next_check: Time,
     last: Option<DiskSpace>,
     /// The decrease in free space between the last two measurements.
-    lost_bytes: u64,
+    last_decrease_bytes: u64,
     /// The highest free space measured during this run.
     free_bytes_max: u64,
     /// Whether free space has run short, or fallen below half of `free_bytes_max`.
@@ -33,8 +33,9 @@ impl SpaceWatch {
 
     /// Returns whether the disk would be full by the next measurement at the current write rate.
     pub fn is_running_out(&self) -> bool {
-        self.last
-            .is_some_and(|space| space.is_short() && space.free_bytes <= 2 * self.lost_bytes)
+        self.last.is_some_and(|space| {
+            space.is_short() && space.free_bytes <= 2 * self.last_decrease_bytes
+        })
     }
 
     /// Returns whether free space has fallen significantly. Only then is a task's "disk full"
@@ -58,7 +59,7 @@ impl SpaceWatch {
     pub fn add(&mut self, now: Time, space: DiskSpace) -> bool {
         let (free_before, free) = (self.last.unwrap_or(space).free_bytes, space.free_bytes);
         let has_recovered = self.is_running_out() && free > free_before;
-        (self.last, self.lost_bytes) = (Some(space), free_before.saturating_sub(free));
+        (self.last, self.last_decrease_bytes) = (Some(space), free_before.saturating_sub(free));
         self.free_bytes_max = self.free_bytes_max.max(free);
         self.has_shrunk |= space.is_short() || free < self.free_bytes_max / 2;
         self.next_check = now + Span(free / WRITTEN_BYTES_PER_US).clamp(INTERVAL_MIN, INTERVAL_MAX);

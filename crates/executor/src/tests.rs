@@ -53,7 +53,9 @@ fn worker_process() {
         return;
     };
     // After `WORKER` come the directory, marker and confinement index, each preceded by `--skip`.
-    let confinement = CONFINEMENTS[argv[index + 6].parse::<usize>().expect("the confinement index is a number")];
+    let confinement = CONFINEMENTS[argv[index + 6]
+        .parse::<usize>()
+        .expect("the confinement index is a number")];
     let world = World::at(PathBuf::from(&argv[index + 2]), confinement);
     let mut supervisor = world.supervisor(0);
     supervisor.start(&task_with_daemons(&argv[index + 4]));
@@ -156,7 +158,9 @@ impl World {
         let path = self.root.join("incoming");
         fs::write(&path, contents).expect("the file is written");
         let digest = Digest(*blake3::hash(contents.as_bytes()).as_bytes());
-        self.store.adopt(&path).expect("the file moves into the store");
+        self.store
+            .adopt(&path)
+            .expect("the file moves into the store");
         let _ = fs::remove_file(&path);
         InputFile {
             name: rel_path(name),
@@ -214,9 +218,9 @@ impl Supervisor {
         }
     }
 
-    fn send(&mut self, arg: &ToSupervisor) {
+    fn send(&mut self, message: &ToSupervisor) {
         let mut frame = Vec::new();
-        encode(arg, &mut frame);
+        encode(message, &mut frame);
         self.link
             .stream
             .write_all(&frame)
@@ -231,8 +235,8 @@ impl Supervisor {
     fn receive(&mut self) -> Option<FromSupervisor> {
         let mut bytes = [0; 4096];
         loop {
-            if let Some(arg) = self.decoder.next_message().expect("the frame decodes") {
-                return Some(arg);
+            if let Some(message) = self.decoder.next_message().expect("the frame decodes") {
+                return Some(message);
             }
             match self.link.stream.read(&mut bytes) {
                 Ok(0) | Err(_) => return None,

@@ -77,7 +77,7 @@ pub(super) struct Unpacker<'a> {
     name: &'a RelPath,
     select: Selection<'a>,
     umask: Mode,
-    files: u64,
+    file_count: u64,
     files_max: u64,
     /// The previous entry's parent directory, cached because consecutive entries often share it.
     cached_parent: Option<(String, OwnedFd)>,
@@ -91,7 +91,7 @@ impl<'a> Unpacker<'a> {
             name,
             select: &Some,
             umask: Mode::empty(),
-            files: 0,
+            file_count: 0,
             files_max: run.files_max,
             cached_parent: None,
             unpacked: Unpacked::default(),
@@ -227,13 +227,13 @@ impl<'a> Unpacker<'a> {
     }
 
     fn count_file(&mut self) -> Result<(), UnpackError> {
-        self.files += 1;
-        if self.files <= self.files_max {
+        self.file_count += 1;
+        if self.file_count <= self.files_max {
             return Ok(());
         }
         Err(UnpackError::Exhausted {
             resource: Resource::Files,
-            measured: self.files,
+            measured: self.file_count,
             limit: self.files_max,
         })
     }

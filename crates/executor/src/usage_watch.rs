@@ -16,7 +16,7 @@ use super::process_tree;
 pub(super) struct UsageWatch {
     bytes_max: Option<u64>,
     /// Whether a cgroup enforces the memory limit.
-    is_enforced: bool,
+    has_cgroup_limit: bool,
     interval: Span,
     pub next_check: Time,
     /// The highest measured memory use, in bytes.
@@ -24,10 +24,10 @@ pub(super) struct UsageWatch {
 }
 
 impl UsageWatch {
-    pub fn new(bytes_max: Option<u64>, is_enforced: bool, now: Time) -> Self {
+    pub fn new(bytes_max: Option<u64>, has_cgroup_limit: bool, now: Time) -> Self {
         Self {
             bytes_max,
-            is_enforced,
+            has_cgroup_limit,
             interval: INTERVAL_MIN,
             next_check: now + INTERVAL_MIN,
             peak: 0,
@@ -52,7 +52,7 @@ impl UsageWatch {
         let now = clock.now();
         let pause = Span(now.since(started).0.saturating_mul(PAUSE_FACTOR));
         self.next_check = now + self.interval.max(pause);
-        if self.bytes_max.is_none() || self.is_enforced {
+        if self.bytes_max.is_none() || self.has_cgroup_limit {
             // Back off, because no memory limit depends on polling in this case.
             self.interval = (self.interval + self.interval).min(INTERVAL_MAX);
         }
@@ -82,7 +82,7 @@ impl UsageWatch {
             measured = shares.sum();
         }
         self.peak = self.peak.max(measured);
-        if self.is_enforced {
+        if self.has_cgroup_limit {
             self.exceeded_memory(group)
         } else {
             (measured > limit).then_some(ExitReason::Exhausted {
@@ -95,7 +95,7 @@ impl UsageWatch {
 
     /// Returns the exit reason if the OOM killer has killed one of the task's processes.
     pub fn exceeded_memory(&self, group: &ControlGroup) -> Option<ExitReason> {
-        let limit = self.bytes_max.filter(|_| self.is_enforced)?;
+        let limit = self.bytes_max.filter(|_| self.has_cgroup_limit)?;
         let measured = group.exceeded_memory()?;
         Some(ExitReason::Exhausted {
             resource: Resource::Memory,

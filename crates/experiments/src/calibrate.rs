@@ -53,7 +53,7 @@ pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, Com
         )
         .await?,
         back_us: if has_losses {
-            back_us(&federation).await?
+            worker_restart_us(&federation).await?
         } else {
             0
         },
@@ -129,7 +129,7 @@ async fn overhead_us(client: &Client, staged: &StagedWorkload) -> Result<u64, Co
 }
 
 /// Measures by how much killing the only worker delays a task.
-async fn back_us(federation: &EmbeddedFederation) -> Result<u64, CommandError> {
+async fn worker_restart_us(federation: &EmbeddedFederation) -> Result<u64, CommandError> {
     let client = federation.client();
     let empty_task = WorkloadTasks {
         template: template("nothing".to_owned()),

@@ -43,7 +43,7 @@ pub struct ManyWorkers {
 
 struct ParentProcess {
     daemon: BenchDaemon,
-    line: String,
+    command_line: String,
     address: SocketAddr,
     /// Number of workers below this process, at any depth.
     workers: u32,
@@ -64,7 +64,7 @@ impl ManyWorkers {
                 .map_err(SystemError)?;
             Ok::<_, SystemError>(ParentProcess {
                 daemon,
-                line,
+                command_line: line,
                 address,
                 workers: 0,
             })
@@ -127,7 +127,7 @@ impl ManyWorkers {
         let clock = Clock::start();
         (parent.daemon, _) = self
             .commands
-            .listen(&parent.line, parent.address)
+            .listen(&parent.command_line, parent.address)
             .map_err(SystemError)?;
         self.await_workers(parent_index, clock).await
     }
@@ -228,14 +228,14 @@ impl ManyWorkers {
                 }
             }
         }
-        let competition = Arc::downgrade(&self.busy_thread_guard);
-        let compete = move || {
+        let guard = Arc::downgrade(&self.busy_thread_guard);
+        let busy_loop = move || {
             sched_setaffinity(None, &master_core).ok();
-            while competition.strong_count() > 0 {
+            while guard.strong_count() > 0 {
                 std::hint::spin_loop();
             }
         };
-        std::thread::Builder::new().spawn(compete).map(drop)
+        std::thread::Builder::new().spawn(busy_loop).map(drop)
     }
 }
 

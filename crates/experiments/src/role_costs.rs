@@ -84,12 +84,12 @@ impl CostMeter {
         sleep(Duration::from_millis(1_000 + u64::from(workers))).await;
         let idle_phase = meter.begin_phase();
         sleep(IDLE_TIME).await;
-        meter.end(
+        meter.end_phase(
             &idle_phase,
             f64::from(workers) * IDLE_TIME.as_secs_f64(),
             |role, us| role.connection_us = us,
         );
-        meter.end(&connect_phase, workers.into(), |role, us| {
+        meter.end_phase(&connect_phase, workers.into(), |role, us| {
             role.handshake_us = us
         });
         meter.record_memory(workers, |role, bytes| role.idle_worker_bytes = bytes);
@@ -108,12 +108,12 @@ impl CostMeter {
         self.record_memory(count, |role, bytes| role.waiting_task_bytes = bytes);
         self.federation.start_workers(1).await?;
         await_successes(&self.federation.client, submitted).await?;
-        self.end(&phase, count.into(), |role, us| role.batch_task_us = us);
+        self.end_phase(&phase, count.into(), |role, us| role.batch_task_us = us);
         let files = self.workers.div_ceil(50).min(LARGE_FILES_MAX);
         let bodies = self.tasks_with_inputs(files, LARGE_FILE_BYTES).await?;
         let phase = self.begin_phase();
         self.run(bodies).await?;
-        self.end(
+        self.end_phase(
             &phase,
             f64::from(files) * LARGE_FILE_BYTES as f64,
             |role, us| role.byte_ns = 1e3 * us,
@@ -164,7 +164,7 @@ impl CostMeter {
                 );
             }
         }
-        self.end(&phase, runs.len() as f64, |role, us| role.task_us = us);
+        self.end_phase(&phase, runs.len() as f64, |role, us| role.task_us = us);
         for (role, seconds) in self.federation.processor_seconds().into_iter().enumerate() {
             self.roles[role].seconds = seconds - phase.1[role];
             self.roles[role].busy_worker_bytes =
@@ -188,7 +188,7 @@ impl CostMeter {
             self.run(vec![sleep_task(Span::ZERO); self.workers as usize])
                 .await?;
         }
-        self.end(&phase, (rounds * self.workers).into(), |role, us| {
+        self.end_phase(&phase, (rounds * self.workers).into(), |role, us| {
             role.burst_task_us = us
         });
         Ok(())
@@ -199,7 +199,7 @@ impl CostMeter {
         let bodies = self.tasks_with_inputs(self.workers, 1_000).await?;
         let phase = self.begin_phase();
         self.run(bodies).await?;
-        self.end(&phase, self.workers.into(), |role, us| {
+        self.end_phase(&phase, self.workers.into(), |role, us| {
             role.file_us = (us - role.burst_task_us).max(0.0)
         });
         Ok(())
@@ -293,7 +293,7 @@ impl CostMeter {
     }
 
     /// Ends a phase and calls `record` with each role's CPU microseconds per item.
-    fn end(&mut self, phase: &Phase, items: f64, record: fn(&mut RoleCosts, f64)) {
+    fn end_phase(&mut self, phase: &Phase, items: f64, record: fn(&mut RoleCosts, f64)) {
         let connection_s = Span(phase.0.now().0).as_secs_f64() * f64::from(self.workers);
         for ((role, now), before) in self
             .roles

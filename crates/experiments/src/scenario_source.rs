@@ -230,7 +230,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("bad.toml");
         fs::write(&path, "about = \"x\"\nnonsense\n").expect("a file");
-        let source = ScenarioSource::find(&path.to_string_lossy()).expect("the scenario file exists");
+        let source =
+            ScenarioSource::find(&path.to_string_lossy()).expect("the scenario file exists");
         let error = source.scenario(&[]).expect_err("the scenario is invalid");
         let start = format!("{}: line 2: ", path.display());
         assert!(error.to_string().starts_with(&start), "{error}");

@@ -260,7 +260,7 @@ fn read_events(log: &Path) -> io::Result<Vec<Event>> {
     let text = fs::read_to_string(log)?;
     Ok(text
         .lines()
-        .filter_map(|arguments| serde_json::from_str(arguments).ok())
+        .filter_map(|line| serde_json::from_str(line).ok())
         .collect())
 }
 

@@ -13,7 +13,7 @@ use crate::{Foreman, SiteRules};
 /// Rate-limits budget checks, because each check visits every running attempt.
 #[derive(Debug, Default)]
 pub(crate) struct BudgetTimer {
-    earliest: Time,
+    next_check_allowed: Time,
     due: Option<Time>,
 }
 
@@ -40,9 +40,9 @@ impl Foreman {
         if self.policy.rules.budgets.is_empty() && self.policy.spent.is_empty() {
             return;
         }
-        if now < self.budget_timer.earliest {
+        if now < self.budget_timer.next_check_allowed {
             if !self.leases.by_task.is_empty() || self.budget_timer.due.is_some() {
-                self.budget_timer.due = Some(self.budget_timer.earliest);
+                self.budget_timer.due = Some(self.budget_timer.next_check_allowed);
             }
             return;
         }
@@ -71,7 +71,7 @@ impl Foreman {
             .min()
             .map(|wait| Span(wait).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX));
         self.budget_timer = BudgetTimer {
-            earliest: now + CHECK_INTERVAL_MIN,
+            next_check_allowed: now + CHECK_INTERVAL_MIN,
             due: wait.map(|wait| now + wait),
         };
         if spent != self.policy.spent {

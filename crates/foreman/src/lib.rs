@@ -111,7 +111,7 @@ pub struct Foreman {
     journal: SpoolJournal,
 
     links: SiteLinks,
-    copies: MasterCopies,
+    master_copies: MasterCopies,
     offers: ChildOffers,
     /// After a restart, tracks the workers that may still run tasks and have not sent an inventory.
     awaited: Option<AwaitedInventories>,
@@ -171,10 +171,10 @@ impl Foreman {
         Self {
             policy: SitePolicy::default(),
             settled_at: now + SETTLE,
-            reserves: reserves::SiteReserves::of(&spool.reserves, &mut cache),
+            reserves: reserves::SiteReserves::restore(&spool.reserves, &mut cache),
             journal: SpoolJournal::new(spool, lsn),
             links: SiteLinks::default(),
-            copies: MasterCopies::new(config.wall.at),
+            master_copies: MasterCopies::new(config.wall.at),
             offers: ChildOffers::default(),
             awaited: (!awaited.is_over(now)).then_some(awaited),
             pools: PoolTracker::default(),

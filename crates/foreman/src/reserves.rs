@@ -58,7 +58,7 @@ struct LiveReserve {
 
 impl SiteReserves {
     /// Restores the recorded reserves at startup, and pins the files that they need.
-    pub fn of(stored: &StoredReserves, cache: &mut Cache) -> SiteReserves {
+    pub fn restore(stored: &StoredReserves, cache: &mut Cache) -> SiteReserves {
         stored
             .saved_files()
             .for_each(|file| cache.insert_pinned(file));
@@ -85,7 +85,7 @@ impl SiteReserves {
     }
 
     /// Schedules a check no later than `at`, unless that time has passed.
-    fn check_at(&mut self, now: Time, at: Time) {
+    fn schedule_check(&mut self, now: Time, at: Time) {
         if at > now {
             self.next_check = Some(self.next_check.map_or(at, |earlier| earlier.min(at)));
         }
@@ -162,7 +162,7 @@ impl Foreman {
     /// restart.
     pub(crate) fn record_drains(&mut self, link: LinkId, drains: &Drains, out: &mut Vec<Effect>) {
         let reserve = self.stored_reserves().by_master.get(&drains.master);
-        if self.links.parents.brings(link, drains.master)
+        if self.links.parents.is_route_to(link, drains.master)
             && reserve.is_some_and(|reserve| reserve.drains != drains.windows)
         {
             self.record_reserve(

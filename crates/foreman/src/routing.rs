@@ -104,16 +104,17 @@ impl Foreman {
             ..
         } = self;
         match frame {
-            Frame::MasterProcess(process) => {
-                self.copies.note_process(now, journal, link, process, out)
-            }
+            Frame::MasterProcess(process) => self
+                .master_copies
+                .note_process(now, journal, link, process, out),
             Frame::ProjectInfo(project) => self.note_project(link, project, out),
             Frame::FoundData(found) => {
                 self.data_requests
                     .fetch_found(&mut leases.arrivals, journal, link, found, out)
             }
             Frame::CopyStarted(copy) => {
-                self.copies.note_copy(now, journal.spool(), link, copy, out)
+                self.master_copies
+                    .note_copy(now, journal.spool(), link, copy, out)
             }
             Frame::Assign(assign) => self.accept_assignment(now, link, assign, out),
             Frame::Ack(ack) => releases::release_acknowledged(
@@ -345,7 +346,7 @@ impl Foreman {
     fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
         self.meter_disconnect(now, link, out);
         self.links.outbox.disconnect(link);
-        self.copies.disconnect(link);
+        self.master_copies.disconnect(link);
         self.data_requests.disconnect(&self.journal, link, out);
         self.writes.disconnect(&mut self.cache, link, out);
         self.queries.disconnect(link);

@@ -31,7 +31,7 @@ impl Foreman {
 
         // 2. Give free disk space to postponed results first, then to the inputs of waiting leases.
         self.use_free_space(out);
-        self.writes.follow_fetches(&mut self.cache, out);
+        self.writes.poll_fetches(&mut self.cache, out);
 
         // 3. Queue the tasks that disconnected masters left in reserve, and assign ready leases to
         //    slots.

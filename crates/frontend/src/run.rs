@@ -108,7 +108,7 @@ pub struct Run<'a> {
     submitter: Option<Submitter>,
     sending: Sending<'a>,
     /// The batches that the master has accepted. `None` once submitting has finished.
-    parts: Option<mpsc::Receiver<SubmittedPart>>,
+    accepted_batches: Option<mpsc::Receiver<SubmittedPart>>,
     stop: watch::Sender<bool>,
     window: Option<Window>,
     /// The number of tasks that the run no longer waits for.
@@ -178,7 +178,7 @@ impl<'a> Run<'a> {
             delivery: Delivery::new(client, policy, places, streams_dir)?,
             submitter: None,
             sending: Sending::default(),
-            parts: None,
+            accepted_batches: None,
             stop: watch::Sender::new(false),
             window: None,
             ended_count: 0,
@@ -229,7 +229,7 @@ impl<'a> Run<'a> {
             sender,
             window_end,
         )));
-        self.parts = Some(parts);
+        self.accepted_batches = Some(parts);
         if !recovered.is_empty() {
             self.delivery
                 .deliver(&recovered, Some(submitter), observer)
@@ -245,12 +245,12 @@ impl<'a> Run<'a> {
     /// Fails if a record cannot be read.
     pub async fn wait_for(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
         self.watch.add(tasks.ranges());
-        self.delivery.expect(tasks).await
+        self.delivery.register_origins(tasks).await
     }
 
     /// Returns whether all tasks have been submitted and have ended.
     pub fn is_complete(&self) -> bool {
-        self.parts.is_none() && self.watch.is_complete()
+        self.accepted_batches.is_none() && self.watch.is_complete()
     }
 
     /// Waits for the next accepted batch or task outcomes. Cancel safe.
@@ -258,11 +258,11 @@ impl<'a> Run<'a> {
     /// # Errors
     /// Fails if the master has lost the tasks, refuses the request, or is permanently unreachable.
     pub async fn next(&mut self) -> Result<Arrival, CommandError> {
-        let is_submitting = self.parts.is_some();
+        let is_submitting = self.accepted_batches.is_some();
         tokio::select! {
             biased;
             never = self.sending.drive() => match never {},
-            part = async { self.parts.as_mut()?.recv().await }, if is_submitting => Ok(Arrival::Submitted(part)),
+            part = async { self.accepted_batches.as_mut()?.recv().await }, if is_submitting => Ok(Arrival::Submitted(part)),
             ended = self.watch.next() => Ok(Arrival::Ended(ended?)),
         }
     }
@@ -278,7 +278,7 @@ impl<'a> Run<'a> {
         observer: &mut dyn RunObserver,
     ) -> Result<(), CommandError> {
         match arrival {
-            Arrival::Submitted(part) => self.add_part(part, observer)?,
+            Arrival::Submitted(part) => self.add_batch(part, observer)?,
             Arrival::Ended(ended) => self.deliver(ended, observer).await?,
         }
         self.window
@@ -305,12 +305,12 @@ impl<'a> Run<'a> {
         &mut self,
         observer: &mut dyn RunObserver,
     ) -> Result<(), CommandError> {
-        while let Some(parts) = &mut self.parts {
+        while let Some(parts) = &mut self.accepted_batches {
             let part = tokio::select! {
                 never = self.sending.drive() => match never {},
                 part = parts.recv() => part,
             };
-            self.add_part(part, observer)?;
+            self.add_batch(part, observer)?;
         }
         Ok(())
     }
@@ -381,7 +381,7 @@ impl<'a> Run<'a> {
         self.submitter.as_ref().map(|submitter| &submitter.ensemble)
     }
 
-    fn add_part(
+    fn add_batch(
         &mut self,
         part: Option<SubmittedPart>,
         observer: &mut dyn RunObserver,
@@ -393,7 +393,7 @@ impl<'a> Run<'a> {
             observer.observe(RunEvent::Warning(warning))?;
         }
         let Some(part) = part else {
-            self.parts = None;
+            self.accepted_batches = None;
             submitter.complete(self.client, self.sending.error.as_ref())?;
             return self.sending.error.take().map_or(Ok(()), Err);
         };

@@ -30,7 +30,7 @@ pub(crate) struct TaskDetails {
     pub history: Vec<String>,
 }
 
-/// Finds the tasks in `within` that match `choice`. Stops when a page is full or after `LISTS_MAX`
+/// Finds the tasks in `within` that match `choice`. Stops when a page is full or after `LIST_REQUESTS_MAX`
 /// requests.
 pub(crate) async fn find_tasks(
     client: &Client,
@@ -64,7 +64,7 @@ pub(crate) async fn find_tasks(
         .next_back()
         .map_or(TaskId(0), |(_, last)| last);
     let mut from = TaskId(choice.from);
-    for _ in 0..LISTS_MAX {
+    for _ in 0..LIST_REQUESTS_MAX {
         let Some((first, _)) = (from <= last)
             .then(|| within.present_in((from, last)).next())
             .flatten()
@@ -173,7 +173,7 @@ async fn tail(client: &Client, task: TaskId, source: OutputSource) -> Result<Str
 /// Maximum number of tasks on a page.
 const TASKS_MAX: usize = 100;
 /// The maximum number of list requests per page.
-const LISTS_MAX: usize = 20;
+const LIST_REQUESTS_MAX: usize = 20;
 /// Number of bytes shown from the end of each output stream.
 const TAIL_BYTES: u64 = 4 << 10;
 const TAIL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -85,7 +85,7 @@ async fn show(
             let mut view = view.borrow_mut();
             let page = view.page;
             match key {
-                Some(key) if !view.is_end(key) => view.press(key),
+                Some(key) if !view.handle_quit_key(key) => view.press(key),
                 Some(_) | None => return Ok(()),
             }
             if view.page != page {
@@ -134,7 +134,7 @@ async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
 async fn failed_tasks(client: &Client) -> Result<Vec<TaskRecord>, ClientError> {
     let (numbering, mut failed) = (client.numbering().await?, Vec::new());
     let mut last = numbering.last_task();
-    for _ in 0..LISTS_MAX {
+    for _ in 0..LIST_REQUESTS_MAX {
         let Some(end) = last.filter(|_| failed.len() < FAILED_MAX) else {
             break;
         };
@@ -190,4 +190,4 @@ const FAILED_MAX: usize = 100;
 /// Size of the task range in one list request. It is below the master's limit for one reply.
 const TASKS_PER_LIST: u64 = 200;
 /// The maximum number of list requests per search.
-const LISTS_MAX: usize = 10;
+const LIST_REQUESTS_MAX: usize = 10;

@@ -6,14 +6,14 @@ use clap::Command;
 pub fn add_examples(command: Command) -> Command {
     examples().fold(command, |command, (path, examples)| {
         let text = format!("Examples:\n  {}", examples.join("\n  "));
-        add(command, path, &text)
+        add_help_text(command, path, &text)
     })
 }
 
 /// Adds a text to the help of the subcommand at `path`, such as `sim run`.
-fn add(command: Command, path: &str, text: &str) -> Command {
+fn add_help_text(command: Command, path: &str, text: &str) -> Command {
     match path.split_once(' ') {
-        Some((first, rest)) => command.mut_subcommand(first, |command| add(command, rest, text)),
+        Some((first, rest)) => command.mut_subcommand(first, |command| add_help_text(command, rest, text)),
         None => command.mut_subcommand(path, |command| command.after_help(text.to_owned())),
     }
 }

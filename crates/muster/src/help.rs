@@ -255,6 +255,7 @@ mod tests {
         let args: Vec<OsString> = ["muster"].iter().chain(args).map(Into::into).collect();
         let command = shorten(command_line().term_width(80), &args);
         let help = command.try_get_matches_from(args);
-        help.expect_err("clap returns the help text as an error").to_string()
+        help.expect_err("clap returns the help text as an error")
+            .to_string()
     }
 }

@@ -175,7 +175,9 @@ mod tests {
             ..Resources::default()
         };
         let workers = |task: &Resources, sites| {
-            let plan = capacity.plan(task, sites, None).expect("the task fits on the host");
+            let plan = capacity
+                .plan(task, sites, None)
+                .expect("the task fits on the host");
             assert!(task.memory_bytes <= plan.memory_per_worker.unwrap_or(0));
             (plan.workers, plan.cores_per_worker)
         };
@@ -206,7 +208,9 @@ mod tests {
                 ..task(1_000, 0)
             },
         ] {
-            let error = capacity.plan(&oversized, 1, None).expect_err("the oversized task is rejected");
+            let error = capacity
+                .plan(&oversized, 1, None)
+                .expect_err("the oversized task is rejected");
             assert_eq!(error.exit_code(), ExitCode::Unsatisfiable);
         }
     }

@@ -285,7 +285,10 @@ mod tests {
         let (monday, friday, saturday) = (0, 4, 5);
         let nights = "Mon-Fri 18:00-08:00";
         assert!(contain(nights, monday, 18) && contain(nights, friday, 23));
-        assert!(contain(nights, saturday, 7), "Friday's window extends into Saturday morning");
+        assert!(
+            contain(nights, saturday, 7),
+            "Friday's window extends into Saturday morning"
+        );
         assert!(!contain(nights, monday, 7) && !contain(nights, saturday, 18));
         assert!(contain("Sat-Sun 00:00-24:00", saturday, 23));
         assert!(contain("20:00-06:00", monday, 5) && !contain("20:00-06:00", monday, 6));

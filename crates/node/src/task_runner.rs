@@ -57,16 +57,16 @@ pub struct TaskRunner {
     /// disk.
     threads: ThreadPool,
     /// Cache of the settings that all runs of a task template share.
-    shared: VecDeque<CachedSpec>,
+    spec_cache: VecDeque<CachedSpec>,
     store: StoreHandle,
     tasks: Tasks,
     slots: Vec<SlotHandle>,
     idle: Vec<usize>,
-    busy: BTreeMap<RunId, usize>,
+    slot_by_run: BTreeMap<RunId, usize>,
     /// Runs that have finished. Slots report them here before they notify the state machine.
     finished_runs: mpsc::Receiver<RunId>,
     finished_sender: mpsc::Sender<RunId>,
-    ended: mpsc::Sender<RunnerEvent>,
+    event_sender: mpsc::Sender<RunnerEvent>,
 }
 
 /// A slot, as the task runner sees it.
@@ -88,7 +88,7 @@ struct CachedSpec {
     resources: Resources,
     gpus: Vec<u32>,
     processors: Vec<u32>,
-    shared: Arc<SharedSpec>,
+    spec_cache: Arc<SharedSpec>,
 }
 
 impl TaskRunner {
@@ -100,7 +100,7 @@ impl TaskRunner {
         store: StoreHandle,
         ended: mpsc::Sender<RunnerEvent>,
     ) -> Self {
-        let (free, freed) = mpsc::channel(muster_proto::limits::RUNS_MAX + 1);
+        let (finished_sender, finished_runs) = mpsc::channel(muster_proto::limits::RUNS_MAX + 1);
         Self {
             fork_server: Arc::new(fork_server),
             base_env,
@@ -109,15 +109,15 @@ impl TaskRunner {
             threads: ThreadPool::new("slots", 2),
             gpus,
 
-            shared: VecDeque::new(),
+            spec_cache: VecDeque::new(),
             store,
             tasks: Tasks::new(),
             slots: Vec::new(),
             idle: Vec::new(),
-            busy: BTreeMap::new(),
-            finished_runs: freed,
-            finished_sender: free,
-            ended,
+            slot_by_run: BTreeMap::new(),
+            finished_runs,
+            finished_sender,
+            event_sender: ended,
         }
     }
 
@@ -135,7 +135,7 @@ impl TaskRunner {
 
     fn start(&mut self, start: &StartRun) {
         while let Ok(run) = self.finished_runs.try_recv() {
-            if let Some(slot) = self.busy.remove(&run) {
+            if let Some(slot) = self.slot_by_run.remove(&run) {
                 self.slots[slot].runs -= 1;
                 if self.slots[slot].runs == 0 {
                     self.idle.push(slot);
@@ -143,7 +143,9 @@ impl TaskRunner {
             }
         }
         // Queue behind the requested run if it is still active. Otherwise any idle slot will do.
-        let ahead = start.after.and_then(|ahead| self.busy.get(&ahead).copied());
+        let ahead = start
+            .after
+            .and_then(|ahead| self.slot_by_run.get(&ahead).copied());
         let slot = ahead
             .or_else(|| self.take_idle_slot(start))
             .unwrap_or_else(|| self.add_slot());
@@ -153,7 +155,7 @@ impl TaskRunner {
             handle.processors.clone_from(&start.cpus);
         }
         handle.runs += 1;
-        self.busy.insert(start.run, slot);
+        self.slot_by_run.insert(start.run, slot);
         let run = translate::run_spec(start, self.shared_spec(start, slot), &self.base_env);
         self.send_to_slot(slot, ToSupervisor::Run(Box::new(run)));
     }
@@ -171,8 +173,8 @@ impl TaskRunner {
 
     /// Reads a running attempt's output on a thread, because the disk may be slow.
     fn read_live_output(&mut self, request: Box<OutputRead>) {
-        let slot = self.busy.get(&request.run).copied();
-        let (fork_server, events) = (Arc::clone(&self.fork_server), self.ended.clone());
+        let slot = self.slot_by_run.get(&request.run).copied();
+        let (fork_server, events) = (Arc::clone(&self.fork_server), self.event_sender.clone());
         let threads = self.threads.clone();
         self.tasks.spawn("look", async move {
             let OutputRead { source, from, .. } = (*request).clone();
@@ -208,8 +210,8 @@ impl TaskRunner {
                 && cached.gpus == *gpus
                 && cached.processors == *processors
         };
-        if let Some(cached) = self.shared.iter().find(|cached| is_same(cached)) {
-            return Arc::clone(&cached.shared);
+        if let Some(cached) = self.spec_cache.iter().find(|cached| is_same(cached)) {
+            return Arc::clone(&cached.spec_cache);
         }
         let variables = self.gpus.environment(gpus);
         let shared = translate::shared_spec(start, &self.base_env, variables);
@@ -220,15 +222,15 @@ impl TaskRunner {
                 .and_then(|protection| protection.access_for(&start.template)),
             ..shared
         });
-        if self.shared.len() == SPEC_CACHE_MAX {
-            self.shared.pop_front();
+        if self.spec_cache.len() == SPEC_CACHE_MAX {
+            self.spec_cache.pop_front();
         }
-        self.shared.push_back(CachedSpec {
+        self.spec_cache.push_back(CachedSpec {
             template: Arc::clone(&start.template),
             resources: start.resources,
             gpus: gpus.clone(),
             processors: processors.clone(),
-            shared: Arc::clone(&shared),
+            spec_cache: Arc::clone(&shared),
         });
         shared
     }
@@ -241,8 +243,8 @@ impl TaskRunner {
             fork_server: Arc::clone(&self.fork_server),
             requests: requests_receiver,
             store: self.store.clone(),
-            free: self.finished_sender.clone(),
-            ended: self.ended.clone(),
+            finished_runs: self.finished_sender.clone(),
+            event_sender: self.event_sender.clone(),
             shares_signals: self.base_env.belongs_to_site(),
             overlay: self.overlay,
             threads: self.threads.clone(),
@@ -260,7 +262,7 @@ impl TaskRunner {
 
     /// Sends a request to the slot of `run`. Ignored if the run has finished.
     fn send_to_run(&self, run: RunId, request: ToSupervisor) {
-        if let Some(slot) = self.busy.get(&run) {
+        if let Some(slot) = self.slot_by_run.get(&run) {
             self.send_to_slot(*slot, request);
         }
     }

@@ -79,12 +79,13 @@ impl Pool {
         reason: &str,
     ) -> bool {
         let accepted = || self.jobs.values().filter(|job| job.id.is_some());
-        let is_proven_request = refused_job.excluded.is_empty()
+        let is_known_good_request = refused_job.excluded.is_empty()
             && (refused_job.request() == JobRequest::smallest(definition)
                 || accepted().any(|job| job.request() == refused_job.request()));
         let is_working = self.ceiling.is_some() || accepted().any(|job| job.has_connected);
         let jobs = accepted().count();
-        if jobs == 0 || !(BatchSystem::is_job_limit(reason) || is_proven_request && is_working) {
+        if jobs == 0 || !(BatchSystem::is_job_limit(reason) || is_known_good_request && is_working)
+        {
             return false;
         }
         let ceiling = self.ceiling.get_or_insert_default();

@@ -221,7 +221,7 @@ impl Job {
 
     /// Accounts for the time up to `now`. `busy` is the worker's utilisation in thousandths, or
     /// `None` if it is disconnected.
-    pub(crate) fn account(&mut self, now: WallMs, busy: Option<u64>) {
+    pub(crate) fn record_elapsed(&mut self, now: WallMs, busy: Option<u64>) {
         let accounted_until = self.submitted_ms + self.time.total;
         let elapsed_ms = now.saturating_sub(accounted_until);
         self.time.total += elapsed_ms;
@@ -240,7 +240,7 @@ impl Job {
     ///
     /// The batch system lists a job for a while after its workers have left. That time is charged only if
     /// the workers return.
-    pub(crate) fn take_paid(
+    pub(crate) fn take_new_cost(
         &mut self,
         now: WallMs,
         workers_per_job: u32,
@@ -273,9 +273,9 @@ impl Job {
         cost
     }
 
-    /// Returns the cost that the batch system has charged but [`Job::take_paid`] has not counted,
+    /// Returns the cost that the batch system has charged but [`Job::take_new_cost`] has not counted,
     /// for example for a prolog.
-    pub(crate) fn take_unpaid(
+    pub(crate) fn take_uncounted_cost(
         &mut self,
         now: WallMs,
         workers_per_job: u32,

@@ -33,7 +33,7 @@ struct Inquiry {
     life_ms: Option<u64>,
     next_check_ms: WallMs,
     /// The number of checks since the job stopped running.
-    late_checks: u32,
+    checks_since_stop: u32,
 }
 
 /// A job whose end the keeper should investigate.
@@ -71,7 +71,7 @@ impl Pool {
         let Some(inquiry) = self.ends.inquiries.get_mut(&number) else {
             return;
         };
-        inquiry.late_checks += u32::from(has_stopped);
+        inquiry.checks_since_stop += u32::from(has_stopped);
         let is_early = now < inquiry.since_ms + FREQUENT_CHECK_PERIOD_MS;
         inquiry.next_check_ms = now
             + if is_early {
@@ -84,7 +84,7 @@ impl Pool {
             self.ends.inquiries.remove(&number);
             self.ends.causes.insert(number, (cause, now));
             self.store_end_cause(number, cause);
-        } else if inquiry.late_checks >= LATE_CHECKS_MAX {
+        } else if inquiry.checks_since_stop >= LATE_CHECKS_MAX {
             // Do not infer a time limit if a user cancelled the job or it was requeued.
             let is_explained =
                 job.reason.starts_with("cancelled") || self.jobs.contains_key(&number);
@@ -124,7 +124,7 @@ impl Pool {
                 since_ms: at_ms,
                 life_ms: lifetime_ms,
                 next_check_ms: 0,
-                late_checks: 0,
+                checks_since_stop: 0,
             };
             self.ends.inquiries.insert(number, inquiry);
         }

@@ -86,9 +86,11 @@ impl JobRequest {
         };
         // Round the cores up to a multiple of the number of ranks (Slurm's `--ntasks` per node),
         // because Slurm gives each rank the same number of cores.
-        let step = user_options.ranks.unwrap_or(1).saturating_mul(1_000);
+        let cores_granularity = user_options.ranks.unwrap_or(1).saturating_mul(1_000);
         let shape = Resources {
-            cores_milli: cores_milli.div_ceil(step).saturating_mul(step),
+            cores_milli: cores_milli
+                .div_ceil(cores_granularity)
+                .saturating_mul(cores_granularity),
             gpus: definition.gpus.unwrap_or(if user_options.fixes_gpus {
                 0
             } else {

@@ -74,7 +74,7 @@ impl Pool {
                 continue;
             }
             if let Some((job, (cores, run_time))) = self.jobs.get_mut(&number).zip(listed.granted) {
-                self.paid = self.paid.plus(job.take_unpaid(
+                self.paid = self.paid.plus(job.take_uncounted_cost(
                     now,
                     definition.workers_per_job(),
                     cores,
@@ -169,8 +169,8 @@ impl Pool {
                 .is_some_and(|host| silent_hosts.contains(host));
             // If the foreman is gone, nothing reports that a worker has left. A pool that is being
             // removed therefore ignores the job's stale connected state.
-            let is_unknown = job.was_unobserved && definition.desired == Desired::Removed;
-            if present.contains(number) || job.connected_ms.is_some() && !is_unknown {
+            let is_stale = job.was_unobserved && definition.desired == Desired::Removed;
+            if present.contains(number) || job.connected_ms.is_some() && !is_stale {
                 continue;
             }
             job.missing += 1;

@@ -173,11 +173,11 @@ impl Pool {
             let worker = job.observe_workers(now, &definition.job_name(*number), workers);
             let utilisation = worker
                 .map(|worker| u64::from(worker.tasks) * 1_000 / u64::from(worker.slots.max(1)));
-            job.account(now, utilisation);
+            job.record_elapsed(now, utilisation);
             let slots = worker.map(|worker| worker.slots);
             self.paid = self
                 .paid
-                .plus(job.take_paid(now, definition.workers_per_job(), slots));
+                .plus(job.take_new_cost(now, definition.workers_per_job(), slots));
             let was_connected = job.connected_ms.is_some();
             let Some(worker) = worker else {
                 let since = job.connected_ms.take();
@@ -351,7 +351,7 @@ impl Pool {
         let Some(mut job) = self.jobs.remove(&number) else {
             return;
         };
-        job.account(now, None);
+        job.record_elapsed(now, None);
         if !reason.is_empty() {
             job.reason = reason;
         }

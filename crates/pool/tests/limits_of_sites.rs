@@ -39,7 +39,11 @@ fn any_rejection_while_other_jobs_work_is_a_job_limit() {
     site.jobs_max = 9;
     site.jobs.pop_first();
     site.run_for(40);
-    assert_eq!(site.jobs.len(), 4, "the pool grows once the job limit is raised");
+    assert_eq!(
+        site.jobs.len(),
+        4,
+        "the pool grows once the job limit is raised"
+    );
 }
 
 #[test]
@@ -62,7 +66,7 @@ fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
     site.jobs.remove(&1);
     site.run_for(30);
     assert_eq!(site.pool.jobs[&5].shape.cores_milli, 2_000);
-    assert_eq!(site.accepted, 5);
+    assert_eq!(site.accepted_jobs, 5);
 }
 
 #[test]
@@ -81,9 +85,9 @@ fn s4_a_pool_exceeds_its_backlog_once_a_worker_has_connected() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.definition.max_workers = 60;
     site.run_for(1);
-    assert_eq!(site.accepted, 2);
+    assert_eq!(site.accepted_jobs, 2);
     site.run_for(5);
-    assert_eq!(site.accepted, 60);
+    assert_eq!(site.accepted_jobs, 60);
 }
 
 #[test]
@@ -292,7 +296,7 @@ fn pool_stops_submitting_when_workers_land_on_excluded_hosts() {
             site.run_for(300);
             site.jobs.clear();
         }
-        assert_eq!(site.accepted, jobs);
+        assert_eq!(site.accepted_jobs, jobs);
         assert!(site.refusal_reason().expect("a reason").contains("node"));
     }
 }
@@ -387,7 +391,7 @@ struct Site {
     jobs_max: usize,
     minutes_max: u64,
     refusal: &'static str,
-    accepted: u32,
+    accepted_jobs: u32,
     refused: u32,
 }
 
@@ -411,7 +415,7 @@ impl Site {
             jobs_max: usize::MAX,
             minutes_max: u64::MAX,
             refusal: "no",
-            accepted: 0,
+            accepted_jobs: 0,
             refused: 0,
         }
     }
@@ -441,7 +445,7 @@ impl Site {
             self.refused += 1;
             return self.pool.submitted(number, Err(self.refusal.to_owned()));
         }
-        self.accepted += 1;
+        self.accepted_jobs += 1;
         self.jobs.insert(number, "running");
         self.pool.submitted(number, Ok(number.to_string().into()));
     }

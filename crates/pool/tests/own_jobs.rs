@@ -101,7 +101,10 @@ fn b1_a_job_is_cancelled_at_its_own_cluster_and_under_its_name() {
         [Some("other")]
     );
     fixture.list(&[(None, "7", "thesis")]);
-    assert!(fixture.remove().is_empty(), "job 7 on the local cluster is not the pool's job");
+    assert!(
+        fixture.remove().is_empty(),
+        "job 7 on the local cluster is not the pool's job"
+    );
     fixture.list(&[(Some("other"), "7", "muster-p-0a-1")]);
     assert_eq!(
         fixture.remove(),

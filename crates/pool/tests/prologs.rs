@@ -58,8 +58,7 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
         hidden: Vec::new(),
     };
     let job = Job::new(0, JobRequest::default(), None);
-    fs::write(path("script"), job_script(&definition, &job, &files))
-        .expect("test IO succeeds");
+    fs::write(path("script"), job_script(&definition, &job, &files)).expect("test IO succeeds");
     let mut command = Command::new("/bin/sh");
     command.arg("script").current_dir(&dir).env_clear();
     let output = command
@@ -70,10 +69,8 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
     let stdout = String::from_utf8(output.stdout).expect("test IO succeeds");
     ScriptOutcome {
         worker: stdout.lines().last().map(str::to_owned),
-        failure: prolog_failure(
-            &String::from_utf8(output.stderr).expect("test IO succeeds"),
-        )
-        .map(str::to_owned),
+        failure: prolog_failure(&String::from_utf8(output.stderr).expect("test IO succeeds"))
+            .map(str::to_owned),
     }
 }
 

@@ -294,7 +294,11 @@ fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
             pool.listed(now, &definition, Ok(listing));
         }
     }
-    assert_eq!(submitted, ["up", "down"], "the unreachable host is tried only once");
+    assert_eq!(
+        submitted,
+        ["up", "down"],
+        "the unreachable host is tried only once"
+    );
     assert!(pool.is_gone());
 }
 

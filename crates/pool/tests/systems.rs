@@ -63,7 +63,11 @@ fn slurm_states_and_job_ids_are_parsed() {
         id("quota: 3 of 9\n4711\nbye\n"),
         Some("4711".to_owned().into())
     );
-    assert_eq!(id("2026\n4711\n"), None, "ambiguous output yields no job id");
+    assert_eq!(
+        id("2026\n4711\n"),
+        None,
+        "ambiguous output yields no job id"
+    );
     assert_eq!(id("sbatch: error\n"), None);
 }
 

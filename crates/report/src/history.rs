@@ -274,7 +274,7 @@ impl History {
             .last()
             .map_or(0, |sample| sample.phases.open());
         let open = open.min(self.submitted.saturating_sub(self.ended()));
-        let dropped = self.dropped();
+        let dropped = self.dropped_tasks();
         let mut notes = Vec::new();
         if open > 0 {
             let tasks = if open == 1 { "task is" } else { "tasks are" };
@@ -331,7 +331,7 @@ impl History {
     }
 
     /// Returns the number of ended tasks whose events were dropped from the size-limited log.
-    fn dropped(&self) -> u64 {
+    fn dropped_tasks(&self) -> u64 {
         let last = self.load.samples().last();
         last.map_or(0, |sample| {
             sample.phases.ended().saturating_sub(self.ended())

@@ -103,10 +103,10 @@ impl Pieces {
     /// Adds the minimizers of a read.
     fn add_minimizers(&self, number: u32, read: &Read, minimizers: &mut Vec<Minimizer>) {
         let length = self.length as usize;
-        let Some(last) = read.bases.len().checked_sub(length) else {
+        let Some(last_start) = read.bases.len().checked_sub(length) else {
             return;
         };
-        let top = 2 * (self.length - 1);
+        let top_base_shift = 2 * (self.length - 1);
         let (mut kmer, mut complement) = (0_u64, 0_u64);
         let mut window = VecDeque::with_capacity(self.window);
         let mut smallest: Option<(u64, Minimizer)> = None;
@@ -119,7 +119,7 @@ impl Pieces {
         };
         for (position, base) in bases_in_pieces(&read.bases).enumerate() {
             kmer = (kmer << 2 | base) & self.mask();
-            complement = complement >> 2 | (3 - base) << top;
+            complement = complement >> 2 | (3 - base) << top_base_shift;
             let Some(start) = (position + 1).checked_sub(length) else {
                 continue;
             };
@@ -135,8 +135,8 @@ impl Pieces {
                 window.pop_front();
             }
             window.push_back((value, minimizer));
-            let is_first = start + 1 == self.window.min(last + 1);
-            if start + 1 < self.window && !is_first {
+            let is_first_window = start + 1 == self.window.min(last_start + 1);
+            if start + 1 < self.window && !is_first_window {
                 continue;
             }
             let evicted = start.checked_sub(self.window);
@@ -190,12 +190,13 @@ pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candi
     order.sort_by_key(|(number, kmer)| (kmer % buckets, Reverse(*number)));
     let mut seen_pairs = FxHashSet::default();
     let mut candidate_pairs = Vec::new();
-    let is_first = |read: u32| (read as usize) < first.len();
+    let is_in_first_group = |read: u32| (read as usize) < first.len();
     for (_, kmer) in order {
         let group = by_kmer.get(&kmer).map_or(&[][..], Vec::as_slice);
         for (number, later) in group.iter().enumerate().rev() {
             for earlier in group[..number].iter().rev() {
-                let is_pair = second.is_empty() || is_first(earlier.read) != is_first(later.read);
+                let is_pair = second.is_empty()
+                    || is_in_first_group(earlier.read) != is_in_first_group(later.read);
                 let is_reverse = earlier.is_reverse != later.is_reverse;
                 if is_pair && seen_pairs.insert((earlier.read, later.read, is_reverse)) {
                     candidate_pairs.push(Candidate {

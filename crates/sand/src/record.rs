@@ -10,18 +10,18 @@ use crate::reads::LETTERS;
 /// extends past the other at the start, and the b-hang is the same at the end. `is_contained` is
 /// true if one read lies entirely within the other.
 fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
-    let ([first, second], [first_end, second_end]) = (alignment.starts, alignment.ends);
+    let ([first_start, second_start], [first_end, second_end]) = (alignment.starts, alignment.ends);
     let [first_rest, second_rest] =
         [0, 1].map(|read| alignment.lengths[read] - 1 - alignment.ends[read]);
-    let start = first + second;
-    if second <= first && second_end <= first_end {
+    let start = first_start + second_start;
+    if second_start <= first_start && second_end <= first_end {
         let end = if second_rest == 0 {
             -first_rest
         } else {
             second_rest
         };
         (start, end, first_rest >= second_rest)
-    } else if first <= second && first_end <= second_end {
+    } else if first_start <= second_start && first_end <= second_end {
         // The second read is on the left.
         (-start, -first_rest, second_rest >= first_rest)
     } else {

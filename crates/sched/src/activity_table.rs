@@ -28,7 +28,7 @@ pub struct ActivityTable {
     children: BTreeMap<LinkId, ChildActivity>,
     /// The site name and the paused worker pools, keyed by the link of the process that manages the
     /// pools.
-    paused: BTreeMap<LinkId, (String, Vec<String>)>,
+    paused_pools: BTreeMap<LinkId, (String, Vec<String>)>,
 }
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ struct ChildActivity {
     shape: Resources,
     is_draining: bool,
     wire_version: u16,
-    ends: Option<Time>,
+    exits_at: Option<Time>,
     /// The child's last report and its arrival time.
     report: Option<(Activity, Time)>,
 }
@@ -61,7 +61,7 @@ impl ActivityTable {
             shape: Resources::default(),
             is_draining: false,
             wire_version: 0,
-            ends: None,
+            exits_at: None,
             report: None,
         };
         self.children.insert(link, activity);
@@ -70,7 +70,7 @@ impl ActivityTable {
     /// Forgets the peer of a lost link.
     pub fn disconnect(&mut self, link: LinkId) {
         self.children.remove(&link);
-        self.paused.remove(&link);
+        self.paused_pools.remove(&link);
     }
 
     /// Records a child's host, wire version and resources from its offer.
@@ -89,7 +89,7 @@ impl ActivityTable {
     /// Records the time at which a worker will exit.
     pub fn set_end(&mut self, link: LinkId, ends: Time) {
         if let Some(child) = self.children.get_mut(&link) {
-            child.ends = Some(ends);
+            child.exits_at = Some(ends);
         }
     }
 
@@ -106,8 +106,8 @@ impl ActivityTable {
     pub fn set_paused(&mut self, link: LinkId, frame: &Pools) {
         let site = frame.pools.first().map(|pool| pool.site.clone());
         match site.filter(|_| !frame.paused.is_empty()) {
-            Some(site) => drop(self.paused.insert(link, (site, frame.paused.clone()))),
-            None => drop(self.paused.remove(&link)),
+            Some(site) => drop(self.paused_pools.insert(link, (site, frame.paused.clone()))),
+            None => drop(self.paused_pools.remove(&link)),
         }
     }
 
@@ -202,7 +202,7 @@ impl ActivityTable {
                 load.unreachable = load.unreachable.saturating_add(1);
             }
         }
-        for (site, pools) in self.paused.values() {
+        for (site, pools) in self.paused_pools.values() {
             let site = self.foreman.as_ref().map_or(site, |foreman| &foreman.site);
             add_paused(self.entry(&mut sites, site), pools);
         }
@@ -317,7 +317,7 @@ impl ChildActivity {
             batch_job: worker.batch_job.clone(),
             shape: self.shape,
             used: worker.used,
-            time_left: self.ends.map(|ends| ends.since(now)),
+            time_left: self.exits_at.map(|ends| ends.since(now)),
             tasks: tasks.collect(),
             other_tasks: others.iter().filter(|task| task.run_time.is_some()).count() as u32,
             is_draining: self.is_draining,

@@ -139,7 +139,7 @@ mod tests {
 
     use super::*;
 
-    const CONTENTS: Digest = Digest([7; 32]);
+    const FILE_DIGEST: Digest = Digest([7; 32]);
 
     fn worker(number: usize) -> Peer {
         Peer {
@@ -164,13 +164,16 @@ mod tests {
         let (mut served, mut hops) = (vec![0; 1_000], vec![0; 1_000]);
         let mut from_source = 0;
         for number in 0..1_000 {
-            let peers = trees.join(CONTENTS, &worker(number), address(number), |_| true);
+            let peers = trees.join(FILE_DIGEST, &worker(number), address(number), |_| true);
             let Some(first) = peers.first() else {
                 from_source += 1;
                 continue;
             };
             let other: usize = first.name[1..].parse().expect("a number");
-            assert!(other < number, "a worker downloads only from an earlier worker");
+            assert!(
+                other < number,
+                "a worker downloads only from an earlier worker"
+            );
             assert_eq!(first.address, address(other));
             served[other] += 1;
             hops[number] = hops[other] + 1;
@@ -191,7 +194,7 @@ mod tests {
                 let other: usize = other.name[1..].parse().expect("a number");
                 other + CONNECTED_COUNT > number
             };
-            let peers = trees.join(CONTENTS, &worker(number), address(number), is_connected);
+            let peers = trees.join(FILE_DIGEST, &worker(number), address(number), is_connected);
             from_source += usize::from(peers.is_empty());
         }
         // Allow two copies for each complete turnover of the workers.
@@ -207,11 +210,11 @@ mod tests {
         let closed = SocketAddr::new(address(0).ip(), 0);
         for number in 0..14 {
             let address = if number == 2 { closed } else { address(number) };
-            trees.join(CONTENTS, &worker(number), address, |_| true);
+            trees.join(FILE_DIGEST, &worker(number), address, |_| true);
         }
         let mut peers_for = |number: usize, address, departed_number: usize| {
             let is_connected = |other: &SitePeer| other.name != worker(departed_number).name;
-            let peers = trees.join(CONTENTS, &worker(number), address, is_connected);
+            let peers = trees.join(FILE_DIGEST, &worker(number), address, is_connected);
             names(&peers).join(" ")
         };
         assert_eq!(peers_for(13, address(13), 99), "w5 w1");
@@ -225,16 +228,19 @@ mod tests {
     fn a_worker_keeps_its_number_and_sites_have_their_own_trees() {
         let mut trees = BroadcastTrees::default();
         for number in [0, 1, 2, 0, 1, 2] {
-            let peers = trees.join(CONTENTS, &worker(number), address(number), |_| true);
+            let peers = trees.join(FILE_DIGEST, &worker(number), address(number), |_| true);
             assert_eq!(peers.is_empty(), number < 2, "w{number}");
         }
         let elsewhere = Peer {
             site: "cloud".to_owned(),
             ..worker(3)
         };
-        assert_eq!(trees.join(CONTENTS, &elsewhere, address(3), |_| true), []);
+        assert_eq!(
+            trees.join(FILE_DIGEST, &elsewhere, address(3), |_| true),
+            []
+        );
         for number in 0..2 * TREES_MAX {
-            let mut digest = CONTENTS;
+            let mut digest = FILE_DIGEST;
             digest.0[..8].copy_from_slice(&number.to_le_bytes());
             trees.join(digest, &worker(0), address(0), |_| true);
         }

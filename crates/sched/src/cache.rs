@@ -98,7 +98,7 @@ struct CachedFile {
     last_used: u64,
     state: FileState,
     /// How often tasks have requested the file since it entered the index.
-    wanted: u32,
+    request_count: u32,
     /// How often the file was fetched since it entered the index.
     fetches: u32,
     /// The highest urgency among the tasks that need the file, or `None` if no task has set one.
@@ -118,7 +118,7 @@ impl CachedFile {
             pins: 0,
             last_used: 0,
             state: FileState::Stored,
-            wanted: 0,
+            request_count: 0,
             fetches: 0,
             urgency: None,
             has_arrived: false,
@@ -216,7 +216,7 @@ impl Cache {
             self.bytes_needed += entry.bytes;
         }
         entry.pins += 1;
-        entry.wanted += 1;
+        entry.request_count += 1;
         entry.is_obsolete = false;
         self.counts.wanted += 1;
         if matches!(entry.state, FileState::Fetching(_)) {
@@ -590,7 +590,7 @@ impl Cache {
 
     /// Counts files outside the store against the configured limit.
     pub fn set_other_bytes(&mut self, bytes: u64) {
-        self.limit.others = bytes;
+        self.limit.other_file_bytes = bytes;
     }
 
     /// The last measurement of the disk.
@@ -605,7 +605,7 @@ impl Cache {
 
     /// Whether files that cannot be evicted take more than the disk or its quota allows.
     pub fn exceeds_disk_limit(&self) -> bool {
-        self.idle.is_empty() && self.stored.disk_bytes > self.limit.room()
+        self.idle.is_empty() && self.stored.disk_bytes > self.limit.disk_or_quota_limit()
     }
 
     /// Returns the total size of the pinned files, whether or not they are stored yet.
@@ -652,11 +652,15 @@ impl Cache {
     /// Returns the files with the most bytes requested by tasks, in descending order.
     fn busiest(&self) -> Vec<FileStatistics> {
         let mut busiest = BTreeMap::new();
-        for (digest, entry) in self.files.iter().filter(|(_, entry)| entry.wanted > 0) {
+        for (digest, entry) in self
+            .files
+            .iter()
+            .filter(|(_, entry)| entry.request_count > 0)
+        {
             let statistics = FileStatistics {
                 digest: *digest,
                 bytes: entry.bytes,
-                wanted: entry.wanted,
+                wanted: entry.request_count,
                 fetches: entry.fetches,
             };
             busiest.insert((statistics.wanted_bytes(), *digest), statistics);
@@ -679,7 +683,7 @@ impl Cache {
             is_retained: self.retentions.contains_key(&digest),
             bytes: entry.bytes,
             pins: entry.pins,
-            wanted: entry.wanted,
+            wanted: entry.request_count,
             fetches: entry.fetches,
         });
         Explanation::FileAtForeman {

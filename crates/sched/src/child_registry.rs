@@ -53,7 +53,7 @@ struct KnownChild {
     /// The child's highest CPU level, or 0 if unknown.
     processor_level: u8,
     /// The child's workers that advertise features, which tasks can require.
-    featured: Vec<FeaturedWorker>,
+    workers_with_features: Vec<FeaturedWorker>,
     /// The sites below the child.
     sites: Vec<String>,
     /// How many of the child's workers use each mechanism to hide private keys from tasks.
@@ -62,7 +62,7 @@ struct KnownChild {
     is_stalled: bool,
     /// Tasks that the child holds without occupying a slot: tasks leased ahead, and results that
     /// are still being fetched.
-    without_slot: BTreeSet<TaskKey>,
+    slotless_tasks: BTreeSet<TaskKey>,
 }
 
 #[derive(Debug)]
@@ -71,7 +71,7 @@ enum LinkState {
         /// When the next grace period ends.
         until: Time,
         /// The leases with an extended grace period, and when each period ends.
-        long: BTreeMap<TaskKey, Time>,
+        extended_graces: BTreeMap<TaskKey, Time>,
     },
     Connected {
         link: LinkId,
@@ -79,7 +79,7 @@ enum LinkState {
         templates: BTreeSet<(MasterId, TemplateId)>,
         /// The template that was looked up last, cached because the next lookup is usually the
         /// same.
-        latest: Option<(MasterId, TemplateId)>,
+        last_template: Option<(MasterId, TemplateId)>,
     },
 }
 
@@ -87,7 +87,7 @@ enum LinkState {
 #[derive(Debug, Default)]
 struct InventoryProgress {
     /// The tasks that the child has listed, reported or been given on this link.
-    listed: BTreeSet<TaskKey>,
+    confirmed_tasks: BTreeSet<TaskKey>,
     /// Whether a first inventory has arrived. A restarted foreman may send another later.
     has_arrived: bool,
 }
@@ -143,13 +143,13 @@ impl ChildRegistry {
                 peer,
                 link: state,
                 processor_level: 0,
-                featured: Vec::new(),
+                workers_with_features: Vec::new(),
                 sites: Vec::new(),
                 protection: Vec::new(),
                 is_stalled: false,
                 // Keep these tasks across the reconnect, like leases. The inventory shows whether
                 // the child still holds them.
-                without_slot: entry.map(|entry| entry.without_slot).unwrap_or_default(),
+                slotless_tasks: entry.map(|entry| entry.slotless_tasks).unwrap_or_default(),
             },
         );
         self.by_link.insert(link, child);
@@ -193,7 +193,7 @@ impl ChildRegistry {
         }
         // The grace period only protects tasks, so a child without tasks is removed at the next
         // tick.
-        if sched.lease_count(child) == 0 && entry.without_slot.is_empty() {
+        if sched.lease_count(child) == 0 && entry.slotless_tasks.is_empty() {
             until = now;
         }
         entry.link = LinkState::Disconnected { until, long };
@@ -230,7 +230,7 @@ impl ChildRegistry {
             sched.set_offer(*child, &offer.shapes);
             if let Some(entry) = self.children.get_mut(child) {
                 entry.processor_level = offer.processor_level;
-                entry.featured.clone_from(&offer.featured);
+                entry.workers_with_features.clone_from(&offer.featured);
                 entry.is_stalled = offer.is_stalled;
                 entry.sites.clone_from(&offer.sites);
                 let is_legacy_worker = entry.peer.role == Role::Worker
@@ -247,7 +247,12 @@ impl ChildRegistry {
     /// Returns the workers with features from each child's latest offer.
     pub fn featured_workers(&self) -> impl Iterator<Item = (ChildId, &FeaturedWorker)> {
         let children = self.children.iter();
-        children.flat_map(|(id, child)| child.featured.iter().map(move |worker| (id, worker)))
+        children.flat_map(|(id, child)| {
+            child
+                .workers_with_features
+                .iter()
+                .map(move |worker| (id, worker))
+        })
     }
 
     /// Returns how many connected workers use each mechanism to protect keys from tasks.
@@ -308,7 +313,7 @@ impl ChildRegistry {
     /// reported it, or was assigned it.
     pub fn mark_held(&mut self, child: ChildId, key: TaskKey) {
         if let Some(inventory) = self.inventories.get_mut(&child) {
-            inventory.listed.insert(key);
+            inventory.confirmed_tasks.insert(key);
         }
     }
 
@@ -338,15 +343,19 @@ impl ChildRegistry {
             }
             return Vec::new();
         }
-        let Some(InventoryProgress { listed, .. }) = self.inventories.remove(&child) else {
+        let Some(InventoryProgress {
+            confirmed_tasks: listed,
+            ..
+        }) = self.inventories.remove(&child)
+        else {
             return Vec::new();
         };
         let held = sched
             .leases_of(child)
-            .chain(entry.without_slot.iter().copied());
+            .chain(entry.slotless_tasks.iter().copied());
         let missing: Vec<TaskKey> = held.filter(|key| !listed.contains(key)).collect();
         for key in &missing {
-            entry.without_slot.remove(key);
+            entry.slotless_tasks.remove(key);
         }
         missing
     }
@@ -355,14 +364,14 @@ impl ChildRegistry {
     /// that is being fetched.
     pub fn hold_without_slot(&mut self, child: ChildId, key: TaskKey) {
         if let Some(entry) = self.children.get_mut(&child) {
-            entry.without_slot.insert(key);
+            entry.slotless_tasks.insert(key);
         }
     }
 
     /// Undoes [`ChildRegistry::hold_without_slot`].
     pub fn release_without_slot(&mut self, child: ChildId, key: TaskKey) {
         if let Some(entry) = self.children.get_mut(&child) {
-            entry.without_slot.remove(&key);
+            entry.slotless_tasks.remove(&key);
         }
     }
 
@@ -384,7 +393,7 @@ impl ChildRegistry {
             let mut held = sched.remove_child(child);
             if let Some(entry) = self.children.remove(&child) {
                 self.by_peer.remove(&entry.peer);
-                held.extend(entry.without_slot);
+                held.extend(entry.slotless_tasks);
                 expired.push(ExpiredChild {
                     child,
                     peer: entry.peer,
@@ -405,7 +414,11 @@ impl ChildRegistry {
         sched: &Scheduler,
     ) -> Option<ExpiredChild> {
         let entry = self.children.get_mut(&child)?;
-        let LinkState::Disconnected { until, long } = &mut entry.link else {
+        let LinkState::Disconnected {
+            until,
+            extended_graces: long,
+        } = &mut entry.link
+        else {
             return None;
         };
         long.retain(|key, end| *end > now && sched.child_of(*key) == Some(child));
@@ -416,7 +429,7 @@ impl ChildRegistry {
             .leases_of(child)
             .filter(|key| !long.contains_key(key))
             .collect();
-        held.extend(std::mem::take(&mut entry.without_slot));
+        held.extend(std::mem::take(&mut entry.slotless_tasks));
         Some(ExpiredChild {
             child,
             peer: entry.peer.clone(),
@@ -428,8 +441,10 @@ impl ChildRegistry {
     /// Gives all disconnected children more time to reconnect.
     pub fn extend_graces(&mut self, extension: Span) {
         for (_, child) in std::mem::take(&mut self.disconnected) {
-            if let Some(LinkState::Disconnected { until, long }) =
-                self.children.get_mut(&child).map(|entry| &mut entry.link)
+            if let Some(LinkState::Disconnected {
+                until,
+                extended_graces: long,
+            }) = self.children.get_mut(&child).map(|entry| &mut entry.link)
             {
                 *until = *until + extension;
                 long.values_mut().for_each(|end| *end = *end + extension);
@@ -488,7 +503,9 @@ impl ChildRegistry {
         let template = (master, template);
         match self.children.get_mut(&child).map(|entry| &mut entry.link) {
             Some(LinkState::Connected {
-                templates, latest, ..
+                templates,
+                last_template: latest,
+                ..
             }) => latest.replace(template) != Some(template) && templates.insert(template),
             Some(LinkState::Disconnected { .. }) | None => false,
         }
@@ -512,7 +529,7 @@ impl ChildRegistry {
                 LinkState::Connected {
                     link,
                     templates,
-                    latest,
+                    last_template: latest,
                 } => {
                     latest.take_if(|latest| *latest == template);
                     templates.remove(&template).then_some(*link)

@@ -86,7 +86,9 @@ mod tests {
     #[test]
     fn duplicate_replies_and_replies_from_other_children_are_ignored() {
         let mut requests = ForwardedRequests::default();
-        let number = requests.add(requester(1, 7), CHILD).expect("the request limit is not reached");
+        let number = requests
+            .add(requester(1, 7), CHILD)
+            .expect("the request limit is not reached");
         assert_eq!(requests.complete(LinkId(3), number), None);
         assert_eq!(requests.complete(CHILD, number + 1), None);
         assert_eq!(requests.complete(CHILD, number), Some(requester(1, 7)));

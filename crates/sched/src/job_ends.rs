@@ -21,9 +21,9 @@ use crate::{ChildId, ChildRegistry, Scheduler};
 #[derive(Debug, Default)]
 pub struct JobEnds {
     /// The connected workers, with the time of their first offer and their memory.
-    present: BTreeMap<ChildId, (Time, u64)>,
+    connected_workers: BTreeMap<ChildId, (Time, u64)>,
     /// Pool workers that have left for a reason that is not known yet, oldest first.
-    unexplained: VecDeque<DepartedWorker>,
+    awaiting_cause: VecDeque<DepartedWorker>,
     /// The pools that may request more time or memory for their jobs.
     growable: Vec<GrowablePool>,
     /// Reports that are ready to be sent to masters.
@@ -42,9 +42,9 @@ pub enum Departure {
 #[derive(Debug)]
 struct DepartedWorker {
     name: String,
-    since: Time,
+    connected_at: Time,
     departure: Departure,
-    time: Span,
+    job_duration: Span,
     memory_bytes: u64,
     attempts: Vec<(MasterId, CutAttempt)>,
 }
@@ -60,12 +60,12 @@ impl JobEnds {
         // A departed worker that reconnects had only lost its link, so drop its departure and keep
         // its original start time.
         let departed_index = self
-            .unexplained
+            .awaiting_cause
             .iter()
             .position(|departed| departed.name == name);
-        let since = departed_index.and_then(|index| self.unexplained.remove(index));
-        let since = since.map_or(now, |departed| departed.since);
-        self.present
+        let since = departed_index.and_then(|index| self.awaiting_cause.remove(index));
+        let since = since.map_or(now, |departed| departed.connected_at);
+        self.connected_workers
             .entry(child)
             .or_insert((since, shape.memory_bytes));
     }
@@ -84,7 +84,7 @@ impl JobEnds {
         let Some((child, name)) = worker_at(link, children) else {
             return;
         };
-        let Some((since, memory_bytes)) = self.present.remove(&child) else {
+        let Some((since, memory_bytes)) = self.connected_workers.remove(&child) else {
             return;
         };
         let is_at_limit = (sched.end_of(child)).is_some_and(|ends| ends <= now + END_SLACK);
@@ -100,19 +100,19 @@ impl JobEnds {
         };
         let departed = DepartedWorker {
             name: name.to_owned(),
-            since,
+            connected_at: since,
             departure,
-            time: now.since(since).max(longest),
+            job_duration: now.since(since).max(longest),
             memory_bytes,
             attempts,
         };
         if is_at_limit {
-            return self.explain(&departed, None);
+            return self.queue_reports(&departed, None);
         }
-        if self.unexplained.len() == UNEXPLAINED_MAX {
-            self.unexplained.pop_front();
+        if self.awaiting_cause.len() == UNEXPLAINED_MAX {
+            self.awaiting_cause.pop_front();
         }
-        self.unexplained.push_back(departed);
+        self.awaiting_cause.push_back(departed);
     }
 
     /// Matches the ended jobs in a pool's report to departed workers.
@@ -123,10 +123,10 @@ impl JobEnds {
         }
         let causes =
             BTreeMap::from_iter(frame.ended.iter().map(|ended| (&*ended.job, ended.cause)));
-        for departed in std::mem::take(&mut self.unexplained) {
+        for departed in std::mem::take(&mut self.awaiting_cause) {
             match causes.get(job_of_worker(&departed.name)) {
-                Some(cause) => self.explain(&departed, Some(*cause)),
-                None => self.unexplained.push_back(departed),
+                Some(cause) => self.queue_reports(&departed, Some(*cause)),
+                None => self.awaiting_cause.push_back(departed),
             }
         }
     }
@@ -138,7 +138,7 @@ impl JobEnds {
 
     /// Queues a `JobEnded` frame for each master. If no cause was `reported`, the worker reached
     /// its announced time limit.
-    fn explain(&mut self, departed: &DepartedWorker, reported: Option<JobEndCause>) {
+    fn queue_reports(&mut self, departed: &DepartedWorker, reported: Option<JobEndCause>) {
         let cause = reported.unwrap_or(JobEndCause::TimeLimit);
         let pool = pool_of_worker(&departed.name);
         let pool = self
@@ -161,7 +161,7 @@ impl JobEnds {
                     end: JobEnd {
                         cause,
                         // Round up to whole seconds, because users see this value.
-                        time: Span::secs(departed.time.0.div_ceil(1_000_000)),
+                        time: Span::secs(departed.job_duration.0.div_ceil(1_000_000)),
                         memory_bytes: departed.memory_bytes,
                     },
                     was_announced: departed.departure == Departure::Announced,

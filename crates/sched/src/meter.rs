@@ -25,7 +25,7 @@ pub struct Meter {
     workers: BTreeMap<Peer, BTreeMap<TaskKey, MeteredRun>>,
     /// Recently charged results and their run times. Prevents double charging when a worker resends
     /// an unacknowledged result.
-    charged: BTreeSet<(AttemptId, Span)>,
+    charged_results: BTreeSet<(AttemptId, Span)>,
     charged_order: VecDeque<(AttemptId, Span)>,
 }
 
@@ -185,14 +185,14 @@ impl Meter {
         if wall < METERED_RUN_MIN {
             return false;
         }
-        if !self.charged.insert((attempt, wall)) {
+        if !self.charged_results.insert((attempt, wall)) {
             return true;
         }
         self.charged_order.push_back((attempt, wall));
         if self.charged_order.len() > RESULTS_HELD_MAX
             && let Some(oldest) = self.charged_order.pop_front()
         {
-            self.charged.remove(&oldest);
+            self.charged_results.remove(&oldest);
         }
         false
     }

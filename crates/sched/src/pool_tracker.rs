@@ -21,17 +21,17 @@ use crate::{ChildRegistry, PoolCapacities, PoolTable, Scheduler};
 pub struct PoolTracker {
     /// The foremen that were last told that no task is waiting. They must be notified of new tasks,
     /// because their pools poll only rarely.
-    idle: std::collections::BTreeSet<LinkId>,
+    idle_foremen: std::collections::BTreeSet<LinkId>,
     capacities: PoolCapacities,
     samples: WorkerSamples,
     /// The size that the pools behind each link may reach.
     limits: BTreeMap<LinkId, Vec<PoolLimit>>,
     /// The links whose peers may retire workers.
-    operators: BTreeSet<LinkId>,
+    operator_links: BTreeSet<LinkId>,
     /// The pools' notes, except for notes about tasks that another pool could run.
     notes: Vec<PoolNote>,
     /// The pending jobs of this process's own pools.
-    pending: BTreeMap<LinkId, Vec<PendingJobs>>,
+    pending_jobs: BTreeMap<LinkId, Vec<PendingJobs>>,
     has_changed: bool,
     /// The counts by pool, or `None` if nothing reads them, as in simulations.
     table: Option<Box<PoolTable>>,
@@ -66,7 +66,7 @@ impl PoolTracker {
 
     /// Removes and returns the foremen to notify now that tasks are waiting again.
     pub fn take_idle(&mut self) -> Vec<LinkId> {
-        std::mem::take(&mut self.idle).into_iter().collect()
+        std::mem::take(&mut self.idle_foremen).into_iter().collect()
     }
 
     /// Returns the waiting tasks for which the pools behind a link may start workers.
@@ -86,7 +86,7 @@ impl PoolTracker {
     ) -> Demand {
         let is_local_pool = children.child_at(link).is_none();
         if !is_local_pool && waiting.is_empty() {
-            self.idle.insert(link);
+            self.idle_foremen.insert(link);
         }
         let foreman = children
             .child_at(link)
@@ -148,7 +148,7 @@ impl PoolTracker {
 
     /// Notes that the pools at a link belong to the site's operator, who may retire workers.
     pub fn add_operator(&mut self, link: LinkId) {
-        self.operators.insert(link);
+        self.operator_links.insert(link);
     }
 
     /// Notes what a peer reports about its pools.
@@ -159,9 +159,9 @@ impl PoolTracker {
         children: &ChildRegistry,
         sched: &mut Scheduler,
     ) {
-        if self.operators.contains(&link) {
+        if self.operator_links.contains(&link) {
             sched.set_retiring_jobs(&frame.retiring);
-            self.pending
+            self.pending_jobs
                 .insert(link, std::mem::take(&mut frame.pending));
         }
         self.capacities
@@ -176,9 +176,9 @@ impl PoolTracker {
 
     /// Forgets a link. Returns whether that may have changed the total capacity of the pools.
     pub fn disconnect(&mut self, link: LinkId) -> bool {
-        self.idle.remove(&link);
-        self.operators.remove(&link);
-        self.pending.remove(&link);
+        self.idle_foremen.remove(&link);
+        self.operator_links.remove(&link);
+        self.pending_jobs.remove(&link);
         self.has_changed |= self
             .limits
             .remove(&link)
@@ -215,7 +215,7 @@ impl PoolTracker {
 
     /// Returns a note for each of this process's own pools whose jobs have been pending for a while.
     pub fn pending_notes(&self) -> impl Iterator<Item = NoteKind> {
-        self.pending
+        self.pending_jobs
             .values()
             .flatten()
             .cloned()
@@ -224,7 +224,7 @@ impl PoolTracker {
 
     /// Whether the pools at a link belong to the site's operator.
     pub fn is_operator(&self, link: LinkId) -> bool {
-        self.operators.contains(&link)
+        self.operator_links.contains(&link)
     }
 
     fn update_notes(&mut self) {

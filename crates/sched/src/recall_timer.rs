@@ -20,9 +20,9 @@ pub struct RecallTimer {
     next_search: Time,
     /// When the timer next fires. `None` if no child can have unstarted tasks.
     due: Option<Time>,
-    /// When to recall the same tasks again. `wait` is the current back-off interval.
+    /// When to recall the same tasks again. `backoff` is the current back-off interval.
     next_repeat: Time,
-    wait: Span,
+    backoff: Span,
     /// The tasks from the latest recall that have not been returned yet.
     last_recall: BTreeSet<Placement>,
     /// The tasks from the recall before that, whose replies may still be in flight.
@@ -49,7 +49,7 @@ impl RecallTimer {
         self.note_wanted(&to_recall);
         self.due = None;
         if !sched.may_have_unstarted() {
-            self.wait = Span::ZERO;
+            self.backoff = Span::ZERO;
         } else if now < self.next_search {
             self.due = Some(self.next_search);
         } else {
@@ -81,13 +81,13 @@ impl RecallTimer {
         }
         // Keep repeating the recall with back-off, because a child may only be able to return a
         // task later, once its inputs arrive or a worker gives it back.
-        let doubled = (self.wait + self.wait).min(WAIT_MAX);
-        self.wait = if is_repeat {
+        let doubled = (self.backoff + self.backoff).min(WAIT_MAX);
+        self.backoff = if is_repeat {
             doubled.max(min_interval)
         } else {
             min_interval
         };
-        self.next_repeat = now + self.wait;
+        self.next_repeat = now + self.backoff;
         self.due = Some(self.next_repeat);
         self.previous_recall =
             std::mem::replace(&mut self.last_recall, to_recall.iter().copied().collect());

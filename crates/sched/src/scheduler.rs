@@ -139,16 +139,16 @@ pub struct Scheduler {
     recalled: BTreeMap<TaskKey, Recalled>,
     drains: Drains,
     /// The classes that have an `--exclude` list.
-    excluding: BTreeSet<u32>,
+    classes_with_exclusions: BTreeSet<u32>,
     host_faults: HostFaults,
     /// The tasks that temporarily avoid a child, ordered by the time at which the avoidance ends.
     avoiding: VecDeque<(Time, TaskKey)>,
     counts: Counts,
     /// The unfinished tasks that were aborted as stragglers.
-    aborts: BTreeMap<TaskKey, Aborts>,
+    straggler_aborts: BTreeMap<TaskKey, Aborts>,
     affinities: BTreeMap<TaskKey, Affinity>,
     /// The children whose disks were too small for each task.
-    too_small: BTreeMap<TaskKey, Vec<ChildId>>,
+    too_small_disks: BTreeMap<TaskKey, Vec<ChildId>>,
     limits: Limits,
     project: ProjectResources,
     /// The tasks with a speculative run.
@@ -164,7 +164,7 @@ pub struct Scheduler {
     /// The number of leases that wait for a slot at their child.
     prefetched: u64,
     /// The foremen that report waiting tasks, or have not sent a report yet.
-    backlogged: BTreeSet<ChildId>,
+    backlogged_foremen: BTreeSet<ChildId>,
     /// The number of children that are foremen.
     foremen: u32,
     rng: Rng,
@@ -203,13 +203,13 @@ impl Scheduler {
             result_search: SearchTimer::default(),
             recalled: BTreeMap::new(),
             drains: Drains::default(),
-            excluding: BTreeSet::new(),
+            classes_with_exclusions: BTreeSet::new(),
             host_faults: HostFaults::default(),
             avoiding: VecDeque::new(),
             counts: Counts::default(),
-            aborts: BTreeMap::new(),
+            straggler_aborts: BTreeMap::new(),
             affinities: BTreeMap::new(),
-            too_small: BTreeMap::new(),
+            too_small_disks: BTreeMap::new(),
             limits: Limits::default(),
             project: ProjectResources::default(),
             speculated_tasks: BTreeSet::new(),
@@ -218,7 +218,7 @@ impl Scheduler {
             quarantined: BTreeSet::new(),
             total: ResourceSum::default(),
             prefetched: 0,
-            backlogged: BTreeSet::new(),
+            backlogged_foremen: BTreeSet::new(),
             foremen: 0,
             rng: Rng::new(seed),
             custom_policy: None,
@@ -359,7 +359,7 @@ impl Scheduler {
 
     /// Forgets a task that was cancelled or ended elsewhere. Returns the child that holds it.
     pub fn forget(&mut self, key: TaskKey) -> Option<ChildId> {
-        self.aborts.remove(&key);
+        self.straggler_aborts.remove(&key);
         self.affinities.remove(&key);
         self.recalled.remove(&key);
         let child = self.child_of(key);
@@ -409,8 +409,8 @@ impl Scheduler {
                 .or_insert_with(category, RunTimes::default)
                 .add(wall);
         }
-        if !self.aborts.is_empty() {
-            self.aborts.remove(&key);
+        if !self.straggler_aborts.is_empty() {
+            self.straggler_aborts.remove(&key);
         }
         self.remove_task(task);
     }
@@ -534,7 +534,7 @@ impl Scheduler {
         // Record when the lease ended, because the task's master may send a new task as soon as it
         // gets the result. See `replying_master`.
         self.classes
-            .change_shares(number, |share, _| share.ended = self.now);
+            .change_shares(number, |share, _| share.last_task_ended_at = self.now);
         self.classes.get_mut(number).leased -= 1;
         self.counts.leased -= 1;
         let holder = self.children.get_mut(child);
@@ -631,7 +631,7 @@ impl Scheduler {
         self.pass.blocked.retain(|blocked| *blocked != number);
         self.reservations
             .trim(|class| if class == number { 0 } else { u32::MAX });
-        self.excluding.remove(&number);
+        self.classes_with_exclusions.remove(&number);
         self.limits.remove_class(self.now, number, &spec);
         let removed_category = self.categories.release(category);
         self.children.forget_class(number, removed_category);

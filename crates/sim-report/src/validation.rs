@@ -162,10 +162,10 @@ impl ValidationResult {
             );
             row(&up, &bytes, real.up_bytes as f64, simulated.up_bytes as f64);
         }
-        table.plain() + &self.check()
+        table.plain() + &self.verdict_line()
     }
 
-    fn check(&self) -> String {
+    fn verdict_line(&self) -> String {
         let (error_percent, tolerance_percent) =
             ((self.ratio() - 1.0) * 100.0, self.error_max() * 100.0);
         let check = if self.is_near() { "within" } else { "beyond" };

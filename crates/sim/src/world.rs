@@ -239,7 +239,7 @@ struct Process<B> {
     fetches_started: u64,
     /// Fetches by other processes that wait for a file which this process is still receiving. Keyed
     /// by the file's digest.
-    followers: BTreeMap<Digest, Vec<ScheduledEvent>>,
+    blocked_fetches: BTreeMap<Digest, Vec<ScheduledEvent>>,
     /// The broadcast trees through which this process's workers fetch large files from each other.
     broadcast_trees: BroadcastTrees,
     runs: SmallMap<u64, Box<SimulatedRun>>,

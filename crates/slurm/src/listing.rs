@@ -22,7 +22,7 @@ pub struct JobWithState {
     pub allocation: Allocation,
     /// The record of the job's latest task.
     pub record: TaskRecord,
-    run: OnceCell<Option<Run>>,
+    latest_attempt: OnceCell<Option<Run>>,
 }
 
 /// A Slurm job state: its name and its abbreviation.
@@ -85,7 +85,7 @@ async fn fetch_records(client: &Client, mut first: u64, last: u64) -> Result<Vec
 }
 
 fn jobs_from_records(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWithState> {
-    let (mut jobs, oldest_s) = (BTreeMap::new(), now_s().saturating_sub(KNOWN_S));
+    let (mut jobs, oldest_s) = (BTreeMap::new(), now_s().saturating_sub(RETENTION_S));
     // Cache the last parsed description, because the elements of an array are consecutive and share
     // it.
     let mut cached: (String, Option<Rc<SbatchJob>>) = Default::default();
@@ -110,7 +110,7 @@ fn jobs_from_records(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWi
             JobWithState {
                 allocation,
                 record,
-                run: OnceCell::new(),
+                latest_attempt: OnceCell::new(),
             },
         );
     }
@@ -134,7 +134,7 @@ impl JobWithState {
 
     /// Returns the job's latest attempt, if there was one and this user may read it.
     pub fn run(&self) -> Option<&Run> {
-        self.run
+        self.latest_attempt
             .get_or_init(|| self.allocation.files().run())
             .as_ref()
     }
@@ -242,7 +242,7 @@ impl JobWithState {
 }
 
 /// How long a finished job can still be looked up.
-pub const KNOWN_S: u64 = 7 * 86_400;
+pub const RETENTION_S: u64 = 7 * 86_400;
 /// How long a finished job is listed by default, like Slurm's `MinJobAge`.
 pub const RECENT_S: u64 = 300;
 const PAGE_TASKS: u64 = 1_000;

@@ -22,7 +22,7 @@ use muster_proto::wire::KnownState;
 use crate::dependencies::Dependencies;
 use crate::host::{now_s, os_string, text_of};
 use crate::job::{Element, SbatchJob, task_command};
-use crate::listing::{KNOWN_S, State, list_from};
+use crate::listing::{RETENTION_S, State, list_from};
 use crate::options::JobOptions;
 use crate::project::{self, with_client, with_reconnect_timeout};
 use crate::records;
@@ -209,7 +209,7 @@ async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
 
 /// Removes the spool directories of jobs that are too old to be listed.
 async fn remove_expired_spools(client: &Client, base: &Path) -> Result<()> {
-    let old = spool::find_unchanged(base, now_s().saturating_sub(KNOWN_S));
+    let old = spool::find_unchanged(base, now_s().saturating_sub(RETENTION_S));
     if !old.is_empty() {
         let jobs = list_from(client, 1).await?;
         let used: BTreeSet<&String> = jobs.iter().map(|job| &job.job().spool).collect();

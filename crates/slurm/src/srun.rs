@@ -131,7 +131,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
         Vec::new()
     };
     let number = files.as_ref().map_or(Ok(0), |files| files.reserve_step())?;
-    let write = |record: &JobStep| {
+    let save_step = |record: &JobStep| {
         files
             .as_ref()
             .map_or(Ok(()), |files| files.write_step(number, record))
@@ -166,7 +166,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
         Ok(mut tasks) => {
             copy_to_all(tasks.iter_mut().filter_map(|task| task.stdin.take()));
             record.groups = tasks.iter().map(Child::id).collect();
-            write(&record)?;
+            save_step(&record)?;
             wait(tasks, signals, args).await?
         }
         Err(error) => {
@@ -177,7 +177,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
     label_threads
         .into_iter()
         .for_each(|thread| drop(thread.join()));
-    write(&JobStep {
+    save_step(&JobStep {
         end: Some((now_s(), status.into_raw())),
         ..record
     })?;
@@ -338,8 +338,8 @@ async fn wait(mut tasks: Vec<Child>, mut signals: Vec<Signal>, args: &Args) -> R
                 .position(|signal| signal.poll_recv(context).is_ready());
             index.map_or(Poll::Pending, |index| Poll::Ready(SIGNALS[index]))
         });
-        let mut number = tokio::select! {
-            number = next_signal => number,
+        let mut signal_number = tokio::select! {
+            signal_number = next_signal => signal_number,
             () = &mut time_is_over, if !is_killed => libc::SIGKILL,
         };
         for mut task in std::mem::take(&mut tasks) {
@@ -353,13 +353,13 @@ async fn wait(mut tasks: Vec<Child>, mut signals: Vec<Signal>, args: &Args) -> R
             }
         }
         if !worst.success() && args.kill_on_bad_exit > Some(0) {
-            number = libc::SIGKILL;
+            signal_number = libc::SIGKILL;
         }
-        is_killed |= number == libc::SIGKILL;
-        if number != libc::SIGCHLD {
+        is_killed |= signal_number == libc::SIGKILL;
+        if signal_number != libc::SIGCHLD {
             tasks
                 .iter()
-                .for_each(|task| signal_group(task.id(), number));
+                .for_each(|task| signal_group(task.id(), signal_number));
         }
     }
     Ok(worst)

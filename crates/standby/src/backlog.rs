@@ -67,7 +67,7 @@ impl Entry {
         }
     }
 
-    fn weight(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         size_of::<Entry>()
             + match &self.change {
                 Change::Record { bytes, files, .. } => bytes.len() + size_of_val(&files[..]),
@@ -109,7 +109,7 @@ impl Backlog {
             .front()
             .filter(|entry| entry.is_covered_by(durable))
         {
-            self.bytes -= entry.weight();
+            self.bytes -= entry.memory_bytes();
             self.released += 1;
             self.entries.pop_front();
         }
@@ -133,7 +133,7 @@ impl Backlog {
             lsn: self.last,
             change,
         };
-        self.bytes += entry.weight();
+        self.bytes += entry.memory_bytes();
         self.entries.push_back(entry);
     }
 }

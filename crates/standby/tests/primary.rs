@@ -49,7 +49,7 @@ fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
     script.now = script.now + Span::secs(1);
     script.step(PrimaryInput::Tick);
 
-    let outputs = script.answer(1, None);
+    let outputs = script.answer_from_catalog(1, None);
 
     assert_eq!(
         outputs,
@@ -60,7 +60,7 @@ fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
     );
     assert_eq!(script.primary.limit(), Lsn(10));
     assert_eq!(
-        script.answer(2, None),
+        script.answer_from_catalog(2, None),
         [PrimaryOutput::Alone, PrimaryOutput::End]
     );
     assert_eq!(script.primary.limit(), Lsn(u64::MAX));
@@ -96,7 +96,7 @@ fn a_standby_resumes_unless_its_disk_was_rolled_back_or_the_backlog_dropped() {
 #[test]
 fn responsive_standby_without_progress_times_out() {
     let (mut script, mirror) = Script::with_pending_swap();
-    script.answer(2, Some(mirror));
+    script.answer_from_catalog(2, Some(mirror));
     script.step(PrimaryInput::Appended(Lsn(11)));
 
     let states = [5, 9, 11].map(|seconds| {
@@ -118,7 +118,7 @@ fn responsive_standby_without_progress_times_out() {
 #[test]
 fn a_primary_that_shuts_down_leaves_its_standby_in_the_record() {
     let (mut script, mirror) = Script::with_pending_swap();
-    script.answer(2, Some(mirror));
+    script.answer_from_catalog(2, Some(mirror));
 
     script.step(PrimaryInput::Leaving);
 
@@ -164,7 +164,7 @@ impl Script {
         };
         script.step(PrimaryInput::Appended(Lsn(10)));
         script.step(PrimaryInput::Tick);
-        script.answer(1, None);
+        script.answer_from_catalog(1, None);
         let [PrimaryOutput::Begin(_, mirror)] = script.step(PrimaryInput::Connected {
             link: LINK,
             position: None,
@@ -185,7 +185,11 @@ impl Script {
         (script, mirror)
     }
 
-    fn answer(&mut self, version: u64, standby: Option<MirrorId>) -> Vec<PrimaryOutput> {
+    fn answer_from_catalog(
+        &mut self,
+        version: u64,
+        standby: Option<MirrorId>,
+    ) -> Vec<PrimaryOutput> {
         let record = PrimaryRecord {
             standby,
             ..own_record()

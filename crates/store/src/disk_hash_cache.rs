@@ -197,7 +197,10 @@ mod tests {
         fs::write(&path, vec![7; CACHED_FILE_BYTES_MIN as usize]).unwrap();
         let (digest, bytes) = DiskHashCache::open(cache_path.clone()).hash(&path).unwrap();
         assert_eq!(bytes, CACHED_FILE_BYTES_MIN);
-        assert!(!cache_path.exists(), "a recently written file is not cached");
+        assert!(
+            !cache_path.exists(),
+            "a recently written file is not cached"
+        );
         // Add a record by hand, as if the file had been hashed long after its last change.
         let current_fingerprint = || fingerprint(&fs::metadata(&path).unwrap()).unwrap();
         let cache = DiskHashCache::open(cache_path.clone());
@@ -231,7 +234,10 @@ mod tests {
         bytes.push(0);
         fs::write(&cache_path, &bytes).unwrap();
         assert_eq!(DiskHashCache::open(cache_path.clone()).entries.len(), 1);
-        assert!(!cache_path.exists(), "a cache file with a partial record is removed");
+        assert!(
+            !cache_path.exists(),
+            "a cache file with a partial record is removed"
+        );
         cache.append(&[1; 5], Digest([1; 32])).unwrap();
         let world_writable = std::os::unix::fs::PermissionsExt::from_mode(0o666);
         fs::set_permissions(&cache_path, world_writable).unwrap();

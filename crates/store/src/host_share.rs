@@ -460,7 +460,10 @@ mod tests {
             assert_eq!(is_linked, expect_link, "{bytes}");
         }
         let is_linked = copy_from_store("f", large, 100_000) == inode_of(&foreman, large);
-        assert_eq!(is_linked, !is_root, "a non-root worker links a foreman's file");
+        assert_eq!(
+            is_linked, !is_root,
+            "a non-root worker links a foreman's file"
+        );
         assert_eq!(
             host.stores[1].remove_leftovers().unwrap(),
             0,

@@ -69,12 +69,14 @@ impl ProtectedTree {
                 .mode(mode)
                 .create(&path)
                 .expect("a directory");
-            fs::set_permissions(path, Permissions::from_mode(mode)).expect("the permissions are set");
+            fs::set_permissions(path, Permissions::from_mode(mode))
+                .expect("the permissions are set");
         };
         let file = |name: &str, contents: &str, mode| {
             let path = root.join(name);
             fs::write(&path, contents).expect("a file");
-            fs::set_permissions(path, Permissions::from_mode(mode)).expect("the permissions are set");
+            fs::set_permissions(path, Permissions::from_mode(mode))
+                .expect("the permissions are set");
         };
         // Reuse the names of a worker's slot and store directories, so that a stray clean-up would
         // hit them.
@@ -162,7 +164,8 @@ impl ProtectedTree {
             last_modification: old,
         };
         for path in self.names() {
-            rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).expect("the timestamps are set");
+            rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)
+                .expect("the timestamps are set");
         }
     }
 
@@ -185,11 +188,13 @@ impl ProtectedTree {
 
     fn snapshot(&self) -> BTreeMap<PathBuf, EntryState> {
         let names = self.names().into_iter();
-        names.map(|path| (path.clone(), leaf(&path))).collect()
+        names
+            .map(|path| (path.clone(), read_entry_state(&path)))
+            .collect()
     }
 }
 
-fn leaf(path: &Path) -> EntryState {
+fn read_entry_state(path: &Path) -> EntryState {
     let metadata = fs::symlink_metadata(path).expect("the entry exists");
     let contents = if metadata.is_file() {
         fs::read(path).expect("the file is readable")
@@ -227,7 +232,7 @@ const HOSTILE_CASES: &str = include_str!("../hostile-cases.md");
 pub fn assert_listed<'a>(area: &str, names: impl IntoIterator<Item = &'a str>) {
     let names: Vec<&str> = names.into_iter().collect();
     let prefix = format!("{area}/");
-    let listed: Vec<&str> = rows()
+    let listed: Vec<&str> = listed_cases()
         .map(|(_, name)| name)
         .filter(|name| name.starts_with(&prefix))
         .collect();
@@ -239,7 +244,7 @@ pub fn assert_listed<'a>(area: &str, names: impl IntoIterator<Item = &'a str>) {
 }
 
 /// Returns the number and the name of each case in `hostile-cases.md`.
-fn rows() -> impl Iterator<Item = (usize, &'static str)> {
+fn listed_cases() -> impl Iterator<Item = (usize, &'static str)> {
     HOSTILE_CASES.lines().filter_map(|line| {
         let (number, rest) = line.strip_prefix("| ")?.split_once(" | `")?;
         Some((number.parse().ok()?, rest.split_once('`')?.0))
@@ -254,17 +259,17 @@ mod tests {
 
     #[test]
     fn listed_cases_are_numbered_unique_and_at_least_75() {
-        let numbers: Vec<usize> = rows().map(|(number, _)| number).collect();
+        let numbers: Vec<usize> = listed_cases().map(|(number, _)| number).collect();
         assert_eq!(numbers, (1..=numbers.len()).collect::<Vec<_>>());
         assert!(numbers.len() >= 75, "{} cases", numbers.len());
-        let names: BTreeSet<&str> = rows().map(|(_, name)| name).collect();
+        let names: BTreeSet<&str> = listed_cases().map(|(_, name)| name).collect();
         assert_eq!(names.len(), numbers.len(), "the case names are unique");
     }
 
     #[test]
     fn protected_tree_detects_every_change() {
-        type Touch = fn(&Path);
-        let mutations: [(&str, Touch); 8] = [
+        type Mutation = fn(&Path);
+        let mutations: [(&str, Mutation); 8] = [
             ("a write of the same length", |root| {
                 fs::write(root.join("box/kept"), "tpek").expect("written")
             }),

@@ -145,7 +145,10 @@ mod tests {
             curl.finish().map(|()| contents)
         };
         let existing_url = format!("file://{}", path.display());
-        assert_eq!(download(&existing_url).expect("the file exists"), "contents");
+        assert_eq!(
+            download(&existing_url).expect("the file exists"),
+            "contents"
+        );
         let error = download(&format!("{existing_url}c")).expect_err("the file is missing");
         assert!(error.to_string().contains("curl: (37)"), "{error}");
     }

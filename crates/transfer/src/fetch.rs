@@ -207,7 +207,7 @@ impl SmallFileFetch<'_> {
                 .await;
             let result = match &pushes {
                 Some(pushes) => self.run_with_pushes(link, &missing, pushes).await,
-                None => self.run(link, &missing).await.map(drop),
+                None => self.request_files(link, &missing).await.map(drop),
             };
             self.store_pack().await;
             drop(permit);
@@ -240,7 +240,7 @@ impl SmallFileFetch<'_> {
         let pushed = tokio::select! {
             biased;
             () = pushes.wait_for_files(&digests) => missing.iter().map(|index| (*index, 0)).collect(),
-            pushed = self.run(link, missing) => pushed?,
+            pushed = self.request_files(link, missing) => pushed?,
         };
         let (mut not_received, mut is_pushing) = (Vec::new(), true);
         for (index, number) in pushed {
@@ -253,7 +253,7 @@ impl SmallFileFetch<'_> {
             }
         }
         if !not_received.is_empty() {
-            self.run(link, &not_received).await?;
+            self.request_files(link, &not_received).await?;
         }
         Ok(())
     }
@@ -268,7 +268,7 @@ impl SmallFileFetch<'_> {
     /// Requests the files at the indexes in `missing`. For a file that was already pushed, the peer
     /// answers only with the push's sequence number. Returns the index and sequence number of each
     /// such file.
-    async fn run(
+    async fn request_files(
         &mut self,
         link: &Link,
         missing: &[usize],

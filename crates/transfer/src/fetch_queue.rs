@@ -406,10 +406,18 @@ mod tests {
         };
         (0..6).for_each(|n| queue.push(LINK, large(n), Urgency::Background));
         let background = batches(&mut queue);
-        assert_eq!(numbers(&background), [0, 1, 2, 3], "background fetches use idle streams");
+        assert_eq!(
+            numbers(&background),
+            [0, 1, 2, 3],
+            "background fetches use idle streams"
+        );
         (10..15).for_each(|n| queue.push(LINK, large(n), Urgency::Staging));
         let staged = batches(&mut queue);
-        assert_eq!(numbers(&staged), [10, 11], "more urgent files get two extra streams");
+        assert_eq!(
+            numbers(&staged),
+            [10, 11],
+            "more urgent files get two extra streams"
+        );
         queue.finish(&background[0], vec![FetchResult::Stored]);
         queue.push(LINK, large(20), Urgency::Interactive);
         assert_eq!(numbers(&batches(&mut queue)), [20]);
@@ -431,7 +439,11 @@ mod tests {
             "background files still wait"
         );
         queue.raise_urgency(large(5).digest, Urgency::Staging);
-        assert_eq!(numbers(&batches(&mut queue)), [5], "a file with raised urgency starts");
+        assert_eq!(
+            numbers(&batches(&mut queue)),
+            [5],
+            "a file with raised urgency starts"
+        );
     }
 
     #[test]

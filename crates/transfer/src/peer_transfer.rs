@@ -246,7 +246,11 @@ mod tests {
         let port = first
             .open_listener(LOCALHOST)
             .expect("peer transfers are not paused");
-        assert_eq!(first.open_listener(LOCALHOST), Some(port), "the listener is reused");
+        assert_eq!(
+            first.open_listener(LOCALHOST),
+            Some(port),
+            "the listener is reused"
+        );
         for (client, kind, is_served) in [
             (peer(Role::Worker, "campus", "w2"), LinkKind::Bulk, true),
             (peer(Role::Worker, "campus", "w2"), LinkKind::Control, false),
@@ -291,7 +295,9 @@ mod tests {
         );
         let address = SocketAddr::new(
             LOCALHOST,
-            first.open_listener(LOCALHOST).expect("peer transfers are not paused"),
+            first
+                .open_listener(LOCALHOST)
+                .expect("peer transfers are not paused"),
         );
         let site_peer = |name: &str| SitePeer {
             name: name.to_owned(),

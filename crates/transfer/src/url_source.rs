@@ -138,8 +138,8 @@ pub(super) fn download<'a>(
             link,
             store,
             incoming,
-            is_first: true,
-            received: 0,
+            is_first_write: true,
+            received_bytes: 0,
             waited: Duration::ZERO,
         };
         let failure = match download.run().await {
@@ -151,7 +151,7 @@ pub(super) fn download<'a>(
         };
         let Download {
             source_url,
-            received,
+            received_bytes: received,
             ..
         } = download;
         match failure {
@@ -167,7 +167,7 @@ pub(super) fn download<'a>(
             DownloadError::Curl(cause) => {
                 tracing::info!(%source_url, %digest, received, why = %cause, "a download from a URL failed; fetching the rest from the master");
             }
-            DownloadError::Unproved => {
+            DownloadError::NoProof => {
                 tracing::info!(%source_url, %digest, received, "the master returned no proof for the contents of a URL");
             }
         }
@@ -192,8 +192,8 @@ struct Download<'a> {
     link: Link,
     store: &'a StoreHandle,
     incoming: &'a Arc<IncomingParts>,
-    is_first: bool,
-    received: u64,
+    is_first_write: bool,
+    received_bytes: u64,
     /// Time spent waiting for data.
     waited: Duration,
 }
@@ -205,7 +205,7 @@ enum DownloadError {
     /// The data failed verification or could not be written.
     Store(ContentError),
     /// The master does not provide the proofs.
-    Unproved,
+    NoProof,
 }
 
 impl Download<'_> {
@@ -214,11 +214,11 @@ impl Download<'_> {
     async fn run(&mut self) -> Result<(), DownloadError> {
         let mut restarts_left = RESTARTS_MAX;
         while let Some(gap) = self.incoming.partial().missing().into_iter().next() {
-            let before = self.received;
+            let before = self.received_bytes;
             match self.download_range(gap).await {
                 Err(DownloadError::Curl(cause))
                     if restarts_left > 0
-                        && self.received > before
+                        && self.received_bytes > before
                         && cause.kind() != io::ErrorKind::TimedOut =>
                 {
                     restarts_left -= 1;
@@ -239,7 +239,7 @@ impl Download<'_> {
             let pairs = self
                 .request_proof(&section)
                 .await
-                .ok_or(DownloadError::Unproved)?;
+                .ok_or(DownloadError::NoProof)?;
             let mut interleaver = ProofInterleaver::new(tree, &section, pairs);
             let mut writer = self
                 .store
@@ -273,7 +273,7 @@ impl Download<'_> {
                     push_result.map_err(|error| DownloadError::Store(error.into()))?;
                 let (written, _) = written.map_err(DownloadError::Store)?;
                 self.incoming
-                    .record_received(written, &mut self.is_first, self.store);
+                    .record_received(written, &mut self.is_first_write, self.store);
             }
         }
         Ok(())
@@ -309,9 +309,9 @@ impl Download<'_> {
         let read = timeout(RAMP_UP_TIME, read).await.map_err(|_| too_slow())?;
         let output;
         (output, *chunk) = read.map_err(DownloadError::Curl)?;
-        self.received += chunk.len() as u64;
+        self.received_bytes += chunk.len() as u64;
         self.waited += start.elapsed();
-        if self.waited > RAMP_UP_TIME + Duration::from_secs(self.received / BYTES_PER_S_MIN) {
+        if self.waited > RAMP_UP_TIME + Duration::from_secs(self.received_bytes / BYTES_PER_S_MIN) {
             return Err(too_slow());
         }
         rate_limiter.wait_after_receive(chunk.len()).await;

@@ -20,7 +20,7 @@ pub(crate) struct ActivityReports {
     unoffered_cores: u32,
     pub debounce: Debounce,
     /// The link that the last report went to, and the tasks that it listed.
-    sent: Option<(LinkId, Vec<ReportedTask>)>,
+    last_sent: Option<(LinkId, Vec<ReportedTask>)>,
     /// The last reported size of the input copies that slots keep for later tasks.
     copies_bytes: u64,
     stalled_disks: Vec<StalledDisk>,
@@ -32,7 +32,7 @@ pub(crate) struct ActivityReports {
 
 impl ActivityReports {
     pub fn set_stalled_disks(&mut self, now: Time, disks: Vec<StalledDisk>) {
-        (self.stalled_disks, self.stalls_noted_at, self.sent) = (disks, now, None);
+        (self.stalled_disks, self.stalls_noted_at, self.last_sent) = (disks, now, None);
     }
 }
 
@@ -104,10 +104,10 @@ impl Worker {
                 .map(|(key, started_at, _)| (*key, *started_at))
                 .collect(),
         ));
-        if activity.sent == sent && activity.copies_bytes == copies_bytes {
+        if activity.last_sent == sent && activity.copies_bytes == copies_bytes {
             return;
         }
-        (activity.sent, activity.copies_bytes) = (sent, copies_bytes);
+        (activity.last_sent, activity.copies_bytes) = (sent, copies_bytes);
         let tasks = tasks.into_iter().map(|(key, started_at, used)| ActiveTask {
             key,
             run_time: started_at.map(|started_at| now.since(started_at)),

@@ -174,7 +174,7 @@ impl Worker {
         };
         if attempt.template.command == Command::Noop && attempt.body.argv.is_empty() {
             let (id, mut run_result) = (attempt.id(key), self.result_without_run(Ok(())));
-            self.end_attempt_with(key, &mut run_result);
+            self.end_with_result(key, &mut run_result);
             return self.report(id, AttemptEnd::Ran(run_result));
         }
         self.wait_for_resources(key);
@@ -346,7 +346,7 @@ impl Worker {
         out: &mut Vec<Effect>,
     ) {
         if let Some(AttemptEnd::Ran(run_result)) = &end {
-            self.slots.add_wall(run_result.measured.wall);
+            self.slots.record_run_time(run_result.measured.wall);
             self.count_success();
         }
         // Release the inputs that `drop_attempt` kept pinned for this run.
@@ -392,7 +392,7 @@ impl Worker {
         }
         if let AttemptEnd::Ran(run_result) = &mut end {
             self.note_working_kind(now, key, run_result);
-            self.end_attempt_with(key, run_result);
+            self.end_with_result(key, run_result);
         } else {
             self.end_attempt(key);
         }
@@ -496,7 +496,7 @@ impl Worker {
 
     /// Removes a finished attempt and records its cost. Also sets the result's `basis`, which
     /// identifies the results of other tasks that the attempt used as inputs.
-    fn end_attempt_with(&mut self, key: TaskKey, run_result: &mut Arc<RunResult>) {
+    fn end_with_result(&mut self, key: TaskKey, run_result: &mut Arc<RunResult>) {
         let Some(attempt) = self.end_attempt(key) else {
             return;
         };

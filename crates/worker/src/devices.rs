@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_get_separate_whole_cores_in_one_node_near_their_gpu_without_waiting() {
+    fn cpu_choice_prefers_whole_cores_near_the_gpu() {
         for seed in 0..300 {
             let rng = &mut Rng::new(seed);
             let (host, threads) = random_topology(rng);
@@ -345,7 +345,11 @@ mod tests {
         assert_eq!(start(&mut devices, 3, 2, 0), Some(vec![1, 2]));
         assert_eq!(start(&mut devices, 4, 1, 500), None);
         devices.release(RunId(1));
-        assert_eq!(start(&mut devices, 4, 1, 0), None, "run 2 still uses a part of GPU 0");
+        assert_eq!(
+            start(&mut devices, 4, 1, 0),
+            None,
+            "run 2 still uses a part of GPU 0"
+        );
         devices.release(RunId(2));
         assert_eq!(start(&mut devices, 4, 1, 0), Some(vec![0]));
     }

@@ -139,10 +139,10 @@ pub struct Worker {
     is_stalled: bool,
     /// The tasks that were given back to the parent during the current disk stall.
     returned_in_stall: BTreeSet<TaskKey>,
-    direct: replaced_project::DirectMasters,
+    direct_masters: replaced_project::DirectMasters,
     /// How well this worker shields private keys from tasks, as reported to its parent.
     protection: ProtectionCounts,
-    search_paths: u64,
+    search_paths_hash: u64,
     /// Activity reports. `None` if nothing displays them, as in simulations.
     activity: Option<Box<activity::ActivityReports>>,
     /// Delays messages to the parent while the worker is busy, so that they are sent in batches.
@@ -189,9 +189,9 @@ impl Worker {
             is_draining: false,
             is_stalled: false,
             returned_in_stall: BTreeSet::new(),
-            direct: replaced_project::DirectMasters::default(),
+            direct_masters: replaced_project::DirectMasters::default(),
             protection: Vec::new(),
-            search_paths: 0,
+            search_paths_hash: 0,
             activity: None,
             linger: Linger::default(),
             has_urgent_report: false,
@@ -223,7 +223,7 @@ impl Worker {
     /// Sets the hash of the worker's user and search paths, which is sent in its offer.
     #[must_use]
     pub fn with_search_paths(mut self, hash: u64) -> Self {
-        self.search_paths = hash;
+        self.search_paths_hash = hash;
         self
     }
 
@@ -453,7 +453,7 @@ impl Worker {
             protection: self.protection.clone(),
             is_disk_full: false,
             is_stalled: self.is_stalled,
-            search_paths: self.search_paths,
+            search_paths: self.search_paths_hash,
             reserve: None,
         };
         out.push(send_now(link, offer));

@@ -29,27 +29,32 @@ impl Worker {
             return;
         };
         if self
-            .direct
+            .direct_masters
             .last
             .as_ref()
             .is_none_or(|(_, last)| *last != master)
         {
-            let last = self.direct.last.replace((parent.peer.clone(), master));
-            self.direct.replaced.retain(|other| *other != master);
-            self.direct.replaced.extend(
+            let last = self
+                .direct_masters
+                .last
+                .replace((parent.peer.clone(), master));
+            self.direct_masters
+                .replaced
+                .retain(|other| *other != master);
+            self.direct_masters.replaced.extend(
                 last.filter(|(peer, _)| *peer == parent.peer)
                     .map(|(_, last)| last),
             );
         }
-        if self.direct.replaced.is_empty() {
+        if self.direct_masters.replaced.is_empty() {
             return;
         }
         let keys = self.attempts.keys().copied();
         let mut replaced: Vec<TaskKey> = keys
-            .filter(|key| self.direct.replaced.contains(&key.master))
+            .filter(|key| self.direct_masters.replaced.contains(&key.master))
             .collect();
         if replaced.is_empty() {
-            self.direct.replaced.clear();
+            self.direct_masters.replaced.clear();
         }
         replaced.sort_unstable();
         while self.is_overcommitted()

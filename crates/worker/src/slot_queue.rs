@@ -34,7 +34,7 @@ pub(crate) struct SlotQueues {
     runs: SmallMap<RunId, Box<Run>>,
     last_id: u64,
     /// The exponentially weighted mean of run times, in which each new sample has a weight of 1/8.
-    mean_wall: Option<Span>,
+    mean_run_time: Option<Span>,
 }
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl SlotQueues {
             free: shape,
             runs: SmallMap::new(),
             last_id: 0,
-            mean_wall: None,
+            mean_run_time: None,
         }
     }
 
@@ -172,7 +172,7 @@ impl SlotQueues {
     /// Returns how many runs may be queued in one slot: as many as would start within
     /// [`QUEUE_SPAN_MAX`] at the mean run time. Returns 0 until a run time has been measured.
     fn queued_max(&self) -> usize {
-        let mean = self.mean_wall.map_or(u64::MAX, |wall| wall.0.max(1));
+        let mean = self.mean_run_time.map_or(u64::MAX, |wall| wall.0.max(1));
         usize::try_from(QUEUE_SPAN_MAX.0 / mean).map_or(QUEUED_MAX, |max| max.min(QUEUED_MAX))
     }
 
@@ -288,11 +288,11 @@ impl SlotQueues {
     }
 
     /// Adds a run time to the mean.
-    pub fn add_wall(&mut self, wall: Span) {
+    pub fn record_run_time(&mut self, wall: Span) {
         let mean = self
-            .mean_wall
+            .mean_run_time
             .map_or(wall.0, |mean| mean.0 - mean.0 / 8 + wall.0 / 8);
-        self.mean_wall = Some(Span(mean));
+        self.mean_run_time = Some(Span(mean));
     }
 
     /// # Panics

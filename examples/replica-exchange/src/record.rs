@@ -26,7 +26,7 @@ pub struct Record {
     failures: Vec<String>,
     status: StatusReply,
     /// The counters from before the master's latest restart.
-    past: Counted,
+    earlier_counts: Counted,
     restarts: u32,
 }
 
@@ -69,7 +69,7 @@ impl Record {
             walls: Statistics::default(),
             failures: Vec::new(),
             status: StatusReply::default(),
-            past: Counted::default(),
+            earlier_counts: Counted::default(),
             restarts: 0,
         }
     }
@@ -96,7 +96,7 @@ impl Record {
     pub fn add_status(&mut self, now: Time, status: StatusReply) {
         let time_s = seconds(now);
         if self.status.epoch != 0 && self.status.epoch != status.epoch {
-            self.past.add(&self.status);
+            self.earlier_counts.add(&self.status);
             self.status = StatusReply::default();
             self.restarts += 1;
             self.add_event(now, "the master is back");
@@ -225,7 +225,7 @@ impl Record {
 
     /// Returns the counters summed over all restarts of the master.
     pub fn counted(&self) -> Counted {
-        let mut counted = self.past.clone();
+        let mut counted = self.earlier_counts.clone();
         counted.add(&self.status);
         counted
     }

@@ -155,7 +155,11 @@ mod tests {
             .expect("a round");
         let task = &exchange.round_tasks()[0];
         let state = ReturnedFile::new(
-            sandbox_path(task.state_in.as_ref().expect("a task of the second round has an input state")),
+            sandbox_path(
+                task.state_in
+                    .as_ref()
+                    .expect("a task of the second round has an input state"),
+            ),
             FileRef {
                 digest: Digest([7; 32]),
                 bytes: 9,

@@ -32,7 +32,7 @@ pub struct muster_queue {
 
 struct Tasks {
     /// Tags of the tasks whose results have not been returned yet, by task number.
-    open: BTreeMap<u64, OwnedText>,
+    pending_tags: BTreeMap<u64, OwnedText>,
     returned: u64,
     failed: u64,
 }
@@ -75,7 +75,7 @@ pub extern "C" fn muster_queue_listen(project: Text, port: c_int) -> Option<Box<
             settings.register_as(project, catalog_addresses(None))?;
         }
         Ok(muster_queue::new(without_signals(|| {
-            QueueHandle::open(&settings, PROGRAM)
+            QueueHandle::open(&settings, CLIENT_TYPE)
         })?))
     })
 }
@@ -167,7 +167,7 @@ pub extern "C" fn muster_update(
 ) -> c_int {
     code_of(|| {
         let (queue, number) = (check_queue(queue)?, in_range("the id", id)?);
-        if !lock(&queue.tasks).open.contains_key(&number) {
+        if !lock(&queue.tasks).pending_tags.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
         let value = value
@@ -186,7 +186,7 @@ pub extern "C" fn muster_update(
 pub extern "C" fn muster_cancel(queue: Option<&muster_queue>, id: i64) -> c_int {
     code_of(|| {
         let (queue, number) = (check_queue(queue)?, in_range("the id", id)?);
-        if !lock(&queue.tasks).open.contains_key(&number) {
+        if !lock(&queue.tasks).pending_tags.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
         queue
@@ -208,7 +208,7 @@ pub extern "C" fn muster_get_stats(
         let tasks = lock(&queue.tasks);
         let children = status.links.iter().filter(|link| link.is_below);
         present(stats)?.write(muster_stats {
-            submitted: (tasks.returned + tasks.open.len() as u64).cast_signed(),
+            submitted: (tasks.returned + tasks.pending_tags.len() as u64).cast_signed(),
             returned: tasks.returned.cast_signed(),
             failed: tasks.failed.cast_signed(),
             waiting: status.tasks.waiting.cast_signed(),
@@ -223,7 +223,7 @@ pub extern "C" fn muster_get_stats(
 impl muster_queue {
     fn new(queue: QueueHandle) -> Box<muster_queue> {
         let tasks = Mutex::new(Tasks {
-            open: BTreeMap::new(),
+            pending_tags: BTreeMap::new(),
             returned: 0,
             failed: 0,
         });
@@ -232,7 +232,9 @@ impl muster_queue {
 
     pub fn local(cores: u16) -> Result<Box<muster_queue>, Error> {
         let settings = MasterSettings::private("local")?;
-        let queue = muster_queue::new(without_signals(|| QueueHandle::open(&settings, PROGRAM))?);
+        let queue = muster_queue::new(without_signals(|| {
+            QueueHandle::open(&settings, CLIENT_TYPE)
+        })?);
         let host_cores = thread::available_parallelism()?
             .get()
             .try_into()
@@ -242,7 +244,7 @@ impl muster_queue {
     }
 
     pub fn connect(project: String) -> Result<Box<muster_queue>, Error> {
-        let connect = || QueueHandle::connect(&project, RemoteMaster::default(), PROGRAM);
+        let connect = || QueueHandle::connect(&project, RemoteMaster::default(), CLIENT_TYPE);
         let queue = run_on_masked_thread(connect)??;
         Ok(muster_queue::new(queue))
     }
@@ -267,9 +269,9 @@ impl muster_queue {
 
     pub fn submit(&self, Description { task, tag }: Description) -> Result<u64, Error> {
         let number = self.queue.state().reserve_number();
-        lock(&self.tasks).open.insert(number, tag);
+        lock(&self.tasks).pending_tags.insert(number, tag);
         task.submit_to(&self.queue, number).inspect_err(|_| {
-            lock(&self.tasks).open.remove(&number);
+            lock(&self.tasks).pending_tags.remove(&number);
         })?;
         Ok(number)
     }
@@ -281,13 +283,16 @@ impl muster_queue {
             let mut tasks = lock(&self.tasks);
             if let Some(ended) = state.take_ended(1).pop() {
                 state.accept_taken(&ended);
-                let tag = tasks.open.remove(&ended.record.number).unwrap_or_default();
+                let tag = tasks
+                    .pending_tags
+                    .remove(&ended.record.number)
+                    .unwrap_or_default();
                 let result = muster_result::new(ended, tag);
                 tasks.returned += 1;
                 tasks.failed += u64::from(result.ok == 0);
                 return Ok(result);
             }
-            if tasks.open.is_empty() {
+            if tasks.pending_tags.is_empty() {
                 return Err(Error(
                     MUSTER_EMPTY,
                     "there is no task to wait for".to_owned(),
@@ -332,7 +337,7 @@ fn check_queue(queue: Option<&muster_queue>) -> Result<&muster_queue, CallError>
 }
 
 /// The client type shown on status pages.
-const PROGRAM: &str = "c";
+const CLIENT_TYPE: &str = "c";
 /// How often a wait checks whether another thread has taken the last result.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of workers that one call can start.

@@ -177,8 +177,10 @@ impl work_queue_task {
     }
 
     /// Fills in the time fields. Transfers are not timed, so they appear to take no time.
-    fn set_times(&mut self, end: u64, run: u64) {
-        let start = end.saturating_sub(run).max(self.time_when_submitted);
+    fn set_times(&mut self, end: u64, run_time_us: u64) {
+        let start_us = end
+            .saturating_sub(run_time_us)
+            .max(self.time_when_submitted);
         [
             self.time_when_commit_start,
             self.time_when_commit_end,
@@ -186,7 +188,7 @@ impl work_queue_task {
             self.time_send_input_start,
             self.time_send_input_finish,
             self.time_execute_cmd_start,
-        ] = [start; 6];
+        ] = [start_us; 6];
         [
             self.time_execute_cmd_finish,
             self.time_when_retrieval,
@@ -202,8 +204,12 @@ impl work_queue_task {
             self.time_workers_execute_all,
             self.cmd_execution_time,
             self.total_cmd_execution_time,
-        ] = [run; 4];
-        let exhausted_time = if self.exhausted_attempts > 0 { run } else { 0 };
+        ] = [run_time_us; 4];
+        let exhausted_time = if self.exhausted_attempts > 0 {
+            run_time_us
+        } else {
+            0
+        };
         [
             self.time_workers_execute_exhaustion,
             self.total_cmd_exhausted_execute_time,

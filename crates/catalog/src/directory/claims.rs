@@ -31,7 +31,7 @@ impl Directory {
             Some(existing)
                 if replaces
                     && existing.owner == claim.owner
-                    && !self.has_standby(existing.master) =>
+                    && !self.has_synced_standby(existing.master) =>
             {
                 true
             }
@@ -66,7 +66,7 @@ impl Directory {
         if self
             .claim_of(key)
             .is_some_and(|existing| existing.master != master)
-            || self.has_standby(master)
+            || self.has_synced_standby(master)
         {
             return Err(Refusal::OwnedByOther);
         }

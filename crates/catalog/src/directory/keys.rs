@@ -42,9 +42,9 @@ impl Directory {
         nodes: &BTreeSet<NodeId>,
         new: Option<&Member>,
     ) {
-        let first = member_key(NodeId(0));
+        let first_member_key = member_key(NodeId(0));
         let gone = |key: &Key| !nodes.iter().any(|node| member_key(*node) == *key);
-        let keys = self.items.range(first..).map(|(key, _)| key);
+        let keys = self.items.range(first_member_key..).map(|(key, _)| key);
         let members = keys.take_while(|key| key.kind == KeyKind::Member);
         let gone: Vec<Key> = members.filter(|key| gone(key)).cloned().collect();
         gone.iter().for_each(|key| self.remove_item(key));

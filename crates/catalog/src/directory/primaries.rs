@@ -45,7 +45,7 @@ impl Directory {
     }
 
     /// Returns whether `master` has a standby that is in sync.
-    pub(super) fn has_standby(&self, master: MasterId) -> bool {
+    pub(super) fn has_synced_standby(&self, master: MasterId) -> bool {
         self.primary_of(master)
             .is_some_and(|record| record.standby.is_some())
     }

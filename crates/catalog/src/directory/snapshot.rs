@@ -93,7 +93,10 @@ impl Directory {
                 item.created <= item.changed,
                 "{key:?} changed before it was created"
             );
-            assert!(item.changed <= self.revision, "{key:?} changed after the current revision");
+            assert!(
+                item.changed <= self.revision,
+                "{key:?} changed after the current revision"
+            );
         }
         let sessions_by_use: BTreeSet<(u64, u64)> = self
             .sessions

@@ -12,7 +12,7 @@ use muster_proto::catalog::raft::{
 use muster_proto::machine::{Machine as _, Record as _};
 use muster_proto::{Lsn, Role, Time};
 
-use crate::replicas::formed;
+use crate::replicas::running_catalog;
 use muster_proto::rng::Rng;
 use muster_sim::catalog::conditions::CatalogMutant;
 use muster_sim::catalog::world::{CatalogWorld, identity};
@@ -26,7 +26,7 @@ struct Victim {
     /// Real log entries, reused in forged messages.
     entries: Vec<Entry>,
     halted: bool,
-    sent: usize,
+    sent_count: usize,
 }
 
 impl Victim {
@@ -40,7 +40,10 @@ impl Victim {
         let others = others.collect();
         let entries = world.entries(host);
         let lsn = world.hosts[host].last_record();
-        let node = world.hosts[host].replica.take().expect("the replica is running");
+        let node = world.hosts[host]
+            .replica
+            .take()
+            .expect("the replica is running");
         let now = world.now;
         Self {
             node,
@@ -49,7 +52,7 @@ impl Victim {
             others,
             entries,
             halted: false,
-            sent: 0,
+            sent_count: 0,
         }
     }
 
@@ -67,7 +70,8 @@ impl Victim {
             last_lsn: Lsn(0),
             compact_entries: 50,
         };
-        victim.node = CatalogReplica::new(Time(victim.now), config, Vec::new()).expect("a replica starts from an empty journal");
+        victim.node = CatalogReplica::new(Time(victim.now), config, Vec::new())
+            .expect("a replica starts from an empty journal");
         victim.lsn = 0;
         victim
     }
@@ -85,7 +89,7 @@ impl Victim {
                     assert_eq!(CatalogRecord::decode(&bytes), Ok(record));
                 }
                 ReplicaOutput::Send { message, .. } => {
-                    self.sent += 1;
+                    self.sent_count += 1;
                     let bytes = postcard::to_allocvec(&message).expect("the message serializes");
                     assert!(bytes.len() < 1 << 20, "a message fits a frame");
                 }
@@ -99,10 +103,10 @@ impl Victim {
 
     fn feed_forged_message(&mut self, rng: &mut Rng) {
         let status = self.node.status();
-        let near = [status.committed, status.applied, status.committed + 3, 0];
+        let plausible = [status.committed, status.applied, status.committed + 3, 0];
         let mut generator = MessageGenerator {
             rng,
-            plausible_indexes: near,
+            plausible_indexes: plausible,
             term: status.term,
             victim: self.node.id(),
             others: &self.others,
@@ -149,9 +153,13 @@ struct MessageGenerator<'a> {
 
 impl MessageGenerator<'_> {
     fn message(&mut self) -> (NodeId, Message) {
-        let link = self.node();
+        let authenticated_sender = self.node();
         let is_honest = self.rng.permille(950);
-        let from = if is_honest { link } else { self.node() };
+        let from = if is_honest {
+            authenticated_sender
+        } else {
+            self.node()
+        };
         let to = if self.rng.permille(970) {
             self.victim
         } else {
@@ -171,7 +179,7 @@ impl MessageGenerator<'_> {
             term
         };
         (
-            link,
+            authenticated_sender,
             Message {
                 from,
                 to,
@@ -191,13 +199,13 @@ impl MessageGenerator<'_> {
 
     /// Draws an index or term, usually close to a plausible value.
     fn index_or_term(&mut self) -> u64 {
-        let near = self.plausible_indexes[self.rng.below(4) as usize];
+        let plausible = self.plausible_indexes[self.rng.below(4) as usize];
         match self.rng.below(20) {
             0 => self.rng.next(),
             1 => u64::MAX,
-            2..=6 => near.saturating_sub(self.rng.below(4)),
-            7..=11 => near + self.rng.below(4),
-            _ => near,
+            2..=6 => plausible.saturating_sub(self.rng.below(4)),
+            7..=11 => plausible + self.rng.below(4),
+            _ => plausible,
         }
     }
 
@@ -384,7 +392,7 @@ fn fuzz(victim: &mut Victim, seed: u64) -> usize {
 fn c9_forged_messages_do_not_panic_a_leader_or_follower() {
     let (mut forged_count, mut sent) = (0, 0);
     for seed in 0..150 {
-        let mut world = formed(seed % 7, 3, CatalogMutant::None);
+        let mut world = running_catalog(seed % 7, 3, CatalogMutant::None);
         let leader = world.current_leader().expect("the catalog has a leader");
         let host = if seed % 2 == 0 {
             leader
@@ -393,7 +401,7 @@ fn c9_forged_messages_do_not_panic_a_leader_or_follower() {
         };
         let mut victim = Victim::take_from(&mut world, host);
         forged_count += fuzz(&mut victim, seed);
-        sent += victim.sent;
+        sent += victim.sent_count;
     }
     assert!(
         forged_count > 20_000 && sent > 10_000,
@@ -405,7 +413,7 @@ fn c9_forged_messages_do_not_panic_a_leader_or_follower() {
 fn c9_forged_messages_do_not_panic_a_joining_replica() {
     let mut forged_count = 0;
     for seed in 0..150 {
-        let mut world = formed(seed % 7, 3, CatalogMutant::None);
+        let mut world = running_catalog(seed % 7, 3, CatalogMutant::None);
         let mut victim = Victim::joiner(&mut world, seed + 99);
         forged_count += fuzz(&mut victim, seed);
     }

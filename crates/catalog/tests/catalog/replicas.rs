@@ -17,7 +17,7 @@ use muster_sim::catalog::world::{CatalogWorld, identity};
 const SECOND: u64 = 1_000_000;
 
 /// Returns a catalog of `hosts` voters whose membership is durable.
-pub fn formed(seed: u64, hosts: usize, mutant: CatalogMutant) -> CatalogWorld {
+pub fn running_catalog(seed: u64, hosts: usize, mutant: CatalogMutant) -> CatalogWorld {
     let mut world = CatalogWorld::new(seed, hosts, mutant, GOOD);
     world.start_all();
     let mut operator = CatalogOperator::new(&mut world, hosts);
@@ -29,7 +29,10 @@ pub fn formed(seed: u64, hosts: usize, mutant: CatalogMutant) -> CatalogWorld {
             .for_each(|_| operator.wake(&mut world));
         world.responses.clear();
     }
-    assert!(operator.is_membership_durable(&world), "the replicas form a catalog within 20 s");
+    assert!(
+        operator.is_membership_durable(&world),
+        "the replicas form a catalog within 20 s"
+    );
     world
 }
 
@@ -96,7 +99,10 @@ fn single_replica_serves_without_an_election_timeout() {
     let mut world = CatalogWorld::new(1, 1, CatalogMutant::None, GOOD);
     world.start_all();
     let session = open_session(&mut world, 0, &user());
-    assert!(world.now < 200_000, "a single replica needs no election timeout");
+    assert!(
+        world.now < 200_000,
+        "a single replica needs no election timeout"
+    );
     assert!(matches!(
         write(&mut world, session, 1, 7),
         Some(Response::Applied(CommandReply::Done { version: 1, .. }))
@@ -115,7 +121,7 @@ fn single_replica_serves_without_an_election_timeout() {
 
 #[test]
 fn every_replica_answers_reads_and_only_the_leader_takes_commands() {
-    let mut world = formed(2, 3, CatalogMutant::None);
+    let mut world = running_catalog(2, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     write(&mut world, session, 1, 7);
@@ -142,7 +148,7 @@ fn every_replica_answers_reads_and_only_the_leader_takes_commands() {
 
 #[test]
 fn c3_minority_reports_no_quorum_and_serves_stale_reads() {
-    let mut world = formed(3, 3, CatalogMutant::None);
+    let mut world = running_catalog(3, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     write(&mut world, session, 1, 7);
@@ -182,7 +188,7 @@ fn c3_minority_reports_no_quorum_and_serves_stale_reads() {
 
 #[test]
 fn uncommitted_command_has_an_unknown_outcome_and_can_be_retried() {
-    let mut world = formed(4, 3, CatalogMutant::None);
+    let mut world = running_catalog(4, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     (0..3)
@@ -203,7 +209,7 @@ fn uncommitted_command_has_an_unknown_outcome_and_can_be_retried() {
 fn c2_writes_resume_within_five_seconds_of_losing_a_minority() {
     for seed in 0..10 {
         let hosts = [3, 5][seed as usize % 2];
-        let mut world = formed(seed, hosts, CatalogMutant::None);
+        let mut world = running_catalog(seed, hosts, CatalogMutant::None);
         let leader = world.current_leader().expect("the catalog has a leader");
         let session = open_session(&mut world, leader, &user());
         assert!(write(&mut world, session, 1, 7).is_some());
@@ -227,7 +233,7 @@ fn c2_writes_resume_within_five_seconds_of_losing_a_minority() {
 
 #[test]
 fn a_lease_expires_unless_it_is_renewed() {
-    let mut world = formed(5, 3, CatalogMutant::None);
+    let mut world = running_catalog(5, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let key = |name: &str| Key {
         kind: KeyKind::Project,
@@ -332,12 +338,15 @@ fn paused_catalog_keeps_registrations() {
         "the lease timer restarts after the pause"
     );
     advance_time(&mut world, 10 * SECOND);
-    assert!(!is_registered(&world), "the lease expires without a renewal");
+    assert!(
+        !is_registered(&world),
+        "the lease expires without a renewal"
+    );
 }
 
 #[test]
 fn watch_waits_for_a_change_and_delivers_it() {
-    let mut world = formed(6, 3, CatalogMutant::None);
+    let mut world = running_catalog(6, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let follower = (leader + 1) % 3;
     let session = open_session(&mut world, leader, &user());
@@ -396,7 +405,7 @@ fn watch_waits_for_a_change_and_delivers_it() {
 
 #[test]
 fn invalid_membership_change_is_refused() {
-    let mut world = formed(7, 3, CatalogMutant::None);
+    let mut world = running_catalog(7, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let (leader_id, other) = (
         world.hosts[leader].storage,
@@ -437,7 +446,7 @@ fn invalid_membership_change_is_refused() {
 
 #[test]
 fn removing_the_leader_elects_a_new_one() {
-    let mut world = formed(8, 3, CatalogMutant::None);
+    let mut world = running_catalog(8, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     let leader_id = world.hosts[leader].storage;
@@ -460,7 +469,7 @@ fn removing_the_leader_elects_a_new_one() {
 
 #[test]
 fn oversized_command_and_unsupported_version_are_not_proposed() {
-    let mut world = formed(9, 1, CatalogMutant::None);
+    let mut world = running_catalog(9, 1, CatalogMutant::None);
     let session = open_session(&mut world, 0, &user());
     let oversized = CatalogCommand::Put {
         key: setting_key(1),
@@ -484,7 +493,7 @@ fn oversized_command_and_unsupported_version_are_not_proposed() {
 
 #[test]
 fn c7_states_are_compared_every_thousand_entries() {
-    let mut world = formed(10, 3, CatalogMutant::None);
+    let mut world = running_catalog(10, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
     for seq in 1..=1_200 {
@@ -496,18 +505,18 @@ fn c7_states_are_compared_every_thousand_entries() {
         }
     }
     advance_time(&mut world, SECOND);
-    let checks = world
+    let entries_after_check = world
         .entries(leader)
         .iter()
         .filter(|entry| entry.index % 1_000 < 150 && entry.index > 1_000)
         .count();
-    assert!(checks > 100, "the log is long enough");
+    assert!(entries_after_check > 100, "the log is long enough");
     assert_eq!(world.violation, None);
 }
 
 #[test]
 fn c7_diverged_replica_halts() {
-    let mut world = formed(11, 1, CatalogMutant::None);
+    let mut world = running_catalog(11, 1, CatalogMutant::None);
     let session = open_session(&mut world, 0, &user());
     for seq in 1..=1_100 {
         let operation =
@@ -525,7 +534,9 @@ fn c7_diverged_replica_halts() {
         CatalogOperation::Command(None, wrong_hash),
     );
     assert_eq!(response, None);
-    let violation = world.violation.expect("the simulator reports that the replica halted");
+    let violation = world
+        .violation
+        .expect("the simulator reports that the replica halted");
     assert!(
         violation.contains("after entry 1000 the state hashes to"),
         "{violation}"
@@ -535,7 +546,7 @@ fn c7_diverged_replica_halts() {
 #[test]
 fn c1_paused_leader_serves_no_stale_read() {
     for seed in 0..20 {
-        let mut world = formed(seed, 3, CatalogMutant::None);
+        let mut world = running_catalog(seed, 3, CatalogMutant::None);
         let old = world.current_leader().expect("the catalog has a leader");
         let session = open_session(&mut world, old, &user());
         write(&mut world, session, 1, 7);

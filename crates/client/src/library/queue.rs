@@ -76,7 +76,8 @@ impl Queue {
     /// Connects as [`connect`](Self::connect) does, with options.
     pub async fn connect_with(project: &str, options: ConnectOptions) -> Result<Queue, Error> {
         let project = project.to_owned();
-        let handle = unblock(move || QueueHandle::connect(&project, options.0, PROGRAM)).await??;
+        let handle =
+            unblock(move || QueueHandle::connect(&project, options.0, CLIENT_TYPE)).await??;
         Ok(Queue::new(handle, None))
     }
 
@@ -272,7 +273,7 @@ fn start_local(options: LocalOptions, cores: u32) -> Result<QueueHandle, CallErr
         Some(dir) => MasterSettings::private_below("local", path::absolute(dir)?),
         None => MasterSettings::private("local")?,
     };
-    let handle = QueueHandle::open(&settings, PROGRAM)?;
+    let handle = QueueHandle::open(&settings, CLIENT_TYPE)?;
     handle.add_sites(LocalWorkers {
         binary,
         sites: 0,
@@ -285,4 +286,4 @@ fn start_local(options: LocalOptions, cores: u32) -> Result<QueueHandle, CallErr
 
 const CORES_MAX: u32 = 100_000;
 /// The client type shown on status pages.
-const PROGRAM: &str = "rust";
+const CLIENT_TYPE: &str = "rust";

@@ -78,7 +78,7 @@ impl Task {
     /// Runs the command of [`Task::shell`] in another shell, such as `bash` or `bash -o pipefail`.
     /// This corresponds to `--shell`.
     pub fn with_shell(self, program: impl AsRef<OsStr>) -> Task {
-        self.with("shell", text(program))
+        self.with_option("shell", text(program))
     }
 
     /// Adds an argument, which is passed to the program without shell expansion.
@@ -101,7 +101,7 @@ impl Task {
     /// as on the command line. Pass `None` for a switch such as `in-place`.
     pub fn option(self, name: &str, value: Option<&str>) -> Task {
         let value = value.map_or(OptionValue::Flag(true), text);
-        self.with(name, value)
+        self.with_option(name, value)
     }
 }
 
@@ -132,18 +132,18 @@ impl Task {
 
     /// Adds an archive, tar or tar.gz, that is unpacked into the directory `dir` of the sandbox.
     pub fn unpack(self, archive: impl AsRef<Path>, dir: impl AsRef<Path>) -> Task {
-        self.with("unpack", named_value(dir.as_ref(), archive.as_ref()))
+        self.with_option("unpack", named_value(dir.as_ref(), archive.as_ref()))
     }
 
     /// Runs the program in a conda-pack or venv-pack environment, or an Apptainer image. Each
     /// worker unpacks the environment once.
     pub fn software(self, path: impl AsRef<Path>) -> Task {
-        self.with("software", text(path.as_ref()))
+        self.with_option("software", text(path.as_ref()))
     }
 
     /// Adds the file `name`, which `submit` downloads once with curl.
     pub fn url(self, url: &str, name: impl AsRef<Path>) -> Task {
-        self.with("url", named_value(name.as_ref(), url))
+        self.with_option("url", named_value(name.as_ref(), url))
     }
 
     /// Adds a range of a file's bytes as the file `name`.
@@ -159,14 +159,14 @@ impl Task {
             bytes.start(),
             bytes.end()
         );
-        self.with("piece", OptionValue::Named(encode(name.as_ref()), piece))
+        self.with_option("piece", OptionValue::Named(encode(name.as_ref()), piece))
     }
 
     /// Declares a file or directory that the task must write. It is downloaded to the same relative
     /// path, overwriting an existing file. `*`, `?` and `[]` are wildcards, and `**` matches any
     /// directories.
     pub fn output(self, name: impl AsRef<Path>) -> Task {
-        self.with("output", text(name.as_ref()))
+        self.with_option("output", text(name.as_ref()))
     }
 
     /// Declares an output that is downloaded to `path`.
@@ -176,18 +176,18 @@ impl Task {
 
     /// Declares an output that is downloaded only if the task succeeds.
     pub fn output_on_success(self, name: impl AsRef<Path>) -> Task {
-        self.with("output_on_success", text(name.as_ref()))
+        self.with_option("output_on_success", text(name.as_ref()))
     }
 
     /// Declares an output that is downloaded only if the task fails, such as a log.
     pub fn output_on_failure(self, name: impl AsRef<Path>) -> Task {
-        self.with("output_on_failure", text(name.as_ref()))
+        self.with_option("output_on_failure", text(name.as_ref()))
     }
 
     /// Declares an output that stays at the task's site for later tasks; see
     /// [`FinishedTask::output_at_site`](crate::FinishedTask::output_at_site).
     pub fn output_at_site(self, name: impl AsRef<Path>) -> Task {
-        self.with("output_at_site", text(name.as_ref()))
+        self.with_option("output_at_site", text(name.as_ref()))
     }
 
     /// Writes an output to a site's storage instead of downloading it. `location` has the form
@@ -195,36 +195,36 @@ impl Task {
     pub fn output_to_site(self, name: impl AsRef<Path>, location: &str) -> Task {
         let mut value = name.as_ref().as_os_str().to_owned();
         value.push(format!("={location}"));
-        self.with("output_to", text(Path::new(&value)))
+        self.with_option("output_to", text(Path::new(&value)))
     }
 
     /// Sets the base directory for relative output paths.
     pub fn output_dir(self, dir: impl AsRef<Path>) -> Task {
-        self.with("output_dir", text(dir.as_ref()))
+        self.with_option("output_dir", text(dir.as_ref()))
     }
 
     /// Declares the files that the task needs to resume after an interruption. They are saved when
     /// the worker shuts down, and when the program exits with status 85.
     pub fn checkpoint(self, name: impl AsRef<Path>) -> Task {
-        self.with("checkpoint", text(name.as_ref()))
+        self.with_option("checkpoint", text(name.as_ref()))
     }
 
     /// Excludes paths that match a pattern from input directories, and from the output `.` (the
     /// whole sandbox).
     pub fn exclude_input(self, pattern: impl AsRef<Path>) -> Task {
-        self.with("exclude_input", text(pattern.as_ref()))
+        self.with_option("exclude_input", text(pattern.as_ref()))
     }
 
     /// Lets the task succeed even if a declared output already existed and was not rewritten.
     pub fn allow_unchanged(self) -> Task {
-        self.with("allow_unchanged", OptionValue::Flag(true))
+        self.with_option("allow_unchanged", OptionValue::Flag(true))
     }
 
     /// Runs the task in the current directory instead of a sandbox, with the environment of this
     /// process. No files are copied, so the worker must run as the same user and be able to access
     /// the directory.
     pub fn in_place(self) -> Task {
-        self.with("in_place", OptionValue::Flag(true))
+        self.with_option("in_place", OptionValue::Flag(true))
     }
 }
 
@@ -232,28 +232,28 @@ impl Task {
 impl Task {
     /// Sets the number of CPU cores, which may be a fraction. The default is 1.
     pub fn cores(self, cores: impl Into<f64>) -> Task {
-        self.with("cores", number(cores))
+        self.with_option("cores", number(cores))
     }
 
     /// Limits the task's memory.
     pub fn memory(self, size: impl Into<Size>) -> Task {
-        self.with("memory", size.into().0)
+        self.with_option("memory", size.into().0)
     }
 
     /// Limits the task's disk space, not counting its inputs.
     pub fn disk(self, size: impl Into<Size>) -> Task {
-        self.with("disk", size.into().0)
+        self.with_option("disk", size.into().0)
     }
 
     /// Sets the number of GPUs. A fraction such as 0.25 shares a GPU with other tasks.
     pub fn gpus(self, gpus: impl Into<f64>) -> Task {
-        self.with("gpus", number(gpus))
+        self.with_option("gpus", number(gpus))
     }
 
     /// Requests an amount of a worker's or project's counted resource, for example a licence. A
     /// local queue ignores this requirement.
     pub fn resource(self, name: &str, amount: u32) -> Task {
-        self.with("resource", named_value(name, amount.to_string()))
+        self.with_option("resource", named_value(name, amount.to_string()))
     }
 
     /// Chooses the task's resources from the measured usage of other tasks in its category.
@@ -264,12 +264,12 @@ impl Task {
 
     /// Sets an environment variable.
     pub fn env(self, name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Task {
-        self.with("env", named_value(name, value))
+        self.with_option("env", named_value(name, value))
     }
 
     /// Passes on the environment variables of this process.
     pub fn env_all(self) -> Task {
-        self.with("env_all", OptionValue::Flag(true))
+        self.with_option("env_all", OptionValue::Flag(true))
     }
 }
 
@@ -277,57 +277,57 @@ impl Task {
 impl Task {
     /// Limits the task's run time. A task that runs longer fails.
     pub fn time_limit(self, time: impl Into<Time>) -> Task {
-        self.with("time_limit", time.into().0)
+        self.with_option("time_limit", time.into().0)
     }
 
     /// Stops the task at this interval, saves its [`checkpoint`](Self::checkpoint) and restarts it.
     pub fn checkpoint_every(self, time: impl Into<Time>) -> Task {
-        self.with("checkpoint_every", time.into().0)
+        self.with_option("checkpoint_every", time.into().0)
     }
 
     /// Sets how long the task may take to exit after SIGTERM. The default is 10 seconds.
     pub fn grace(self, time: impl Into<Time>) -> Task {
-        self.with("grace", time.into().0)
+        self.with_option("grace", time.into().0)
     }
 
     /// Limits how many tasks run at once. The limit applies to the queue's tasks that have the same
     /// category and options, even if their arguments and files differ. 0 means the number of CPU
     /// cores of this computer.
     pub fn jobs(self, count: u32) -> Task {
-        self.with("jobs", number(count))
+        self.with_option("jobs", number(count))
     }
 
     /// Sets the minimum time between task starts. It applies to the same tasks as
     /// [`jobs`](Self::jobs).
     pub fn delay(self, time: impl Into<Time>) -> Task {
-        self.with("delay", time.into().0)
+        self.with_option("delay", time.into().0)
     }
 
     /// Requires a worker with this feature. A local queue ignores this requirement.
     pub fn feature(self, name: &str) -> Task {
-        self.with("feature", text(name))
+        self.with_option("feature", text(name))
     }
 
     /// Keeps the sandbox for this long if the task fails, so that you can inspect it with
     /// `muster shell`.
     pub fn keep_failed(self, time: impl Into<Time>) -> Task {
-        self.with("keep_failed", time.into().0)
+        self.with_option("keep_failed", time.into().0)
     }
 
     /// Sets the task's priority. Higher numbers run first.
     pub fn priority(self, priority: i32) -> Task {
-        self.with("priority", number(priority))
+        self.with_option("priority", number(priority))
     }
 
     /// Sets how many times a failed task is retried. Losing a worker does not use up a retry.
     pub fn retries(self, count: u16) -> Task {
-        self.with("retries", number(count))
+        self.with_option("retries", number(count))
     }
 
     /// Sets the task's category. Tasks in the same category share run time statistics. The default
     /// is the program's name.
     pub fn category(self, name: &str) -> Task {
-        self.with("category", text(name))
+        self.with_option("category", text(name))
     }
 
     /// Gives the task a unique key, so that a restarted application does not repeat the work.
@@ -340,26 +340,26 @@ impl Task {
     /// The key is released when you close or drop the queue without a panic. This happens only if
     /// you have received the outcome of the task, or of a task that depends on it.
     pub fn key(self, key: &str) -> Task {
-        self.with("key", text(key))
+        self.with_option("key", text(key))
     }
 
     /// Aborts an attempt that runs longer than this multiple of its category's mean, and retries on
     /// another worker.
     pub fn fast_abort(self, multiple: f64) -> Task {
-        self.with("fast_abort", number(multiple))
+        self.with_option("fast_abort", number(multiple))
     }
 
     /// Starts a second attempt on another worker when the first attempt exceeds this multiple of
     /// the category's mean run time. The first result is accepted.
     pub fn speculate(self, multiple: f64) -> Task {
-        self.with("speculate", number(multiple))
+        self.with_option("speculate", number(multiple))
     }
 
     /// Declares that the task changes something besides its outputs. The task then starts only
     /// after the master has recorded the outcomes of its dependencies. The same rule applies to
     /// tasks that depend on this task.
     pub fn side_effects(self) -> Task {
-        self.with("side_effects", OptionValue::Flag(true))
+        self.with_option("side_effects", OptionValue::Flag(true))
     }
 
     /// Sets the algorithm that chooses the task's worker.
@@ -370,13 +370,13 @@ impl Task {
 
     /// Adds a preferred host or site. Call this in order of preference.
     pub fn prefer(self, name: &str) -> Task {
-        self.with("prefer", text(name))
+        self.with_option("prefer", text(name))
     }
 
     /// Prevents the task from running on a host or site. Also accepts a list such as
     /// `node[01-04],login2`.
     pub fn exclude(self, name: &str) -> Task {
-        self.with("exclude", text(name))
+        self.with_option("exclude", text(name))
     }
 }
 
@@ -413,7 +413,7 @@ impl Task {
         name: impl AsRef<Path>,
     ) -> Task {
         let output = format!("{task}:{}", encode(output.as_ref()));
-        self.with(
+        self.with_option(
             "input_from",
             OptionValue::Named(encode(name.as_ref()), output),
         )
@@ -539,7 +539,7 @@ impl Task {
         self.options.has_inputs() || self.options.in_place || !self.body.inputs.is_empty()
     }
 
-    fn with(self, name: &str, value: OptionValue) -> Task {
+    fn with_option(self, name: &str, value: OptionValue) -> Task {
         self.change(|task| task.set(name, &value))
     }
 

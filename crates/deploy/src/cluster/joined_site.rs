@@ -24,18 +24,19 @@ pub fn plan(
 ) -> Result<SitePlan, CommandError> {
     let saved: Option<(PoolChoice, Vec<String>)> =
         private_file::read(&site.state_dir.join(STOPPED_FILE))?;
-    let (system, mut arguments) = saved.map_or_else(|| current_options(site, choice), Ok)?;
+    let (previous_system, mut arguments) =
+        saved.map_or_else(|| current_options(site, choice), Ok)?;
     // `auto` keeps the previous batch system, unless the pool was local and batch options are now
     // given. Choosing another system discards the previous pool options, but keeps the data
     // options.
     if choice == PoolChoice::Auto
-        && (system != PoolChoice::Local
+        && (previous_system != PoolChoice::Local
             || !given
                 .parse()
                 .is_ok_and(|options| options.pool.has_batch_options()))
     {
-        choice = system;
-    } else if ![PoolChoice::Auto, system].contains(&choice) {
+        choice = previous_system;
+    } else if ![PoolChoice::Auto, previous_system].contains(&choice) {
         arguments.retain(|argument| OfferedDataArgs::is_word(argument));
     }
     let (kind, previous) = (SiteKind::Joined, GivenOptions::from_words(arguments));

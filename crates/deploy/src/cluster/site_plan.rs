@@ -81,7 +81,7 @@ pub struct SitePlan {
     choice: PoolChoice,
     foreman: Daemon,
     /// The foreman's `--data`, `--writable-data` and `--remote-data` arguments.
-    data: Vec<String>,
+    data_arguments: Vec<String>,
     pool: Option<PoolChange>,
 }
 
@@ -109,7 +109,7 @@ impl SitePlan {
             kind,
             choice,
             foreman,
-            data,
+            data_arguments: data,
             pool: None,
         };
         plan.pool = plan.plan_pool(options)?;
@@ -193,8 +193,8 @@ impl SitePlan {
             project_rule::restrict(&self.site, project)?;
         }
         let mut steps = self.start_foreman(manager, parent)?;
-        if !self.data.is_empty() {
-            steps.push(Step::DataOffered(self.data.clone()));
+        if !self.data_arguments.is_empty() {
+            steps.push(Step::DataOffered(self.data_arguments.clone()));
         }
         steps.extend(self.apply_pool()?);
         steps.extend(self.describe_leftovers()?);
@@ -212,7 +212,7 @@ impl SitePlan {
             Vec::new(),
             OfferedDataArgs::words_among(self.foreman.words()),
         );
-        withdrawn.retain(|argument| !self.data.contains(argument));
+        withdrawn.retain(|argument| !self.data_arguments.contains(argument));
         if !withdrawn.is_empty() {
             steps.push(Step::DataWithdrawn(withdrawn));
         }
@@ -245,7 +245,7 @@ impl SitePlan {
         Ok(was_single_project
             || has_new_options
             || self
-                .data
+                .data_arguments
                 .iter()
                 .any(|argument| !foreman.has_argument(argument)))
     }
@@ -269,7 +269,7 @@ impl SitePlan {
                 );
             }
         }
-        let mut desired = foreman.definition(&[arguments, self.data.clone()].concat())?;
+        let mut desired = foreman.definition(&[arguments, self.data_arguments.clone()].concat())?;
         desired.renew_environment()?;
         // Secret variables, such as a bucket's credentials, are lost when cron restarts the
         // foreman. Stop such a foreman, so that it is started again below with this shell's

@@ -119,7 +119,7 @@ impl PoolOptions {
         system: BatchSystem,
         keys: &Path,
     ) -> Result<Definition, CommandError> {
-        let hosts = system.hosts().map(|hosts| hosts.len() as u32);
+        let host_count = system.hosts().map(|host_count| host_count.len() as u32);
         let defaults = Definition::new(name, &format!("{:06x}", wall_ms() & 0xff_ffff), system);
         let to_ms = |span: Span| span.0 / 1_000;
         let defaults = Definition {
@@ -133,7 +133,7 @@ impl PoolOptions {
             min_workers: self.min_workers,
             max_workers: self
                 .max_workers
-                .or(hosts)
+                .or(host_count)
                 .or(nodes.filter(|nodes| *nodes > 1))
                 .unwrap_or(defaults.max_workers),
             backlog: self.backlog,

@@ -113,7 +113,11 @@ fn run_script(
     if state == Some(ScriptState::NeedsProgram) {
         notify(&Notice::Uploading { host: host.clone() });
         // Ignore a broken pipe: the host may refuse the upload early, and its reply says why.
-        io::copy(&mut program, child.stdin.as_mut().expect("the streams of ssh are piped")).ok();
+        io::copy(
+            &mut program,
+            child.stdin.as_mut().expect("the streams of ssh are piped"),
+        )
+        .ok();
         state = protocol::receive(&mut replies);
     }
     if state == Some(ScriptState::Installed) {

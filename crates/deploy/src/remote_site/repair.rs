@@ -107,26 +107,30 @@ fn wait_for_sites(
 ) -> BTreeSet<String> {
     let (clock, mut connected) = (Clock::start(), BTreeSet::new());
     let reconnect_deadline = clock.now() + RECONNECT_TIME;
-    wait_for("the sites to connect to the master", LINK_TIMEOUT, || {
-        let status = primary::status(location)?;
-        connected = BTreeSet::from_iter(status.sites.iter().map(|site| site.peer.site.clone()));
-        for note in status.notes.iter().filter_map(|note| note.typed()) {
-            if let NoteKind::ExcludedBySites { sites, .. } = &note.kind {
-                connected.extend(sites.iter().cloned());
+    wait_for(
+        "the sites to connect to the master",
+        SITES_CONNECT_TIMEOUT,
+        || {
+            let status = primary::status(location)?;
+            connected = BTreeSet::from_iter(status.sites.iter().map(|site| site.peer.site.clone()));
+            for note in status.notes.iter().filter_map(|note| note.typed()) {
+                if let NoteKind::ExcludedBySites { sites, .. } = &note.kind {
+                    connected.extend(sites.iter().cloned());
+                }
             }
-        }
-        let is_expected = |result: &Result<Repaired, String>| {
-            result
-                .as_ref()
-                .map_or(clock.now() < reconnect_deadline, |state| {
-                    matches!(state, Repaired::WasRunning | Repaired::Started)
-                })
-        };
-        results
-            .iter()
-            .all(|(site, result)| connected.contains(site) || !is_expected(result))
-            .then_some(())
-    });
+            let is_expected = |result: &Result<Repaired, String>| {
+                result
+                    .as_ref()
+                    .map_or(clock.now() < reconnect_deadline, |state| {
+                        matches!(state, Repaired::WasRunning | Repaired::Started)
+                    })
+            };
+            results
+                .iter()
+                .all(|(site, result)| connected.contains(site) || !is_expected(result))
+                .then_some(())
+        },
+    );
     connected
 }
 
@@ -191,6 +195,6 @@ pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
 }
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
-const LINK_TIMEOUT: Span = Span::secs(30);
+const SITES_CONNECT_TIMEOUT: Span = Span::secs(30);
 /// How long a running foreman needs to find a master that has just started.
 const RECONNECT_TIME: Span = Span::secs(8);

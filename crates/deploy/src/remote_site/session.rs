@@ -66,8 +66,14 @@ impl Session {
 
     /// Sends a request, and returns the agent's answer.
     pub fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, SiteError> {
-        protocol::send(self.ssh.stdin.as_mut().expect("the streams of ssh are piped"), request)
-            .map_err(|_| self.ended_error())?;
+        protocol::send(
+            self.ssh
+                .stdin
+                .as_mut()
+                .expect("the streams of ssh are piped"),
+            request,
+        )
+        .map_err(|_| self.ended_error())?;
         let answer: Result<T, Failure> =
             protocol::receive(&mut self.replies).ok_or_else(|| self.ended_error())?;
         let host = &self.host;

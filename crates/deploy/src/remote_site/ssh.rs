@@ -104,7 +104,7 @@ impl Ssh {
 
     /// Returns an `ssh` command that runs `arguments` on the host and may prompt for a password.
     pub fn interactive(&self, arguments: &[String]) -> Command {
-        let mut line = self.line();
+        let mut line = self.base_options();
         if !matches!(self.sharing, Sharing::AsConfigured) {
             line = line
                 .options(&["ControlMaster=auto", "ControlPersist=10m"])
@@ -116,10 +116,12 @@ impl Ssh {
     /// Returns an `ssh` command that runs `arguments` on the host without prompts, with an optional
     /// `-R` forward.
     pub fn unattended(&self, forward: Option<&str>, arguments: &[String]) -> io::Result<Command> {
-        let line = forward.into_iter().fold(self.line(), |line, forward| {
-            line.options(&["ExitOnForwardFailure=yes"])
-                .args(["-R", forward])
-        });
+        let line = forward
+            .into_iter()
+            .fold(self.base_options(), |line, forward| {
+                line.options(&["ExitOnForwardFailure=yes"])
+                    .args(["-R", forward])
+            });
         self.without_prompts(line, arguments)
     }
 
@@ -135,7 +137,7 @@ impl Ssh {
                 !is_open && self.control(&["check"])
             } else {
                 let line = self
-                    .line()
+                    .base_options()
                     .options(&["ExitOnForwardFailure=no"])
                     .args(["-R", &argument]);
                 self.capture_stderr(line)?.contains(&format!(
@@ -152,15 +154,17 @@ impl Ssh {
 
     /// Returns whether the host's sshd refuses to forward a connection to an open loopback port.
     pub fn forbids_local_forwarding(&self, port: u16) -> io::Result<bool> {
-        let messages =
-            self.capture_stderr(self.line().args(["-W", &format!("127.0.0.1:{port}")]))?;
+        let messages = self.capture_stderr(
+            self.base_options()
+                .args(["-W", &format!("127.0.0.1:{port}")]),
+        )?;
         Ok(messages.contains("administratively prohibited")
             || messages.contains("Stdio forwarding request failed"))
     }
 
     /// Returns whether a shared connection is open, so that no login is needed.
     pub fn is_logged_in(&self) -> bool {
-        self.succeeds(self.line().args(["-O", "check"]))
+        self.succeeds(self.base_options().args(["-O", "check"]))
     }
 
     /// Sends an `ssh -O` control command to the shared connection, and returns whether it
@@ -223,7 +227,7 @@ impl Ssh {
         Ok(command)
     }
 
-    fn line(&self) -> SshLine {
+    fn base_options(&self) -> SshLine {
         match &self.sharing {
             Sharing::OwnSocket(path) => {
                 SshLine::default().options(&[&format!("ControlPath=\"{path}\"")])
@@ -283,9 +287,9 @@ impl SshFailure {
         };
         let session_limit = find("Session open refused by peer")
             .map(|_| "its sshd allows no second session for one login (MaxSessions)");
-        let login =
-            find(LOGIN_TEXTS).map(|line| (SshFailure::Login, session_limit.unwrap_or(line)));
-        let network = find(NETWORK_TEXTS).map(|line| (SshFailure::Network, line));
+        let login = find(LOGIN_FAILURE_TEXTS)
+            .map(|line| (SshFailure::Login, session_limit.unwrap_or(line)));
+        let network = find(NETWORK_FAILURE_TEXTS).map(|line| (SshFailure::Network, line));
         login.or(network).unwrap_or((
             SshFailure::Unknown,
             messages.lines().last().unwrap_or("ssh has exited"),
@@ -293,8 +297,8 @@ impl SshFailure {
     }
 }
 
-const LOGIN_TEXTS: &str = "Permission denied (|Permission denied, |Permission denied: ssh|authentication failures|Host key verification failed";
-const NETWORK_TEXTS: &str = "connect to host|Could not resolve hostname|exchange_identification|banner exchange|\
+const LOGIN_FAILURE_TEXTS: &str = "Permission denied (|Permission denied, |Permission denied: ssh|authentication failures|Host key verification failed";
+const NETWORK_FAILURE_TEXTS: &str = "connect to host|Could not resolve hostname|exchange_identification|banner exchange|\
     open failed: connect failed|System is booting up";
 /// Keep-alive settings that detect a dead connection within 30 seconds.
 const KEEP_ALIVE: [&str; 2] = ["ServerAliveInterval=10", "ServerAliveCountMax=3"];

@@ -244,7 +244,7 @@ impl ServiceDefinition {
             }) => Ok(ServiceLocation::Elsewhere(host)),
             Err(LockError::Held {
                 by: Some(LockHolder { pid, .. }),
-            }) if self.may_be_run_by(pid) => Ok(ServiceLocation::Process(pid)),
+            }) if self.is_service_process(pid) => Ok(ServiceLocation::Process(pid)),
             Err(LockError::Held { .. }) => Ok(ServiceLocation::Elsewhere(
                 "another host or container of this name".to_owned(),
             )),
@@ -258,7 +258,7 @@ impl ServiceDefinition {
 
     /// Returns whether the local process `pid` is the service, which may be starting or exiting. In
     /// a container, the PID in the lock file may belong to an unrelated process.
-    fn may_be_run_by(&self, pid: u32) -> bool {
+    fn is_service_process(&self, pid: u32) -> bool {
         let Ok(cmdline) = fs::read(format!("/proc/{pid}/cmdline")) else {
             return false;
         };

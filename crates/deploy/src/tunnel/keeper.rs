@@ -187,12 +187,13 @@ impl Keeper<'_> {
     }
 
     async fn run_session(&mut self, stderr_path: &Path) -> io::Result<()> {
-        let (name, mut proxy) = (&self.args.name, None);
+        let (name, mut legacy_entrance) = (&self.args.name, None);
         let remote_command = match self.args.kind {
             TunnelKind::Site => install::agent_command(&[name, "--tunnel"]),
             TunnelKind::Person => install::relay_command(),
             TunnelKind::PortForward => {
-                let forward = Forward::from_any_port(proxy.insert(Entrance::bind().await?).port);
+                let forward =
+                    Forward::from_any_port(legacy_entrance.insert(Entrance::bind().await?).port);
                 self.state.forward = Some(forward.to_string());
                 install::agent_command(&[name, &format!("--tunnel-port={}", forward.far_port)])
             }
@@ -205,12 +206,16 @@ impl Keeper<'_> {
             .stdout(Stdio::piped())
             .stderr(File::create(stderr_path)?)
             .spawn()?;
-        let result = self.serve(&mut child, proxy).await;
+        let result = self.serve(&mut child, legacy_entrance).await;
         child.wait()?;
         result
     }
 
-    async fn serve(&mut self, child: &mut Child, proxy: Option<Entrance>) -> io::Result<()> {
+    async fn serve(
+        &mut self,
+        child: &mut Child,
+        legacy_entrance: Option<Entrance>,
+    ) -> io::Result<()> {
         let (mut output, mut input) = child
             .stdin
             .take()
@@ -219,7 +224,7 @@ impl Keeper<'_> {
         let Some(hello) = protocol::receive_unbuffered::<Hello>(&mut input) else {
             return Ok(());
         };
-        if let Some(proxy) = proxy {
+        if let Some(legacy_entrance) = legacy_entrance {
             let resolver = self.site_resolver();
             self.mark_open()?;
             let ended = muster_transport::runtime::spawn_blocking(move || {
@@ -227,7 +232,7 @@ impl Keeper<'_> {
             });
             tokio::select! {
                 _ = ended => {}
-                () = proxy.serve(|client| legacy::serve(Arc::clone(&resolver), client)) => {}
+                () = legacy_entrance.serve(|client| legacy::serve(Arc::clone(&resolver), client)) => {}
             }
             return Ok(());
         }

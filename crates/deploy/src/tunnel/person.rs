@@ -202,19 +202,19 @@ async fn connect_through_relay(address: SocketAddr) -> io::Result<TcpStream> {
     route::write_line(&mut stream, &address).await?;
     route::read_line::<()>(&mut stream).await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-    let outer = TcpStream::connect(listener.local_addr()?).await?;
-    let (inner, peer) = listener.accept().await?;
-    if peer != outer.local_addr()? {
+    let caller_end = TcpStream::connect(listener.local_addr()?).await?;
+    let (bridge_end, peer) = listener.accept().await?;
+    if peer != caller_end.local_addr()? {
         return Err(io::Error::other(
             "another process has connected to the socket pair",
         ));
     }
     if let Some((_, tasks)) = &mut *lock_session() {
         tasks.spawn("relayed connection", async {
-            drop(splice(stream, inner).await)
+            drop(splice(stream, bridge_end).await)
         });
     }
-    Ok(outer)
+    Ok(caller_end)
 }
 
 /// Locks the current ssh session, and the async tasks that forward its connections.

@@ -44,7 +44,7 @@ pub struct Resolver {
 struct ResolverState {
     catalog: Option<CatalogWatch>,
     /// The daemon that a probe found at each address, and the time of the probe.
-    identified: BTreeMap<SocketAddr, (Peer, Time)>,
+    probed_peers: BTreeMap<SocketAddr, (Peer, Time)>,
     /// Addresses to which the last connection attempt failed. They are tried last.
     failed: BTreeSet<SocketAddr>,
 }
@@ -100,7 +100,7 @@ impl Resolver {
 
             let addresses = with_loopback(vec![self.known().invitation.get(*index)?.clone()]);
             for address in self.resolve_failed_last(&addresses).await {
-                if let Some(socket) = self.open(address).await {
+                if let Some(socket) = self.open_socket(address).await {
                     return Some(socket);
                 }
             }
@@ -123,7 +123,7 @@ impl Resolver {
                     .identify(address)
                     .await
                     .is_some_and(|peer| matches_destination(destination, &peer))
-                    && let Some(socket) = self.open(address).await
+                    && let Some(socket) = self.open_socket(address).await
                 {
                     return Some(socket);
                 }
@@ -154,7 +154,7 @@ impl Resolver {
             .find(|local| local.port() == requested.port());
         let address = address.or(local)?;
         self.identify(address).await?;
-        self.open(address).await
+        self.open_socket(address).await
     }
 
     async fn projects(&self) -> Vec<String> {
@@ -253,14 +253,14 @@ impl Resolver {
     /// Returns the daemon of this federation that listens at an address.
     async fn identify(&self, address: SocketAddr) -> Option<Peer> {
         let now = self.clock.now();
-        if let Some((peer, probed_at)) = self.state().identified.get(&address)
+        if let Some((peer, probed_at)) = self.state().probed_peers.get(&address)
             && now.since(*probed_at) < IDENTITY_LIFETIME
         {
             return Some(peer.clone());
         }
         // Try a TCP connection first. It reports a closed port at once, whereas the probe would
         // wait for its timeout.
-        drop(self.open(address).await?);
+        drop(self.open_socket(address).await?);
         let Ok(Ok(peer)) = timeout(
             PROBE_TIMEOUT,
             peer_at(&self.known().credentials.clone()?, address),
@@ -270,11 +270,13 @@ impl Resolver {
             self.state().failed.insert(address);
             return None;
         };
-        self.state().identified.insert(address, (peer.clone(), now));
+        self.state()
+            .probed_peers
+            .insert(address, (peer.clone(), now));
         Some(peer)
     }
 
-    async fn open(&self, address: SocketAddr) -> Option<TcpStream> {
+    async fn open_socket(&self, address: SocketAddr) -> Option<TcpStream> {
         let socket = timeout(CONNECT_TIMEOUT, route::connect(address))
             .await
             .ok()
@@ -284,7 +286,7 @@ impl Resolver {
             state.failed.remove(&address);
         } else {
             state.failed.insert(address);
-            state.identified.remove(&address);
+            state.probed_peers.remove(&address);
         }
         socket
     }

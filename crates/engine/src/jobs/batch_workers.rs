@@ -35,7 +35,7 @@ struct Factory {
     process: Child,
     /// A custom resource that ties jobs to this factory. Each of the factory's workers has one
     /// unit, and each job requests one unit, so a worker runs one job at a time.
-    counted: Counted,
+    job_resource: Counted,
     open_jobs: usize,
 }
 
@@ -76,7 +76,7 @@ impl BatchWorkers {
             .remove(&key)
             .map_or_else(|| self.start_factory(options), Ok)?;
         factory.open_jobs += 1;
-        let counted = factory.counted.clone();
+        let counted = factory.job_resource.clone();
         self.factories.insert(key, factory);
         Ok(counted)
     }
@@ -155,7 +155,7 @@ impl BatchWorkers {
             .spawn()?;
         Ok(Factory {
             process,
-            counted,
+            job_resource: counted,
             open_jobs: 0,
         })
     }

@@ -29,7 +29,7 @@ pub struct LocalJobs {
 
 #[derive(Debug)]
 struct Slot {
-    started: Sender<RunningJob>,
+    job_sender: Sender<RunningJob>,
     stdout: File,
     stderr: File,
     /// The number and process of the job in this slot.
@@ -69,7 +69,7 @@ impl LocalJobs {
             let thread = thread::Builder::new().name("job".to_owned());
             thread.spawn(wait)?;
             Ok(Slot {
-                started,
+                job_sender: started,
                 stdout,
                 stderr,
                 running: None,
@@ -126,7 +126,7 @@ impl LocalJobs {
             started_at,
         };
         // Sending cannot fail, because the receiving thread outlives the slot.
-        slot.started.send(started).ok();
+        slot.job_sender.send(started).ok();
         Ok(process)
     }
 
@@ -185,18 +185,18 @@ fn create_parent_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Waits for a job's process to exit, and collects its result.
-fn wait(mut started: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobEnd {
-    let status = match started.job.wall_max {
-        None => started.child.wait().map(Some),
-        Some(limit) => wait_until(&mut started.child, clock, started.started_at + limit),
+fn wait(mut running: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobEnd {
+    let status = match running.job.wall_max {
+        None => running.child.wait().map(Some),
+        Some(limit) => wait_until(&mut running.child, clock, running.started_at + limit),
     };
-    let wall = clock.now().since(started.started_at);
-    let missing = collect_outputs(&started);
+    let wall = clock.now().since(running.started_at);
+    let missing = collect_outputs(&running);
     let failure = match status {
         Ok(Some(status)) if status.success() => describe_full_disk().or(missing),
         Ok(Some(status)) => Some(describe(status)),
         Ok(None) => {
-            let limit = started.job.wall_max.unwrap_or(wall);
+            let limit = running.job.wall_max.unwrap_or(wall);
             Some(format!("ran longer than its time limit of {limit}"))
         }
         Err(error) => Some(error.to_string()),
@@ -209,7 +209,7 @@ fn wait(mut started: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobE
         lacks_input: false,
         lacks_output: false,
         site_checksum: None,
-        number: started.job.number,
+        number: running.job.number,
         failure,
         skipped: None,
         is_cancelled: false,
@@ -245,13 +245,13 @@ fn wait_until(child: &mut Child, clock: &Clock, deadline: Time) -> io::Result<Op
 }
 
 /// Moves the outputs out of the sandbox. Returns a message about the first missing output.
-fn collect_outputs(started: &RunningJob) -> Option<String> {
+fn collect_outputs(running: &RunningJob) -> Option<String> {
     let mut missing = None;
-    for output in &started.job.outputs {
+    for output in &running.job.outputs {
         let JobSource::Path(destination) = &output.here else {
             continue;
         };
-        if let Some(directory) = &started.directory {
+        if let Some(directory) = &running.directory {
             let sandbox_path = directory.path().join(&output.there);
             let move_result = fs::symlink_metadata(&sandbox_path)
                 .and_then(|_| create_parent_dir(destination))

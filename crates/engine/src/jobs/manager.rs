@@ -332,7 +332,7 @@ fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallEr
                 reconnect_timeout: Some(RECONNECT_TIMEOUT),
                 ..RemoteMaster::default()
             };
-            QueueHandle::connect(name, remote, PROGRAM)
+            QueueHandle::connect(name, remote, CLIENT_TYPE)
         }
         ManagerPlace::Here {
             listen,
@@ -346,7 +346,7 @@ fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallEr
                 catalog: catalog.clone(),
                 ..MasterSettings::private(project)?
             };
-            QueueHandle::open(&settings, PROGRAM)
+            QueueHandle::open(&settings, CLIENT_TYPE)
         }
     }
 }
@@ -556,6 +556,6 @@ pub fn write_port(path: &Path, port: u16) -> Result<(), FileError> {
 }
 
 /// The client type shown on status pages.
-const PROGRAM: &str = "workflow";
+const CLIENT_TYPE: &str = "workflow";
 /// The timeout of each wait for job completions.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);

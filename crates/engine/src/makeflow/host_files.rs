@@ -32,7 +32,7 @@ struct GeneratedFiles<'a> {
 }
 
 impl GeneratedFiles<'_> {
-    fn has_below(&self, directory: &str) -> bool {
+    fn has_file_under(&self, directory: &str) -> bool {
         let prefix = format!("{}/", plain_name(directory));
         let next = self.names.range(prefix.as_str()..).next();
         next.is_some_and(|name| name.starts_with(&prefix))
@@ -120,21 +120,21 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
     let (mut last_change_us, mut has_generated_files) = (0, false);
     while let Some(name) = pending.pop() {
         let path = local_path(&name);
-        let Ok(link) = fs::symlink_metadata(&path) else {
+        let Ok(link_stat) = fs::symlink_metadata(&path) else {
             continue;
         };
-        let target = link
+        let target = link_stat
             .is_symlink()
             .then(|| fs::metadata(&path).ok())
             .flatten();
-        let stat = target.as_ref().unwrap_or(&link);
+        let stat = target.as_ref().unwrap_or(&link_stat);
         let inode = (stat.dev(), stat.ino());
         if generated.inodes.contains(&inode) || generated.names.contains(plain_name(&name)) {
             has_generated_files = true;
             continue;
         }
         last_change_us = last_change_us
-            .max(inode_changed_us(&link))
+            .max(inode_changed_us(&link_stat))
             .max(inode_changed_us(stat));
         let mut children = Vec::new();
         if stat.is_dir() && seen.insert(inode) {
@@ -159,7 +159,7 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
         }
         // Hash only files and empty directories. Skip an empty directory if a rule will write an
         // output into it.
-        if children.is_empty() && !generated.has_below(&name) {
+        if children.is_empty() && !generated.has_file_under(&name) {
             let hashes = state_of(stat).hashes(&name);
             state.hashes = [0, 1].map(|index| state.hashes[index].wrapping_add(hashes[index]));
         }

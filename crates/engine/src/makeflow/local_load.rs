@@ -7,8 +7,8 @@ use muster_workflow::makeflow::RuleResources;
 pub struct LocalLoad {
     cores_max: u64,
     memory_max: u64,
-    cores: u128,
-    memory: u128,
+    cores_used: u128,
+    memory_used: u128,
     /// The number of running rules that request cores explicitly.
     explicit_core_requests: usize,
 }
@@ -28,19 +28,19 @@ impl LocalLoad {
     pub fn has_room(&self, request: &RuleResources) -> bool {
         let (cores, memory) = cores_and_memory(request);
         let has_cores = self.explicit_core_requests == 0 && request.cores.is_none()
-            || self.cores + cores <= self.cores_max.into();
-        self.cores == 0 || has_cores && self.memory + memory <= self.memory_max.into()
+            || self.cores_used + cores <= self.cores_max.into();
+        self.cores_used == 0 || has_cores && self.memory_used + memory <= self.memory_max.into()
     }
 
     pub fn add(&mut self, request: &RuleResources) {
         let (cores, memory) = cores_and_memory(request);
-        (self.cores, self.memory) = (self.cores + cores, self.memory + memory);
+        (self.cores_used, self.memory_used) = (self.cores_used + cores, self.memory_used + memory);
         self.explicit_core_requests += usize::from(request.cores.is_some());
     }
 
     pub fn remove(&mut self, request: &RuleResources) {
         let (cores, memory) = cores_and_memory(request);
-        (self.cores, self.memory) = (self.cores - cores, self.memory - memory);
+        (self.cores_used, self.memory_used) = (self.cores_used - cores, self.memory_used - memory);
         self.explicit_core_requests -= usize::from(request.cores.is_some());
     }
 }

@@ -157,7 +157,7 @@ impl External for SourceFiles<'_> {
     fn read(&self, file: &str) -> Result<String, String> {
         let path = self.dir.join(local_path(file));
         if !path.is_file() || path.ancestors().any(|path| self.generated.contains(path)) {
-            return Err(MAY_CHANGE.to_owned());
+            return Err(MAY_CHANGE_ERROR.to_owned());
         }
         read_file(&path)
             .map(|bytes| plain_text(&bytes))
@@ -165,10 +165,10 @@ impl External for SourceFiles<'_> {
     }
 
     fn list(&self, _: &str) -> Result<Vec<String>, String> {
-        Err(MAY_CHANGE.to_owned())
+        Err(MAY_CHANGE_ERROR.to_owned())
     }
 }
 
-const MAY_CHANGE: &str = "rules may change it";
+const MAY_CHANGE_ERROR: &str = "rules may change it";
 /// The maximum number of nested workflows that one process checks in advance.
 const VISITED_MAX: usize = 1_000;

@@ -63,7 +63,7 @@ impl<'a> Outputs<'a> {
     /// earlier release. Within a directory, the rule owns the files written between the two times
     /// in `period_us`. Returns lines for the log.
     pub fn inherit(&mut self, rule: u32, period_us: [u64; 2]) -> String {
-        let is_within = |metadata: &Metadata| {
+        let is_written_in_period = |metadata: &Metadata| {
             let created = metadata
                 .created()
                 .ok()
@@ -84,17 +84,19 @@ impl<'a> Outputs<'a> {
             let Ok(metadata) = fs::symlink_metadata(local_path(name)) else {
                 continue;
             };
-            let owned = if metadata.is_file() || metadata.is_symlink() && is_within(&metadata) {
-                Owned::file()
-            } else {
-                let entries = self
-                    .entries(rule, name)
-                    .into_iter()
-                    .chain([(name.to_owned(), metadata)]);
-                let names = entries
-                    .filter(|(_, metadata)| is_within(metadata) && !contains_current_dir(name));
-                Owned::only(0, names.map(|(path, _)| name_hash(&path)).collect())
-            };
+            let owned =
+                if metadata.is_file() || metadata.is_symlink() && is_written_in_period(&metadata) {
+                    Owned::file()
+                } else {
+                    let entries = self
+                        .entries(rule, name)
+                        .into_iter()
+                        .chain([(name.to_owned(), metadata)]);
+                    let names = entries.filter(|(_, metadata)| {
+                        is_written_in_period(metadata) && !contains_current_dir(name)
+                    });
+                    Owned::only(0, names.map(|(path, _)| name_hash(&path)).collect())
+                };
             lines += &self.record_ownership(name, owned);
         }
         lines
@@ -129,13 +131,13 @@ impl<'a> Outputs<'a> {
     /// Removes an output file of an earlier workflow version if the file blocks a parent directory
     /// of `name`. For example, the old output `a` blocks the new output `a/b`.
     fn remove_former_file_above(&self, name: &str) -> Result<(), FileError> {
-        for above in directories_above(name) {
-            let path = local_path(above);
+        for ancestor in directories_above(name) {
+            let path = local_path(ancestor);
             let is_former = self
                 .owned
-                .get(&name_hash(above))
+                .get(&name_hash(ancestor))
                 .is_some_and(|owned| owned.is_file)
-                && self.makeflow.files.find(above).is_none();
+                && self.makeflow.files.find(ancestor).is_none();
             if is_former && path.is_file() {
                 fs::remove_file(&path).map_err(|source| FileError::new(&path, source))?;
             }

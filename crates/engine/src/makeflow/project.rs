@@ -61,7 +61,7 @@ impl Engine<'_> {
         let mut inputs = rule.inputs.iter();
         // A rule with too many inputs is not submitted early. Its inputs are first downloaded, and
         // then uploaded again in archives.
-        let can_submit_early = inputs.len() <= PREDECESSORS_MAX;
+        let can_submit_early = inputs.len() <= EARLY_SUBMIT_INPUTS_MAX;
         let is_new = self.schedule.is_waiting(number)
             && !self.is_at_project[number as usize]
             && !rule.is_local
@@ -164,4 +164,4 @@ impl Engine<'_> {
 const FOLLOWER_INPUTS_MAX: usize = 64;
 /// The maximum number of inputs of a rule that is submitted before its inputs exist. The master
 /// adds each input's name and digest to the task, and the task must fit in one network frame.
-const PREDECESSORS_MAX: usize = LISTED_FILES_MAX;
+const EARLY_SUBMIT_INPUTS_MAX: usize = LISTED_FILES_MAX;

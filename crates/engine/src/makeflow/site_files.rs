@@ -42,8 +42,8 @@ pub struct SiteFiles {
     /// Rules that were rerun because their files were permanently lost. A rule is rerun only once.
     pub lost: BTreeSet<u32>,
     /// Rules whose garbage-collected files were recomputed with different contents, in any pass.
-    varying: BTreeSet<u32>,
-    /// Whether a rule in `varying` has produced different contents a second time. This happens when
+    nondeterministic: BTreeSet<u32>,
+    /// Whether a rule in `nondeterministic` has produced different contents a second time. This happens when
     /// such rules share a consumer. They must then all run in one pass, or they would keep
     /// invalidating each other.
     has_varied_again: bool,
@@ -51,9 +51,9 @@ pub struct SiteFiles {
     pub adopted: BTreeSet<u32>,
     /// The results that the master must keep for now. Maps a rule to its task and its number of
     /// unfinished consumers.
-    held: BTreeMap<u32, (TaskId, usize)>,
+    held_results: BTreeMap<u32, (TaskId, usize)>,
     /// Rules whose results are invalid, each with the reason.
-    changed: BTreeMap<u32, &'static str>,
+    invalid_rules: BTreeMap<u32, &'static str>,
     /// Whether another pass is needed.
     pub needs_pass: bool,
 }
@@ -64,7 +64,7 @@ impl SiteFiles {
         SiteFiles {
             too_many: self.too_many,
             lost: self.lost,
-            varying: self.varying,
+            nondeterministic: self.nondeterministic,
             ..SiteFiles::default()
         }
     }
@@ -104,17 +104,19 @@ impl Engine<'_> {
         let rule = &self.makeflow.rules[number as usize];
         let key = fingerprint(self.makeflow, rule);
         let previous = self.site_files.tasks.remove(&key);
-        let has_read = |rule: &u32| {
+        let used_old_contents = |rule: &u32| {
             self.statuses[*rule as usize] == RuleStatus::UpToDate
                 || self.site_files.adopted.contains(rule)
         };
         let is_changed = self.statuses[number as usize] == RuleStatus::Collected
             && previous.is_some_and(|previous| previous.task.key != end.site_checksum)
-            && self.graph.followers[number as usize].iter().any(has_read);
+            && self.graph.followers[number as usize]
+                .iter()
+                .any(used_old_contents);
         if is_changed {
-            self.site_files.has_varied_again |= !self.site_files.varying.insert(number);
+            self.site_files.has_varied_again |= !self.site_files.nondeterministic.insert(number);
             self.site_files
-                .changed
+                .invalid_rules
                 .insert(number, CHANGED_CONTENTS_REASON);
         }
         let task = self.site_files.identities.remove(&number);
@@ -141,7 +143,7 @@ impl Engine<'_> {
         let Some(manager) = &self.manager else {
             return;
         };
-        let held = &mut self.site_files.held;
+        let held = &mut self.site_files.held_results;
         if !self.schedule.is_complete(number) {
             return manager.accept(task);
         }
@@ -179,7 +181,7 @@ impl Engine<'_> {
         for &rule in suspects {
             let key = fingerprint(self.makeflow, &self.makeflow.rules[rule as usize]);
             if files.tasks.contains_key(&key) && files.lost.insert(rule) {
-                files.changed.insert(rule, "was lost at its site");
+                files.invalid_rules.insert(rule, "was lost at its site");
             }
             has_lost |= files.lost.contains(&rule);
         }
@@ -199,15 +201,19 @@ impl Engine<'_> {
             let is_consumer_recomputed = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
             if has_downloaded_output || *change == ChangedOutputs::Read && !is_consumer_recomputed {
                 self.site_files
-                    .changed
+                    .invalid_rules
                     .insert(*number, CHANGED_CONTENTS_REASON);
             }
         }
         let files = &mut self.site_files;
-        for number in files.varying.iter().filter(|_| files.has_varied_again) {
+        for number in files
+            .nondeterministic
+            .iter()
+            .filter(|_| files.has_varied_again)
+        {
             let key = fingerprint(self.makeflow, &self.makeflow.rules[*number as usize]);
             if files.tasks.contains_key(&key) {
-                files.changed.insert(*number, CHANGED_CONTENTS_REASON);
+                files.invalid_rules.insert(*number, CHANGED_CONTENTS_REASON);
             }
         }
         self.invalidate_rules()?;
@@ -217,7 +223,7 @@ impl Engine<'_> {
     /// Logs the rules in `changed` as invalid, so that the next pass reruns them and their
     /// consumers.
     pub fn invalidate_rules(&mut self) -> Result<(), FileError> {
-        for (number, reason) in std::mem::take(&mut self.site_files.changed) {
+        for (number, reason) in std::mem::take(&mut self.site_files.invalid_rules) {
             self.reporter.message(&format!(
                 "an output of {} {reason}; running that rule and the rules that depend on it again",
                 self.describe(number)

@@ -68,7 +68,7 @@ impl<'a> Engine<'a> {
         let mut job = self.job(number, rule, &running)?;
         let command = self.guarded_command(number, &job.command, &running);
         let unwrapped_command = std::mem::replace(&mut job.command, command);
-        let process = if is_local {
+        let job_id = if is_local {
             self.load.add(&self.makeflow.resources(rule));
             u64::from(self.local.start(job).map_err(SystemError)?)
         } else {
@@ -88,7 +88,7 @@ impl<'a> Engine<'a> {
         let counts = self.counts();
         Ok(self
             .log
-            .add(number, RuleState::Running, process, counts, "")?)
+            .add(number, RuleState::Running, job_id, counts, "")?)
     }
 
     /// Records the current state of a rule's inputs, and where the rule will run.

@@ -216,7 +216,7 @@ impl Reader<'_> {
             || self.staged.contains(&bytes)
             || self.staged.is_restored(&bytes)
             || self.is_declared(name)
-            || self.is_linked(name);
+            || self.overlaps_link_target(name);
         let kind = FileType::from_raw_mode(stat.st_mode);
         if kind == FileType::Directory {
             let modified_ns = stat
@@ -264,7 +264,7 @@ impl Reader<'_> {
 
     /// Returns whether a saved symbolic link points to `name`, to one of its ancestors, or to a
     /// path below it.
-    fn is_linked(&self, name: &RelPath) -> bool {
+    fn overlaps_link_target(&self, name: &RelPath) -> bool {
         let text = name.as_str();
         let mut ancestors = text
             .match_indices('/')

@@ -67,14 +67,14 @@ impl Collector<'_> {
                 && !output.is_whole_directory()
                 && PathPattern::new(output.name.as_str()).covers(parent)
         {
-            self.unchanged.push((name, output.location));
+            self.unchanged_inputs.push((name, output.location));
         }
     }
 
     /// Adds the inputs recorded by `record_unchanged_input`, so that a later task gets the complete
     /// directory.
     pub(super) fn collect_unchanged(&mut self, run: &RunSpec) -> Result<(), ExitReason> {
-        if self.unchanged.is_empty() {
+        if self.unchanged_inputs.is_empty() {
             return Ok(());
         }
         let inputs = run
@@ -83,7 +83,7 @@ impl Collector<'_> {
             .filter(|input| input.kind != InputKind::Archive);
         let inputs: HashMap<&RelPath, FileRef> =
             inputs.map(|input| (&input.name, input.file)).collect();
-        for (name, location) in std::mem::take(&mut self.unchanged) {
+        for (name, location) in std::mem::take(&mut self.unchanged_inputs) {
             if self.collected_names.insert(name.clone()) {
                 let result = self.add_unchanged(&name, inputs.get(&name).copied(), location);
                 result.map_err(|error| store_failure(name.as_str(), &error))?;

@@ -34,17 +34,17 @@ impl SlotSupervisor<'_> {
             None => return Ok(None),
         };
         let output_stamps = OutputStamps::record(directory.dir.as_fd(), run);
-        let place = ProgramContext {
+        let context = ProgramContext {
             dir: directory.dir.as_fd(),
             umask: Mode::from_raw_mode(in_place.place.umask.into()),
             sandbox: None,
             software: None,
         };
         self.guard.arm()?;
-        let checkpoint_before = self.begin_checkpointed_attempt(run, place.dir);
+        let checkpoint_before = self.begin_checkpointed_attempt(run, context.dir);
         let start_time = self.clock.now();
         let (pid, checkpoint_before) = match checkpoint_before
-            .and_then(|state| Ok((self.starter.start(run, &place)?, state)))
+            .and_then(|state| Ok((self.starter.start(run, &context)?, state)))
         {
             Ok(started) => started,
             Err(reason) => return self.streams.clear().and(not_started(reason)),

@@ -324,11 +324,13 @@ fn wait_for_registered_groups(supervisor: Pid, mark: &str) {
     let groups: std::collections::BTreeSet<i32> = groups.collect();
     wait_until("the groups are registered", || {
         let files = fs::read_dir(format!("/proc/{}/fdinfo", supervisor.as_raw_pid()));
-        let flags = files.expect("the supervisor is still alive").filter_map(|file| {
-            let info = fs::read_to_string(file.ok()?.path()).ok()?;
-            let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
-            i32::from_str_radix(flags.trim(), 8).ok()
-        });
+        let flags = files
+            .expect("the supervisor is still alive")
+            .filter_map(|file| {
+                let info = fs::read_to_string(file.ok()?.path()).ok()?;
+                let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
+                i32::from_str_radix(flags.trim(), 8).ok()
+            });
         // Expect two descriptors per pipe, and one extra pipe because the program's own group is
         // registered twice.
         flags.filter(|flags| flags & libc::O_ASYNC != 0).count() >= 2 * (groups.len() + 1)

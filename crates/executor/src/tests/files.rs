@@ -177,7 +177,10 @@ fn modified_input_is_not_given_to_other_tasks() {
         assert!(world.store.contains(small.file.digest).is_some());
         assert_eq!(finished.corrupted_inputs, [large.file.digest], "{script}");
         let is_in_store = || world.store.contains(large.file.digest).is_some();
-        assert!(!is_in_store(), "the corrupt file leaves the store: {script}");
+        assert!(
+            !is_in_store(),
+            "the corrupt file leaves the store: {script}"
+        );
         if require_root("copies after a write") {
             world.input("large", &contents);
             assert_eq!(
@@ -282,25 +285,33 @@ fn root_tasks_link_store_file_exclusively() {
     let world = World::new("loans");
     let [mut first_slot, mut second_slot] = [world.supervisor(0), world.supervisor(1)];
     let large = world.input("large", &"0123456789abcdef".repeat(8 << 10));
-    let stored = fs::metadata(world.store.path(large.file.digest)).expect("the file is in the store");
-    let stored = stored.ino().to_string();
+    let stored_inode =
+        fs::metadata(world.store.path(large.file.digest)).expect("the file is in the store");
+    let stored_inode = stored_inode.ino().to_string();
     let mut run = sh("stat -c %i large; echo > started; until [ -e end ]; do sleep 0.01; done");
     run.inputs = vec![large.clone()];
     first_slot.start(&run);
     let sandbox = world.root.join("slots/0/box");
-    wait_until("the first task has started", || sandbox.join("started").exists());
+    wait_until("the first task has started", || {
+        sandbox.join("started").exists()
+    });
     let mut concurrent_run = sh("stat -c %i large; echo more >> large");
     concurrent_run.inputs = vec![large.clone()];
     let finished = second_slot.run(&concurrent_run);
-    assert_ne!(text(&finished.stdout).trim(), stored, "the second slot gets a copy");
+    assert_ne!(
+        text(&finished.stdout).trim(),
+        stored_inode,
+        "the second slot gets a copy"
+    );
     fs::write(sandbox.join("end"), "").expect("a file");
     let finished = first_slot.receive_result();
-    assert_eq!(text(&finished.stdout).trim(), stored);
+    assert_eq!(text(&finished.stdout).trim(), stored_inode);
     assert_eq!(finished.corrupted_inputs, []);
     let mut run = sh("chown 12345 large; chattr +i large || :");
     run.inputs = vec![large.clone()];
     assert_eq!(first_slot.run(&run).corrupted_inputs, []);
-    let metadata = fs::metadata(world.store.path(large.file.digest)).expect("the file is still in the store");
+    let metadata =
+        fs::metadata(world.store.path(large.file.digest)).expect("the file is still in the store");
     assert_eq!((metadata.uid(), metadata.mode() & 0o7777), (0, 0o444));
     let mut run = sh("echo more >> large; chattr +i large || :");
     run.inputs = vec![large.clone()];

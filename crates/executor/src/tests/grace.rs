@@ -54,7 +54,8 @@ fn a_signal_to_the_whole_batch_job_starts_the_grace_time() {
     let mut supervisor = start_saver(&world, "sh saver; :", LONG_GRACE);
 
     send_signal(world.supervisors()[0], Signal::TERM);
-    rustix::process::kill_process_group(read_pid(&world, "shell"), Signal::TERM).expect("the task's process group exists");
+    rustix::process::kill_process_group(read_pid(&world, "shell"), Signal::TERM)
+        .expect("the task's process group exists");
     wait_for_shell_exit(&world);
     supervisor.send(&ToSupervisor::Stop { run_id: 1 });
     let finished = finish_saving(&world, &mut supervisor);
@@ -122,7 +123,8 @@ fn is_reaped(process: Pid) -> bool {
 }
 
 fn read_pid(world: &World, name: &str) -> Pid {
-    let contents = fs::read_to_string(world.sandbox(0).join(name)).expect("the task has written its PID file");
+    let contents =
+        fs::read_to_string(world.sandbox(0).join(name)).expect("the task has written its PID file");
     Pid::from_raw(contents.trim().parse().expect("a number")).expect("a PID")
 }
 

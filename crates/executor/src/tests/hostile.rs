@@ -121,7 +121,11 @@ impl Fixture {
     fn run(&self, script: &str, names: &[&str]) -> RunSpec {
         let mut run = with_outputs(sh(script), names);
         run.inputs.clone_from(&self.inputs);
-        let protected = self.protected.path().canonicalize().expect("the protected tree exists");
+        let protected = self
+            .protected
+            .path()
+            .canonicalize()
+            .expect("the protected tree exists");
         let protected = protected.to_str().expect("text").to_owned();
         run.environment.push(("PROTECTED".into(), protected));
         run
@@ -199,7 +203,10 @@ impl Fixture {
             "after {name}: {}",
             text(&finished.stderr)
         );
-        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
+        let stdout_digest = finished
+            .stdout
+            .file
+            .expect("long stdout is saved in the store");
         let stdout = String::from_utf8(self.world.contents(stdout_digest)).expect("text");
         let slot = "box\nerr\nout\ntmp\n";
         let expected = format!(

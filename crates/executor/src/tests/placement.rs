@@ -189,7 +189,9 @@ fn program_gets_sigterm_before_sigkill_and_saved_files_are_returned() {
     run.wall_max = None;
     run.grace = Span::secs(60);
     supervisor.start(&run);
-    wait_until("the supervisor is running", || !world.supervisors().is_empty());
+    wait_until("the supervisor is running", || {
+        !world.supervisors().is_empty()
+    });
     for grace_max in [Span::secs(60), Span::ZERO] {
         supervisor.send(&ToSupervisor::Cancel {
             run_id: 1,
@@ -315,7 +317,12 @@ fn large_input_is_copied_on_write() {
             ("new", (20 << 20) + 5)
         );
         assert!(finished.corrupted_inputs.is_empty());
-        assert!(world.store.verify(large.digest).expect("the input is still in the store"));
+        assert!(
+            world
+                .store
+                .verify(large.digest)
+                .expect("the input is still in the store")
+        );
     }
     // Unchanged inputs are not returned, even if they are above the working directory.
     let mut run = with_outputs(sh("cat ../large | wc -c"), &["*"]);

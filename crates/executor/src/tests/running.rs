@@ -170,7 +170,12 @@ fn stream_tail_is_returned_and_long_stream_is_stored() {
         full_output.as_bytes()[full_output.len() - TAIL_BYTES_MAX..]
     );
     assert_eq!(
-        world.contents(finished.stdout.file.expect("long stdout is saved in the store")),
+        world.contents(
+            finished
+                .stdout
+                .file
+                .expect("long stdout is saved in the store")
+        ),
         full_output.as_bytes()
     );
     assert_eq!(text(&finished.stderr), "short\n");

@@ -157,7 +157,11 @@ fn a_server_ends_before_another_program_runs() {
     let mut run = call(&["pass"]);
     run.environment.push(("MARK".into(), mark.clone()));
     supervisor.run(&run);
-    assert_eq!(find_marked_processes(&mark).len(), 1, "the server stays alive");
+    assert_eq!(
+        find_marked_processes(&mark).len(),
+        1,
+        "the server stays alive"
+    );
     assert_eq!(supervisor.sh("exit 4").reason, ExitReason::Exited(4));
     assert_eq!(find_marked_processes(&mark), [0; 0]);
     supervisor.run(&run);

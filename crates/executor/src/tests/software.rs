@@ -61,7 +61,8 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
         .root
         .join("software")
         .join(input.file.digest.to_string());
-    let relocation_log = fs::read_to_string(environment_dir.join("relocated")).expect("conda-unpack has run");
+    let relocation_log =
+        fs::read_to_string(environment_dir.join("relocated")).expect("conda-unpack has run");
     assert_eq!(relocation_log, "here\n", "conda-unpack runs only once");
     world.close();
 }

@@ -199,7 +199,11 @@ fn directory_inputs(world: &World, padding: usize) -> Vec<InputFile> {
         result.expect("writing to a Vec succeeds");
     }
     (tar_data.add_link(b"link", b"a/f0", attributes(0o777))).expect("writing to a Vec succeeds");
-    let tar_data = [tar_data.finish().expect("writing to a Vec succeeds"), vec![0; padding]].concat();
+    let tar_data = [
+        tar_data.finish().expect("writing to a Vec succeeds"),
+        vec![0; padding],
+    ]
+    .concat();
     let large = InputFile {
         kind: InputKind::File(attributes(0o640)),
         ..world.input("data/large", &"0123456789".repeat(110_000))

@@ -25,7 +25,9 @@ impl RawArchive {
         header.set_size(contents.len() as u64);
         header.set_mode(0o6755);
         header.set_cksum();
-        self.0.append(&header, contents).expect("writing to a Vec succeeds");
+        self.0
+            .append(&header, contents)
+            .expect("writing to a Vec succeeds");
         self
     }
 
@@ -45,7 +47,9 @@ impl RawArchive {
 fn gzipped(bytes: &[u8]) -> Vec<u8> {
     let mut packed = Vec::new();
     let mut encoder = flate2::read::GzEncoder::new(Cursor::new(bytes), flate2::Compression::best());
-    encoder.read_to_end(&mut packed).expect("writing to a Vec succeeds");
+    encoder
+        .read_to_end(&mut packed)
+        .expect("writing to a Vec succeeds");
     packed
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct SiteLeases {
     pub counts: AttemptCounts,
     /// Attempts that were lost or interrupted. They are remembered because the report may not have
     /// reached the master: a link can be dead for several seconds before the foreman notices.
-    pub unconfirmed: Vec<(TaskKey, Lease, EarlyEnd)>,
+    pub unconfirmed_ends: Vec<(TaskKey, Lease, EarlyEnd)>,
     /// Whether to look for stranded leases, which no child can run. Set when a lease becomes ready
     /// or may have lost its last suitable child.
     pub may_have_stranded: bool,
@@ -253,7 +253,7 @@ impl SiteLeases {
             classes: BTreeMap::new(),
             too_large: BTreeMap::new(),
             counts: AttemptCounts::default(),
-            unconfirmed: Vec::new(),
+            unconfirmed_ends: Vec::new(),
             may_have_stranded: false,
             // Check once at startup, because children may still be running attempts of a project
             // that has been recreated.
@@ -456,7 +456,8 @@ impl SiteLeases {
         }
         links.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
         if has_started && (loss != Loss::Returned || links.parents.link_to(key.master).is_none()) {
-            self.unconfirmed.push((key, lease, EarlyEnd::Lost(loss)));
+            self.unconfirmed_ends
+                .push((key, lease, EarlyEnd::Lost(loss)));
         }
     }
 

@@ -37,7 +37,7 @@ pub(crate) struct Successors {
     /// Waiting leases that may be forwarded to a child foreman.
     forwardable: Vec<TaskKey>,
     /// Whether a successor has used a result that is not in the journal yet.
-    has_followed: bool,
+    has_used_result: bool,
 }
 
 impl Successors {
@@ -54,12 +54,12 @@ impl Successors {
     }
 
     /// Returns whether a successor has used a result since the last call.
-    pub fn take_has_followed(&mut self) -> bool {
-        std::mem::take(&mut self.has_followed)
+    pub fn take_has_used_result(&mut self) -> bool {
+        std::mem::take(&mut self.has_used_result)
     }
 
     /// Removes and returns the successors that have used the result of a task.
-    pub fn take_followers(&mut self, key: TaskKey) -> Vec<AttemptId> {
+    pub fn take_consumers(&mut self, key: TaskKey) -> Vec<AttemptId> {
         self.result_consumers.remove(&key).unwrap_or_default()
     }
 
@@ -229,9 +229,9 @@ fn apply_predecessor_result(
         .successors
         .waiting
         .remove(&(predecessor.key, key.task));
-    let followers = leases.successors.result_consumers.entry(predecessor.key);
-    followers.or_default().push(AttemptId { key, attempt_no });
-    leases.successors.has_followed = true;
+    let consumers = leases.successors.result_consumers.entry(predecessor.key);
+    consumers.or_default().push(AttemptId { key, attempt_no });
+    leases.successors.has_used_result = true;
     if let Some(child) = holder {
         let link = links.parents.link_to(key.master);
         cache.request_inputs(key, &task.template, &task.body, link, out);

@@ -41,7 +41,7 @@ pub(crate) fn vacate_attempts(
 ) {
     for (task, attempt_no) in &frame.attempts {
         let attempt = AttemptId::new(frame.master, *task, *attempt_no);
-        if links.parents.brings(link, frame.master) && leases.has_lease(attempt) {
+        if links.parents.is_route_to(link, frame.master) && leases.has_lease(attempt) {
             vacate(leases, cache, links, attempt.key, Loss::Evicted);
         }
     }

@@ -47,7 +47,7 @@ impl PendingRecalls {
 
     /// Queues the attempts that a parent recalls, for `return_recalled` to process.
     pub fn note_recall(&mut self, parents: &ParentLinks, link: LinkId, recall: &Recall) {
-        if parents.brings(link, recall.master) {
+        if parents.is_route_to(link, recall.master) {
             let attempts = recall
                 .attempts
                 .iter()
@@ -84,7 +84,7 @@ impl PendingRecalls {
                 .get(&key)
                 .filter(|_| leases.has_lease(attempt))
             else {
-                recalled.extend(leases.successors.take_followers(key));
+                recalled.extend(leases.successors.take_consumers(key));
                 continue;
             };
             let is_waiting = !lease.dependencies().is_empty();

@@ -28,7 +28,7 @@ pub(crate) fn release_acknowledged(
     ack: &Ack,
     out: &mut Vec<Effect>,
 ) {
-    if !parents.brings(link, ack.master) {
+    if !parents.is_route_to(link, ack.master) {
         return;
     }
     let attempts = ack.attempts.iter();
@@ -52,7 +52,7 @@ pub(crate) fn cancel_attempts(
         let code = CloseCode::WrongRole;
         return out.push(Output::Close { link, code });
     }
-    if !links.parents.brings(link, cancel.master) {
+    if !links.parents.is_route_to(link, cancel.master) {
         return;
     }
     let mut spooled = Vec::new();
@@ -88,7 +88,7 @@ pub(crate) fn stop_attempts(
     link: LinkId,
     stop: &Stop,
 ) {
-    if !links.parents.brings(link, stop.master) {
+    if !links.parents.is_route_to(link, stop.master) {
         return;
     }
     for (task, attempt_no) in &stop.attempts {
@@ -124,7 +124,7 @@ pub(crate) fn revise_attempts(
 ) {
     for (task, attempt_no) in &revise.attempts {
         let attempt = AttemptId::new(revise.master, *task, *attempt_no);
-        if links.parents.brings(link, revise.master) && leases.has_lease(attempt) {
+        if links.parents.is_route_to(link, revise.master) && leases.has_lease(attempt) {
             return_unless_started(leases, cache, links, attempt.key, revise.time_limit);
         }
     }
@@ -193,7 +193,7 @@ fn release_results(
     attempts.sort_unstable();
     attempts.dedup();
     for attempt in &attempts {
-        leases.successors.take_followers(attempt.key);
+        leases.successors.take_consumers(attempt.key);
         if let Some(run_result) = journal.spool().results.get(attempt) {
             run_result.files().for_each(|file| cache.unpin(file.digest));
         }

@@ -89,7 +89,7 @@ impl Foreman {
                 AttemptEnd::Lost(loss) => self.accept_loss(now, child, attempt, loss),
                 AttemptEnd::Ran(run_result)
                     if is_batch
-                        && is_complete(
+                        && can_spool_now(
                             &self.leases,
                             self.journal.spool(),
                             attempt,
@@ -353,7 +353,7 @@ impl Foreman {
         let has_resumed_any = results.len() < count;
         self.remove_finished_entries(&results, out);
         self.record_results(results, out);
-        if self.leases.successors.take_has_followed() {
+        if self.leases.successors.take_has_used_result() {
             // Hold assignments until the journal syncs, because a successor may start only when its
             // predecessors' results are durable.
             self.journal.hold_assignments();
@@ -381,7 +381,7 @@ impl Foreman {
                     && let Some(lease) = lease
                 {
                     self.leases
-                        .unconfirmed
+                        .unconfirmed_ends
                         .push((attempt.key, lease, EarlyEnd::Interrupted));
                 }
                 let end = AttemptEnd::Ran(Arc::clone(run_result));
@@ -464,7 +464,7 @@ fn refuse_reports(outbox: &mut Outbox, link: LinkId, frame: &Reports) {
 
 /// Returns whether a result can be spooled immediately: it belongs to a lease, has no files, and
 /// fits in the spool.
-fn is_complete(
+fn can_spool_now(
     leases: &SiteLeases,
     spool: &Spool,
     attempt: AttemptId,

@@ -30,7 +30,7 @@ pub struct WriteRequest {
 /// The write requests that have not been answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct SiteWrites {
-    count: u64,
+    accepted_count: u64,
     pending: BTreeMap<u64, PendingWrite>,
     /// The requests whose files are still being fetched from the parent.
     fetching: BTreeMap<u64, FileRef>,
@@ -85,8 +85,8 @@ impl SiteWrites {
         } else if !is_local && child.is_none() {
             WriteFailure::NoSite
         } else {
-            self.count += 1;
-            let local = FIRST_REQUEST + self.count;
+            self.accepted_count += 1;
+            let local = FIRST_REQUEST + self.accepted_count;
             let request = WriteRequest {
                 project: project.to_owned(),
                 frame: WriteData {
@@ -140,7 +140,7 @@ impl SiteWrites {
     }
 
     /// Dispatches the requests whose files have arrived, and fails those whose fetches have failed.
-    pub fn follow_fetches(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
+    pub fn poll_fetches(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
         for (number, file) in std::mem::take(&mut self.fetching) {
             match self.pending.get_mut(&number) {
                 Some(pending) if cache.is_stored(file.digest) => {

@@ -28,7 +28,7 @@ pub(crate) fn set_retention(
     // Also accept a master that is not known yet, because it may look up a file in the site's
     // storage and free it before sending its first task.
     let is_new_master = parents.contains(link) && !journal.spool().masters.contains_key(&master);
-    if !is_new_master && !parents.brings(link, master) {
+    if !is_new_master && !parents.is_route_to(link, master) {
         return;
     }
     let latest_retention: BTreeMap<Digest, Retention> = retain.files.iter().copied().collect();
@@ -62,7 +62,7 @@ pub(crate) fn send_retained(
     out: &mut Vec<Effect>,
 ) {
     let belongs_to_peer = |(master, _): &(MasterId, Digest)| {
-        peer.role == Role::Master && parents.brings(link, *master)
+        peer.role == Role::Master && parents.is_route_to(link, *master)
     };
     for retained in cut(
         journal

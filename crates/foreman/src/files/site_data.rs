@@ -55,7 +55,7 @@ pub struct DataRequest {
 /// finds, and then answers as it would for a local file.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardedData {
-    count: u64,
+    forwarded_count: u64,
     pending: BTreeMap<u64, ForwardedRequest>,
 }
 
@@ -161,8 +161,8 @@ impl ForwardedData {
         let Some(child) = links.children.link_to_site(&find.site) else {
             return send_found(journal, &request, Err(DataUnavailable::NoSite), out);
         };
-        self.count += 1;
-        let request_number = FIRST_REQUEST + self.count;
+        self.forwarded_count += 1;
+        let request_number = FIRST_REQUEST + self.forwarded_count;
         self.pending.insert(
             request_number,
             ForwardedRequest {

@@ -58,7 +58,7 @@ pub(crate) fn retire_templates(
     link: LinkId,
     retire: &RetireTemplates,
 ) {
-    if !links.parents.brings(link, retire.master) {
+    if !links.parents.is_route_to(link, retire.master) {
         return;
     }
     for template in &retire.templates {

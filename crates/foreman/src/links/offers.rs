@@ -23,7 +23,7 @@ use crate::links::site_rules::SitePolicy;
 pub(crate) struct ChildOffers {
     children: BTreeMap<ChildId, ChildOffer>,
     /// Each child's offer before the site's core limit is applied.
-    full: BTreeMap<ChildId, (LinkId, Offer)>,
+    untrimmed: BTreeMap<ChildId, (LinkId, Offer)>,
     /// The number of workers of each shape.
     sum: BTreeMap<Resources, u64>,
     /// Whether the sum may have changed since the last offer to parents.
@@ -66,7 +66,7 @@ impl ChildOffers {
     /// Stores a child's untrimmed offer, which is needed when the site's core limit is
     /// redistributed.
     pub fn set_full_offer(&mut self, child: ChildId, link: LinkId, offer: Offer) {
-        self.full.insert(child, (link, offer));
+        self.untrimmed.insert(child, (link, offer));
     }
 
     /// Sets the site's request for a reserve: tasks that it may start while a master is
@@ -111,7 +111,7 @@ impl ChildOffers {
 
     /// Returns each child's untrimmed offer.
     pub fn full_offers(&self) -> Vec<(ChildId, LinkId, Offer)> {
-        let offers = self.full.iter();
+        let offers = self.untrimmed.iter();
         offers
             .map(|(child, (link, offer))| (*child, *link, offer.clone()))
             .collect()
@@ -199,7 +199,7 @@ impl ChildOffers {
     pub fn remove(&mut self, child: ChildId) {
         self.set_connected(child, false);
         self.children.remove(&child);
-        self.full.remove(&child);
+        self.untrimmed.remove(&child);
     }
 
     fn update_child(&mut self, child: ChildId, change: impl FnOnce(&mut ChildOffer)) {

@@ -24,7 +24,7 @@ pub(crate) struct ParentLinks {
     /// Whether a parent may not have the site's current offer.
     needs_update: bool,
     /// Whether a parent may not have the current state of the site's pools.
-    needs_pools: bool,
+    needs_pool_update: bool,
     /// The journal record that must be durable before the latest refusal is sent. Offers wait for
     /// the same record. If an offer overtook the refusal, the parent would keep waiting for another
     /// offer.
@@ -97,7 +97,7 @@ impl ParentLinks {
 
     /// Returns whether `master` is reached through `link`. No other peer may change that master's
     /// tasks.
-    pub fn brings(&self, link: LinkId, master: MasterId) -> bool {
+    pub fn is_route_to(&self, link: LinkId, master: MasterId) -> bool {
         self.link_to(master) == Some(link)
     }
 
@@ -139,12 +139,12 @@ impl ParentLinks {
 
     /// Returns whether the caller must send the site's pools to the parents, and clears the flag.
     pub fn take_needs_pools(&mut self) -> bool {
-        std::mem::take(&mut self.needs_pools)
+        std::mem::take(&mut self.needs_pool_update)
     }
 
     /// Notes that the site's offer or its pools may have changed.
     pub fn request_update(&mut self) {
-        (self.needs_update, self.needs_pools) = (true, true);
+        (self.needs_update, self.needs_pool_update) = (true, true);
     }
 
     /// Makes parents retry the tasks that this site has refused. Parents retry after the next

@@ -54,7 +54,7 @@ impl Foreman {
         retention::send_retained(&self.links.parents, &self.journal, link, &peer, out);
         self.send_usage(link, self.journal.spool().usage.rows(), out);
         self.send_inventory(now, link, &peer, out);
-        let uses_link = |task: TaskKey| self.links.parents.brings(link, task.master);
+        let uses_link = |task: TaskKey| self.links.parents.is_route_to(link, task.master);
         self.cache.resume_fetches(link, uses_link, out);
     }
 
@@ -155,7 +155,7 @@ impl Foreman {
         out: &mut Vec<Effect>,
     ) -> bool {
         let new_parent = match self.links.parents.peer_at(link) {
-            _ if self.links.parents.brings(link, master) => None,
+            _ if self.links.parents.is_route_to(link, master) => None,
             Some(peer) => Some(peer.clone()),
             None => {
                 out.push(Output::Close {

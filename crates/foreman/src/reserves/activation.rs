@@ -51,7 +51,7 @@ impl Foreman {
             age = Span::ZERO;
         }
         if has_entries {
-            self.reserves.check_at(
+            self.reserves.schedule_check(
                 now,
                 now + (if is_connected {
                     CONTACT_INTERVAL
@@ -66,7 +66,7 @@ impl Foreman {
     fn may_run_reserve(&mut self, now: Time, master: MasterId) -> bool {
         // After a restart, wait until `settled_at`, because the master may be about to reconnect
         // and workers may still be running these tasks.
-        self.reserves.check_at(now, self.settled_at);
+        self.reserves.schedule_check(now, self.settled_at);
         let now_ms = self.config.wall.ms_at(now);
         let mut drains = self
             .stored_reserves()

@@ -21,7 +21,7 @@ impl Foreman {
         for master in Vec::from_iter(routes.map(|(master, _)| master)) {
             self.deactivate(master);
             self.leases
-                .unconfirmed
+                .unconfirmed_ends
                 .retain(|(key, ..)| key.master != master);
             if let Some(reserve) = self.reserves.by_master.get_mut(&master) {
                 reserve.inputs.resume();

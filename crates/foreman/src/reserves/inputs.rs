@@ -82,7 +82,7 @@ impl Foreman {
         }
         check_times
             .into_iter()
-            .for_each(|at| reserves.check_at(now, at));
+            .for_each(|at| reserves.schedule_check(now, at));
     }
 }
 

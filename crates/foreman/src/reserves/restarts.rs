@@ -49,7 +49,7 @@ impl Foreman {
     /// Requeues the tasks whose runs have ended early, if their master disconnected before
     /// confirming the report.
     pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
-        for (key, lease, end) in std::mem::take(&mut self.leases.unconfirmed) {
+        for (key, lease, end) in std::mem::take(&mut self.leases.unconfirmed_ends) {
             let attempt = AttemptId {
                 key,
                 attempt_no: lease.attempt_no,
@@ -68,7 +68,7 @@ impl Foreman {
                 continue;
             }
             if self.links.parents.link_to(key.master).is_some() {
-                self.leases.unconfirmed.push((key, lease, end));
+                self.leases.unconfirmed_ends.push((key, lease, end));
             } else if let Some(entry) = self.entry_to_restart(attempt, Some(&lease)) {
                 if let EarlyEnd::Lost(loss) = end {
                     self.restart(key.master, entry, Some(loss), out);
@@ -93,7 +93,7 @@ impl Foreman {
     /// frame, because the master answers every loss report with such a frame.
     pub(super) fn confirm_losses(&mut self, master: MasterId) {
         self.leases
-            .unconfirmed
+            .unconfirmed_ends
             .retain(|(key, _, end)| key.master != master || *end == EarlyEnd::Interrupted);
     }
 

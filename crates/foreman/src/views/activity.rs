@@ -63,7 +63,7 @@ impl SiteReports {
             let (mut sites, mut loads_left) = (sites.clone(), LOADS_MAX);
             for site in &mut sites {
                 site.loads
-                    .retain(|(master, _)| links.parents.brings(link, *master));
+                    .retain(|(master, _)| links.parents.is_route_to(link, *master));
                 site.loads.truncate(loads_left);
                 loads_left -= site.loads.len();
             }

@@ -43,7 +43,7 @@ impl Foreman {
     pub(crate) fn read_output(&mut self, link: LinkId, read: ReadOutput, out: &mut Vec<Effect>) {
         let task = read.task;
         let child = match read.master {
-            Some(master) if self.links.parents.brings(link, master) => link_to_task(
+            Some(master) if self.links.parents.is_route_to(link, master) => link_to_task(
                 &self.leases.by_task,
                 &self.links.children,
                 TaskKey { master, task },
@@ -79,8 +79,9 @@ impl Foreman {
         };
         let losses = self.leases.counts.losses();
         // Hide other masters' details from a parent (guarantee F6).
-        let is_visible =
-            |master| !self.links.parents.contains(link) || self.links.parents.brings(link, master);
+        let is_visible = |master| {
+            !self.links.parents.contains(link) || self.links.parents.is_route_to(link, master)
+        };
         let parents = self
             .links
             .parents
@@ -159,7 +160,7 @@ impl Foreman {
             ));
         };
         // A parent may see only the tasks that it has assigned.
-        let master = master.filter(|master| self.links.parents.brings(link, *master));
+        let master = master.filter(|master| self.links.parents.is_route_to(link, *master));
         let known_workers =
             activity.known_workers(now, &self.leases, &self.links, master, after.as_ref());
         let question = Question::Workers { master, after };

@@ -37,10 +37,10 @@ pub struct Harness {
     pub urgencies: BTreeMap<Digest, Urgency>,
     /// The template that `assign` uses.
     pub template: Template,
-    pub forgotten: Vec<Digest>,
+    pub deleted_files: Vec<Digest>,
     pub closed: Vec<(LinkId, CloseCode)>,
     pub data_requests: Vec<DataRequest>,
-    links: u32,
+    link_count: u32,
 }
 
 impl Harness {
@@ -71,10 +71,10 @@ impl Harness {
             fetches: Vec::new(),
             urgencies: BTreeMap::new(),
             template: template(),
-            forgotten: Vec::new(),
+            deleted_files: Vec::new(),
             closed: Vec::new(),
             data_requests: Vec::new(),
-            links: 0,
+            link_count: 0,
         }
     }
 
@@ -128,7 +128,7 @@ impl Harness {
                     self.urgencies.insert(digest, urgency);
                 }
                 Output::Hurry { digest, urgency } => drop(self.urgencies.insert(digest, urgency)),
-                Output::Forget { digest, .. } => self.forgotten.push(digest),
+                Output::Forget { digest, .. } => self.deleted_files.push(digest),
                 Output::Store(request) => panic!("unexpected: {request:?}"),
                 Output::Close { link, code } => self.closed.push((link, code)),
                 Output::Local(LocalRequest::Data(request)) => self.data_requests.push(request),
@@ -200,8 +200,8 @@ impl Harness {
     }
 
     pub fn connect(&mut self, identity: &Peer, relation: Relation) -> LinkId {
-        self.links += 1;
-        let link = LinkId(self.links);
+        self.link_count += 1;
+        let link = LinkId(self.link_count);
         self.input(Input::LinkUp {
             link,
             peer: identity.clone(),

@@ -39,7 +39,11 @@ fn task_lost_by_a_faulty_worker_runs_on_another_worker() {
     harness.take_frames(master);
     harness.lose(faulty, first(1), Loss::HostFault);
     let frames = harness.take_frames(master);
-    assert_eq!(summarize(&frames).lost, [], "no loss is reported to the master");
+    assert_eq!(
+        summarize(&frames).lost,
+        [],
+        "no loss is reported to the master"
+    );
     assert_eq!(
         last_offered_cores(&frames),
         Some(1),

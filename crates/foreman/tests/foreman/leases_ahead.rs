@@ -79,7 +79,11 @@ fn successor_starts_without_the_master_once_its_predecessor_is_durable() {
         _ => None,
     });
     let (tasks, gate) = assigned.expect("the successor is assigned");
-    assert_eq!(gate, harness.lsn(), "the assignment waits until the result is durable");
+    assert_eq!(
+        gate,
+        harness.lsn(),
+        "the assignment waits until the result is durable"
+    );
     let [Assigned { task, body, .. }] = &tasks[..] else {
         panic!("{tasks:?}")
     };

@@ -72,7 +72,7 @@ fn full_disk_evicts_reserve_inputs() {
     harness.assign(master, MASTER, 1, &[first(1)], &[1]);
     harness.finish_fetch(master, 1, FetchResult::DiskFull);
 
-    assert_eq!(harness.forgotten, [digest(2)]);
+    assert_eq!(harness.deleted_files, [digest(2)]);
 }
 
 #[test]

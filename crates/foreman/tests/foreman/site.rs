@@ -507,7 +507,11 @@ fn a_task_is_placed_while_its_input_streams_and_waits_again_if_that_stops() {
     );
     harness.finish_fetch(master, 9, FetchResult::Failed);
     harness.finish(worker, first(1), &[]);
-    assert_eq!(assigned(&mut harness), [], "task 2 waits for the input again");
+    assert_eq!(
+        assigned(&mut harness),
+        [],
+        "task 2 waits for the input again"
+    );
     harness.finish_fetch(master, 9, FetchResult::Stored);
     assert_eq!(assigned(&mut harness), [first(2)]);
 }
@@ -535,7 +539,7 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     harness.finish_fetch(master, 7, FetchResult::DiskFull);
     harness.finish_fetch(master, 8, FetchResult::DiskFull);
     assert_eq!(
-        harness.forgotten,
+        harness.deleted_files,
         [digest(8)],
         "the partial download of file 8 is deleted"
     );

@@ -47,7 +47,11 @@ fn first_result_wins_and_the_other_run_is_cancelled() {
         assert_eq!(summary.cancelled, [first(11)]);
         harness.finish(loser, first(11), &[2]);
         let summary = summarize(&harness.take_frames(loser));
-        assert_eq!(summary.cancelled, [first(11)], "the second result is rejected");
+        assert_eq!(
+            summary.cancelled,
+            [first(11)],
+            "the second result is rejected"
+        );
         harness.finish_fetch(winner, 1, FetchResult::Stored);
         let summary = summarize(&harness.take_frames(winner));
         assert_eq!(summary.acked, [first(11)]);

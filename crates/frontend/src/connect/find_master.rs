@@ -638,7 +638,8 @@ mod tests {
             assert_eq!(find(registered, "node7"), Ok(here), "{registered}");
         }
         assert_eq!(find("0.0.0.0:9123\nlocalhost\n", "node7"), Ok(here));
-        let error = find("127.0.0.1:9123\nnode7\n", "node8").expect_err("another host's loopback address is unreachable");
+        let error = find("127.0.0.1:9123\nnode7\n", "node8")
+            .expect_err("another host's loopback address is unreachable");
         assert!(error.contains("runs on node7"), "{error}");
         let elsewhere = "10.1.2.3:9123\nnode7\n";
         assert_eq!(

@@ -174,7 +174,7 @@ impl CommandFiles {
     fn search<'a, 'd>(&'a self, declarations: &'a Declarations<'d>) -> Search<'a, 'd> {
         let (files, found) = (self, Vec::new());
         Search {
-            files,
+            finder: files,
             declared: declarations,
             found,
         }
@@ -191,7 +191,7 @@ impl CommandFiles {
 
 /// The search for the files of one task.
 struct Search<'a, 'd> {
-    files: &'a CommandFiles,
+    finder: &'a CommandFiles,
     declared: &'a Declarations<'d>,
     found: Vec<NamedFile>,
 }
@@ -208,7 +208,7 @@ impl Search<'_, '_> {
     /// Adds the files that `word` names. `original` is the same word with the paths as the user typed
     /// them.
     fn add_word(&mut self, original: &CommandWord, word: &CommandWord) {
-        let exists = || self.files.entries.contains(&word.text);
+        let exists = || self.finder.entries.contains(&word.text);
         if word.is_overwritten && exists() && (self.declared.outputs)().covers(&word.text) {
             // Do not upload the file, because it is the result of an earlier run.
             return;
@@ -226,7 +226,7 @@ impl Search<'_, '_> {
             // For compatibility with earlier releases, upload an option's value even if it is an
             // output.
             let is_value = word.starts_with('-') && word.ends_with(part);
-            let exists = || self.files.entries.find(original) != LocalEntry::None;
+            let exists = || self.finder.entries.find(original) != LocalEntry::None;
             if is_value || exists() && !(self.declared.outputs)().has_name(part) {
                 self.add_path(original, part);
             }
@@ -241,10 +241,10 @@ impl Search<'_, '_> {
         // A file name may be derived from an argument, as in `{}.bai`. Look for that file next to
         // the argument's original path, not its sandbox path.
         let is_next_to_argument = original != word
-            && self.files.entries.find(original) != LocalEntry::None
+            && self.finder.entries.find(original) != LocalEntry::None
             && !(self.declared.outputs)().has_name(word);
         let path = if is_next_to_argument { original } else { word };
-        match self.files.entries.find(path) {
+        match self.finder.entries.find(path) {
             LocalEntry::Uploaded => self.push(path, word),
             LocalEntry::Large => self.warn_of_large_directory(path),
             LocalEntry::None => {}
@@ -262,18 +262,18 @@ impl Search<'_, '_> {
                 path.strip_prefix(&original_base).unwrap_or(path)
             )
         };
-        let mut paths = self.files.listings.matches(original);
+        let mut paths = self.finder.listings.matches(original);
         paths.retain(|path| !(self.declared.outputs)().is_result_of(pattern, &name_of(path)));
         if local_entries::is_within_limit(&paths) {
             for path in paths
                 .iter()
-                .filter(|path| self.files.entries.contains(path))
+                .filter(|path| self.finder.entries.contains(path))
             {
                 self.push(path, &name_of(path));
             }
         } else if self.has_undeclared_path(&paths) {
-            let (limit, syntax) = (local_entries::describe_limit(), self.files.syntax);
-            self.files.warn(format!(
+            let (limit, syntax) = (local_entries::describe_limit(), self.finder.syntax);
+            self.finder.warn(format!(
                 "the files that {} matches are {limit}, so they are not sent: add {} or {}",
                 printable(original),
                 syntax.input(original),
@@ -289,9 +289,9 @@ impl Search<'_, '_> {
     }
 
     fn warn_of_large_directory(&self, path: &str) {
-        let syntax = self.files.syntax;
+        let syntax = self.finder.syntax;
         if !(self.declared.inputs)().overlaps(path) && !(self.declared.outputs)().has_name(path) {
-            self.files.warn(format!(
+            self.finder.warn(format!(
                 "{} has {}, so it is not uploaded automatically: add {} or {}",
                 printable(path),
                 local_entries::describe_limit(),
@@ -304,7 +304,7 @@ impl Search<'_, '_> {
     /// Warns if a name that is computed at run time, approximated by `pattern`, matches files that
     /// are not uploaded.
     fn warn_of_computed_name(&self, pattern: &str, row: &Row) {
-        let mut paths = self.files.listings.matches(pattern);
+        let mut paths = self.finder.listings.matches(pattern);
         let inputs = (self.declared.inputs)();
         if pattern.starts_with('/') || paths.iter().any(|path| inputs.covers(path)) {
             return;
@@ -313,8 +313,8 @@ impl Search<'_, '_> {
         let uploads: SentFiles = found.chain(&row.values).collect();
         paths.retain(|path| !uploads.covers(path) && !(self.declared.outputs)().covers(path));
         if let Some(path) = paths.first() {
-            let syntax = self.files.syntax;
-            self.files.warn(format!(
+            let syntax = self.finder.syntax;
+            self.finder.warn(format!(
                 "the command computes a name like {}, and such files are not sent: add {} or {}",
                 printable(path),
                 syntax.input(pattern),
@@ -328,13 +328,13 @@ impl Search<'_, '_> {
     fn warn_of_unexpanded_glob(&self, word: &str) {
         // In `a.*` and `[0-9]*`, the star belongs to a regular expression.
         let is_wildcard = word.contains('*') && !word.contains(".*") && !word.contains("]*");
-        if !is_wildcard || word.starts_with('/') || self.files.entries.contains(word) {
+        if !is_wildcard || word.starts_with('/') || self.finder.entries.contains(word) {
             return;
         }
-        let mut paths = self.files.listings.matches(word);
+        let mut paths = self.finder.listings.matches(word);
         paths.retain(|path| !(self.declared.outputs)().covers(path));
         if self.has_undeclared_path(&paths) {
-            self.files.warn(
+            self.finder.warn(
                 "no shell expands the * unless the command is one quoted string, and the files that it \
                  matches are not sent: quote the whole command as one argument, or send them as inputs"
                     .to_owned(),
@@ -345,11 +345,11 @@ impl Search<'_, '_> {
     /// Warns that `*` or `.` covers only the uploaded files. `subject` is the start of the message,
     /// such as "* matches".
     fn warn_of_all_files(&self, subject: &str) {
-        let mut paths = self.files.listings.matches("*");
+        let mut paths = self.finder.listings.matches("*");
         paths.retain(|path| !(self.declared.outputs)().has_name(path));
-        let syntax = self.files.syntax;
+        let syntax = self.finder.syntax;
         if self.has_undeclared_path(&paths) {
-            self.files.warn(format!(
+            self.finder.warn(format!(
                 "{subject} only the files that are sent, not all of this directory: add {} or {}",
                 syntax.input("*"),
                 syntax.in_place()

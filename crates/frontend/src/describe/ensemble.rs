@@ -92,7 +92,7 @@ pub struct Ensemble {
     command_pattern: CommandPattern,
     /// The files that the command names and that all tasks share.
     command_files: Vec<NamedFile>,
-    files: CommandFiles,
+    file_finder: CommandFiles,
     /// The outputs of all tasks, computed lazily.
     declared_outputs: OnceLock<DeclaredOutputs>,
     /// Warnings that have not been shown yet.
@@ -185,7 +185,7 @@ impl Ensemble {
             row_options: row_options.collect::<Result<_, _>>()?,
             command: command.words,
             command_files: command.renamed_files,
-            files: CommandFiles::new(entries, Syntax::CommandLine),
+            file_finder: CommandFiles::new(entries, Syntax::CommandLine),
             declared_outputs: OnceLock::new(),
             warnings: Mutex::new(warnings),
             shared_inputs: Mutex::default(),
@@ -413,7 +413,7 @@ impl Ensemble {
         let command = self.command_pattern.fill(row);
         name.ends_with('/')
             || command.iter().any(|word| word.contains(&dir_prefix))
-            || self.files.entries().is_directory(&local_dir)
+            || self.file_finder.entries().is_directory(&local_dir)
     }
 
     /// Rejects outputs that cannot be written because another entry is in the way or the directory
@@ -537,7 +537,7 @@ impl Ensemble {
 
     fn task(&self, input_files: &mut InputFiles, row: &Row) -> Result<TaskBody, EnsembleError> {
         let mut sandbox_files = SandboxFiles::new(row.number, &self.excluded_paths);
-        let (sandbox_row, mut named_files) = name_arguments(row, self.files.entries())?;
+        let (sandbox_row, mut named_files) = name_arguments(row, self.file_finder.entries())?;
         named_files.extend(self.find_row_files(row, &sandbox_row));
         for NamedFile { path, name } in &named_files {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
@@ -613,7 +613,7 @@ impl Ensemble {
     ) -> Result<(), EnsembleError> {
         for output in outputs.iter().filter(|_| self.settings.in_place.is_none()) {
             let path = local_path(output.name.as_str());
-            if self.files.entries().is_directory(&path) {
+            if self.file_finder.entries().is_directory(&path) {
                 sandbox_files.add_directory(input_files, &output.name, &path)?;
             }
         }
@@ -686,7 +686,7 @@ impl Ensemble {
 
     fn sandbox_row(&self, position: u64) -> Option<Row> {
         let row = self.sources.row(position)?;
-        Some(name_arguments(&row, self.files.entries()).map_or(row, |(row, _)| row))
+        Some(name_arguments(&row, self.file_finder.entries()).map_or(row, |(row, _)| row))
     }
 
     /// Returns the outputs of the template (without placeholders) or of a task (with them).

@@ -264,7 +264,7 @@ impl QueueHandle {
         options.add_files(&mut task)?;
         self.state
             .notes
-            .expect(number, options, &task, self.is_private);
+            .add_submitted(number, options, &task, self.is_private);
         super::site_data::find_inputs(self, &mut task)?;
         let mut template = Arc::clone(options.template());
         if self.is_private && !(template.features.is_empty() && template.counted.is_empty()) {

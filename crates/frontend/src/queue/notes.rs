@@ -65,7 +65,7 @@ impl QueueNotes {
 
     /// Records a task that is being submitted. Skips the environment check for workers that the
     /// queue started, which inherit the submitter's environment.
-    pub fn expect(
+    pub fn add_submitted(
         &self,
         number: u64,
         options: &CheckedOptions,

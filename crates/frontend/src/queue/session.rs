@@ -97,9 +97,9 @@ impl QueueSession<'_> {
     }
 
     /// Serves the queue until it is closed.
-    pub(super) async fn run(self, mut position: SubmitProgress) -> Result<(), QueueError> {
+    pub(super) async fn run(self, mut progress: SubmitProgress) -> Result<(), QueueError> {
         let result = tokio::select! {
-            result = self.handle_requests(&mut position) => result,
+            result = self.handle_requests(&mut progress) => result,
             result = self.receive_outcomes() => result,
             result = self.acknowledge_outcomes() => result,
             result = self.read_live_output() => result,
@@ -108,7 +108,7 @@ impl QueueSession<'_> {
         self.state.notes.summarize(true);
         result?;
         let release_request = ReleaseKeys {
-            tasks: position.keys.released(self.state.taken_tasks()),
+            tasks: progress.keys.released(self.state.taken_tasks()),
             // On the queue's own master, release the keys of all delivered tasks, because no other
             // application uses them.
             includes_delivered: self.master_use == MasterUse::Exclusive,
@@ -271,20 +271,20 @@ impl QueueSession<'_> {
     /// Submits the unsent tasks, each after its predecessors.
     async fn submit(
         &self,
-        position: &mut SubmitProgress,
+        progress: &mut SubmitProgress,
         when_full: WhenFull,
     ) -> Result<(), QueueError> {
         if when_full == WhenFull::Fail {
-            let waiting = position.unsent.take_waiting(usize::MAX);
-            self.submit_independent_tasks(waiting, position, when_full)
+            let waiting = progress.unsent.take_waiting(usize::MAX);
+            self.submit_independent_tasks(waiting, progress, when_full)
                 .await?;
         }
         loop {
-            let ready_tasks = self.take_ready_tasks(position).await?;
+            let ready_tasks = self.take_ready_tasks(progress).await?;
             if ready_tasks.is_empty() {
                 return Ok(());
             }
-            self.submit_independent_tasks(ready_tasks, position, when_full)
+            self.submit_independent_tasks(ready_tasks, progress, when_full)
                 .await?;
         }
     }
@@ -293,22 +293,22 @@ impl QueueSession<'_> {
     /// unsent predecessor. Returns the tasks that must be sent to the master.
     async fn take_ready_tasks(
         &self,
-        position: &mut SubmitProgress,
+        progress: &mut SubmitProgress,
     ) -> Result<Vec<PendingTask>, QueueError> {
         let (mut ready_tasks, mut numbers, mut replaced) =
             (Vec::new(), BTreeSet::new(), Vec::new());
-        while let Some(mut task) = position.unsent.unchecked.pop_front() {
+        while let Some(mut task) = progress.unsent.unchecked.pop_front() {
             let is_unsent =
-                |number| numbers.contains(&number) || position.unsent.waiting.contains_key(&number);
+                |number| numbers.contains(&number) || progress.unsent.waiting.contains_key(&number);
             if dependency_numbers(&task.body).any(is_unsent) {
-                position.unsent.unchecked.push_front(task);
+                progress.unsent.unchecked.push_front(task);
                 break;
             }
             if let Err(missing) = self.state.resolve_dependencies(task.number, &mut task.body) {
                 self.fail(task, TaskError::PredecessorNotSubmitted(missing));
                 continue;
             }
-            if let Some(detail) = self.check_key(&task, &mut position.keys) {
+            if let Some(detail) = self.check_key(&task, &mut progress.keys) {
                 self.fail(task, TaskError::Refused(detail.to_owned()));
                 continue;
             }
@@ -320,7 +320,7 @@ impl QueueSession<'_> {
             let earlier = match self.state.map_rows.adopted_task(task.number) {
                 Some(id) => EarlierTask::Continued(id),
                 None => {
-                    position
+                    progress
                         .legacy_keys
                         .take_earlier(&self.client, &task)
                         .await?
@@ -344,8 +344,8 @@ impl QueueSession<'_> {
 
     /// Submits the next group of the tasks that wait for disk space at the master, if the previous
     /// group has finished.
-    async fn submit_next_group(&self, position: &mut SubmitProgress) -> Result<(), QueueError> {
-        let unsent = &mut position.unsent;
+    async fn submit_next_group(&self, progress: &mut SubmitProgress) -> Result<(), QueueError> {
+        let unsent = &mut progress.unsent;
         unsent.awaited = self.find_open(&unsent.awaited).await?;
         if !unsent.awaited.is_empty() {
             return Ok(());
@@ -378,13 +378,13 @@ impl QueueSession<'_> {
         };
         let group = unsent.take_waiting(count);
         let numbers = Vec::from_iter(group.iter().map(|task| task.number));
-        self.submit_independent_tasks(group, position, WhenFull::Fail)
+        self.submit_independent_tasks(group, progress, WhenFull::Fail)
             .await?;
-        if position.unsent.waiting.is_empty() {
+        if progress.unsent.waiting.is_empty() {
             // Reset the grouping, because the disk may have been full only temporarily.
-            position.unsent.groups = InputGroups::default();
+            progress.unsent.groups = InputGroups::default();
         } else {
-            position.unsent.awaited = self.state.open_tasks(Some(&numbers)).into_iter().collect();
+            progress.unsent.awaited = self.state.open_tasks(Some(&numbers)).into_iter().collect();
         }
         Ok(())
     }
@@ -427,7 +427,7 @@ impl QueueSession<'_> {
     async fn submit_independent_tasks(
         &self,
         tasks: Vec<PendingTask>,
-        position: &mut SubmitProgress,
+        progress: &mut SubmitProgress,
         when_full: WhenFull,
     ) -> Result<(), QueueError> {
         let templates = if self.client.supports_task_keys() {
@@ -445,7 +445,7 @@ impl QueueSession<'_> {
                 // results.
                 self.client.release_files().await;
                 let with_inputs = batch.extract_if(.., |task| !task.files.is_empty());
-                position
+                progress
                     .unsent
                     .waiting
                     .extend(with_inputs.map(|task| (task.number, task)));
@@ -453,7 +453,7 @@ impl QueueSession<'_> {
                 self.fail_refused(&mut batch, &upload_errors).await?;
             }
             if !batch.is_empty() {
-                self.submit_batch(&batch, position).await?;
+                self.submit_batch(&batch, progress).await?;
             }
         }
         Ok(())
@@ -499,9 +499,9 @@ impl QueueSession<'_> {
     async fn submit_batch(
         &self,
         batch: &[PendingTask],
-        position: &mut SubmitProgress,
+        progress: &mut SubmitProgress,
     ) -> Result<(), QueueError> {
-        position.log.announce(position.next_task, batch)?;
+        progress.log.announce(progress.next_task, batch)?;
         let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
         let buffers: Vec<Digest> = batch.iter().flat_map(|task| task.buffers.clone()).collect();
         if batch[0].key.is_some() {
@@ -509,14 +509,14 @@ impl QueueSession<'_> {
             // result again only after the first delivery is acknowledged, so acknowledge first.
             self.acknowledge_accepted().await?;
         }
-        match self.send_batch(batch, &mut position.legacy_keys).await {
+        match self.send_batch(batch, &mut progress.legacy_keys).await {
             Ok(ranges) => {
                 let tasks = ranges.iter().copied().flat_map(tasks_of).zip(batch);
                 let tasks = Vec::from_iter(tasks);
-                position.log.add_keyed(tasks.iter().copied())?;
+                progress.log.add_keyed(tasks.iter().copied())?;
                 for (id, task) in &tasks {
-                    position.next_task = position.next_task.max(TaskId(id.0 + 1));
-                    position.keys.add(*id, task);
+                    progress.next_task = progress.next_task.max(TaskId(id.0 + 1));
+                    progress.keys.add(*id, task);
                 }
                 let identify = |(id, task): &(TaskId, &PendingTask)| {
                     Some((task.number, self.client.identify(*id)?))

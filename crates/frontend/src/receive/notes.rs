@@ -68,7 +68,7 @@ pub struct RunNotes {
     /// The workers that ran a shell command in `sh` instead of bash.
     without_bash: Occurrences,
     /// The names of processes that were killed when their task ended.
-    killed: Occurrences,
+    killed_processes: Occurrences,
     /// Whether a task has failed for a reason other than a missing program.
     has_failure: bool,
     has_sandboxes: bool,
@@ -118,7 +118,8 @@ impl RunNotes {
             self.without_bash.add([run_result.worker.clone()]);
         }
         if !run_result.killed_processes.is_empty() {
-            self.killed.add(run_result.killed_processes.iter().cloned());
+            self.killed_processes
+                .add(run_result.killed_processes.iter().cloned());
         }
         let missing = MissingProgram::find(run_result, &stderr, task);
         self.has_failure |= run_result.result.is_err() && missing.is_none();
@@ -203,12 +204,12 @@ impl RunNotes {
 
     /// Returns the less important notes, for the final summary.
     pub fn summary(&self) -> Vec<String> {
-        let killed = (self.killed.tasks > 0).then(|| {
+        let killed = (self.killed_processes.tasks > 0).then(|| {
             format!(
                 "{} left background processes running, which were killed: {}; \
                  `wait` at the end of the command or script lets them finish",
-                self.killed.tasks(),
-                self.killed.names()
+                self.killed_processes.tasks(),
+                self.killed_processes.names()
             )
         });
         killed

@@ -50,10 +50,10 @@ struct PlacementState {
     /// The files that earlier runs delivered, loaded lazily.
     deliveries: Option<DeliveryFinder>,
     /// The most recently written results.
-    written: HashMap<FileKey, WrittenResult>,
-    /// The previous generation of `written`. Results older than both maps are still not
+    recent_results: HashMap<FileKey, WrittenResult>,
+    /// The previous generation of `recent_results`. Results older than both maps are still not
     /// overwritten, because their change times are later than `started_at`.
-    older: HashMap<FileKey, WrittenResult>,
+    older_results: HashMap<FileKey, WrittenResult>,
     /// The files written for each task, until `take_files` removes them.
     files: HashMap<TaskId, Vec<PlacedFile>>,
     notes: ResultNotes,
@@ -83,7 +83,7 @@ type FileKey = (u64, u64, Vec<u8>);
 
 /// Maximum number of overwritten files that a note lists.
 const REPLACED_NAMES_MAX: usize = 5;
-/// Maximum number of entries in `written` (about 20 MB).
+/// Maximum number of entries in `recent_results` (about 20 MB).
 const GENERATION_RESULTS_MAX: usize = 100_000;
 
 /// Notes about results for the user.
@@ -272,16 +272,16 @@ impl ResultPlaces {
         let key = |name: &[u8]| (device, inode, name.to_vec());
         let mut state = self.lock();
         // Rotate the two maps to bound the memory, however many results a command receives.
-        if self.started_at.is_some() && state.written.len() >= GENERATION_RESULTS_MAX {
-            state.older = std::mem::take(&mut state.written);
+        if self.started_at.is_some() && state.recent_results.len() >= GENERATION_RESULTS_MAX {
+            state.older_results = std::mem::take(&mut state.recent_results);
         }
         let mut origin = state.origins.get(&task).copied().unwrap_or_default();
         origin.submitted = origin.submitted.into_iter().chain(self.started_at).min();
         let (source, file_key) = (origin.recorded, key(name));
         let existing = match state
-            .written
+            .recent_results
             .get(&file_key)
-            .or_else(|| state.older.get(&file_key))
+            .or_else(|| state.older_results.get(&file_key))
         {
             // A repeated download, or equal contents: replacing the file loses nothing.
             Some(other) if other.task == task || other.digest == digest => None,
@@ -317,7 +317,7 @@ impl ResultPlaces {
             source,
             provenance: origin.provenance,
         };
-        let previous = state.written.insert(key(&name), result);
+        let previous = state.recent_results.insert(key(&name), result);
         if let Some(reason) = reason.filter(|_| previous.is_none()) {
             state.notes.apart.push(RenamedResult {
                 task,

@@ -31,7 +31,7 @@ pub struct EarlierRuns {
     pub numbers: HashSet<u64>,
     /// Whether the latest task with each command line succeeded, keyed by the command line's
     /// digest.
-    commands: HashMap<u64, bool>,
+    success_by_command: HashMap<u64, bool>,
     writes: HashMap<String, Vec<Write>>,
 }
 
@@ -73,7 +73,7 @@ pub struct TaskHistory {
     pub runs: Vec<usize>,
     /// The first submit since the last outcome. Files that did not exist at that time were created
     /// by the task.
-    first_open: Option<Submitted>,
+    first_unfinished: Option<Submitted>,
 }
 
 /// One submit of a task.
@@ -195,7 +195,7 @@ impl EarlierRuns {
                     .planned
                     .insert((planned.number, planned.read_at), Arc::clone(&planned));
                 if let Some(killed_submit) = task
-                    .first_open
+                    .first_unfinished
                     .as_ref()
                     .filter(|_| replay.before_kill.is_none())
                 {
@@ -205,7 +205,7 @@ impl EarlierRuns {
                         .map(InputsByPath::of);
                 }
                 task.open = Some(Submitted { run, planned });
-                task.first_open = task.first_open.take().or_else(|| task.open.clone());
+                task.first_unfinished = task.first_unfinished.take().or_else(|| task.open.clone());
                 task.last.clone_from(&task.open);
                 task.runs.push(run);
             }
@@ -213,7 +213,7 @@ impl EarlierRuns {
             RunEntry::Withdrawn(identity) => {
                 let task = self.tasks.entry(identity).or_default();
                 task.open = None;
-                task.first_open.take_if(|first| first.run == run);
+                task.first_unfinished.take_if(|first| first.run == run);
             }
             RunEntry::Directory(fingerprint, listing) => {
                 drop(self.directories.insert(fingerprint, listing))
@@ -261,7 +261,7 @@ impl EarlierRuns {
         }
         let task = self.tasks.entry(end.identity).or_default();
         let killed_submit = task
-            .first_open
+            .first_unfinished
             .take()
             .filter(|first| first.run != run && self.runs[run].start.is_in_place);
         let inputs_before_kill = killed_submit.and_then(|killed_submit| {
@@ -289,7 +289,8 @@ impl EarlierRuns {
         self.runs[run].expect_scan(end.read_at);
         let command = short_digest(&std::mem::take(&mut end.command));
         if !end.is_cancelled {
-            self.commands.insert(command, end.failure.is_none());
+            self.success_by_command
+                .insert(command, end.failure.is_none());
             self.numbers.insert(end.number);
         }
         let task = self.tasks.entry(end.identity).or_default();
@@ -355,7 +356,9 @@ impl EarlierRuns {
     /// Returns whether the latest finished task with this command line succeeded, regardless of its
     /// identity.
     pub fn has_succeeded(&self, command: &str) -> Option<bool> {
-        self.commands.get(&short_digest(&command)).copied()
+        self.success_by_command
+            .get(&short_digest(&command))
+            .copied()
     }
 
     /// Returns the time at which the inputs of a task were read.

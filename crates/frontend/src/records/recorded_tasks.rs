@@ -191,9 +191,9 @@ impl RecordedTasks {
         let is_listed = read_at.map_or(run.planned.contains_key(&number), |time| {
             run.retried.contains_key(&(number, time))
         });
-        let is_left_out =
+        let exceeds_legacy_limit =
             run.start.version == 0 && run.start.job_log.is_empty() && number > LEGACY_TASKS_MAX;
-        if !is_listed && !is_left_out {
+        if !is_listed && !exceeds_legacy_limit {
             // Read the record's new lines, because the run may still have been submitting when the
             // record was loaded.
             run.read_new_entries()?;

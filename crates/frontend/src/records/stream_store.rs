@@ -180,13 +180,17 @@ mod tests {
         let failed = add(0, false);
         let done = Vec::from_iter((1..=200).map(|n| add(n, true)));
 
-        let [stdout, stderr] = failed.read(state.path()).expect("the failed task's streams are not evicted");
+        let [stdout, stderr] = failed
+            .read(state.path())
+            .expect("the failed task's streams are not evicted");
         assert_eq!(
             (stdout.len(), stderr, failed.written),
             (64 << 10, vec![0], [70_001, 1])
         );
         assert_eq!(done[0].read(state.path()), None);
-        let [stdout, stderr] = done[199].read(state.path()).expect("the newest streams are not evicted");
+        let [stdout, stderr] = done[199]
+            .read(state.path())
+            .expect("the newest streams are not evicted");
         assert_eq!((stdout.last(), stderr), (Some(&200), vec![200]));
         let segments = fs::read_dir(state.path().join(STREAMS_DIR))
             .expect("the segment directory exists")

@@ -151,7 +151,7 @@ impl OutputPatterns {
 pub struct SubmitRecorder {
     path: PathBuf,
     file: File,
-    began: Option<FileTime>,
+    started_at: Option<FileTime>,
     description: Arc<SubmitDescription>,
     first: Option<TaskId>,
 }
@@ -177,7 +177,7 @@ impl SubmitRecorder {
             )],
         )?;
         Ok(SubmitRecorder {
-            began: Some(began),
+            started_at: Some(began),
             path,
             file,
             description: Arc::default(),
@@ -226,7 +226,7 @@ impl SubmitRecorder {
                         incarnation: issued.incarnation,
                         range: (task, task),
                         submit,
-                        at: self.began,
+                        at: self.started_at,
                         output_dir,
                         description: Arc::clone(&self.description),
                     }),
@@ -257,7 +257,7 @@ pub struct SubmittedTasks {
     parts: BTreeMap<(Incarnation, TaskId), SubmitRange>,
     reported: BTreeMap<Incarnation, TaskSet>,
     /// The run that each task range belongs to, keyed by incarnation and first task.
-    in_runs: BTreeMap<(Incarnation, TaskId), (RunPart, RowRun)>,
+    runs_by_task: BTreeMap<(Incarnation, TaskId), (RunPart, RowRun)>,
     unplaced: Vec<(Vec<TaskIdentity>, String)>,
     retried: Vec<TaskIdentity>,
 }
@@ -391,8 +391,10 @@ impl SubmittedTasks {
     /// Returns a task's recorded run, and its number in that run.
     pub fn place_in_run(&self, client: &Client, task: TaskId) -> Option<(RunPart, u64)> {
         let incarnation = client.identify(task)?.incarnation;
-        let ((entry_incarnation, _), (run, rows)) =
-            self.in_runs.range(..=(incarnation, task)).next_back()?;
+        let ((entry_incarnation, _), (run, rows)) = self
+            .runs_by_task
+            .range(..=(incarnation, task))
+            .next_back()?;
         Some((
             *run,
             rows.row_of(task)
@@ -404,7 +406,7 @@ impl SubmittedTasks {
     /// Returns the tasks of a recorded run, including retries, sorted by id.
     pub fn tasks_of_run(&self, client: &Client, run: u64) -> Vec<RowRun> {
         let entries = self
-            .in_runs
+            .runs_by_task
             .iter()
             .filter(|((incarnation, first), (part, _))| {
                 part.run == run
@@ -425,7 +427,7 @@ impl SubmittedTasks {
     ) -> BTreeMap<(u64, u64), (TaskId, RunPart)> {
         let mut latest_tasks = BTreeMap::new();
         for ((incarnation, _), (part, rows)) in self
-            .in_runs
+            .runs_by_task
             .iter()
             .filter(|(_, (part, _))| runs.contains(&part.run))
         {
@@ -457,7 +459,7 @@ impl SubmittedTasks {
     /// to.
     pub fn samples_of_runs(&self, tasks: &TaskSet) -> Vec<TaskId> {
         let present = self
-            .in_runs
+            .runs_by_task
             .values()
             .filter_map(|(_, rows)| tasks.present_in(rows.range()).next());
         present.map(|(first, _)| first).collect()
@@ -529,7 +531,7 @@ impl SubmittedTasks {
                 self.reported.entry(incarnation).or_default().extend(ranges)
             }
             IndexEntry::InRun(incarnation, run, rows) => {
-                self.in_runs.extend(
+                self.runs_by_task.extend(
                     rows.into_iter()
                         .map(|rows| ((incarnation, rows.first), (run, rows))),
                 );

@@ -65,7 +65,7 @@ impl<'a> Delivery<'a> {
     }
 
     /// Registers the directories from which `tasks` were submitted.
-    pub async fn expect(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
+    pub async fn register_origins(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
         let records = &mut self.recorder.lock().await.records;
         self.origins
             .directories

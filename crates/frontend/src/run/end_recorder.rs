@@ -33,7 +33,7 @@ pub(super) struct EndRecorder {
     /// that never started are ignored.
     last_end_times: BTreeMap<RunPart, u64>,
     warnings: Vec<String>,
-    has_failed: bool,
+    has_write_failed: bool,
 }
 
 struct PendingOutcome {
@@ -54,7 +54,7 @@ impl EndRecorder {
             finder: TouchFinder::default(),
             last_end_times: BTreeMap::new(),
             warnings: Vec::new(),
-            has_failed: false,
+            has_write_failed: false,
         }
     }
 
@@ -137,7 +137,7 @@ impl EndRecorder {
     pub fn write(&mut self) -> Vec<String> {
         for (part, outcomes) in std::mem::take(&mut self.pending) {
             if let Err(error) = self.write_run(part, outcomes)
-                && !std::mem::replace(&mut self.has_failed, true)
+                && !std::mem::replace(&mut self.has_write_failed, true)
             {
                 self.warnings.push(format!(
                     "results are missing in the record of run {}: {error}",

@@ -29,7 +29,7 @@ pub(crate) struct PlanRecorder {
     output_dir: PlaceholderText,
     /// The files that all tasks share, until they are recorded.
     shared: Option<FileSet>,
-    directories: HashSet<u64>,
+    recorded_directories: HashSet<u64>,
     /// For a retry, the tasks as first submitted. A retry reuses their identities, the digests that
     /// match tasks across runs. Recomputing an identity could change it, because the environment
     /// variables may differ.
@@ -62,7 +62,7 @@ impl PlanRecorder {
             versions: TaskVersions::new(start),
             output_dir,
             shared: None,
-            directories: HashSet::new(),
+            recorded_directories: HashSet::new(),
             originals: original_run
                 .flatten()
                 .map(|run| run.planned)
@@ -96,7 +96,7 @@ impl PlanRecorder {
             .versions
             .directories
             .drain()
-            .filter(|(fingerprint, _)| self.directories.insert(*fingerprint));
+            .filter(|(fingerprint, _)| self.recorded_directories.insert(*fingerprint));
         let mut entries = Vec::from_iter(
             new_directories.map(|(fingerprint, listing)| RunEntry::Directory(fingerprint, listing)),
         );

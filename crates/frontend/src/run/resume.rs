@@ -60,8 +60,8 @@ pub struct Resume {
     pending: HashMap<TaskId, KnownState>,
     /// The pending tasks of a killed run from an earlier release. The map has the tasks that match
     /// a planned task, keyed by position. The set has the remaining tasks.
-    unrecorded: (BTreeMap<u64, TaskId>, TaskSet),
-    stored: CheckedOutputs,
+    legacy_tasks: (BTreeMap<u64, TaskId>, TaskSet),
+    stored_outputs: CheckedOutputs,
     /// Successful in-place tasks whose files may be corrupt. They count as failed.
     overlapped: Vec<TaskId>,
     /// The plan's digest of unchangeable options, if the master can update tasks.
@@ -120,8 +120,8 @@ impl Resume {
             ended_at_master: HashSet::new(),
             predecessor_runs: BTreeMap::new(),
             pending: HashMap::new(),
-            unrecorded: Default::default(),
-            stored: CheckedOutputs::default(),
+            legacy_tasks: Default::default(),
+            stored_outputs: CheckedOutputs::default(),
             overlapped: Vec::new(),
             fixed_options: None,
         })
@@ -197,7 +197,7 @@ impl Resume {
                     .extend(tasks_of(entry.range).map(|task| (task, entry.state)));
             }
         }
-        self.unrecorded = legacy::find_open_tasks(
+        self.legacy_tasks = legacy::find_open_tasks(
             client,
             &plan.start.master,
             &plan.start.locate(&plan.start.job_log),
@@ -218,7 +218,7 @@ impl Resume {
             .planned_identities
             .values()
             .filter_map(|identity| Some(&self.earlier.tasks[identity].end.as_ref()?.0));
-        self.stored = check_outputs(client, &Vec::from_iter(ends)).await?;
+        self.stored_outputs = check_outputs(client, &Vec::from_iter(ends)).await?;
         Ok(())
     }
 
@@ -322,7 +322,7 @@ impl Resume {
         entries.collect()
     }
 
-    fn last_unfinished_step(&self) -> Option<u64> {
+    fn last_unfinished_predecessor_run(&self) -> Option<u64> {
         let steps: HashSet<u64> = self.predecessor_runs.values().copied().collect();
         let open = self
             .earlier
@@ -350,14 +350,14 @@ impl Resume {
                 self.planned_identities.values().copied().collect(),
             ),
             adoption: Adoption {
-                outdated: self.unrecorded.1.clone(),
+                outdated: self.legacy_tasks.1.clone(),
                 ..Adoption::default()
             },
             options: plan.ensemble.options_digest(),
             joined_run: None,
             kept_parts: KeptParts::new(),
             unfinished_step: self
-                .last_unfinished_step()
+                .last_unfinished_predecessor_run()
                 .filter(|_| plan.ensemble.sends_whole_directory()),
             resume: &self,
             plan,
@@ -366,7 +366,7 @@ impl Resume {
             self.planned_identities
                 .keys()
                 .chain(logged.ends.keys())
-                .chain(self.unrecorded.0.keys())
+                .chain(self.legacy_tasks.0.keys())
                 .copied(),
         );
         let skipped = if let Some(rest) = &plan.rest {
@@ -389,8 +389,9 @@ impl Resume {
         } = decision;
         let mut kept = comparison.kept;
         kept.unnamed = UnnamedChanges::find(plan, &self.earlier, &comparison.runs, &kept_parts)?;
-        kept.has_blocked_output = self.stored.has_changed && self.resumed == Resumed::Unchanged;
-        kept.warnings.append(&mut self.stored.warnings);
+        kept.has_blocked_output =
+            self.stored_outputs.has_changed && self.resumed == Resumed::Unchanged;
+        kept.warnings.append(&mut self.stored_outputs.warnings);
         adoption.with_dependents.extend(
             self.earlier
                 .runs
@@ -447,7 +448,7 @@ impl Decision<'_> {
                 return false;
             }
         } else if let Some(&task) = resume
-            .unrecorded
+            .legacy_tasks
             .0
             .get(&position)
             .filter(|_| history.is_none_or(|history| history.end.is_none()))
@@ -540,7 +541,7 @@ impl Decision<'_> {
         let identity = resume.planned_identities.get(&position)?;
         let &(task, place) = resume.at_master.get(identity)?;
         let last = resume.earlier.tasks[identity].last.as_ref()?;
-        (resume.pending.contains_key(&task) && !resume.unrecorded.1.contains(task))
+        (resume.pending.contains_key(&task) && !resume.legacy_tasks.1.contains(task))
             .then(|| self.adopt(position, task, place, last))
     }
 
@@ -702,7 +703,7 @@ impl Decision<'_> {
             {
                 EarlierTask::Failed
             }
-            (Some(true), Some((end, _))) if resume.stored.lost.contains(&end.identity) => {
+            (Some(true), Some((end, _))) if resume.stored_outputs.lost.contains(&end.identity) => {
                 EarlierTask::LostOutput
             }
             // Check the disk for in-place tasks, whose output may have been deleted before the

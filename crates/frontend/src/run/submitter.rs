@@ -88,7 +88,7 @@ impl Submitter {
             .transpose()?
             .map(|recorder| Arc::new(Mutex::new(recorder)));
         let (mut index, mut last) = (None, None);
-        let lists_dirs = plan.has_output_dir && !client.stores_submits();
+        let indexes_dirs = plan.has_output_dir && !client.stores_submits();
         if is_shared && policy.is_recorded && options.amends.is_empty() {
             let index = index.insert(SubmitRecorder::begin(
                 client,
@@ -99,7 +99,7 @@ impl Submitter {
                 category: ensemble.category().to_owned(),
                 ..SubmitDescription::default()
             });
-            if lists_dirs && !policy.is_windowed {
+            if indexes_dirs && !policy.is_windowed {
                 index.hold_results();
             }
             last = plan.repeat.is_none().then(|| LastSubmit {
@@ -122,7 +122,7 @@ impl Submitter {
             run,
             record,
             index,
-            indexes_output_dirs: lists_dirs,
+            indexes_output_dirs: indexes_dirs,
             last_submit: last,
         };
         submitter.add_adopted(client, adopted)?;

@@ -182,7 +182,7 @@ struct FileSender<'a> {
     /// Files that the master may lack.
     unsent: Vec<(Digest, PathBuf)>,
     /// How many more times an upload is retried because a file changed.
-    changes_left: u32,
+    retries_left: u32,
     /// State for uploading in groups when the master's disk is full. If `None`, a full disk fails
     /// the submit.
     budget: Option<InputBudget>,
@@ -193,7 +193,7 @@ impl FileSender<'_> {
         FileSender {
             client,
             unsent: Vec::new(),
-            changes_left: CHANGES_MAX,
+            retries_left: CHANGED_FILE_RETRIES_MAX,
             budget: None,
         }
     }
@@ -268,10 +268,10 @@ impl FileSender<'_> {
         }
         let changed_path = error
             .changed_path()
-            .filter(|_| self.changes_left > 0)
+            .filter(|_| self.retries_left > 0)
             .cloned()
             .ok_or(error)?;
-        self.changes_left -= 1;
+        self.retries_left -= 1;
         self.unsent.retain(|(_, path)| *path != changed_path);
         Ok(Some(changed_path))
     }
@@ -344,7 +344,7 @@ const FIRST_PART_ROWS: u64 = 64;
 pub const SUBMITTED_PARTS_MAX: usize = 64;
 
 /// Maximum number of times per ensemble that a file may change during its upload.
-const CHANGES_MAX: u32 = 1_000;
+const CHANGED_FILE_RETRIES_MAX: u32 = 1_000;
 
 /// Interval at which the shared files are uploaded again if missing. The master deletes them if the
 /// connection breaks and all submitted tasks have ended.

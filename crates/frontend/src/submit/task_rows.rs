@@ -10,13 +10,13 @@ use crate::submit::submit_ensemble::SubmittedPart;
 #[derive(Debug, Default)]
 pub struct TaskRows {
     /// Sorted by first task.
-    runs: Vec<Run>,
+    segments: Vec<Segment>,
     submitted: u64,
 }
 
 /// Consecutive tasks that map to consecutive rows.
 #[derive(Debug)]
-struct Run {
+struct Segment {
     first_task: TaskId,
     first_row: u64,
     count: u64,
@@ -32,15 +32,17 @@ impl TaskRows {
         let mut row = submitted.at;
         for (first, last) in submitted.ranges {
             let count = last.0 - first.0 + 1;
-            let next_index = self.runs.partition_point(|run| run.first_task < first);
+            let next_index = self
+                .segments
+                .partition_point(|segment| segment.first_task < first);
             match next_index
                 .checked_sub(1)
-                .map(|previous| &mut self.runs[previous])
+                .map(|previous| &mut self.segments[previous])
             {
-                Some(run) if run.is_followed_by(first, row) => run.count += count,
-                Some(_) | None => self.runs.insert(
+                Some(segment) if segment.is_followed_by(first, row) => segment.count += count,
+                Some(_) | None => self.segments.insert(
                     next_index,
-                    Run {
+                    Segment {
                         first_task: first,
                         first_row: row,
                         count,
@@ -55,20 +57,24 @@ impl TaskRows {
 
     /// Returns the row of a task, counted from 0.
     pub fn row(&self, task: TaskId) -> Option<u64> {
-        let next_index = self.runs.partition_point(|run| run.first_task <= task);
-        let run = self.runs.get(next_index.checked_sub(1)?)?;
-        let offset = task.0 - run.first_task.0;
-        (offset < run.count).then(|| run.first_row + offset)
+        let next_index = self
+            .segments
+            .partition_point(|segment| segment.first_task <= task);
+        let segment = self.segments.get(next_index.checked_sub(1)?)?;
+        let offset = task.0 - segment.first_task.0;
+        (offset < segment.count).then(|| segment.first_row + offset)
     }
 
     /// Marks a task as ended. Call this only once per task. A range is dropped when all its tasks
     /// have ended.
     pub fn mark_ended(&mut self, task: TaskId) {
-        let next_index = self.runs.partition_point(|run| run.first_task <= task);
+        let next_index = self
+            .segments
+            .partition_point(|segment| segment.first_task <= task);
         if let Some(index) = next_index.checked_sub(1) {
-            self.runs[index].ended += 1;
-            if self.runs[index].ended == self.runs[index].count {
-                self.runs.remove(index);
+            self.segments[index].ended += 1;
+            if self.segments[index].ended == self.segments[index].count {
+                self.segments.remove(index);
             }
         }
     }
@@ -76,11 +82,11 @@ impl TaskRows {
     /// Returns the id ranges that are still tracked, merging adjacent ones.
     pub fn ranges(&self) -> Vec<TaskRange> {
         let mut ranges: Vec<TaskRange> = Vec::new();
-        for run in &self.runs {
-            let last = TaskId(run.first_task.0 + run.count - 1);
+        for segment in &self.segments {
+            let last = TaskId(segment.first_task.0 + segment.count - 1);
             match ranges.last_mut() {
-                Some((_, previous)) if previous.0 + 1 == run.first_task.0 => *previous = last,
-                Some(_) | None => ranges.push((run.first_task, last)),
+                Some((_, previous)) if previous.0 + 1 == segment.first_task.0 => *previous = last,
+                Some(_) | None => ranges.push((segment.first_task, last)),
             }
         }
         ranges
@@ -92,7 +98,7 @@ impl TaskRows {
     }
 }
 
-impl Run {
+impl Segment {
     fn is_followed_by(&self, task: TaskId, row: u64) -> bool {
         self.first_task.0 + self.count == task.0 && self.first_row + self.count == row
     }

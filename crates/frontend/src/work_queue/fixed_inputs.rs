@@ -29,7 +29,7 @@ type FileState = (u64, u64, u64, i64, i64);
 impl FixedInputs {
     /// Copies the small input files into memory. Returns whether `submit` must wait for the upload
     /// of the others.
-    pub fn fix(&mut self, now_ms: u64, inputs: &mut [NewInput]) -> bool {
+    pub fn capture(&mut self, now_ms: u64, inputs: &mut [NewInput]) -> bool {
         let mut must_wait = false;
         for input in inputs {
             let InputSource::Path(path) = &input.source else {

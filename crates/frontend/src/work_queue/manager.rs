@@ -136,7 +136,7 @@ impl SharedManager {
             if manager.logs.is_stats_due() {
                 manager.log_stats();
             }
-            if let Some(report) = manager.take(tag) {
+            if let Some(report) = manager.take_ended(tag) {
                 return Ok(Waited::Ended(Box::new(report)));
             }
             if manager.first_task(tag).is_none() {
@@ -167,7 +167,7 @@ impl Manager {
         let template = self.listener.queue.share_template(template)?;
         self.open_inputs.add(&spec);
         let result = spec.translate().and_then(|(mut task, watched)| {
-            let must_wait = self.fixed_inputs.fix(wall_ms(), &mut task.inputs);
+            let must_wait = self.fixed_inputs.capture(wall_ms(), &mut task.inputs);
             let ready = ReadyTask {
                 template,
                 task,
@@ -194,7 +194,7 @@ impl Manager {
         let allocated = entry.allocated.clone();
         self.add(entry);
         if let Some(error) = input_error {
-            self.end(id, TaskReport::not_submitted(&error));
+            self.record_report(id, TaskReport::not_submitted(&error));
         }
         Ok((id, allocated))
     }
@@ -202,7 +202,7 @@ impl Manager {
     /// Adds a task that could not be submitted, so that a wait returns it with the reason. Returns its id.
     pub fn add_refused(&mut self, spec: &TaskSpec, error: &CallError) -> u64 {
         let id = self.add(self.entry_of(spec));
-        self.end(id, TaskReport::not_submitted(error));
+        self.record_report(id, TaskReport::not_submitted(error));
         id
     }
 
@@ -216,7 +216,7 @@ impl Manager {
             .filter(|(_, entry)| !matches!(entry.stage, Stage::Ended { .. }));
         for id in unfinished.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.withdraw(id);
-            self.end(id, TaskReport::not_submitted(error));
+            self.record_report(id, TaskReport::not_submitted(error));
         }
     }
 
@@ -323,7 +323,7 @@ impl Manager {
         {
             match self.send(id, ready) {
                 Ok(number) => self.tasks.mark_sent(id, number),
-                Err(error) => self.end(id, TaskReport::not_submitted(&error)),
+                Err(error) => self.record_report(id, TaskReport::not_submitted(&error)),
             }
         }
     }
@@ -353,7 +353,7 @@ impl Manager {
     /// Ends a held or sent task, and sends the next held task of its category.
     fn finish(&mut self, id: u64, report: TaskReport) {
         let category = self.withdraw(id);
-        self.end(id, report);
+        self.record_report(id, report);
         if let Some(category) = category {
             self.send_held_tasks(&category);
         }
@@ -378,13 +378,13 @@ impl Manager {
         Some(entry.category.clone())
     }
 
-    fn end(&mut self, id: u64, report: TaskReport) {
+    fn record_report(&mut self, id: u64, report: TaskReport) {
         let result = result_name(report.result).to_string_lossy();
         self.logs.write_task(id, format_args!("RETRIEVED {result}"));
         self.tasks.mark_ended(id, report);
     }
 
-    fn take(&mut self, tag: Option<&str>) -> Option<TaskReport> {
+    fn take_ended(&mut self, tag: Option<&str>) -> Option<TaskReport> {
         let (entry, report) = self.tasks.remove(self.tasks.first_ended(tag)?)?;
         let report = report?;
         self.category(&entry.category).counters.add_report(&report);

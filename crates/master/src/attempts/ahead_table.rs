@@ -35,7 +35,7 @@ struct HeldLease {
     /// The task's deepest predecessor.
     predecessor: TaskId,
     /// The depth of the lease when it was granted.
-    level: u64,
+    depth: u64,
     priority: i32,
     bytes: usize,
     /// Tasks that exceed the depth limit until this task starts.
@@ -54,7 +54,7 @@ struct SiteLeases {
 
 impl LeasesAhead {
     /// Notes that the successors of a task may be leased ahead now.
-    pub fn add_leader(&mut self, task: TaskId) {
+    pub fn check_successors_of(&mut self, task: TaskId) {
         self.predecessors_to_check.push_back(task);
     }
 
@@ -69,7 +69,7 @@ impl LeasesAhead {
     }
 
     /// Takes the next task whose successors may be leased ahead.
-    pub fn pop_leader(&mut self) -> Option<TaskId> {
+    pub fn pop_predecessor(&mut self) -> Option<TaskId> {
         self.predecessors_to_check.pop_front()
     }
 
@@ -154,7 +154,7 @@ impl LeasesAhead {
         let (priority, bytes) = priority_and_bytes(state, task, predecessor);
         let lease = HeldLease {
             predecessor,
-            level: level + 1,
+            depth: level + 1,
             priority,
             bytes,
             too_deep: BTreeSet::new(),
@@ -196,7 +196,7 @@ impl LeasesAhead {
 
     /// Returns the depth and the id of the deepest predecessor.
     fn deepest(&self, predecessors: &[TaskId]) -> (u64, TaskId) {
-        let level = |task: &TaskId| self.leases.get(task).map_or(0, |lease| lease.level);
+        let level = |task: &TaskId| self.leases.get(task).map_or(0, |lease| lease.depth);
         let levels = predecessors.iter().map(|task| (level(task), *task));
         levels.max().unwrap_or_default()
     }

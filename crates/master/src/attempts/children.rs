@@ -61,7 +61,7 @@ impl Attempts {
         let Some(live) = leases.tasks.get_mut(task) else {
             return self.adopt(now, journal, child, held, out);
         };
-        if live.closed == Some(attempt.attempt_no) {
+        if live.closed_attempt == Some(attempt.attempt_no) {
             return leases.refuse(state, link, attempt);
         }
         match live.stage {
@@ -129,7 +129,7 @@ impl Attempts {
             .history
             .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
         leases.note_predecessor_at(journal.state(), key.task, child);
-        leases.ahead.add_leader(key.task);
+        leases.ahead.check_successors_of(key.task);
     }
 
     /// Cancels a task's leased attempt, and adopts the attempt that `child` holds instead.
@@ -168,7 +168,7 @@ impl Attempts {
         let leases = &mut self.leases;
         let mut predecessors = journal.state().awaited_by(key.task).iter();
         let live = leases.tasks.get(key.task);
-        if live.is_some_and(|live| live.closed == Some(attempt_no))
+        if live.is_some_and(|live| live.closed_attempt == Some(attempt_no))
             || leases.tasks.holder_of(key.task).is_some()
             || !predecessors.all(|predecessor| leases.tasks.holder_of(*predecessor) == Some(child))
         {

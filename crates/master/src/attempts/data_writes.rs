@@ -47,7 +47,7 @@ pub(crate) struct DataWrites {
     pending_requests: BTreeMap<u64, (TaskId, usize)>,
     /// A counter that numbers both the requests and the results.
     count: u64,
-    due: Option<Time>,
+    next_request_at: Option<Time>,
 }
 
 #[derive(Debug, Default)]
@@ -99,7 +99,7 @@ impl DataWrites {
         let site = self.sites.entry(first.place.site.clone()).or_default();
         if !site.active.contains_key(&task) {
             site.waiting.insert(task);
-            self.due = Some(Time(0));
+            self.next_request_at = Some(Time(0));
         }
     }
 
@@ -109,7 +109,7 @@ impl DataWrites {
             site.waiting.remove(&task);
             if site.active.remove(&task).is_some() {
                 self.pending_requests.retain(|_, (owner, _)| *owner != task);
-                self.due = Some(Time(0));
+                self.next_request_at = Some(Time(0));
             }
         }
     }
@@ -158,7 +158,7 @@ impl DataWrites {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.map(|at| Deadline {
+        self.next_request_at.map(|at| Deadline {
             at,
             why: "an output is to be written to a site's storage",
         })
@@ -178,7 +178,7 @@ impl Leases {
             sites,
             pending_requests,
             count,
-            due,
+            next_request_at: due,
         } = &mut self.writes;
         *due = None;
         sites.retain(|_, site| !site.active.is_empty() || !site.waiting.is_empty());

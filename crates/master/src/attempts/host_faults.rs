@@ -44,7 +44,7 @@ impl Attempts {
         };
         leases.sched.remove(key);
         let live = leases.tasks.or_default(task);
-        (live.stage, live.closed) = (TaskStage::Ready, Some(attempt_no));
+        (live.stage, live.closed_attempt) = (TaskStage::Ready, Some(attempt_no));
         leases.counts.add_move();
         let event = TaskEvent::Moved(attempt_no, run.child, Box::new(failure.clone()));
         leases.history.add(now, task, event);

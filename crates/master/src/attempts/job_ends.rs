@@ -158,7 +158,7 @@ impl JobEndTracker {
         let is_waiting = self
             .exhausted_jobs
             .values()
-            .any(|outlasting| outlasting.next != NextJob::Same);
+            .any(|exhausted| exhausted.next != NextJob::Same);
         is_waiting.then_some(Deadline {
             at: self.next_check,
             why: "a task may get no larger job",
@@ -205,12 +205,12 @@ impl Attempts {
         pools: &PoolTracker,
         out: &mut Vec<Effect>,
     ) -> Vec<Outcome> {
-        let cut_tasks = &mut self.queues.cut_tasks;
-        for frame in cut_tasks.workers.take_explained() {
-            cut_tasks.add(frame);
+        let job_ends = &mut self.queues.cut_tasks;
+        for frame in job_ends.workers.take_explained() {
+            job_ends.add(frame);
         }
         let mut outcomes = Vec::new();
-        for interruption in std::mem::take(&mut cut_tasks.pending) {
+        for interruption in std::mem::take(&mut job_ends.pending) {
             let CutAttempt {
                 task, attempt_no, ..
             } = interruption.attempt;
@@ -281,7 +281,7 @@ impl Attempts {
         self.leases.end_speculative_run(state.key(task));
         self.leases.cancel_at(child, state.key(task));
         let outcome = self.lose_attempt(now, journal, task, Loss::Evicted, out);
-        self.leases.tasks.or_default(task).closed = Some(attempt_no);
+        self.leases.tasks.or_default(task).closed_attempt = Some(attempt_no);
         outcome
     }
 
@@ -293,13 +293,13 @@ impl Attempts {
         state: &DurableState,
         pools: &PoolTracker,
     ) -> Vec<Outcome> {
-        let cut_tasks = &mut self.queues.cut_tasks;
-        if cut_tasks.exhausted_jobs.is_empty() || now < cut_tasks.next_check {
+        let job_ends = &mut self.queues.cut_tasks;
+        if job_ends.exhausted_jobs.is_empty() || now < job_ends.next_check {
             return Vec::new();
         }
-        cut_tasks.next_check = now + CHECK_INTERVAL;
+        job_ends.next_check = now + CHECK_INTERVAL;
         let mut outcomes = Vec::new();
-        for (task, exhausted) in cut_tasks.exhausted_jobs.clone() {
+        for (task, exhausted) in job_ends.exhausted_jobs.clone() {
             let (key, sched) = (state.key(task), &mut self.leases.sched);
             let Some(kind) = sched
                 .kind_of_waiting(key)

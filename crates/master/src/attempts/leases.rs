@@ -126,7 +126,7 @@ impl Leases {
             // Withdraw successors that are leased ahead, because they depend on an earlier attempt.
             self.withdraw_successors(state, task);
             if dependents.is_awaited(task) {
-                self.ahead.add_leader(task);
+                self.ahead.check_successors_of(task);
             }
             let Some(open_task) = state.open.get(&task) else {
                 continue;

@@ -40,7 +40,7 @@ pub(crate) struct LiveTask {
     pub worker_ends: WorkerDeaths,
     /// The last attempt that was aborted as a straggler, or whose result was acknowledged. This
     /// attempt is never adopted again.
-    pub closed: Option<AttemptNo>,
+    pub closed_attempt: Option<AttemptNo>,
     pub stage: TaskStage,
 }
 
@@ -148,7 +148,7 @@ impl LiveTasks {
     }
 
     /// Returns whether all open predecessors of a task have reported success.
-    pub fn have_reported(&self, state: &DurableState, task: TaskId) -> bool {
+    pub fn have_predecessors_succeeded(&self, state: &DurableState, task: TaskId) -> bool {
         let mut predecessors = state.awaited_by(task).iter();
         predecessors.all(|predecessor| self.reported_success(*predecessor) == Some(true))
     }
@@ -184,7 +184,7 @@ impl LiveTasks {
             && let Some(live) = self.get_mut(attempt.key.task)
             && matches!(live.stage, TaskStage::Ready)
         {
-            live.closed = live.closed.max(Some(attempt.attempt_no));
+            live.closed_attempt = live.closed_attempt.max(Some(attempt.attempt_no));
         }
     }
 }

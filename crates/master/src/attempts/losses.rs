@@ -167,7 +167,7 @@ impl Attempts {
         leases.outbox.cancel(link, attempt);
         let outcome = self.lose_attempt(now, journal, task, Loss::FastAbort, out);
         if let Some(live) = self.leases.tasks.get_mut(task) {
-            live.closed = Some(attempt_no);
+            live.closed_attempt = Some(attempt_no);
         }
         outcome
     }

@@ -261,7 +261,9 @@ impl Queues {
                 && awaited_outputs.input_of(state, task).is_none()
             {
                 self.enqueue(state, leases, task, avoid);
-                leases.reserves.mark(state, &mut leases.sched, task);
+                leases
+                    .reserves
+                    .set_placement_hint(state, &mut leases.sched, task);
             } else {
                 leases.reserves.withdraw(state, task);
             }

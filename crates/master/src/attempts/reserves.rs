@@ -58,13 +58,13 @@ struct ReserveSite {
     absent_since: Option<Time>,
     offer: Option<ReserveOffer>,
     /// The entries that the site's inventory has listed so far.
-    listed: BTreeSet<(TaskId, AttemptNo)>,
+    inventory_entries: BTreeSet<(TaskId, AttemptNo)>,
     /// The last `is_enabled` value sent to the site over its current link.
     sent_enabled: Option<bool>,
     /// Withdrawals to send on the next tick.
     withdrawn: Vec<TaskId>,
     /// Whether the site has reported a lost attempt that the master has not confirmed yet.
-    has_loss: bool,
+    has_unconfirmed_loss: bool,
     /// The last failure counts sent to the site over its current link.
     sent_failures: BTreeMap<FailureLimit, u64>,
     /// Whether the reserve is being withdrawn because the master is stopping. Its entries stay in
@@ -168,8 +168,8 @@ impl Reserves {
             .reserved
             .iter()
             .filter(|attempt| attempt.key.master == state.master);
-        let capacity_left = (2 * RESERVED_TASKS_MAX).saturating_sub(site.listed.len());
-        site.listed.extend(
+        let capacity_left = (2 * RESERVED_TASKS_MAX).saturating_sub(site.inventory_entries.len());
+        site.inventory_entries.extend(
             our_entries
                 .take(capacity_left)
                 .map(|attempt| (attempt.key.task, attempt.attempt_no)),
@@ -180,21 +180,21 @@ impl Reserves {
         let (kept, missing): (Vec<_>, Vec<_>) = state
             .reserves
             .held_by(foreman)
-            .partition(|entry| site.listed.remove(entry));
-        site.withdrawn = std::mem::take(&mut site.listed)
+            .partition(|entry| site.inventory_entries.remove(entry));
+        site.withdrawn = std::mem::take(&mut site.inventory_entries)
             .into_iter()
             .map(|(task, _)| task)
             .collect();
         site.absent_since = None;
         self.ended.extend(missing.into_iter().map(|(task, _)| task));
         for (task, _) in kept {
-            self.mark(state, sched, task);
+            self.set_placement_hint(state, sched, task);
         }
         self.request_plan();
     }
 
     /// Gives the scheduler a placement hint for `task`, if the task is in a reserve.
-    pub fn mark(&self, state: &DurableState, sched: &mut Scheduler, task: TaskId) {
+    pub fn set_placement_hint(&self, state: &DurableState, sched: &mut Scheduler, task: TaskId) {
         let Some(entry) = state.reserves.get(task) else {
             return;
         };
@@ -239,7 +239,7 @@ impl Reserves {
     /// confirmation, the site would restart the task by itself if its link to the master failed.
     pub fn confirm_loss(&mut self, link: LinkId) {
         if let Some((_, site)) = self.site_at(link) {
-            site.has_loss = true;
+            site.has_unconfirmed_loss = true;
         }
     }
 

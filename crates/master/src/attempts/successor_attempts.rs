@@ -36,8 +36,8 @@ impl Leases {
         self.ahead.add(state, task, child);
         self.tasks.or_default(task).stage = TaskStage::Ahead { attempt_no, child };
         self.children.hold_without_slot(child, state.key(task));
-        self.ahead.add_leader(task);
-        if self.tasks.have_reported(state, task) {
+        self.ahead.check_successors_of(task);
+        if self.tasks.have_predecessors_succeeded(state, task) {
             self.ahead.add_starting(task);
         }
     }
@@ -103,7 +103,7 @@ impl Attempts {
         let state = journal.state();
         let mut surplus: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();
         for task in self.leases.ahead.take_starting() {
-            if self.leases.tasks.have_reported(state, task)
+            if self.leases.tasks.have_predecessors_succeeded(state, task)
                 && let Some(child) = self.promote_lease_ahead(now, journal, task, out)
                 && self.leases.sched.is_oversubscribed(child)
             {
@@ -141,7 +141,7 @@ impl Attempts {
         live.stage = TaskStage::Leased { attempt_no, child };
         live.clock = RunClock::start(now, Span::ZERO);
         leases.ahead.remove(task, child);
-        leases.ahead.add_leader(task);
+        leases.ahead.check_successors_of(task);
         leases.children.release_without_slot(child, key);
         leases.sched.adopt(key, class, child);
         // The counters only cover attempts created since the master last started.
@@ -166,7 +166,7 @@ impl Attempts {
         let (state, leases) = (journal.state(), &mut self.leases);
         let task = attempt.key.task;
         leases.withdraw(state, task);
-        leases.tasks.or_default(task).closed = Some(attempt.attempt_no);
+        leases.tasks.or_default(task).closed_attempt = Some(attempt.attempt_no);
         leases
             .history
             .add(now, task, TaskEvent::Discarded(attempt.attempt_no));

@@ -32,7 +32,7 @@ pub(crate) struct Suspects {
     /// The value of `total_deaths` when a task last succeeded.
     deaths_at_last_success: u32,
     /// Whether the next suspect may run.
-    is_vacant: bool,
+    is_next_due: bool,
 }
 
 /// Counts the workers that died while they held a particular task.
@@ -95,7 +95,7 @@ impl Suspects {
                 deaths.alone = deaths.alone.saturating_add(1);
             } else if is_alone && !self.waiting.is_empty() {
                 // Let another suspect run first, to find out whether any task can succeed.
-                (self.current, self.is_vacant) = (None, true);
+                (self.current, self.is_next_due) = (None, true);
             }
         }
     }
@@ -122,7 +122,7 @@ impl Suspects {
         if self.waiting.len() >= SUSPECTS_MAX {
             return false;
         }
-        let must_wait = self.is_vacant || *self.current.get_or_insert(task) != task;
+        let must_wait = self.is_next_due || *self.current.get_or_insert(task) != task;
         if must_wait {
             self.waiting.push_back((task, avoid));
         }
@@ -132,7 +132,7 @@ impl Suspects {
     /// Returns whether it is the next suspect's turn, usually because the previous suspect has ended.
     pub(super) fn take_turn(&mut self, state: &DurableState) -> bool {
         let finished_suspect = self.current.take_if(|task| !state.open.contains_key(task));
-        std::mem::take(&mut self.is_vacant) || finished_suspect.is_some()
+        std::mem::take(&mut self.is_next_due) || finished_suspect.is_some()
     }
 
     /// Takes the next waiting suspect, unless there is a current suspect.

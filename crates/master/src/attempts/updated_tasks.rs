@@ -60,7 +60,9 @@ impl Attempts {
             queues.enqueue(state, leases, task, None);
         }
         match absent_site {
-            Some(_) => leases.reserves.mark(state, &mut leases.sched, task),
+            Some(_) => leases
+                .reserves
+                .set_placement_hint(state, &mut leases.sched, task),
             None => leases.reserves.withdraw(state, task),
         }
         absent_site

@@ -37,7 +37,7 @@ pub(crate) struct Dependents {
     /// The number of unmet dependencies of each task.
     unmet: BTreeMap<TaskId, usize>,
     /// Dependencies to check in the next call to `take_released`.
-    due: BTreeSet<Dependency>,
+    to_check: BTreeSet<Dependency>,
 }
 
 /// The effects of finished tasks on their dependents.
@@ -77,7 +77,7 @@ impl Dependents {
                 .entry(dependency.clone())
                 .or_default()
                 .push(task);
-            self.due.insert(dependency.clone());
+            self.to_check.insert(dependency.clone());
         }
         if !dependencies.is_empty() {
             self.unmet.insert(task, dependencies.len());
@@ -110,7 +110,7 @@ impl Dependents {
 
     /// Schedules a check of the dependencies that watch `task`, which now has an outcome.
     pub fn note_end(&mut self, task: TaskId) {
-        self.due
+        self.to_check
             .extend(self.watched.remove(&task).unwrap_or_default());
         self.unmet.remove(&task);
     }
@@ -122,7 +122,7 @@ impl Dependents {
 
     /// Returns whether any dependency must be checked.
     pub fn has_due(&self) -> bool {
-        !self.due.is_empty()
+        !self.to_check.is_empty()
     }
 
     /// Returns a task's unmet dependencies, split into one per open predecessor. They are meant for
@@ -140,7 +140,7 @@ impl Dependents {
             };
             // Also return `None` if the dependency is due for a check, because it may already be
             // met or impossible.
-            if !is_possible || self.due.contains(dependency) {
+            if !is_possible || self.to_check.contains(dependency) {
                 return None;
             }
             if is_met {
@@ -164,7 +164,7 @@ impl Dependents {
     pub fn take_released(&mut self, state: &DurableState, leases: &mut Leases) -> Released {
         let mut released = Released::default();
         let mut watched_tasks = BTreeSet::new();
-        for dependency in std::mem::take(&mut self.due) {
+        for dependency in std::mem::take(&mut self.to_check) {
             let blocker = match state.progress(&dependency) {
                 // Watching one open task is enough, because the range cannot be met until it ends.
                 Progress::Waiting(task) => {
@@ -199,7 +199,7 @@ impl Dependents {
         }
         for watched_task in watched_tasks {
             if leases.tasks().holder_of(watched_task).is_some() {
-                leases.ahead.add_leader(watched_task);
+                leases.ahead.check_successors_of(watched_task);
             }
         }
         released
@@ -367,7 +367,7 @@ pub(crate) fn give_outputs(
         };
         // A task that runs in the user's directory cannot receive inputs, and two inputs cannot
         // share a name. Current clients reject both cases at submission.
-        if template.in_place.is_some() || index.has_rival(&open.body, dependency) {
+        if template.in_place.is_some() || index.has_name_conflict(&open.body, dependency) {
             return Err(Failure::InputMissing(name.clone()));
         }
         new_inputs.extend(state.made_input(dependency)?);

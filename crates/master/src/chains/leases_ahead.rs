@@ -72,7 +72,7 @@ pub(crate) fn lease_ahead(
                 let batch = batches.entry(successor.child).or_default();
                 batch.extend(grant(now, journal, leases, queues, successor, out));
             }
-        } else if let Some(predecessor) = leases.ahead.pop_leader() {
+        } else if let Some(predecessor) = leases.ahead.pop_predecessor() {
             add_successors(leases, dependents, predecessor);
         } else {
             break;

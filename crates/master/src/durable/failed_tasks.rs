@@ -21,11 +21,11 @@ pub struct FailedTasks {
     awaited: BTreeMap<TaskId, u32>,
     /// Maps old task numbers to the numbers of their retries. Consecutive numbers share one entry,
     /// which is keyed by the first old number.
-    retried: BTreeMap<u64, RetriedRun>,
+    retried: BTreeMap<u64, RetriedRange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct RetriedRun {
+struct RetriedRange {
     new: u64,
     count: u64,
 }
@@ -66,23 +66,23 @@ impl FailedTasks {
 
     /// Returns the old and new number of each retried task.
     pub(crate) fn retried(&self) -> impl Iterator<Item = (TaskId, TaskId)> {
-        self.retried.iter().flat_map(|(first, run)| {
-            (0..run.count).map(move |n| (TaskId(first + n), TaskId(run.new + n)))
+        self.retried.iter().flat_map(|(first, range)| {
+            (0..range.count).map(move |n| (TaskId(first + n), TaskId(range.new + n)))
         })
     }
 
     /// Returns the tasks in `first..=last` that were retried.
     pub(crate) fn retried_in(&self, first: TaskId, last: TaskId) -> impl Iterator<Item = TaskId> {
-        let from = self.run_of(first.0).map_or(first.0, |(from, _)| from);
-        let runs = self.retried.range(from..);
-        let tasks = runs.flat_map(move |(from, run)| first.0.max(*from)..from + run.count);
+        let from = self.range_of(first.0).map_or(first.0, |(from, _)| from);
+        let ranges = self.retried.range(from..);
+        let tasks = ranges.flat_map(move |(from, range)| first.0.max(*from)..from + range.count);
         tasks.map(TaskId).take_while(move |task| *task <= last)
     }
 
     /// Returns the number under which `task` was retried, if it was.
     pub fn retried_as(&self, task: TaskId) -> Option<TaskId> {
-        let (first, run) = self.run_of(task.0)?;
-        Some(TaskId(run.new + (task.0 - first)))
+        let (first, range) = self.range_of(task.0)?;
+        Some(TaskId(range.new + (task.0 - first)))
     }
 
     /// Adds a failed task. If the size limit is exceeded, evicts and returns the oldest task.
@@ -115,30 +115,30 @@ impl FailedTasks {
         Some(failed)
     }
 
-    fn run_of(&self, task: u64) -> Option<(u64, RetriedRun)> {
-        let (first, run) = self.retried.range(..=task).next_back()?;
-        (task - first < run.count).then_some((*first, *run))
+    fn range_of(&self, task: u64) -> Option<(u64, RetriedRange)> {
+        let (first, range) = self.retried.range(..=task).next_back()?;
+        (task - first < range.count).then_some((*first, *range))
     }
 
     /// Records that `task` is retried as `new`, splitting and merging ranges as needed.
     fn record_retry(&mut self, task: u64, new: u64) {
-        if let Some((first, run)) = self.run_of(task) {
+        if let Some((first, range)) = self.range_of(task) {
             let offset = task - first;
-            let tail = RetriedRun {
-                new: run.new + offset + 1,
-                count: run.count - offset - 1,
+            let tail = RetriedRange {
+                new: range.new + offset + 1,
+                count: range.count - offset - 1,
             };
             self.retried.insert(
                 first,
-                RetriedRun {
+                RetriedRange {
                     count: offset,
-                    ..run
+                    ..range
                 },
             );
             self.retried
                 .extend((tail.count > 0).then_some((task + 1, tail)));
         }
-        self.retried.insert(task, RetriedRun { new, count: 1 });
+        self.retried.insert(task, RetriedRange { new, count: 1 });
         self.join_at(task.saturating_add(1));
         self.join_at(task);
         if self.retried.len() > UNSUCCESSFUL_RANGES_MAX {
@@ -149,10 +149,10 @@ impl FailedTasks {
     /// Merges the range that begins at `task` into the previous range, if the two are contiguous.
     fn join_at(&mut self, task: u64) {
         let next = self.retried.get(&task).copied();
-        if let Some((next, (first, run))) = next.zip(self.retried.range_mut(..task).next_back())
-            && (first + run.count, run.new + run.count) == (task, next.new)
+        if let Some((next, (first, range))) = next.zip(self.retried.range_mut(..task).next_back())
+            && (first + range.count, range.new + range.count) == (task, next.new)
         {
-            run.count += next.count;
+            range.count += next.count;
             self.retried.remove(&task);
         }
     }
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retried_runs_match_a_per_task_map() {
+    fn retried_ranges_match_a_per_task_map() {
         for seed in 0..200 {
             let (mut rng, mut failed) = (Rng::new(seed), FailedTasks::default());
             let mut model = BTreeMap::new();
@@ -192,7 +192,10 @@ mod tests {
             model
                 .iter()
                 .for_each(|(task, new)| drop(in_order.take(*task, Some(*new))));
-            assert_eq!(in_order, failed, "the ranges do not depend on insertion order");
+            assert_eq!(
+                in_order, failed,
+                "the ranges do not depend on insertion order"
+            );
         }
     }
 }

@@ -73,7 +73,7 @@ impl FanIn {
     }
 
     /// Returns whether another dependency of `body` provides an input with the same name.
-    pub fn has_rival(&self, body: &TaskBody, dependency: &Dependency) -> bool {
+    pub fn has_name_conflict(&self, body: &TaskBody, dependency: &Dependency) -> bool {
         let same_name = dependency
             .input_name()
             .and_then(|name| self.awaited.get(name));

@@ -49,7 +49,7 @@ impl KeyTable {
 
     /// Returns the existing task that is replaced when `key` is submitted again from `directory`.
     /// An unknown directory matches every directory.
-    pub fn find_rival(
+    pub fn find_replaced(
         &self,
         person: Option<&str>,
         key: &WorkKey,

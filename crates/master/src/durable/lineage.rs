@@ -34,7 +34,7 @@ pub struct Lineage {
     /// All outputs that are being recomputed.
     pending: BTreeSet<Digest>,
     /// The number of makers that have each file as an input.
-    needed: BTreeMap<Digest, u32>,
+    input_counts: BTreeMap<Digest, u32>,
     /// Files that makers have stopped needing since the last `take_unneeded`.
     unneeded: Vec<Digest>,
     /// Outputs that no site keeps any more, but that are inputs of other makers and can be
@@ -123,7 +123,7 @@ impl Lineage {
     /// Returns whether a file must be kept, because it is a maker's input and cannot be recomputed
     /// itself.
     pub fn needs(&self, digest: Digest) -> bool {
-        self.needed.contains_key(&digest) && !self.sources.contains_key(&digest)
+        self.input_counts.contains_key(&digest) && !self.sources.contains_key(&digest)
     }
 
     /// Records that `task` recomputes the outputs of `original`.
@@ -252,7 +252,9 @@ impl Lineage {
         // ancestor of this task, as with `gzip` followed by `gunzip`, and the lineage would then
         // have a cycle.
         maker.outputs.retain(|digest| {
-            inputs.contains(digest) || !self.needed.contains_key(digest) || wanted.contains(digest)
+            inputs.contains(digest)
+                || !self.input_counts.contains_key(digest)
+                || wanted.contains(digest)
         });
         if maker.outputs.is_empty() {
             return;
@@ -280,7 +282,7 @@ impl Lineage {
     /// The output's lineage is still kept in two cases: another output derives from it, or it is
     /// being recomputed. A recomputation may need the makers of the inputs.
     pub(crate) fn free(&mut self, digest: Digest) {
-        let is_needed = self.needed.contains_key(&digest) || self.pending.contains(&digest);
+        let is_needed = self.input_counts.contains_key(&digest) || self.pending.contains(&digest);
         if is_needed && self.sources.contains_key(&digest) {
             self.gone.insert(digest);
         } else {
@@ -352,16 +354,16 @@ impl Lineage {
             let old_inputs = maker.needed_inputs();
             maker.outputs.retain(|output| *output != digest);
             for input in maker.needed_inputs() {
-                *self.needed.entry(input).or_default() += 1;
+                *self.input_counts.entry(input).or_default() += 1;
             }
             if !maker.outputs.is_empty() {
                 self.makers.insert(task, maker);
             }
             for input in old_inputs {
-                let count = self.needed.entry(input).or_insert(1);
+                let count = self.input_counts.entry(input).or_insert(1);
                 *count -= 1;
                 if *count == 0 {
-                    self.needed.remove(&input);
+                    self.input_counts.remove(&input);
                     self.unneeded.push(input);
                     if self.gone.contains(&input) && !self.pending.contains(&input) {
                         entries.extend(self.entries_of(input));
@@ -441,7 +443,7 @@ impl Lineage {
             }
         }
         for input in maker.needed_inputs() {
-            *self.needed.entry(input).or_default() += 1;
+            *self.input_counts.entry(input).or_default() += 1;
         }
         self.makers.insert(task, maker);
     }
@@ -449,7 +451,7 @@ impl Lineage {
     /// Takes the files that no maker needs any more; each is returned once.
     pub fn take_unneeded(&mut self) -> Vec<Digest> {
         let mut unneeded = std::mem::take(&mut self.unneeded);
-        unneeded.retain(|digest| !self.needed.contains_key(digest));
+        unneeded.retain(|digest| !self.input_counts.contains_key(digest));
         unneeded
     }
 }

@@ -185,7 +185,9 @@ impl DurableState {
             MasterEvent::SessionsEnded(ended) => ended.iter().for_each(|id| self.end_session(*id)),
             MasterEvent::Submitted(submitted) => self.submit(submitted),
             MasterEvent::Accounted(outcomes) => {
-                outcomes.iter().for_each(|outcome| self.account(outcome));
+                outcomes
+                    .iter()
+                    .for_each(|outcome| self.apply_outcome(outcome));
             }
             MasterEvent::Delivered(tasks) => tasks.iter().for_each(|task| self.deliver(*task)),
             MasterEvent::Leased(peer) => drop(self.lessees.insert(peer.clone())),
@@ -387,7 +389,7 @@ impl DurableState {
                 .and_then(|(template, _)| super::key_table::directory_of(template));
             if let Some(earlier) = self
                 .keys
-                .find_rival(entry.person.as_deref(), key, directory)
+                .find_replaced(entry.person.as_deref(), key, directory)
             {
                 self.release_key(earlier);
             }
@@ -515,7 +517,7 @@ impl DurableState {
         }
     }
 
-    fn account(&mut self, outcome: &Outcome) {
+    fn apply_outcome(&mut self, outcome: &Outcome) {
         if outcome.is_done() {
             self.note_key_inputs(outcome.task);
         }

@@ -247,7 +247,10 @@ mod tests {
         let mut outcomes = UndeliveredOutcomes::default();
         for original in (0..32).map(outcome) {
             outcomes.insert_encoded(original.clone());
-            let waiting = outcomes.by_task().get(&original.task).expect("the outcome is stored");
+            let waiting = outcomes
+                .by_task()
+                .get(&original.task)
+                .expect("the outcome is stored");
             assert_eq!(*waiting.outcome(), original);
             assert_eq!(waiting.state(), state_of(&original));
             assert_eq!(waiting.outputs(), outputs_of(&original));

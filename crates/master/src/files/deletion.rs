@@ -34,7 +34,7 @@ impl Files {
                 has_freed |= self.free_site_output(now, journal, sites, digest, out);
             }
         }
-        while let Some(digest) = self.collector.pop_due_here(now, sites.arrivals) {
+        while let Some(digest) = self.collector.pop_due_in_store(now, sites.arrivals) {
             if !needs_file(journal.state(), digest) {
                 out.push(delete_effect(journal, digest));
             }
@@ -67,7 +67,7 @@ impl Files {
         collector.add_candidates(journal.take_unreferenced());
         let state = journal.state();
         for digest in collector.take_candidates(now) {
-            collector.schedule_here(now, digest);
+            collector.schedule_in_store(now, digest);
             let Some(bytes) = state.site_outputs.get(&digest).map(|output| output.bytes) else {
                 continue;
             };
@@ -84,7 +84,7 @@ impl Files {
             collector.schedule_at_site(now, digest);
         }
         for digest in journal.take_unneeded() {
-            collector.schedule_here(now, digest);
+            collector.schedule_in_store(now, digest);
             // A site output without a timer has already had its grace period, so it is due now.
             if journal.state().site_outputs.contains_key(&digest)
                 && !collector.is_scheduled_at_site(digest)

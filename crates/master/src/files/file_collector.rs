@@ -25,7 +25,7 @@ pub(crate) struct FileCollector {
     /// Files that may have become unreferenced, to be checked on the next tick.
     candidates: Vec<Digest>,
     /// When each unreferenced file is deleted from the master's store.
-    due_here: FileTimers,
+    due_in_store: FileTimers,
     /// When each unreferenced output that is kept at a site may be deleted there.
     due_at_sites: FileTimers,
 }
@@ -128,8 +128,8 @@ impl FileCollector {
     }
 
     /// Restarts the grace period of a file in the master's store.
-    pub fn schedule_here(&mut self, now: Time, digest: Digest) {
-        self.due_here.set(now + UNNEEDED_GRACE, digest);
+    pub fn schedule_in_store(&mut self, now: Time, digest: Digest) {
+        self.due_in_store.set(now + UNNEEDED_GRACE, digest);
     }
 
     /// Sets the time from which the site of an output may delete it.
@@ -144,10 +144,10 @@ impl FileCollector {
 
     /// Takes the next local file whose grace period is over, skipping files that are announced or
     /// belong to a result that is being downloaded.
-    pub fn pop_due_here(&mut self, now: Time, arrivals: &Arrivals) -> Option<Digest> {
-        std::iter::from_fn(|| self.due_here.pop_due(now + self.grace_reduction)).find(|digest| {
-            arrivals.reference_count(*digest) == 0 && !self.announced.contains(*digest)
-        })
+    pub fn pop_due_in_store(&mut self, now: Time, arrivals: &Arrivals) -> Option<Digest> {
+        std::iter::from_fn(|| self.due_in_store.pop_due(now + self.grace_reduction)).find(
+            |digest| arrivals.reference_count(*digest) == 0 && !self.announced.contains(*digest),
+        )
     }
 
     /// Takes the next site output whose grace period is over.
@@ -157,7 +157,7 @@ impl FileCollector {
 
     /// Returns when the earliest timer expires.
     pub fn deadline(&self) -> Option<Deadline> {
-        let local = self.due_here.deadline().map(|deadline| Deadline {
+        let local = self.due_in_store.deadline().map(|deadline| Deadline {
             at: Time(deadline.at.0 - self.grace_reduction.0),
             ..deadline
         });

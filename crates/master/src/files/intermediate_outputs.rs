@@ -16,7 +16,7 @@ pub(crate) struct IntermediateOutputs {
     unused: BTreeMap<u64, FileRef>,
     /// The key of each output in `unused`.
     release_numbers: BTreeMap<Digest, u64>,
-    releases: u64,
+    last_release_number: u64,
     unused_bytes: u64,
     /// The foremen whose disks are full.
     full_sites: BTreeSet<Peer>,
@@ -41,13 +41,16 @@ impl IntermediateOutputs {
         }
         // If the file was released before, move it to the newest position without counting it
         // twice.
-        self.releases += 1;
-        if let Some(earlier) = self.release_numbers.insert(file.digest, self.releases) {
+        self.last_release_number += 1;
+        if let Some(earlier) = self
+            .release_numbers
+            .insert(file.digest, self.last_release_number)
+        {
             self.unused.remove(&earlier);
         } else {
             self.unused_bytes += disk_bytes(file);
         }
-        self.unused.insert(self.releases, file);
+        self.unused.insert(self.last_release_number, file);
         self.needs_full_site_check = !self.full_sites.is_empty();
         let mut evicted = Vec::new();
         while (self.unused_bytes > bytes_max || self.unused.len() > OUTPUT_CACHE_FILES_MAX)

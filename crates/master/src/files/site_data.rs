@@ -29,7 +29,7 @@ pub(crate) const READ_AGAIN_AFTER: Span = Span::secs(5);
 /// Requests that a foreman has not answered.
 #[derive(Debug, Default)]
 pub(crate) struct DataRequests {
-    count: u64,
+    request_count: u64,
     pending: BTreeMap<u64, UserDataRequest>,
     checks: BTreeMap<u64, WriteCheck>,
 }
@@ -130,8 +130,8 @@ impl DataRequests {
                 },
             ));
         };
-        self.count += 1;
-        let forwarded_id = FIRST_DATA_REQUEST + self.count;
+        self.request_count += 1;
+        let forwarded_id = FIRST_DATA_REQUEST + self.request_count;
         self.checks.insert(
             forwarded_id,
             WriteCheck {
@@ -274,8 +274,8 @@ impl DataRequests {
         person: Option<&str>,
         out: &mut Vec<Effect>,
     ) {
-        self.count += 1;
-        let request_id = FIRST_DATA_REQUEST + self.count;
+        self.request_count += 1;
+        let request_id = FIRST_DATA_REQUEST + self.request_count;
         let find = FindData {
             ask: request_id,
             master: Some(state.master),

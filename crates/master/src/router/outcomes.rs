@@ -1,4 +1,4 @@
-//! Handles finished tasks. Every outcome goes through [`Master::account`], which notifies all parts
+//! Handles finished tasks. Every outcome goes through [`Master::record_outcomes`], which notifies all parts
 //! of the master.
 
 use std::collections::BTreeSet;
@@ -15,13 +15,18 @@ use crate::{Effect, Master, MasterEvent};
 
 impl Master {
     /// Records outcomes, and tells the users that watch the tasks.
-    pub(super) fn account(&mut self, now: Time, mut outcomes: Vec<Outcome>, out: &mut Vec<Effect>) {
+    pub(super) fn record_outcomes(
+        &mut self,
+        now: Time,
+        mut outcomes: Vec<Outcome>,
+        out: &mut Vec<Effect>,
+    ) {
         if outcomes.is_empty() {
             return;
         }
         // One frame may report two attempts at a task. Only the first outcome is accepted.
-        let mut accounted = BTreeSet::new();
-        outcomes.retain(|outcome| accounted.insert(outcome.task));
+        let mut seen_tasks = BTreeSet::new();
+        outcomes.retain(|outcome| seen_tasks.insert(outcome.task));
         // Record the outputs that stay at sites before the outcomes. When an outcome is applied,
         // the state saves how to recompute the task's site outputs. It skips outputs that are not
         // recorded yet.
@@ -106,17 +111,22 @@ impl Master {
         let outcome = self
             .attempts
             .lose_attempt(now, &self.journal, task, loss, out);
-        self.give_up(now, outcome, out);
+        self.record_outcome_if_any(now, outcome, out);
     }
 
-    pub(super) fn give_up(&mut self, now: Time, outcome: Option<Outcome>, out: &mut Vec<Effect>) {
-        self.account(now, Vec::from_iter(outcome), out);
+    pub(super) fn record_outcome_if_any(
+        &mut self,
+        now: Time,
+        outcome: Option<Outcome>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.record_outcomes(now, Vec::from_iter(outcome), out);
     }
 
     pub(super) fn fail_too_large(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Attempts { leases, queues } = &mut self.attempts;
         let outcomes = queues.fail_too_large(now, self.journal.state(), leases);
-        self.account(now, outcomes, out);
+        self.record_outcomes(now, outcomes, out);
     }
 
     /// Processes the next batch of tasks from the oldest cancellation request.
@@ -143,6 +153,6 @@ impl Master {
     /// Cancels tasks immediately, without waiting for them to exit.
     pub(super) fn cancel_tasks(&mut self, now: Time, tasks: &[TaskId], out: &mut Vec<Effect>) {
         let outcomes = cancel_tasks(now, self.journal.state(), &mut self.attempts.leases, tasks);
-        self.account(now, outcomes, out);
+        self.record_outcomes(now, outcomes, out);
     }
 }

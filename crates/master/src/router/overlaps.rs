@@ -27,7 +27,11 @@ impl Master {
                     .map_or(0, |live| live.begun_attempts());
                 leases.cancel_attempt(state, task);
                 let kind = OutcomeKind::GivenUp(Failure::Overlapped);
-                self.give_up(now, Some(outcome_without_site(task, kind, attempts)), out);
+                self.record_outcome_if_any(
+                    now,
+                    Some(outcome_without_site(task, kind, attempts)),
+                    out,
+                );
             }
         } else if state.numbering.is_issued(task)
             && matches!(

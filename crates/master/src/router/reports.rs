@@ -38,7 +38,7 @@ impl Master {
             let attempt = state.attempt(task, report.attempt_no);
             if !state.successors.is_empty() && !state.awaited_by(task).is_empty() {
                 // Record the outcomes so far, because they may include this task's predecessors.
-                self.account(now, std::mem::take(&mut outcomes), out);
+                self.record_outcomes(now, std::mem::take(&mut outcomes), out);
             }
             // The site has started a task that was leased before its predecessors finished. Convert
             // that to an ordinary lease, so that the code below applies.
@@ -50,7 +50,7 @@ impl Master {
             }
             let loss = match end {
                 AttemptEnd::Ran(run_result) if run_result.has_overlapped() => {
-                    self.account(now, std::mem::take(&mut outcomes), out);
+                    self.record_outcomes(now, std::mem::take(&mut outcomes), out);
                     self.note_overlap(now, attempt, out);
                     self.attempts.leases.outbox.acknowledge(link, attempt);
                     continue;
@@ -82,9 +82,9 @@ impl Master {
             let outcome = self
                 .attempts
                 .accept_loss(now, &self.journal, child, attempt, loss, out);
-            self.give_up(now, outcome, out);
+            self.record_outcome_if_any(now, outcome, out);
         }
-        self.account(now, outcomes, out);
+        self.record_outcomes(now, outcomes, out);
     }
 
     /// Judges a run and acts on the verdict. Returns the outcome if the task ends immediately.
@@ -147,7 +147,7 @@ impl Master {
     }
 
     /// Accepts a fully downloaded result, which becomes the outcome unless the task runs again. The
-    /// caller passes the outcome to `account`, which also records the site outputs.
+    /// caller passes the outcome to `record_outcomes`, which also records the site outputs.
     fn accept_result(
         &mut self,
         now: Time,
@@ -189,7 +189,7 @@ impl Master {
                         complete.extend(self.accept_arrived(now, task, out));
                     }
                 }
-                self.account(now, complete, out);
+                self.record_outcomes(now, complete, out);
                 self.requeue_waiting(digest);
             }
             ResultFetchEnd::Failed(waiting) => {

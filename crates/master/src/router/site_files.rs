@@ -252,7 +252,7 @@ impl Master {
             }
             outcomes.extend(self.accept_arrived(now, task, out));
         }
-        self.account(now, outcomes, out);
+        self.record_outcomes(now, outcomes, out);
     }
 
     /// Handles a site's answer to a write request. An output that was written is from then on

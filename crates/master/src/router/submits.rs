@@ -144,7 +144,7 @@ impl Master {
                 reused.push(*earlier);
                 continue;
             }
-            if let Some(earlier) = state.keys.find_rival(
+            if let Some(earlier) = state.keys.find_replaced(
                 person,
                 &key,
                 crate::durable::key_table::directory_of(&new_group.template),

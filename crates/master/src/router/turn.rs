@@ -39,7 +39,7 @@ impl Master {
         let failed_outcomes = self
             .attempts
             .handle_job_ends(now, &self.journal, pools, out);
-        self.account(now, failed_outcomes, out);
+        self.record_outcomes(now, failed_outcomes, out);
         self.needs_tick |= self.attempts.leases.resume_deferred(out);
         self.write_outputs(now, out);
 
@@ -153,7 +153,7 @@ impl Master {
         ready.retain(|task| !failed.contains_key(task));
         self.enqueue_ready(now, &ready, out);
         let outcomes = fail_dependents(self.journal.state(), &mut self.attempts.leases, failed);
-        self.account(now, outcomes, out);
+        self.record_outcomes(now, outcomes, out);
     }
 
     fn enqueue_ready(&mut self, now: Time, ready: &[TaskId], out: &mut Vec<Effect>) {
@@ -176,7 +176,7 @@ impl Master {
                 }
             }
         }
-        self.account(now, outcomes, out);
+        self.record_outcomes(now, outcomes, out);
     }
 
     fn expire_kept_files(&mut self, now: Time, out: &mut Vec<Effect>) {
@@ -219,7 +219,7 @@ impl Master {
             let outcome = self
                 .attempts
                 .abort(now, &self.journal, straggler.key.task, out);
-            self.give_up(now, outcome, out);
+            self.record_outcome_if_any(now, outcome, out);
         }
         let Attempts { leases, queues } = &mut self.attempts;
         for placement in stragglers.speculative_runs {

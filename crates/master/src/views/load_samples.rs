@@ -26,7 +26,7 @@ pub(crate) struct ProjectActivity {
     measured_at: Time,
     /// The current sample, with its start and end times.
     sample: Option<(LoadSample, Time, Time)>,
-    logged: PhaseCounts,
+    last_logged_phases: PhaseCounts,
     /// Since when the project has had unfinished tasks.
     busy_since: Option<Time>,
 }
@@ -93,9 +93,10 @@ impl ProjectActivity {
         if !self.running.is_empty() {
             self.measure(now, has_open_tasks);
         }
-        let mut sample =
-            sample.filter(|sample| sample.phases != self.logged || !sample.run_ms.is_empty())?;
-        self.logged = sample.phases;
+        let mut sample = sample.filter(|sample| {
+            sample.phases != self.last_logged_phases || !sample.run_ms.is_empty()
+        })?;
+        self.last_logged_phases = sample.phases;
         sample.limit_sites();
         Some(sample)
     }

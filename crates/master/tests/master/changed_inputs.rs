@@ -6,7 +6,7 @@ use muster_proto::outcome::MixedInput;
 use muster_proto::wire::Assigned;
 use muster_proto::{LinkId, Span, TaskId};
 
-use crate::checkpoints::saving;
+use crate::checkpoints::checkpointing_template;
 use crate::harness::{Harness, TaskAttempt, file, template};
 use crate::site_outputs::SITE_OUTPUT;
 
@@ -82,7 +82,7 @@ fn m10_mixing_outputs_of_two_runs_is_reported() {
 #[test]
 fn m13_reader_discards_a_checkpoint_based_on_lost_contents() {
     let (mut harness, site) = master_with_site_output();
-    harness.submit_reader(saving(0), 1, SITE_OUTPUT);
+    harness.submit_reader(checkpointing_template(0), 1, SITE_OUTPUT);
     let first = harness.take_assigned(site)[0];
     harness.save(site, first, 10);
     let second = harness.take_assigned(site)[0];

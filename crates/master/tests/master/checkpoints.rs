@@ -16,8 +16,8 @@ use muster_testkit::samples::{first, input};
 use crate::harness::{Harness, TaskAttempt, peer, ran, template};
 
 #[test]
-fn m13_a_snapshot_replaces_the_one_before_and_survives_a_restart() {
-    let (mut harness, worker) = master_with_running_task(saving(0));
+fn m13_latest_snapshot_survives_a_restart() {
+    let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     harness.save(worker, first(1), 10);
     let second = harness.take_assigned(worker)[0];
     harness.save(worker, second, 20);
@@ -34,7 +34,7 @@ fn m13_a_snapshot_replaces_the_one_before_and_survives_a_restart() {
 
 #[test]
 fn stale_snapshot_does_not_replace_a_newer_one() {
-    let (mut harness, worker) = master_with_running_task(saving(0));
+    let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     harness.save(worker, first(1), 20);
     let second = harness.take_assigned(worker)[0];
 
@@ -49,7 +49,7 @@ fn stale_snapshot_does_not_replace_a_newer_one() {
 
 #[test]
 fn newer_snapshot_replaces_one_that_is_still_downloading() {
-    let (mut harness, worker) = master_with_running_task(saving(0));
+    let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     harness.lose(worker, first(1), muster_proto::outcome::Loss::Evicted);
     let second = harness.take_assigned(worker)[0];
     let mut harness = harness.restart();
@@ -68,7 +68,7 @@ fn newer_snapshot_replaces_one_that_is_still_downloading() {
 
 #[test]
 fn restart_without_progress_backs_off_and_then_fails() {
-    let (mut harness, worker) = master_with_running_task(saving(0));
+    let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     let mut attempt = first(1);
     for pause_ms in [160, 320, 640, 1_280, 2_560] {
         harness.end(worker, attempt, interrupted(None));
@@ -94,7 +94,7 @@ fn restart_without_progress_backs_off_and_then_fails() {
 
 #[test]
 fn progress_resets_the_back_off() {
-    let (mut harness, worker) = master_with_running_task(saving(0));
+    let (mut harness, worker) = master_with_running_task(checkpointing_template(0));
     let mut attempt = first(1);
     for saved in 1..10 {
         harness.end(worker, attempt, interrupted(None));
@@ -108,7 +108,7 @@ fn progress_resets_the_back_off() {
 
 #[test]
 fn cancelled_task_is_not_restarted_by_exit_code_85() {
-    let (mut harness, worker) = master_with_running_task(saving(3));
+    let (mut harness, worker) = master_with_running_task(checkpointing_template(3));
     let user = harness.add_user();
     harness.receive(
         user,
@@ -125,7 +125,7 @@ fn cancelled_task_is_not_restarted_by_exit_code_85() {
 
 #[test]
 fn a_time_limit_with_retries_left_keeps_the_snapshot() {
-    let (mut harness, worker) = master_with_running_task(saving(1));
+    let (mut harness, worker) = master_with_running_task(checkpointing_template(1));
     let mut ran = ran(Err(Failure::TimeLimit), &[]);
     Arc::make_mut(&mut ran).interruption = Some(Box::new(Interruption {
         checkpoint: Some(snapshot(10)),
@@ -141,7 +141,7 @@ fn a_time_limit_with_retries_left_keeps_the_snapshot() {
 }
 
 #[test]
-fn the_count_of_retries_survives_a_restart_and_charges_a_repeated_report_once() {
+fn retry_count_survives_a_restart_and_ignores_duplicate_reports() {
     let (mut harness, worker) = master_with_running_task(template(2));
     harness.fail(worker, first(1));
     for is_repeated in [true, false] {
@@ -170,7 +170,7 @@ impl Harness {
 }
 
 /// Returns a template with checkpoints.
-pub fn saving(retries: u16) -> Template {
+pub fn checkpointing_template(retries: u16) -> Template {
     let state = OutputFile {
         name: checkpoint_pattern(),
         need: OutputNeed::Optional,

@@ -125,7 +125,7 @@ fn an_unsettled_inventory_loses_nothing_until_it_is_settled() {
 }
 
 #[test]
-fn an_attempt_that_was_never_made_is_not_adopted() {
+fn unknown_attempt_is_cancelled() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
     let worker = harness.connect(&peer(Role::Worker, "w1"));
@@ -155,7 +155,7 @@ fn reports_about_the_lease_of_another_child_change_nothing() {
 }
 
 #[test]
-fn a_template_crosses_each_link_once() {
+fn template_is_sent_once_per_link() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 4);
     let worker = harness.add_worker("w1", 1);

@@ -97,7 +97,11 @@ fn a_worker_gets_no_task_that_would_outlast_it() {
     assert_eq!(harness.take_assigned(worker).len(), 1);
     harness.advance(Span::secs(20));
     harness.submit_tasks(short, 1);
-    assert_eq!(harness.take_assigned(worker), [], "a 50 s task does not fit in the worker's last 40 s");
+    assert_eq!(
+        harness.take_assigned(worker),
+        [],
+        "a 50 s task does not fit in the worker's last 40 s"
+    );
     let other = harness.add_worker("w2", 4);
     assert_eq!(harness.take_assigned(other).len(), 2);
 }

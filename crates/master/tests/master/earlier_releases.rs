@@ -17,7 +17,8 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
         features: vec!["matlab".to_owned()],
         ..template(0)
     };
-    let argv = Argv::new(&["echo".to_owned(), SLOT_MARK.to_string()]).expect("the arguments are valid");
+    let argv =
+        Argv::new(&["echo".to_owned(), SLOT_MARK.to_string()]).expect("the arguments are valid");
     let with_slot = TaskBody {
         argv,
         ..TaskBody::default()
@@ -44,7 +45,10 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
             harness.submit_tasks(template(0), 1);
             let old_worker = *worker.get_or_insert_with(|| add_worker(&mut harness, "old", 1));
             assert_eq!(take_assigned_ids(&mut harness, old_worker), [TaskId(2)]);
-            let explanation = harness.explain(1).pop().expect("the explanation is not empty");
+            let explanation = harness
+                .explain(1)
+                .pop()
+                .expect("the explanation is not empty");
             assert!(
                 explanation.contains("earlier release") && explanation.contains(feature_name),
                 "{explanation}"
@@ -55,9 +59,9 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
     }
 }
 
-fn add_worker(harness: &mut Harness, name: &str, version: u16) -> LinkId {
+fn add_worker(harness: &mut Harness, name: &str, wire_version: u16) -> LinkId {
     let worker = harness.add_worker(name, 0);
-    let capabilities = capabilities_of(version);
+    let capabilities = capabilities_of(wire_version);
     harness.receive(
         worker,
         Offer {

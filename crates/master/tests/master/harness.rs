@@ -30,12 +30,12 @@ pub struct Harness {
     pub journal: Vec<MasterEvent>,
     sent: Vec<(LinkId, Frame, Gate)>,
     pub fetches: Vec<(LinkId, Digest, u64)>,
-    pub forgotten: Vec<Digest>,
+    pub deleted_files: Vec<Digest>,
     pub closed: Vec<(LinkId, CloseCode)>,
     pub log_requests: Vec<muster_master::LogRequest>,
     /// Files that a restarted master finds in its store.
     pub stored: Vec<FileRef>,
-    links: u32,
+    link_count: u32,
 }
 
 impl Harness {
@@ -72,11 +72,11 @@ impl Harness {
             journal,
             sent: Vec::new(),
             fetches: Vec::new(),
-            forgotten: Vec::new(),
+            deleted_files: Vec::new(),
             closed: Vec::new(),
             log_requests: Vec::new(),
             stored,
-            links: 0,
+            link_count: 0,
         };
         harness.input(Input::LinkUp {
             link: OBSERVER,
@@ -147,7 +147,7 @@ impl Harness {
                     ..
                 } => self.fetches.push((link, digest, bytes)),
                 Output::Hurry { .. } => {}
-                Output::Forget { digest, .. } => self.forgotten.push(digest),
+                Output::Forget { digest, .. } => self.deleted_files.push(digest),
                 Output::Store(request) => panic!("unexpected: {request:?}"),
                 Output::Close { link, code } => self.closed.push((link, code)),
                 Output::Local(request) => self.log_requests.push(request),
@@ -256,8 +256,8 @@ impl Harness {
     }
 
     fn next_link(&mut self) -> LinkId {
-        self.links += 1;
-        LinkId(self.links)
+        self.link_count += 1;
+        LinkId(self.link_count)
     }
 
     pub fn add_user(&mut self) -> LinkId {
@@ -373,7 +373,12 @@ impl Harness {
     }
 
     /// Reconnects a one-core child that has been running `attempt` for `run_time`.
-    pub fn return_with(&mut self, child: &Peer, attempt: TaskAttempt, run_time: Span) -> LinkId {
+    pub fn reconnect_running(
+        &mut self,
+        child: &Peer,
+        attempt: TaskAttempt,
+        run_time: Span,
+    ) -> LinkId {
         let link = self.connect(child);
         self.offer(link, 1);
         let mut inventory = samples::inventory(&[attempt], true);

@@ -78,7 +78,7 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
 }
 
 #[test]
-fn a_misspelt_program_fails_although_the_pool_of_another_site_gets_no_worker() {
+fn missing_program_fails_if_the_other_sites_pool_never_starts_a_worker() {
     for tasks in [1, 200] {
         let mut harness = Harness::new();
         let south = harness.connect(&samples::peer(muster_proto::Role::Foreman, "south"));

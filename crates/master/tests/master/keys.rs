@@ -70,7 +70,10 @@ fn u3_keys_are_per_user_and_expire_after_the_user_disconnects() {
 fn u3_inputs_are_compared_by_content_regardless_of_source() {
     let (mut harness, user) = master_with_delivered_task();
     let name = RelPath::new("in").expect("the path is valid");
-    let kind = DependencyKind::of_output(RelPath::new("out7").expect("the path is valid"), name.clone());
+    let kind = DependencyKind::of_output(
+        RelPath::new("out7").expect("the path is valid"),
+        name.clone(),
+    );
     let from_task = TaskBody {
         dependencies: [Dependency {
             first: TaskId(1),
@@ -100,7 +103,7 @@ fn u3_inputs_are_compared_by_content_regardless_of_source() {
 }
 
 #[test]
-fn u3_only_another_identity_replaces_an_open_or_successful_task() {
+fn u3_changed_identity_replaces_a_task_but_changed_options_do_not() {
     let (mut harness, user) = master_with_delivered_task();
     let mut submit = |key| submit(&mut harness, user, key, TaskBody::default());
     let with_options = |name| WorkKey {

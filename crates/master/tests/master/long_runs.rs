@@ -60,7 +60,7 @@ fn run_with_more_progress_continues() {
         let replacement = harness.take_assigned(worker)[0];
         harness.advance(Span::secs(20));
 
-        let site = harness.return_with(
+        let site = harness.reconnect_running(
             &peer(Role::Foreman, "f1"),
             first(1),
             Span::secs(original_run_secs),
@@ -81,7 +81,7 @@ fn run_with_more_progress_continues() {
 #[test]
 fn a_run_that_is_behind_the_checkpoint_is_cancelled() {
     let mut harness = Harness::new();
-    harness.submit_tasks(crate::checkpoints::saving(0), 1);
+    harness.submit_tasks(crate::checkpoints::checkpointing_template(0), 1);
     let site = harness.add_foreman("f1");
     harness.tick();
     harness.disconnect(site);
@@ -91,7 +91,7 @@ fn a_run_that_is_behind_the_checkpoint_is_cancelled() {
     harness.offer(worker, 0);
     harness.save(worker, replacement, 90);
 
-    let site = harness.return_with(&peer(Role::Foreman, "f1"), first(1), Span::secs(60));
+    let site = harness.reconnect_running(&peer(Role::Foreman, "f1"), first(1), Span::secs(60));
 
     assert_eq!(cancelled(&harness.take_frames(site)), [first(1)]);
 }
@@ -110,7 +110,11 @@ fn disconnect_site_after(mut harness: Harness, run_time: Span) -> (Harness, Link
 
 fn assert_moves_after(harness: &mut Harness, worker: LinkId, grace: Span) {
     harness.advance(grace - Span::secs(1));
-    assert_eq!(harness.take_assigned(worker), [], "the task stays at its site for {grace}");
+    assert_eq!(
+        harness.take_assigned(worker),
+        [],
+        "the task stays at its site for {grace}"
+    );
     harness.advance(Span::secs(1));
     assert_eq!(
         harness.take_assigned(worker).len(),

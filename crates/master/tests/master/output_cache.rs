@@ -21,7 +21,7 @@ fn cached_output_survives_a_restart() {
 fn oldest_outputs_are_evicted_above_the_size_limit() {
     let (mut harness, worker) = master_with_delivered_tasks(2 * DISK_BLOCK_BYTES, 3);
     harness.advance(UNNEEDED_GRACE);
-    assert_eq!(harness.forgotten, [digest(1)]);
+    assert_eq!(harness.deleted_files, [digest(1)]);
     assert_eq!(
         [1, 2, 3].map(|task| can_read(&mut harness, worker, task)),
         [false, true, true]
@@ -65,7 +65,11 @@ fn master_with_delivered_tasks(cache_bytes: u64, tasks: u8) -> (Harness, LinkId)
 fn can_read(harness: &mut Harness, worker: LinkId, task: u8) -> bool {
     harness.submit_reader(template(0), task.into(), task);
     let Some(reader) = harness.take_tasks(worker).pop() else {
-        let kind = &harness.outcomes().pop().expect("the reader has failed").kind;
+        let kind = &harness
+            .outcomes()
+            .pop()
+            .expect("the reader has failed")
+            .kind;
         assert!(
             matches!(kind, OutcomeKind::GivenUp(Failure::OutputGone(of, _)) if *of == TaskId(task.into()))
         );

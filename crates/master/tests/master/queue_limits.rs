@@ -43,13 +43,13 @@ fn common_inputs_stay_while_their_session_is_connected_or_a_retry_needs_them() {
     harness.fail(worker, attempts[0]);
     harness.succeed(worker, attempts[1]);
     harness.advance(UNNEEDED_GRACE);
-    assert_eq!(harness.forgotten, []);
+    assert_eq!(harness.deleted_files, []);
     let mut restarted = Harness::with(&harness.journal, |_| {});
     harness.disconnect(user);
     harness.advance(UNNEEDED_GRACE);
-    assert_eq!(harness.forgotten, [digest(2)]);
+    assert_eq!(harness.deleted_files, [digest(2)]);
     restarted.advance(UNNEEDED_GRACE);
-    assert!(restarted.forgotten.contains(&digest(2)));
+    assert!(restarted.deleted_files.contains(&digest(2)));
 }
 
 #[test]
@@ -72,10 +72,10 @@ fn announced_file_is_kept_until_its_grace_period_ends() {
     let user = harness.add_user();
     harness.cancel(user, &[(1, 1)]);
     harness.advance(UNNEEDED_GRACE);
-    assert_eq!(harness.forgotten, []);
+    assert_eq!(harness.deleted_files, []);
     harness.advance(ANNOUNCED_GRACE);
     harness.advance(UNNEEDED_GRACE);
-    assert_eq!(harness.forgotten, [digest(1)]);
+    assert_eq!(harness.deleted_files, [digest(1)]);
 }
 
 fn template_with_input(file: u8) -> Template {

@@ -17,7 +17,7 @@ use crate::site_outputs::{SITE_OUTPUT, retentions};
 fn master_with_lost_output() -> (Harness, LinkId, (TaskId, AttemptNo)) {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.offer(holder, 0);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
     harness.request_missing();
     harness.finish_fetch(holder, SITE_OUTPUT, FetchResult::Absent);
@@ -72,7 +72,7 @@ fn a_recomputation_survives_a_restart() {
 fn a_recomputation_goes_to_the_head_of_the_queue() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.offer(holder, 0);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     harness.submit_tasks(template(0), 3);
     let reader = harness.take_assigned(other_site)[0];
     harness.request_missing();
@@ -116,14 +116,18 @@ fn an_output_that_comes_out_different_is_not_recomputed_again() {
     harness.request_missing();
     harness.fail_without_input(other_site, reader);
     let last = harness.outcomes().pop().map(|outcome| outcome.task);
-    assert_eq!(last, Some(TaskId(2)), "the reader fails for its missing input");
+    assert_eq!(
+        last,
+        Some(TaskId(2)),
+        "the reader fails for its missing input"
+    );
 }
 
 #[test]
 fn a_task_waits_for_a_disconnected_site_if_recomputing_fails() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
     harness.advance(FOREMAN_GRACE);
@@ -141,7 +145,7 @@ fn a_task_waits_for_a_disconnected_site_if_recomputing_fails() {
 fn m14_reader_of_a_fixed_digest_fails_if_the_recomputed_output_differs() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
     harness.advance(FOREMAN_GRACE);
@@ -158,7 +162,7 @@ fn a_disconnected_site_is_awaited_as_long_as_recomputing_would_take() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.take_frames(holder);
     harness.disconnect(holder);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
     harness.advance(Span(FOREMAN_GRACE.0 - 1));
@@ -180,7 +184,7 @@ fn the_wait_for_a_site_counts_from_its_disconnect() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
     harness.advance(FOREMAN_GRACE);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
 
     harness.fail_without_input(other_site, reader);
@@ -196,7 +200,7 @@ fn the_wait_for_a_site_counts_from_its_disconnect() {
 fn a_site_that_disconnects_during_a_fetch_is_awaited() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.offer(holder, 0);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
     assert_eq!(
@@ -216,7 +220,7 @@ fn a_site_that_disconnects_during_a_fetch_is_awaited() {
 fn waiting_reader_uses_an_identical_output_from_another_site() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
     harness.submit_tasks(template(0), 1);
@@ -229,7 +233,7 @@ fn waiting_reader_uses_an_identical_output_from_another_site() {
 fn a_late_result_that_passes_on_the_awaited_input_leaves_no_lease() {
     let (mut harness, holder, other_site) = Harness::with_output();
     harness.disconnect(holder);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
 
@@ -248,7 +252,7 @@ fn an_output_that_the_master_has_lost_is_recomputed() {
     let (mut harness, worker, attempt) = Harness::with_attempt();
     harness.finish(worker, attempt, &[SITE_OUTPUT]);
     harness.finish_fetch(worker, SITE_OUTPUT, FetchResult::Stored);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(worker)[0];
     harness.request_missing();
     harness.fail_without_input(worker, reader);
@@ -302,10 +306,10 @@ fn the_inputs_of_a_task_are_kept_as_long_as_its_site_outputs() {
         );
     }
     harness.advance(Span(SITE_OUTPUT_GRACE.0 - 1));
-    assert!(!harness.forgotten.contains(&digest(1)));
+    assert!(!harness.deleted_files.contains(&digest(1)));
     harness.advance(Span::secs(1));
     harness.advance(UNNEEDED_GRACE);
-    assert!(harness.forgotten.contains(&digest(1)));
+    assert!(harness.deleted_files.contains(&digest(1)));
 }
 
 #[test]

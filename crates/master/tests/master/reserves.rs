@@ -38,7 +38,7 @@ fn reserves_are_filled_round_robin_and_a_site_prefers_its_reserved_tasks() {
 }
 
 #[test]
-fn the_reserve_of_a_lost_site_goes_last_and_in_reverse_order_even_after_a_restart() {
+fn lost_sites_reserved_tasks_run_last_in_reverse_order() {
     for restarts in [false, true] {
         let (mut harness, mut north, south) = two_sites();
         harness.disconnect(south.link);
@@ -55,7 +55,7 @@ fn the_reserve_of_a_lost_site_goes_last_and_in_reverse_order_even_after_a_restar
 }
 
 #[test]
-fn results_and_losses_of_a_reserve_are_counted_and_only_an_immediate_failure_runs_again() {
+fn reserve_results_are_accepted_except_for_immediate_failures() {
     let (mut harness, _, south) = two_sites();
     harness.disconnect(south.link);
     let link = harness.connect(&peer(Role::Foreman, "south"));

@@ -270,7 +270,7 @@ fn m11_task_numbers_lost_in_a_crash_do_not_keep_their_submitter() {
 fn an_adopted_attempt_that_lacks_an_input_is_repeated() {
     let (harness, _, attempt) = Harness::with_attempt();
     let mut harness = harness.restart();
-    let worker = harness.return_with(
+    let worker = harness.reconnect_running(
         &crate::harness::peer(muster_proto::Role::Worker, "w1"),
         attempt,
         muster_proto::Span::ZERO,
@@ -295,7 +295,11 @@ fn repeated_report_of_an_old_failure_uses_no_retry() {
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.fail(foreman, first);
 
-    assert_eq!(harness.counts().accounted, 0, "the task still has a retry left");
+    assert_eq!(
+        harness.counts().accounted,
+        0,
+        "the task still has a retry left"
+    );
 }
 
 #[test]

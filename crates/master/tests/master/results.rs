@@ -390,7 +390,7 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
 }
 
 #[test]
-fn a_task_whose_outputs_are_fetched_is_staging_in_the_total_and_at_its_site() {
+fn task_counts_as_staging_while_its_outputs_are_fetched() {
     let mut harness = Harness::new().with_activity();
     harness.submit_tasks(template(0), 1);
     let worker = harness.add_worker("w1", 1);

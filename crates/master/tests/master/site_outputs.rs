@@ -39,7 +39,7 @@ impl Harness {
     }
 
     /// Submits a task that reads `SITE_OUTPUT`.
-    pub fn submit_needing(&mut self) {
+    pub fn submit_site_output_reader(&mut self) {
         let user = self.add_user();
         let input = InputFile {
             name: RelPath::new("in").expect("the path is valid"),
@@ -100,7 +100,7 @@ pub fn retentions(frames: &[Frame]) -> Vec<(Retention, bool)> {
 #[test]
 fn a_task_that_lacks_its_input_waits_for_the_input_and_not_for_recovery() {
     let (mut harness, holder, other) = Harness::with_output();
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let attempt = harness.take_assigned(holder)[0];
     harness.disconnect(other);
     let mut harness = harness.restart();
@@ -121,14 +121,18 @@ fn a_task_that_lacks_its_input_waits_for_the_input_and_not_for_recovery() {
 #[test]
 fn a_result_that_is_arriving_is_not_run_again_when_the_input_is_back() {
     let (mut harness, holder, other) = Harness::with_output();
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let attempt = harness.take_assigned(holder)[0];
     harness.disconnect(holder);
     harness.advance(FOREMAN_GRACE);
     let second = harness.take_assigned(other)[0];
     assert_eq!(second.0, attempt.0);
     harness.fail_without_input(other, second);
-    assert_eq!(harness.take_assigned(other)[0].0, TaskId(3), "task 3 recomputes the input");
+    assert_eq!(
+        harness.take_assigned(other)[0].0,
+        TaskId(3),
+        "task 3 recomputes the input"
+    );
     // The first attempt turns out to have finished at the input's site.
     let holder = harness.connect(&peer(Role::Foreman, "f2"));
     harness.offer(holder, 1);
@@ -217,16 +221,16 @@ fn outputs_of_workers_are_kept_by_the_master() {
     let user = harness.add_user();
     harness.deliver(user, &[1]);
     harness.advance(Span(SITE_OUTPUT_GRACE.0 - 1));
-    assert_eq!(harness.forgotten, []);
+    assert_eq!(harness.deleted_files, []);
     harness.advance(Span::secs(1));
     harness.advance(UNNEEDED_GRACE);
-    assert_eq!(harness.forgotten, [digest(SITE_OUTPUT)]);
+    assert_eq!(harness.deleted_files, [digest(SITE_OUTPUT)]);
 }
 
 #[test]
 fn task_runs_at_its_inputs_site_even_after_a_restart() {
     let (mut harness, holder, other) = Harness::with_output();
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     assert_eq!(
         harness.take_assigned(holder),
         [(TaskId(2), attempt_no(1, 1))]
@@ -236,7 +240,7 @@ fn task_runs_at_its_inputs_site_even_after_a_restart() {
     let other = harness.add_foreman("f1");
     let holder = harness.add_foreman("f2");
     harness.advance(Span::secs(1));
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     assert_eq!(
         harness.take_assigned(other),
         [(TaskId(2), attempt_no(2, 1))]
@@ -267,13 +271,17 @@ fn a_requested_site_output_is_fetched_once() {
 fn a_task_waits_for_the_disconnected_site_of_its_input() {
     let (mut harness, holder, other) = Harness::with_output();
     harness.disconnect(holder);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let attempt = harness.take_assigned(other)[0];
     harness.request_missing();
     harness.fail_without_input(other, attempt);
     assert_eq!(harness.outcomes().len(), 1, "the reader has no outcome yet");
     harness.advance(Span(FOREMAN_GRACE.0 - 1));
-    assert_eq!(harness.take_assigned(other), [], "the reader waits for its input");
+    assert_eq!(
+        harness.take_assigned(other),
+        [],
+        "the reader waits for its input"
+    );
     let holder = harness.add_foreman("f2");
     assert_eq!(
         harness.take_assigned(holder),
@@ -286,7 +294,7 @@ fn a_site_output_is_freed_after_a_day_without_references() {
     let (mut harness, holder, _) = Harness::with_output();
     harness.take_frames(holder);
     harness.advance(Span(SITE_OUTPUT_GRACE.0 / 2));
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let attempt = harness.take_assigned(holder)[0];
     harness.succeed(holder, attempt);
     harness.advance(Span(SITE_OUTPUT_GRACE.0 - 1));
@@ -307,7 +315,7 @@ fn a_site_output_is_freed_after_a_day_without_references() {
 fn an_attempt_that_lacked_the_output_before_a_restart_does_not_fail_its_task() {
     let (mut harness, holder, other) = Harness::with_output();
     harness.offer(holder, 0);
-    harness.submit_needing();
+    harness.submit_site_output_reader();
     let reader = harness.take_assigned(other)[0];
     let mut harness = harness.restart();
     let other = harness.add_foreman("f1");

@@ -109,7 +109,7 @@ fn attempt_is_not_adopted_after_its_late_failure_was_acknowledged() {
     let slow = harness.connect(&peer(Role::Worker, "slow"));
     harness.fail(slow, straggler);
 
-    let quick = harness.return_with(&peer(Role::Worker, "quick"), straggler, Span::ZERO);
+    let quick = harness.reconnect_running(&peer(Role::Worker, "quick"), straggler, Span::ZERO);
 
     assert_eq!(cancelled(&harness.take_frames(quick)), [straggler]);
 }
@@ -130,7 +130,7 @@ fn reconnected_original_run_continues_if_it_has_run_longer() {
     harness.disconnect(slow);
     harness.advance(WORKER_GRACE);
 
-    let slow = harness.return_with(
+    let slow = harness.reconnect_running(
         &peer(Role::Worker, "slow"),
         straggler,
         WORKER_GRACE + Span::secs(3),

@@ -22,8 +22,16 @@ fn stop_running(harness: &mut Harness) -> (LinkId, LinkId, Vec<(TaskId, AttemptN
         attempts: attempts.clone(),
     });
     assert_eq!(harness.take_frames(worker), [stop]);
-    assert_eq!(harness.take_frames(user), [], "no reply while two tasks still run");
-    assert_eq!(harness.outcomes().len(), 1, "the waiting task is cancelled at once");
+    assert_eq!(
+        harness.take_frames(user),
+        [],
+        "no reply while two tasks still run"
+    );
+    assert_eq!(
+        harness.outcomes().len(),
+        1,
+        "the waiting task is cancelled at once"
+    );
     (user, worker, attempts)
 }
 

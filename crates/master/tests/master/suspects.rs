@@ -68,7 +68,11 @@ fn reconnecting_worker_does_not_make_its_tasks_suspects() {
     }
     kill(&mut harness, worker);
     let other = harness.add_worker("w2", 2);
-    assert_eq!(harness.take_assigned(other).len(), 2, "both tasks run together, so neither is a suspect");
+    assert_eq!(
+        harness.take_assigned(other).len(),
+        2,
+        "both tasks run together, so neither is a suspect"
+    );
 }
 
 #[test]

@@ -55,7 +55,11 @@ fn a_repeated_submit_adds_nothing_and_gets_the_same_answer() {
     let mut harness = harness.restart();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 3);
-    assert_eq!(harness.take_frames(user), answer, "a restart keeps the answer");
+    assert_eq!(
+        harness.take_frames(user),
+        answer,
+        "a restart keeps the answer"
+    );
     assert_eq!(harness.counts().submitted, 3);
     harness.submit(user, 2, template(0), 1);
     assert_eq!(harness.counts().submitted, 4);
@@ -267,19 +271,19 @@ fn unreferenced_files_are_deleted() {
     let (mut harness, worker, attempt) = Harness::with_attempt();
     harness.finish(worker, attempt, &[1]);
     harness.finish_fetch(worker, 1, FetchResult::Stored);
-    assert_eq!(harness.forgotten, []);
+    assert_eq!(harness.deleted_files, []);
     let user = harness.add_user();
     harness.deliver(user, &[1]);
     assert_eq!(
-        harness.forgotten,
+        harness.deleted_files,
         [],
         "the output is kept just after its delivery"
     );
     harness.advance(UNNEEDED_GRACE);
-    assert_eq!(harness.forgotten, [], "the output is still cached");
+    assert_eq!(harness.deleted_files, [], "the output is still cached");
     harness.advance(muster_proto::limits::OUTPUT_CACHE_AGE_MAX);
     harness.advance(UNNEEDED_GRACE);
-    assert_eq!(harness.forgotten, [crate::harness::digest(1)]);
+    assert_eq!(harness.deleted_files, [crate::harness::digest(1)]);
 }
 
 #[test]
@@ -407,7 +411,10 @@ fn a_foreman_of_an_earlier_release_offers_no_data() {
         person: None,
     };
     harness.receive(user, find);
-    let request = harness.take_frames(foreman).pop().expect("the foreman gets the request");
+    let request = harness
+        .take_frames(foreman)
+        .pop()
+        .expect("the foreman gets the request");
     let legacy_frame = {
         let mut bytes = Vec::new();
         request.encode_for(1, &mut bytes);

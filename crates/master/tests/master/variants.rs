@@ -149,7 +149,10 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
         if attempts == 2 {
             let (old_frames, new_frames) = (harness.take_frames(old), harness.take_frames(new));
             let sent = templates(&[old_frames, new_frames].concat());
-            assert_eq!(sent.last().expect("a template was sent").features, ["x86-64-v3"]);
+            assert_eq!(
+                sent.last().expect("a template was sent").features,
+                ["x86-64-v3"]
+            );
         }
         assert_eq!(harness.outcomes().len(), 2 - attempts);
     }

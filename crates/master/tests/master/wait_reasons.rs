@@ -37,7 +37,10 @@ fn blocked_queue_is_listed_even_behind_many_other_queues() {
         9,
         "the first eight queues and the blocked queue are listed: {queues:?}"
     );
-    let (first, wait) = queues[8].reason.wait().expect("the queue has a wait reason");
+    let (first, wait) = queues[8]
+        .reason
+        .wait()
+        .expect("the queue has a wait reason");
     assert_eq!(
         (first, queues[8].tasks, queues[8].is_blocked),
         (TaskId(201), 3, true)

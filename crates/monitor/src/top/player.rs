@@ -70,7 +70,7 @@ impl Player {
                         .min(self.length_ms)
                 }
                 Ok(None) => return Ok(()),
-                Ok(Some(key)) if view.is_end(key) => return Ok(()),
+                Ok(Some(key)) if view.handle_quit_key(key) => return Ok(()),
                 Ok(Some(key)) if view.is_typing => view.press(key),
                 Ok(Some(KeyCode::Char(' '))) => is_paused = !is_paused,
                 Ok(Some(KeyCode::Char('+'))) => speed = speed.saturating_mul(2),

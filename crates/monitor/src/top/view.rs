@@ -89,7 +89,7 @@ impl View {
 
     /// Returns whether this key quits `muster top`. Esc first goes back a page or clears the
     /// filter, and quits only if neither is possible. Pass other keys to [`press`](Self::press).
-    pub fn is_end(&mut self, key: KeyCode) -> bool {
+    pub fn handle_quit_key(&mut self, key: KeyCode) -> bool {
         !self.is_typing && (key == KeyCode::Char('q') || key == KeyCode::Esc && !self.go_back())
     }
 
@@ -270,8 +270,11 @@ mod tests {
     use super::*;
 
     fn screen(view: &mut View) -> String {
-        let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("the test backend cannot fail");
-        terminal.draw(|frame| view.draw(frame)).expect("the test backend cannot fail");
+        let mut terminal =
+            Terminal::new(TestBackend::new(80, 24)).expect("the test backend cannot fail");
+        terminal
+            .draw(|frame| view.draw(frame))
+            .expect("the test backend cannot fail");
         terminal.backend().to_string()
     }
 
@@ -311,9 +314,15 @@ mod tests {
         assert!(positions[0] < positions[1], "the largest worker is first");
         view.press(KeyCode::Char('?'));
         assert!(screen(&mut view).contains("Ctrl-C"));
-        assert!(!view.is_end(KeyCode::Esc), "Esc leaves the help page");
+        assert!(
+            !view.handle_quit_key(KeyCode::Esc),
+            "Esc leaves the help page"
+        );
         for key in ['/', 's', '/', 'b', 'q'] {
-            assert!(!view.is_end(KeyCode::Char(key)), "typing a filter does not quit");
+            assert!(
+                !view.handle_quit_key(KeyCode::Char(key)),
+                "typing a filter does not quit"
+            );
             view.press(KeyCode::Char(key));
         }
         view.press(KeyCode::Backspace);
@@ -323,8 +332,8 @@ mod tests {
             !text.contains("campus/a") && text.contains("campus/b"),
             "{text}"
         );
-        assert!(!view.is_end(KeyCode::Esc), "Esc clears the filter");
-        assert!(view.is_end(KeyCode::Esc));
+        assert!(!view.handle_quit_key(KeyCode::Esc), "Esc clears the filter");
+        assert!(view.handle_quit_key(KeyCode::Esc));
     }
 
     #[test]
@@ -358,7 +367,7 @@ mod tests {
         assert!(screen(&mut view).contains("40.0 s"));
         view.press(KeyCode::Enter);
         assert_eq!(view.page, Page::Task(TaskId(9)));
-        assert!(!view.is_end(KeyCode::Esc) && !view.is_end(KeyCode::Esc));
+        assert!(!view.handle_quit_key(KeyCode::Esc) && !view.handle_quit_key(KeyCode::Esc));
         assert_eq!(view.page, Page::Workers);
     }
 }

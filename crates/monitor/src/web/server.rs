@@ -114,7 +114,7 @@ impl Server {
             }
             None => {
                 Rc::clone(&self)
-                    .read(path, query.unwrap_or_default(), accept.unwrap_or_default())
+                    .route_request(path, query.unwrap_or_default(), accept.unwrap_or_default())
                     .await
             }
         };
@@ -124,14 +124,14 @@ impl Server {
         Ok(response.body(reply.body).expect("the headers are valid"))
     }
 
-    async fn read(self: Rc<Self>, path: &str, query: &str, accept: &str) -> Reply {
+    async fn route_request(self: Rc<Self>, path: &str, query: &str, accept: &str) -> Reply {
         match path {
             "/page.css" => ok_reply("text/css; charset=utf-8", STYLES.to_owned()),
             "/live.js" => ok_reply("text/javascript; charset=utf-8", SCRIPT.to_owned()),
             "/live" => {
-                let address = format!("/{}", value_of(query, "page").unwrap_or_default());
+                let page_url = format!("/{}", value_of(query, "page").unwrap_or_default());
                 let (sender, events) = mpsc::channel(EVENTS_WAITING_MAX);
-                spawn_local(self.send_events(address, sender));
+                spawn_local(self.send_events(page_url, sender));
                 Reply {
                     status: StatusCode::OK,
                     content_type: "text/event-stream",
@@ -154,8 +154,8 @@ impl Server {
 
     /// Sends a page's sections whenever they change. A browser that reads too slowly is
     /// disconnected, and then reconnects by itself.
-    async fn send_events(self: Rc<Self>, address: String, events: mpsc::Sender<Bytes>) {
-        let (path, query) = address.split_once('?').unwrap_or((&address, ""));
+    async fn send_events(self: Rc<Self>, page_url: String, events: mpsc::Sender<Bytes>) {
+        let (path, query) = page_url.split_once('?').unwrap_or((&page_url, ""));
         let mut last_sent = String::new();
         while let Some(page) = self.views.page(path, query).await {
             let sections = page.sections.as_str();
@@ -175,10 +175,10 @@ impl Server {
     }
 }
 
-fn ok_reply(kind: &'static str, text: String) -> Reply {
+fn ok_reply(content_type: &'static str, text: String) -> Reply {
     Reply {
         status: StatusCode::OK,
-        content_type: kind,
+        content_type,
         body: PageBody::Whole(Some(text.into())),
     }
 }

@@ -31,7 +31,7 @@ pub struct ServedProjects {
     home: Option<Rc<ProjectFollower>>,
     catalog: Option<(Rc<CatalogFollower>, MasterLocation)>,
     /// The catalog's other projects, each with a handle to the Tokio task that polls it.
-    others: RefCell<BTreeMap<String, (Rc<ProjectFollower>, AbortHandle)>>,
+    other_projects: RefCell<BTreeMap<String, (Rc<ProjectFollower>, AbortHandle)>>,
 }
 
 /// A rendered page.
@@ -59,7 +59,7 @@ impl ServedProjects {
         ServedProjects {
             home,
             catalog,
-            others: RefCell::default(),
+            other_projects: RefCell::default(),
         }
     }
 
@@ -90,7 +90,7 @@ impl ServedProjects {
     /// Renders the page at `path`. Returns `None` if there is no such page.
     pub(super) async fn page(&self, path: &str, query: &str) -> Option<Page> {
         if path == "/federation" || path == "/" && self.home.is_none() {
-            return Some(self.federation().await);
+            return Some(self.federation_page().await);
         }
         let (follower, name) = self.project_at(path).await?;
         if ["sites", "files"].contains(&name) {
@@ -102,8 +102,14 @@ impl ServedProjects {
             "" => (pages::overview(&follower.project(), query), UPDATE_INTERVAL),
             "sites" => (pages::sites(&follower.project()), UPDATE_INTERVAL),
             "files" => (pages::files(&follower.project()), UPDATE_INTERVAL),
-            "workers" => (workers(&follower, query).await, follower.workers_interval()),
-            "tasks" => (tasks(&follower, query).await, follower.workers_interval()),
+            "workers" => (
+                workers_page(&follower, query).await,
+                follower.workers_interval(),
+            ),
+            "tasks" => (
+                tasks_page(&follower, query).await,
+                follower.workers_interval(),
+            ),
             "task" => {
                 let task = TaskId(value_of(query, "id")?.parse().ok()?);
                 let details = follower
@@ -135,48 +141,54 @@ impl ServedProjects {
         };
         let (name, page) = rest.split_once('/')?;
         if self.follower_of(name).is_none() {
-            self.follow_listed().await;
+            self.follow_catalog_projects().await;
         }
         Some((self.follower_of(name)?, page))
     }
 
     fn follower_of(&self, name: &str) -> Option<Rc<ProjectFollower>> {
         let home = self.home.clone().filter(|home| home.project().name == name);
-        home.or_else(|| Some(Rc::clone(&self.others.borrow().get(name)?.0)))
+        home.or_else(|| Some(Rc::clone(&self.other_projects.borrow().get(name)?.0)))
     }
 
     /// Starts a follower for each project in the catalog, and stops the followers of projects that
     /// have left it. A project with unfinished tasks keeps its follower, so that a lost master
     /// stays visible.
-    async fn follow_listed(&self) {
+    async fn follow_catalog_projects(&self) {
         let Some((catalog, location)) = &self.catalog else {
             return;
         };
         catalog.refresh().await;
-        let listed = &catalog.view().projects;
-        self.others.borrow_mut().retain(|name, (follower, task)| {
-            let keep = listed.contains(name) || follower.project().phases().open() > 0;
-            if !keep {
-                task.abort();
-            }
-            keep
-        });
-        for name in listed {
-            if self.follower_of(name).is_none() && self.others.borrow().len() < PROJECTS_MAX {
+        let catalog_projects = &catalog.view().projects;
+        self.other_projects
+            .borrow_mut()
+            .retain(|name, (follower, task)| {
+                let keep =
+                    catalog_projects.contains(name) || follower.project().phases().open() > 0;
+                if !keep {
+                    task.abort();
+                }
+                keep
+            });
+        for name in catalog_projects {
+            if self.follower_of(name).is_none() && self.other_projects.borrow().len() < PROJECTS_MAX
+            {
                 let location = MasterLocation {
                     project: Some(name.clone()),
                     ..location.clone()
                 };
                 let follower = spawn_follower(ProjectFollower::new(name.clone(), location, None));
-                self.others.borrow_mut().insert(name.clone(), follower);
+                self.other_projects
+                    .borrow_mut()
+                    .insert(name.clone(), follower);
             }
         }
     }
 
-    async fn federation(&self) -> Page {
-        self.follow_listed().await;
+    async fn federation_page(&self) -> Page {
+        self.follow_catalog_projects().await;
         let others = self
-            .others
+            .other_projects
             .borrow()
             .values()
             .map(|(follower, _)| Rc::clone(follower))
@@ -221,7 +233,7 @@ fn spawn_follower(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandl
     )
 }
 
-async fn workers(follower: &ProjectFollower, query: &str) -> Markup {
+async fn workers_page(follower: &ProjectFollower, query: &str) -> Markup {
     match follower.ask(async |client| client.workers().await).await {
         Some(Some(page)) => pages::workers(&WorkerChoice::of_query(query), &page),
         Some(None) => pages::alert("The master runs an earlier release that cannot list workers."),
@@ -229,21 +241,21 @@ async fn workers(follower: &ProjectFollower, query: &str) -> Markup {
     }
 }
 
-async fn tasks(follower: &ProjectFollower, query: &str) -> Markup {
+async fn tasks_page(follower: &ProjectFollower, query: &str) -> Markup {
     let choice = TaskChoice::of_query(query);
-    let within = match choice.submit {
+    let searched_tasks = match choice.submit {
         None => Some(TaskSet::from_iter([(TaskId(1), TaskId(TASK_NUMBER_MAX))])),
         Some(first) => (follower.project().overview.submits.iter())
             .find(|submit| submit.ranges.first().is_some_and(|range| range.0 == first))
             .map(|submit| submit.ranges.iter().copied().collect()),
     };
-    let Some(within) = within else {
+    let Some(searched_tasks) = searched_tasks else {
         return pages::alert(
             "This submit is no longer in the overview. Look for its tasks in the list of all tasks.",
         );
     };
     match follower
-        .ask(async |client| find_tasks(client, &choice, &within).await)
+        .ask(async |client| find_tasks(client, &choice, &searched_tasks).await)
         .await
     {
         Some(found) => pages::tasks(&choice, &found.records, found.next, &found.notes),

@@ -73,14 +73,14 @@ impl AfterArgs {
         })
     }
 
-    /// Resolves all dependency options to task IDs. `name` is the master's project name or address.
+    /// Resolves all dependency options to task IDs. `master_name` is the master's project name or address.
     ///
     /// # Errors
     /// Fails if a selection is invalid or names tasks that do not exist.
     pub fn dependencies(
         &self,
         master: &MasterAddressArgs,
-        name: &str,
+        master_name: &str,
     ) -> Result<Vec<TaskDependency>, CommandError> {
         let common = [
             (&self.after, DependencyKind::Succeeded),
@@ -94,8 +94,8 @@ impl AfterArgs {
         let numbering = master.with_client(async |client| Ok(client.numbering().await?))?;
         // Keeps the user's order, because `--after-each` pairs tasks by position.
         let ranges_of = |text: &str| -> Result<Vec<TaskRange>, CommandError> {
-            let selected_ranges = TaskSelector::parse_at(text, master)?.ranges(name)?;
-            let existing = existing_tasks(text, name, &numbering)?;
+            let selected_ranges = TaskSelector::parse_at(text, master)?.ranges(master_name)?;
+            let existing = existing_tasks(text, master_name, &numbering)?;
             let mut ends = selected_ranges.iter().map(|(_, last)| *last);
             // Skip the open-ended range of `all`, which means the tasks that exist now.
             if let Some(task) = ends.find(|last| last.0 != u64::MAX && !existing.contains(*last)) {
@@ -116,7 +116,7 @@ impl AfterArgs {
             dependencies.push(TaskDependency::Each(ranges_of(text)?));
         }
         let producers = Vec::from_iter(self.input_from.iter().map(|(task, _)| TaskId(*task)));
-        check_single_tasks(&producers, name, &numbering)?;
+        check_single_tasks(&producers, master_name, &numbering)?;
         dependencies.extend(self.outputs());
         let predecessors = dependencies
             .iter()

@@ -195,10 +195,10 @@ pub fn read_history(path: &Path) -> Result<History, FileError> {
 /// Finds the log in a state directory or a directory printed by `run --keep`. Falls back to `path`
 /// itself.
 fn find_log(path: &Path) -> PathBuf {
-    let inner = ["events.jsonl", "federation/master/events.jsonl"];
-    let mut inner = inner.iter().map(|inner| path.join(inner));
-    inner
-        .find(|inner| inner.exists())
+    let candidate = ["events.jsonl", "federation/master/events.jsonl"];
+    let mut candidate = candidate.iter().map(|candidate| path.join(candidate));
+    candidate
+        .find(|candidate| candidate.exists())
         .unwrap_or_else(|| path.to_owned())
 }
 

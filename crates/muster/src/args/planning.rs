@@ -102,11 +102,11 @@ impl PlanningArgs {
         &self,
         after: &AfterArgs,
         master: &MasterAddressArgs,
-        name: &str,
+        master_name: &str,
     ) -> Result<Vec<TaskDependency>, CommandError> {
         match &self.replay {
             Some(replay) if !replay.dependencies.is_empty() => Ok(replay.dependencies.clone()),
-            Some(_) | None => after.dependencies(master, name),
+            Some(_) | None => after.dependencies(master, master_name),
         }
     }
 
@@ -132,7 +132,7 @@ impl PlanningArgs {
         let kept_tasks = match self.resumed() {
             Resumed::Nothing => KeptTasks::default(),
             Resumed::Ended | Resumed::Succeeded | Resumed::Unchanged => {
-                self.resume(plan, master)?.decide(plan, logged)?
+                self.load_resume_state(plan, master)?.decide(plan, logged)?
             }
         };
         print_warnings(kept_tasks.save_overwritten(self.dry_run)?);
@@ -164,7 +164,7 @@ impl PlanningArgs {
         Ok(kept_tasks)
     }
 
-    fn resume(
+    fn load_resume_state(
         &self,
         plan: &mut RunPlan,
         master: &MasterAddressArgs,
@@ -174,7 +174,7 @@ impl PlanningArgs {
             // Contact the master even if all tasks are skipped, because the selectors `last` and
             // `here` need the IDs of the skipped tasks. A `muster run` with nothing to do ignores a
             // failure here, so that it succeeds while the project is down.
-            let is_optional = !resume.needs_master(plan) && !plan.start.job_log.is_empty();
+            let is_master_optional = !resume.needs_master(plan) && !plan.start.job_log.is_empty();
             let query_master = async |client: &Client| {
                 if plan.ensemble.has_destinations() && !self.dry_run {
                     resume.store_kept_outputs(client).await?;
@@ -182,7 +182,7 @@ impl PlanningArgs {
                 resume.ask(client, plan).await
             };
             match master.with_client(query_master) {
-                Err(_) if is_optional => {}
+                Err(_) if is_master_optional => {}
                 Err(error) if self.dry_run => print_warnings([format!(
                     "only the records of this computer are used: {error}"
                 )]),

@@ -35,24 +35,24 @@ impl RunName {
     ///
     /// # Errors
     /// Fails if the record is missing or unreadable.
-    pub fn read(self, state: &Path) -> Result<RecordedRun, CommandError> {
-        let number = self.number(state);
-        Ok(RecordedRun::read(state, number)?.ok_or(NotRecorded::Run(number))?)
+    pub fn read(self, state_dir: &Path) -> Result<RecordedRun, CommandError> {
+        let number = self.number(state_dir);
+        Ok(RecordedRun::read(state_dir, number)?.ok_or(NotRecorded::Run(number))?)
     }
 
     /// Opens the run's record without loading its tasks.
     ///
     /// # Errors
     /// Fails if the record is missing or unreadable.
-    pub fn open(self, state: &Path) -> Result<RunRecord, CommandError> {
-        let number = self.number(state);
-        Ok(RunRecord::open(state, number)?.ok_or(NotRecorded::Run(number))?)
+    pub fn open(self, state_dir: &Path) -> Result<RunRecord, CommandError> {
+        let number = self.number(state_dir);
+        Ok(RunRecord::open(state_dir, number)?.ok_or(NotRecorded::Run(number))?)
     }
 
-    fn number(self, state: &Path) -> u64 {
+    fn number(self, state_dir: &Path) -> u64 {
         match self {
             RunName::Number(number) => number,
-            RunName::Last => run_numbers(state).pop().unwrap_or(1),
+            RunName::Last => run_numbers(state_dir).pop().unwrap_or(1),
         }
     }
 }
@@ -88,10 +88,10 @@ impl RecordedRunArgs {
             }
             return Ok(None);
         }
-        let state = dirs::state()?;
+        let state_dir = dirs::state()?;
         let mut run = match self.run {
-            Some(name) => name.open(&state)?,
-            None => match RunName::Last.open(&state) {
+            Some(name) => name.open(&state_dir)?,
+            None => match RunName::Last.open(&state_dir) {
                 Ok(run) if is_local(&run)? => run,
                 Ok(_) | Err(_) => return Ok(None),
             },
@@ -117,8 +117,8 @@ fn is_local(run: &RunRecord) -> Result<bool, CommandError> {
 /// Returns whether the newest run was a local run in this directory that did not succeed.
 fn has_local_run_just_failed() -> bool {
     let newest = || {
-        let state = dirs::state().ok()?;
-        RunRecord::open(&state, run_numbers(&state).pop()?).ok()?
+        let state_dir = dirs::state().ok()?;
+        RunRecord::open(&state_dir, run_numbers(&state_dir).pop()?).ok()?
     };
     newest().is_some_and(|record| {
         record.start.master.is_empty()

@@ -62,15 +62,15 @@ impl SubmitArgs {
         spec
     }
 
-    /// Plans the tasks of `spec` for the master `name`.
+    /// Plans the tasks of `spec` for the master `master_name`.
     ///
     /// # Errors
     /// Fails if `spec` is invalid.
-    pub fn plan(&self, spec: &EnsembleSpec, name: &str) -> Result<RunPlan, CommandError> {
+    pub fn plan(&self, spec: &EnsembleSpec, master_name: &str) -> Result<RunPlan, CommandError> {
         let mut plan = RunPlan::new(
             spec,
             RunStart {
-                master: name.to_owned(),
+                master: master_name.to_owned(),
                 ..RunStart::now(None)
             },
         )?;
@@ -88,9 +88,11 @@ impl SubmitArgs {
         &self,
         spec: &EnsembleSpec,
         master: &MasterAddressArgs,
-        name: &str,
+        master_name: &str,
     ) -> Result<SubmitContext, CommandError> {
-        let mut predecessors = self.planning.dependencies(&self.after, master, name)?;
+        let mut predecessors = self
+            .planning
+            .dependencies(&self.after, master, master_name)?;
         predecessors.retain(|dependency| match dependency {
             TaskDependency::Common(common) => common.output().is_none(),
             TaskDependency::Each(_) => true,

@@ -205,8 +205,8 @@ pub fn existing_tasks(
     if let Some(command) = selector.command(name)? {
         check_last(&command, numbering)?;
     }
-    let mut ends = selected.ranges().flat_map(|(first, last)| [first, last]);
-    if let Some(task) = ends.find(|task| numbering.is_skipped(*task)) {
+    let mut range_bounds = selected.ranges().flat_map(|(first, last)| [first, last]);
+    if let Some(task) = range_bounds.find(|task| numbering.is_skipped(*task)) {
         let last = numbering.last_up_to(task).unwrap_or_default();
         return Err(BadSelector::Skipped { task, last }.into());
     }

@@ -65,8 +65,8 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     print_introduction(args, &exchange);
     let mut interrupt = Interrupt::listen()?;
     let clock = Clock::start();
-    let home = create_federation_dir(&dir)?;
-    let tasks = DemoTasks::new(home.path())?;
+    let federation_dir = create_federation_dir(&dir)?;
+    let tasks = DemoTasks::new(federation_dir.path())?;
     let mut record = Record::new(&exchange, args.workers);
     let federation = EmbeddedFederation::start(FederationPlan {
         sites: args.sites,
@@ -75,14 +75,14 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
         memory_per_worker: None,
         is_pinned: false,
         has_event_log: false,
-        dir: home.path().join("state"),
+        dir: federation_dir.path().join("state"),
     })
     .await?;
     record.add_event(clock.now(), "master and sites are up");
     let mut rounds = Rounds::new(clock, federation.client(), &tasks, exchange, record);
-    let states = dir.join("final");
+    let final_states_dir = dir.join("final");
     let ending = tokio::select! {
-        ending = rounds.run(args.rounds, &states) => ending?,
+        ending = rounds.run(args.rounds, &final_states_dir) => ending?,
         () = interrupt.received() => Ending::Interrupted,
     };
     let (exchange, mut record) = rounds.into_parts();
@@ -90,7 +90,10 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     let exit = report(args, &exchange, &record, ending, &dir)?;
     federation.stop().await;
     if exit == ExitCode::Failed {
-        eprintln!("logs of the federation: {}", home.keep().display());
+        eprintln!(
+            "logs of the federation: {}",
+            federation_dir.keep().display()
+        );
     }
     Ok(exit)
 }
@@ -148,10 +151,10 @@ fn create_dir(dir: &Path) -> Result<PathBuf, FileError> {
 
 /// Creates a new directory for the federation. It is removed unless the run fails.
 fn create_federation_dir(dir: &Path) -> Result<TempDir, FileError> {
-    let home = tempfile::Builder::new()
+    let federation_dir = tempfile::Builder::new()
         .prefix("federation-")
         .tempdir_in(dir);
-    home.map_err(|error| FileError::new(dir, error))
+    federation_dir.map_err(|error| FileError::new(dir, error))
 }
 
 /// Limit on `--sites` and `--workers`, so that one host can run all the processes.

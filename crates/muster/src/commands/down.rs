@@ -42,7 +42,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let Some(name) = args
         .name
         .clone()
-        .map_or_else(only_project, |name| Ok(Some(name)))?
+        .map_or_else(default_target, |name| Ok(Some(name)))?
     else {
         return print("no project is up\n");
     };
@@ -255,7 +255,7 @@ fn warn_of_other_projects_files(site: &Site) {
 /// Returns what `muster down` stops if no name is given. This is the one project whose master runs
 /// as a service. If there is no such project, or its master is only a standby, the site that this
 /// user joined as a foreman is preferred.
-fn only_project() -> Result<Option<String>, CommandError> {
+fn default_target() -> Result<Option<String>, CommandError> {
     let mut projects = services::projects()?;
     if projects.len() > 1 {
         return Err(DownError::Ambiguous(projects.join(", ")).into());

@@ -94,9 +94,9 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
         let read = reader.read_until(b'\n', &mut line);
         let read = read.map_err(|source| FileError::new(path, source))?;
         if line.ends_with(b"\n") {
-            let written = out.write_all(&line);
+            let write_result = out.write_all(&line);
             last_line = std::mem::take(&mut line);
-            if let Some(exit) = exit_if_pipe_closed(written)? {
+            if let Some(exit) = exit_if_pipe_closed(write_result)? {
                 return Ok(exit);
             }
         } else if read == 0 {
@@ -136,8 +136,8 @@ fn open_after(path: &Path, last_line: &[u8]) -> io::Result<BufReader<File>> {
 }
 
 /// Returns an exit code if a write failed with a broken pipe. Other write errors are propagated.
-fn exit_if_pipe_closed(written: io::Result<()>) -> Result<Option<ExitCode>, CommandError> {
-    match written {
+fn exit_if_pipe_closed(write_result: io::Result<()>) -> Result<Option<ExitCode>, CommandError> {
+    match write_result {
         Ok(()) => Ok(None),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Some(ExitCode::Success)),
         Err(error) => Err(stdout_error(error).into()),

@@ -65,7 +65,7 @@ fn export(dir: &Path) -> Result<ExitCode, CommandError> {
     let mut owner = None;
     for record in journal::read(dir)? {
         let (lsn, bytes) = record?;
-        let owner = *owner.get_or_insert_with(|| Owner::of(&bytes));
+        let owner = *owner.get_or_insert_with(|| JournalRole::of(&bytes));
         let event = owner.event(&bytes).map_err(|source| RecordError {
             path: dir.to_owned(),
             record: lsn.0,
@@ -88,38 +88,40 @@ fn export(dir: &Path) -> Result<ExitCode, CommandError> {
 
 /// The role that wrote a journal.
 #[derive(Clone, Copy)]
-enum Owner {
+enum JournalRole {
     Master,
     Foreman,
     Catalog,
 }
 
-impl Owner {
+impl JournalRole {
     /// Infers the role from the first record: `Opened` or `Restored` for a master, `Created` for a
     /// catalog replica, and anything else for a foreman.
-    fn of(first: &[u8]) -> Owner {
+    fn of(first: &[u8]) -> JournalRole {
         match (
             master::MasterEvent::decode(first),
             catalog::CatalogRecord::decode(first),
         ) {
             // Check the epoch, because the `Created` record of a replica that joined an existing
             // catalog also decodes as `Opened` with epoch 0, which no master uses.
-            (Ok(master::MasterEvent::Opened(opened)), _) if opened.epoch.0 > 0 => Owner::Master,
-            (Ok(master::MasterEvent::Restored(_)), _) => Owner::Master,
-            (_, Ok(catalog::CatalogRecord::Created(..))) => Owner::Catalog,
-            (Ok(_) | Err(_), Ok(_) | Err(_)) => Owner::Foreman,
+            (Ok(master::MasterEvent::Opened(opened)), _) if opened.epoch.0 > 0 => {
+                JournalRole::Master
+            }
+            (Ok(master::MasterEvent::Restored(_)), _) => JournalRole::Master,
+            (_, Ok(catalog::CatalogRecord::Created(..))) => JournalRole::Catalog,
+            (Ok(_) | Err(_), Ok(_) | Err(_)) => JournalRole::Foreman,
         }
     }
 
     fn event(self, bytes: &[u8]) -> Result<Value, InvalidRecord> {
         match self {
-            Owner::Master => {
+            JournalRole::Master => {
                 master::MasterEvent::decode(bytes).and_then(|event| master_event_json(&event))
             }
-            Owner::Foreman => {
+            JournalRole::Foreman => {
                 foreman::SpoolEvent::decode(bytes).and_then(|event| foreman_event_json(&event))
             }
-            Owner::Catalog => {
+            JournalRole::Catalog => {
                 catalog::CatalogRecord::decode(bytes).and_then(|event| catalog_record_json(&event))
             }
         }
@@ -221,7 +223,7 @@ fn make_readable(value: &mut Value) {
             Value::Array(values) => pending.extend(values),
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    match (name.as_str(), bytes(value)) {
+                    match (name.as_str(), as_byte_array(value)) {
                         ("digest" | "file", Some(bytes)) => {
                             *value = bytes
                                 .iter()
@@ -245,7 +247,7 @@ fn make_readable(value: &mut Value) {
     }
 }
 
-fn bytes(value: &Value) -> Option<Vec<u8>> {
+fn as_byte_array(value: &Value) -> Option<Vec<u8>> {
     let byte = |value: &Value| u8::try_from(value.as_u64()?).ok();
     value.as_array()?.iter().map(byte).collect()
 }
@@ -264,18 +266,18 @@ mod tests {
             epoch: Epoch(1),
         };
         master::MasterEvent::Opened(opened).encode(&mut bytes);
-        let owner = Owner::of(&bytes);
-        assert!(matches!(owner, Owner::Master));
+        let owner = JournalRole::of(&bytes);
+        assert!(matches!(owner, JournalRole::Master));
         assert_eq!(
             owner.event(&bytes),
             Ok(json!({"opened": {"master": 7, "epoch": 1}}))
         );
         bytes.clear();
         catalog::CatalogRecord::Created(muster_proto::catalog::NodeId(7), None).encode(&mut bytes);
-        assert!(matches!(Owner::of(&bytes), Owner::Catalog));
+        assert!(matches!(JournalRole::of(&bytes), JournalRole::Catalog));
         bytes.clear();
         foreman::SpoolEvent::Released(Vec::new()).encode(&mut bytes);
-        assert!(matches!(Owner::of(&bytes), Owner::Foreman));
+        assert!(matches!(JournalRole::of(&bytes), JournalRole::Foreman));
     }
 
     #[test]

@@ -79,7 +79,7 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     runtime()?.block_on(async {
         let client = master.connect(RECONNECT_TIMEOUT).await?;
         let numbering = client.numbering().await?;
-        // Skip this check for a number that was never issued, because `Reader` reports that case.
+        // Skip this check for a number that was never issued, because `OutputReader` reports that case.
         if task <= numbering.last_used {
             existing_tasks(&args.task, &name, &numbering)?;
         }
@@ -96,7 +96,7 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         // Subscribe early, because the submitter may collect the outcome before this command does.
         let subscribes_early =
             args.follow && client.stores_submits() && task <= numbering.last_used;
-        let mut reader = Reader {
+        let mut reader = OutputReader {
             outcomes: if subscribes_early {
                 Some(client.follow(task).await?)
             } else {
@@ -131,7 +131,7 @@ fn print_recorded(
 ) -> Result<(), CommandError> {
     let no_output = |reason: String| CommandError::from(NoOutput { task, why: reason });
     let delivered = local_time(entry.delivered_ms);
-    let stream = match source {
+    let stream_index = match source {
         OutputSource::Stdout => 0,
         OutputSource::Stderr => 1,
         OutputSource::File(_) => {
@@ -149,19 +149,19 @@ fn print_recorded(
              was removed to free space for later tasks"
         )));
     };
-    let stderr = Some(&saved[1]).filter(|_| stream == 0 && entry.failure.is_some());
-    let (saved, written) = (&saved[stream], location.written[stream]);
-    let start = written - saved.len() as u64;
-    if start > from {
+    let stderr = Some(&saved[1]).filter(|_| stream_index == 0 && entry.failure.is_some());
+    let (saved, total_bytes) = (&saved[stream_index], location.written[stream_index]);
+    let first_saved_offset = total_bytes - saved.len() as u64;
+    if first_saved_offset > from {
         eprintln!(
-            "muster: {task} wrote {written} bytes; the record of run {run} has only the last {} \
+            "muster: {task} wrote {total_bytes} bytes; the record of run {run} has only the last {} \
              bytes",
             saved.len()
         );
     }
     print(
         saved
-            .get(from.saturating_sub(start) as usize..)
+            .get(from.saturating_sub(first_saved_offset) as usize..)
             .unwrap_or_default(),
     )?;
     stderr.map_or(Ok(()), |bytes| {
@@ -176,7 +176,7 @@ fn not_single_task_error(text: &str) -> BadSelector {
 }
 
 /// Prints a stream or file of one task, from its beginning to its end.
-struct Reader<'a> {
+struct OutputReader<'a> {
     client: &'a Client,
     /// The subscription to the task's outcome.
     outcomes: Option<OutcomeStream>,
@@ -201,7 +201,7 @@ enum Progress {
     CaughtUp,
 }
 
-impl Reader<'_> {
+impl OutputReader<'_> {
     async fn read(&mut self, follow: bool) -> Result<(), CommandError> {
         loop {
             let response = self

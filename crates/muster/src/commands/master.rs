@@ -178,9 +178,9 @@ fn spawn_web_server(project: &str, keys: &Path, address: SocketAddr) -> Result<(
     // The child is killed as soon as the thread that started it exits (see `PR_SET_PDEATHSIG`).
     // This thread therefore waits for the child.
     spawn_thread(move || {
-        for _ in 0..WEB_TRIES {
+        for _ in 0..WEB_START_ATTEMPTS_MAX {
             // Give the master time to start listening.
-            thread::sleep(WEB_WAIT);
+            thread::sleep(WEB_START_DELAY);
             match web.status() {
                 Ok(status) if status.code() == Some(ExitCode::Unreachable as i32) => {}
                 Ok(status) => return tracing::warn!(%status, "the web server has exited"),
@@ -194,5 +194,5 @@ fn spawn_web_server(project: &str, keys: &Path, address: SocketAddr) -> Result<(
 /// Output cache size for an embedded master. It is small because the state may be on a small disk.
 const EMBEDDED_CACHE_BYTES: u64 = 64 << 20;
 /// Maximum number of attempts to start `muster web` while the master is unreachable.
-const WEB_TRIES: u32 = 10;
-const WEB_WAIT: Duration = Duration::from_millis(500);
+const WEB_START_ATTEMPTS_MAX: u32 = 10;
+const WEB_START_DELAY: Duration = Duration::from_millis(500);

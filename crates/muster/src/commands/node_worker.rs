@@ -55,7 +55,7 @@ pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
         let mut worker = start_worker(args, plan, &name).map_err(DaemonError::System)?;
         loop {
             let should_stop = tokio::select! {
-                () = sleep(INTERVAL) => dir.is_stopped(),
+                () = sleep(POLL_INTERVAL) => dir.is_stopped(),
                 () = interrupt.received() => true,
             };
             if should_stop {
@@ -95,6 +95,6 @@ fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::R
 /// Environment variables that hold this node's index within the batch job.
 const NODE_INDEX_VARIABLES: [&str; 3] = ["SLURM_NODEID", "SLURM_PROCID", "PBS_NODENUM"];
 /// Polling interval for the plan, which is on a file server.
-const INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the worker outlives a `muster run` that was killed.
 const PARENT_TIMEOUT: &str = "30s";

@@ -69,21 +69,21 @@ pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
         ("files", tables::files(&history)),
     ];
     if let Some(dir) = &args.csv {
-        create(dir)?;
+        create_dir(dir)?;
         for (name, table) in &tables {
-            write(&dir.join(format!("{name}.csv")), &table.csv())?;
+            write_file(&dir.join(format!("{name}.csv")), &table.csv())?;
         }
-        write(&dir.join("time.csv"), &tables::buckets_csv(&history))?;
+        write_file(&dir.join("time.csv"), &tables::buckets_csv(&history))?;
     }
     if let Some(dir) = &args.svg {
-        create(dir)?;
+        create_dir(dir)?;
         let over_time = figures::over_time(&history, prediction).draw("over-time");
-        write(&dir.join("over-time.svg"), &over_time.svg_file())?;
+        write_file(&dir.join("over-time.svg"), &over_time.svg_file())?;
         let run_times = figures::run_times(&history).draw("run-times");
-        write(&dir.join("run-times.svg"), &run_times.svg_file())?;
+        write_file(&dir.join("run-times.svg"), &run_times.svg_file())?;
     }
     if let Some(path) = &args.output {
-        write(path, &report_page(&name, &history, prediction))?;
+        write_file(path, &report_page(&name, &history, prediction))?;
     }
     if args.output.is_some() || args.csv.is_some() || args.svg.is_some() {
         return Ok(ExitCode::Success);
@@ -102,14 +102,14 @@ pub fn timeline(args: &TimelineArgs) -> Result<ExitCode, CommandError> {
     for line in BufReader::new(file).lines() {
         timeline.add_line(&line.map_err(to_file_error)?);
     }
-    write(&args.output, &timeline.to_json())?;
+    write_file(&args.output, &timeline.to_json())?;
     Ok(ExitCode::Success)
 }
 
-fn create(dir: &Path) -> Result<(), FileError> {
+fn create_dir(dir: &Path) -> Result<(), FileError> {
     fs::create_dir_all(dir).map_err(|source| FileError::new(dir, source))
 }
 
-fn write(path: &Path, text: &str) -> Result<(), FileError> {
+fn write_file(path: &Path, text: &str) -> Result<(), FileError> {
     fs::write(path, text).map_err(|source| FileError::new(path, source))
 }

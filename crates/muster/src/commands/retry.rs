@@ -71,26 +71,26 @@ pub struct RetryArgs {
     #[arg(long = "continue")]
     continues: bool,
     /// CPU cores per task
-    #[arg(long, value_parser = parse_cores, help_heading = OPTIONS)]
+    #[arg(long, value_parser = parse_cores, help_heading = OVERRIDES_HEADING)]
     cores: Option<u32>,
     /// Memory per task
-    #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = OPTIONS)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = OVERRIDES_HEADING)]
     memory: Option<u64>,
     /// Disk space per task, not counting its inputs
-    #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = OPTIONS)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = OVERRIDES_HEADING)]
     disk: Option<u64>,
     /// Run time limit
-    #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = OPTIONS)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = OVERRIDES_HEADING)]
     time_limit: Option<Span>,
     /// Priority of the tasks; higher numbers run first
-    #[arg(long, allow_negative_numbers = true, help_heading = OPTIONS)]
+    #[arg(long, allow_negative_numbers = true, help_heading = OVERRIDES_HEADING)]
     priority: Option<i32>,
     /// Number of times to retry a failed task
-    #[arg(long, help_heading = OPTIONS)]
+    #[arg(long, help_heading = OVERRIDES_HEADING)]
     retries: Option<u16>,
 }
 
-const OPTIONS: &str = "Options that override the tasks' settings";
+const OVERRIDES_HEADING: &str = "Options that override the tasks' settings";
 
 /// The entry point that reruns a recorded `muster run`.
 type RunCommand<Run> = fn(Run, Replay) -> Result<ExitCode, CommandError>;
@@ -111,31 +111,31 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(
     }
 }
 
-/// Retries the tasks that `text` selects at `master`.
+/// Retries the tasks that `selector` selects at `master`.
 fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     args: &RetryArgs,
     master: &MasterAddressArgs,
-    text: &str,
+    selector: &str,
 ) -> Result<ExitCode, CommandError> {
     discard_stdin()?;
-    let name = master.name()?;
-    let filter = TaskFilter::parse(text, master)?;
+    let master_name = master.name()?;
+    let filter = TaskFilter::parse(selector, master)?;
     let runtime = runtime()?;
     let client = runtime.block_on(master.connect(RECONNECT_TIMEOUT))?;
     if args.changes() != OptionChanges::default() && !client.supports_task_keys() {
         return Err(OptionChangesUnsupported.into());
     }
     let numbering = runtime.block_on(client.numbering())?;
-    let (mut submits, mut submitted_again) = legacy::submits(&name, &numbering);
+    let (mut submits, mut submitted_again) = legacy::submits(&master_name, &numbering);
     let (undownloaded, download_exit) =
         runtime.block_on(download_pending_results(&client, &filter))?;
     let mut records = RecordedTasks::open(numbering.master)?;
     submitted_again.extend(records.submitted.retried(&client));
     let selection = RetrySelection::find(
         &client,
-        text,
+        selector,
         &filter,
-        &name,
+        &master_name,
         &submitted_again,
         &mut records,
     );
@@ -157,7 +157,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         let report = report_overlaps(&client, download_exit, is_unselected, print_note);
         runtime.block_on(report);
     }
-    let command = RecordedCommands::new::<Run>(master, &name);
+    let command = RecordedCommands::new::<Run>(master, &master_name);
     let retry = Retry {
         superseded: runtime.block_on(find_replaced_predecessors(
             &client,
@@ -167,7 +167,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         ))?,
         runtime: &runtime,
         client: &client,
-        name: &name,
+        name: &master_name,
         records: RefCell::new(records),
         submits,
         changes: args.changes(),
@@ -176,9 +176,9 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         command: &command,
     };
     let retried = retry.run(&selection.tasks)?;
-    selection
-        .tasks
-        .retain(|task, _| !selection.followers.contains(*task) || retried.contains_key(task));
+    selection.tasks.retain(|task, _| {
+        !selection.failed_dependents.contains(*task) || retried.contains_key(task)
+    });
     let is_complete = report(&retry, selection.tasks, &retried)? && !selection.has_gaps;
     runtime.block_on(client.close());
     Ok(if is_complete {
@@ -305,7 +305,7 @@ impl RetryArgs {
     fn changed_tasks(&self, selection: &RetrySelection) -> TaskSet {
         let gets_changes = |record: &&TaskRecord| {
             self.changes() != OptionChanges::default()
-                && !selection.followers.contains(record.task)
+                && !selection.failed_dependents.contains(record.task)
                 && (selection.is_by_number || prevented_by(record).is_none())
         };
         let changed = selection.tasks.values().filter(gets_changes);

@@ -172,15 +172,15 @@ fn printable(text: &str) -> String {
 
 impl RunSummary<'_> {
     fn of(run: &RecordedRun) -> RunSummary<'_> {
-        let ends = BTreeMap::from_iter(run.ended.values().map(|task| (task.number, task)));
+        let outcomes = BTreeMap::from_iter(run.ended.values().map(|task| (task.number, task)));
         let count = |predicate: fn(&TaskEntry) -> bool| {
-            ends.values().filter(|task| predicate(task)).count() as u64
+            outcomes.values().filter(|task| predicate(task)).count() as u64
         };
         RunSummary {
             run,
             ok: count(|task| task.failure.is_none()),
             failed: count(|task| task.failure.is_some() && !task.is_cancelled),
-            outcomes: ends,
+            outcomes,
         }
     }
 

@@ -154,11 +154,11 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
 /// Groups the failed tasks that have not been retried by their failure pattern. Returns each
 /// group's size and first task, largest group first.
 ///
-/// Adds to `skipped` the number of tasks that `muster retry` would skip. Reads at most
+/// Adds to `superseded_count` the number of tasks that `muster retry` would skip. Reads at most
 /// [`FAILURE_PAGES_MAX`] pages of tasks.
 async fn group_unretried(
     client: &Client,
-    skipped: &mut u64,
+    superseded_count: &mut u64,
 ) -> Result<Vec<(u64, TaskRecord)>, CommandError> {
     let (mut groups, mut next) = (BTreeMap::new(), TaskId(1));
     let mut records = RecordedTasks::open(client.numbering().await?.master).ok();
@@ -189,7 +189,7 @@ async fn group_unretried(
         };
         for record in page {
             if record.state == TaskState::Failed && record.retried_as.is_none() {
-                *skipped += u64::from(superseded.contains(record.task));
+                *superseded_count += u64::from(superseded.contains(record.task));
                 let is_repaired = superseded.replaced.contains(record.task);
                 let (count, first) = groups
                     .entry((is_repaired, record.failure_pattern()))

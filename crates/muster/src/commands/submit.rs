@@ -28,12 +28,12 @@ pub use crate::args::SubmitArgs;
 pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
     let (spec, planning) = (args.spec(in_place), &args.planning);
-    let name = args
+    let master_name = args
         .master
         .name()
         .or_else(|error| planning.dry_run.then(String::new).ok_or(error))?;
-    let context = args.context(&spec, &args.master, &name)?;
-    let mut plan = args.plan(&spec, &name)?;
+    let context = args.context(&spec, &args.master, &master_name)?;
+    let mut plan = args.plan(&spec, &master_name)?;
     print_warnings(warn_of_late_option::<SubmitArgs>(&spec));
     print_warnings(plan.ensemble.take_warnings());
     print_warnings(warn_of_variables(&spec, &plan.ensemble));
@@ -137,9 +137,9 @@ fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
     let bytes = count.saturating_mul(task.weight() as u64);
     // A new task template is needed whenever the resource request differs from the previous task's.
     let requests = (0..).map_while(|row| ensemble.request_of(row));
-    let mut last = None;
+    let mut previous_request = None;
     let templates = requests
-        .filter(|request| last.replace(*request) != Some(*request))
+        .filter(|request| previous_request.replace(*request) != Some(*request))
         .count();
     let template_bytes = templates as u64 * ensemble.row_request_bytes();
     QueueSize::of(count, bytes.saturating_add(template_bytes))
@@ -163,9 +163,9 @@ async fn submit_on_done_task(
     command: &str,
     ranges: &[TaskRange],
 ) -> Result<(), CommandError> {
-    let dependencies = ranges.iter().map(|&(first, last)| Dependency {
+    let dependencies = ranges.iter().map(|&(first, on_done_task)| Dependency {
         first,
-        last,
+        last: on_done_task,
         kind: DependencyKind::Ended,
     });
     let command = os_text::encode(command.as_bytes()).into_owned();
@@ -177,11 +177,11 @@ async fn submit_on_done_task(
         prefers_bash: true,
         ..Template::default()
     };
-    let last = TaskBody {
+    let on_done_task = TaskBody {
         dependencies: dependencies.collect(),
         ..TaskBody::default()
     };
-    let submitted = client.submit(&template, vec![last]).await?;
+    let submitted = client.submit(&template, vec![on_done_task]).await?;
     eprintln!(
         " task {} runs the --on-done command when the other tasks have ended",
         format_ranges(&submitted)

@@ -73,7 +73,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let event = format!(
         "the primary master of {name} to answer; after a take-over, it is on the standby's host"
     );
-    wait_for(&event, TIMEOUT, || primary::status(&location))
+    wait_for(&event, PRIMARY_TIMEOUT, || primary::status(&location))
         .ok_or_else(|| ClusterError::NoPrimary(name.clone()))?;
     if !primary::is_here(name) {
         print("         it is the standby now; `muster master hand-over` makes it the primary\n")?;
@@ -172,7 +172,7 @@ fn describe_next_steps(name: &str, not_ready: &[String], pool: Option<&Definitio
 }
 
 /// How long to wait for the primary. Allows for a catalog election followed by a take-over.
-const TIMEOUT: Span = Span::secs(30);
+const PRIMARY_TIMEOUT: Span = Span::secs(30);
 
 #[cfg(test)]
 mod tests {

@@ -44,11 +44,18 @@ pub struct WaitArgs {
 
 /// Waits until every selected task has an outcome.
 pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
-    let (name, text) = (args.master.name()?, args.selector.join(","));
-    let filter = TaskFilter::parse(&text, &args.master)?;
+    let (master_name, selector) = (args.master.name()?, args.selector.join(","));
+    let filter = TaskFilter::parse(&selector, &args.master)?;
     if args.discard {
         return args.master.with_client(async |client| {
-            discard(client, &text, &filter, &name, args.people(client)?).await
+            discard(
+                client,
+                &selector,
+                &filter,
+                &master_name,
+                args.people(client)?,
+            )
+            .await
         });
     }
     let runtime = runtime()?;
@@ -56,7 +63,7 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
         let people = args.people(&client)?;
         let waiter = Waiter::begin(&client, &args.receive, Some(people)).await?;
-        let selection = WaitSelection::find(&client, &text, &filter, &name, people);
+        let selection = WaitSelection::find(&client, &selector, &filter, &master_name, people);
         let exit = waiter.receive(selection).await;
         if matches!(exit, Ok(ExitCode::Interrupted | ExitCode::TimedOut)) {
             // Use a timeout, because the master may be unreachable.
@@ -89,9 +96,9 @@ impl WaitArgs {
 /// Marks the finished tasks' results as delivered, without downloading them.
 async fn discard(
     client: &Client,
-    text: &str,
+    selector: &str,
     filter: &TaskFilter,
-    name: &str,
+    master_name: &str,
     people: People,
 ) -> Result<ExitCode, CommandError> {
     if !client.user().role.may_submit() {
@@ -99,7 +106,8 @@ async fn discard(
     }
     let numbering = client.numbering().await?;
     let checked = filter.check_last_in(&numbering).map_err(CommandError::from);
-    if let Err(error) = checked.and_then(|()| check_not_reissued(text, name, &numbering)) {
+    if let Err(error) = checked.and_then(|()| check_not_reissued(selector, master_name, &numbering))
+    {
         eprintln!(" nothing is discarded: {error}");
         return Ok(ExitCode::Success);
     }

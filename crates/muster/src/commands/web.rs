@@ -96,13 +96,13 @@ async fn open_views(
     project: Option<String>,
     replicas: Option<Vec<String>>,
 ) -> Result<ServedProjects, CommandError> {
-    let mut home = None;
+    let mut home_project = None;
     if let Some(name) = project {
         let client = master.connect(CONNECT_TIMEOUT).await?;
-        home = Some(ProjectFollower::new(name, master.location(), Some(client)));
+        home_project = Some(ProjectFollower::new(name, master.location(), Some(client)));
     }
     let Some(replicas) = replicas else {
-        return Ok(ServedProjects::new(home, None));
+        return Ok(ServedProjects::new(home_project, None));
     };
     let credentials = Arc::new(user_credentials(master.keys.clone())?);
     spawn_local(keep_renewed(Credentials::clone(&credentials)));
@@ -113,5 +113,5 @@ async fn open_views(
         ..master.location()
     };
     let catalog = CatalogFollower::new(replicas, credentials);
-    Ok(ServedProjects::new(home, Some((catalog, location))))
+    Ok(ServedProjects::new(home_project, Some((catalog, location))))
 }

@@ -184,10 +184,10 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         .unwrap_or_else(|| muster_deploy::defaults::cache_bytes(&state_dir));
 
     let grant = args.grant();
-    let ends = args.time_left(&grant).map(|left| clock.now() + left);
+    let deadline = args.time_left(&grant).map(|left| clock.now() + left);
     let parent = args.parent()?;
     let identity = args.identity(&parent)?;
-    let parent_state = args.start_timers(clock, ends);
+    let parent_state = args.start_timers(clock, deadline);
 
     let gpus = Gpus::detect(&grant, args.gpus);
     let executable = env::current_exe().map_err(DaemonError::System)?;
@@ -221,7 +221,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
             .map_or(0, |_| grant.cores_on_node().saturating_sub(cores)),
         gpus,
         clock,
-        ends,
+        ends: deadline,
         people: ServedPeople {
             served: args.served_people()?,
             banned: Vec::new(),
@@ -325,7 +325,7 @@ impl WorkerArgs {
 
     /// Starts the timers that end the worker. Returns the shared connection state if a timer
     /// depends on the parent.
-    fn start_timers(&self, clock: Clock, ends: Option<Time>) -> Option<Arc<ParentState>> {
+    fn start_timers(&self, clock: Clock, deadline: Option<Time>) -> Option<Arc<ParentState>> {
         let parent_state = Arc::new(ParentState::default());
         let extend_for_results = |timeout: Span| {
             let (state, extension) = (
@@ -357,8 +357,8 @@ impl WorkerArgs {
         if let Some(path) = &self.while_locked {
             timed_exit::exit_when_unlocked(path.clone());
         }
-        if let Some(ends) = ends {
-            timed_exit::exit_at(clock, ends);
+        if let Some(deadline) = deadline {
+            timed_exit::exit_at(clock, deadline);
         }
         if self.single_shot {
             let state = Arc::clone(&parent_state);

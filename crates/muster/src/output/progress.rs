@@ -17,7 +17,7 @@ pub struct ProgressPrinter {
     style: Style,
     clock: Clock,
     started: Time,
-    last_line: Time,
+    last_line_at: Time,
     /// Total bytes uploaded as of the last update.
     sent_bytes: u64,
 }
@@ -62,7 +62,7 @@ impl ProgressPrinter {
             style,
             clock,
             started: now,
-            last_line: now,
+            last_line_at: now,
             sent_bytes: 0,
         }
     }
@@ -84,7 +84,7 @@ impl ProgressPrinter {
     pub fn needs_status(&self) -> bool {
         match self.style {
             Style::Bars { .. } => true,
-            Style::Lines => self.clock.now().since(self.last_line) >= LINE_INTERVAL,
+            Style::Lines => self.clock.now().since(self.last_line_at) >= LINE_INTERVAL,
             Style::Silent => false,
         }
     }
@@ -112,10 +112,10 @@ impl ProgressPrinter {
                 return;
             }
             Style::Lines => {
-                if now.since(self.last_line) < LINE_INTERVAL {
+                if now.since(self.last_line_at) < LINE_INTERVAL {
                     return;
                 }
-                self.last_line = now;
+                self.last_line_at = now;
                 let waiting = tally.waiting_note().map(|note| format!(";{note}"));
                 let waiting = waiting.unwrap_or_default();
                 format!(
@@ -135,7 +135,7 @@ impl ProgressPrinter {
                 text
             }
         };
-        write(&text);
+        write_stderr(&text);
     }
 
     /// Redraws the bars below other output. `is_line_ended` says whether that output ended in a
@@ -145,7 +145,7 @@ impl ProgressPrinter {
             && *drawn == 0
         {
             let line_end = if is_line_ended { "" } else { "\n" };
-            write(&format!("{line_end}{}", redraw(0, lines)));
+            write_stderr(&format!("{line_end}{}", redraw(0, lines)));
             *drawn = lines.len();
         }
     }
@@ -155,14 +155,14 @@ impl ProgressPrinter {
         if let Style::Bars { drawn, .. } = &mut self.style
             && *drawn > 0
         {
-            write(&erase(*drawn));
+            write_stderr(&erase(*drawn));
             *drawn = 0;
         }
     }
 }
 
 /// Writes to standard error. Errors are ignored: progress is optional.
-fn write(text: &str) {
+fn write_stderr(text: &str) {
     let _written = io::stderr().lock().write_all(text.as_bytes());
 }
 

@@ -46,7 +46,7 @@ pub async fn await_ends(
         open = still_open;
         let first = open.ranges().next().unwrap_or_default().0;
         batch = open
-            .present_in((first, TaskId(first.0 + POLLED_MAX)))
+            .present_in((first, TaskId(first.0 + TASKS_PER_POLL_MAX)))
             .collect();
     }
     let mut exit = report_moved(client, tasks)?;
@@ -105,4 +105,4 @@ fn report_moved(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandErr
 /// Interval between polls of unfinished tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Size of the range of task numbers that one poll covers.
-const POLLED_MAX: u64 = 10_000;
+const TASKS_PER_POLL_MAX: u64 = 10_000;

@@ -35,8 +35,8 @@ use muster_transport::tasks::{BoxFuture, Tasks};
 pub struct CatalogClient {
     requests: mpsc::Sender<PendingRequest>,
     clock: Clock,
-    sessions: Arc<Mutex<Vec<Session>>>,
-    learned: Arc<ConnectionInfo>,
+    idle_sessions: Arc<Mutex<Vec<Session>>>,
+    connection_info: Arc<ConnectionInfo>,
     connection: Arc<Tasks>,
 }
 
@@ -127,38 +127,41 @@ impl CatalogClient {
         scope: ClientScope,
         credentials: Arc<Credentials>,
     ) -> CatalogClient {
-        assert!(!members.is_empty(), "at least one replica address is required");
+        assert!(
+            !members.is_empty(),
+            "at least one replica address is required"
+        );
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let clock = Clock::start();
         let mut tasks = Tasks::new();
-        let learned = Arc::<ConnectionInfo>::default();
+        let connection_info = Arc::<ConnectionInfo>::default();
         let connection = ClientConnection::new(
             members,
             scope,
             credentials,
             clock,
             receiver,
-            Arc::clone(&learned),
+            Arc::clone(&connection_info),
         );
         tasks.spawn("catalog client", connection.run());
         CatalogClient {
             requests,
             clock,
-            sessions: Arc::default(),
-            learned,
+            idle_sessions: Arc::default(),
+            connection_info,
             connection: Arc::new(tasks),
         }
     }
 
     /// Returns this process's address as seen by the catalog, once the catalog has reported it.
     pub fn seen_from(&self) -> watch::Receiver<Option<IpAddr>> {
-        self.learned.seen_from.subscribe()
+        self.connection_info.seen_from.subscribe()
     }
 
     /// Subscribes to the replicas' addresses. The client polls them for as long as the returned
     /// receiver exists.
     pub fn follow_members(&self) -> watch::Receiver<Vec<String>> {
-        self.learned.members.subscribe()
+        self.connection_info.members.subscribe()
     }
 
     /// Returns the members, as the connected replica knows them.
@@ -217,11 +220,11 @@ impl CatalogClient {
                 None => self.open_session(deadline).await?,
             };
             session.seq += 1;
-            let op = CommandId {
+            let command_id = CommandId {
                 session: session.number,
                 seq: session.seq,
             };
-            let operation = CatalogOperation::Command(Some(op), command.clone());
+            let operation = CatalogOperation::Command(Some(command_id), command.clone());
             let (response, is_first_attempt) = self.request(operation, deadline).await?;
             let Response::Applied(reply) = response else {
                 return Err(unexpected_response(&response));
@@ -369,7 +372,12 @@ impl CatalogClient {
     }
 
     fn with_sessions<T>(&self, access: impl FnOnce(&mut Vec<Session>) -> T) -> T {
-        access(&mut self.sessions.lock().unwrap_or_else(PoisonError::into_inner))
+        access(
+            &mut self
+                .idle_sessions
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
     }
 
     fn take_session(&self) -> Option<Session> {
@@ -419,7 +427,7 @@ impl CatalogClient {
             loop {
                 let now = self.clock.now();
                 // Allow three round trips: to connect, to open a session and to run the command.
-                let deadline = deadline + Span(3 * latency_allowance(&self.learned).0);
+                let deadline = deadline + Span(3 * latency_allowance(&self.connection_info).0);
                 let result = self
                     .request_once(operation.clone(), deadline.min(now + ATTEMPT_TIMEOUT))
                     .await;

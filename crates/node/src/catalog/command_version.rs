@@ -27,7 +27,7 @@ pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Ar
     }
     let client = CatalogClient::of_replica(vec![address.to_string()], Arc::clone(&credentials));
     loop {
-        sleep(INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
         match try_to_raise(&client, &credentials).await {
             Ok(RaiseOutcome::Raised) | Err(CatalogError::Refused(Refusal::Outdated)) => {
                 return client.close().await;
@@ -56,7 +56,11 @@ async fn try_to_raise(
         names: Pattern::All,
     };
     if client
-        .list(&match_all(KeyKind::Project), Freshness::Stale, TIMEOUT)
+        .list(
+            &match_all(KeyKind::Project),
+            Freshness::Stale,
+            REQUEST_TIMEOUT,
+        )
         .await?
         .0
         .is_empty()
@@ -67,7 +71,7 @@ async fn try_to_raise(
         .list(
             &match_all(KeyKind::Member),
             Freshness::Linearizable,
-            TIMEOUT,
+            REQUEST_TIMEOUT,
         )
         .await?
         .0
@@ -83,7 +87,7 @@ async fn try_to_raise(
             CatalogCommand::SetCommandVersion {
                 version: CLAIMS_VERSION,
             },
-            TIMEOUT,
+            REQUEST_TIMEOUT,
         )
         .await?;
     tracing::info!(
@@ -111,6 +115,6 @@ pub(super) async fn wire_version_of(member: &Member, credentials: &Credentials) 
 /// so that replicas can be downgraded for as long as possible.
 const CLAIMS_VERSION: u16 = 2;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-const INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(5);
-const TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

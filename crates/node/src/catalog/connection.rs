@@ -107,7 +107,7 @@ pub(super) struct ClientConnection {
     replicas: Vec<String>,
     /// The replica list stored on disk if this host has joined a federation. It is updated when the
     /// membership changes.
-    known: Option<KnownReplicas>,
+    saved_replicas: Option<KnownReplicas>,
     route: Option<SshRoute>,
     scope: ClientScope,
     /// Index in `replicas` of the most recently connected replica.
@@ -125,7 +125,7 @@ pub(super) struct ClientConnection {
     dial_timeout: Duration,
     /// How long to wait for `leader_hint` to answer before dialling the other replicas.
     leader_timeout: Duration,
-    learned: Arc<ConnectionInfo>,
+    connection_info: Arc<ConnectionInfo>,
     last_error: String,
     /// The wire version of the connection.
     version: u16,
@@ -161,7 +161,7 @@ impl ClientConnection {
             route.prepend(Destination::Catalog, &mut replicas);
         }
         ClientConnection {
-            known,
+            saved_replicas: known,
             route,
             credentials,
             clock,
@@ -177,7 +177,7 @@ impl ClientConnection {
             dials: PendingDials::default(),
             dial_timeout: DIAL_TIMEOUT_MIN,
             leader_timeout: DIAL_TIMEOUT_MIN,
-            learned,
+            connection_info: learned,
             version: 0,
             last_error: "no replica was tried yet".to_owned(),
         }
@@ -316,7 +316,7 @@ impl ClientConnection {
     ) -> ConnectionClosed {
         self.version = frames.version();
         let round_trip = to_span(link.statistics().rtt);
-        self.learned.round_trip.send_replace(round_trip);
+        self.connection_info.round_trip.send_replace(round_trip);
         let mut bytes = Vec::new();
         let mut tick = Box::pin(sleep_until(next_slow_tick()));
         self.request_members(&mut bytes);
@@ -371,10 +371,10 @@ impl ClientConnection {
         // Count two round trips between replicas: from follower to leader, and from leader to a
         // majority.
         let quorum_latency = Span(addresses.round_trip.0.saturating_mul(2));
-        self.learned
+        self.connection_info
             .round_trip
             .send_replace(round_trip + quorum_latency.min(ROUND_TRIP_MAX));
-        self.learned
+        self.connection_info
             .seen_from
             .send_replace(addresses.seen_from.parse().ok());
     }
@@ -382,7 +382,10 @@ impl ClientConnection {
     /// Requests the member list if this client tracks it.
     fn request_members(&self, bytes: &mut Vec<u8>) {
         let is_daemon = matches!(self.credentials.peer().role, Role::Master | Role::Foreman);
-        if is_daemon || self.known.is_some() || self.learned.members.receiver_count() > 0 {
+        if is_daemon
+            || self.saved_replicas.is_some()
+            || self.connection_info.members.receiver_count() > 0
+        {
             let query = Query::List {
                 filter: Filter {
                     kind: KeyKind::Member,
@@ -418,10 +421,10 @@ impl ClientConnection {
         });
         let members = Vec::from_iter(addresses);
         let known = self
-            .known
+            .saved_replicas
             .as_ref()
             .map(|known| known.update(members.iter().cloned()));
-        (self.learned.members)
+        (self.connection_info.members)
             .send_if_modified(|current| std::mem::replace(current, members.clone()) != members);
         seen_members::record(self.credentials.federation(), &self.replicas, &members);
         self.add_replicas(known.unwrap_or(members));
@@ -429,7 +432,7 @@ impl ClientConnection {
 
     /// Adds the replicas that other clients in this process or on this host have discovered.
     fn add_other_members(&mut self) {
-        let remembered = self.known.iter().flat_map(KnownReplicas::list);
+        let remembered = self.saved_replicas.iter().flat_map(KnownReplicas::list);
         let learned = seen_members::lookup(self.credentials.federation(), &self.replicas);
         self.add_replicas(learned.into_iter().chain(remembered).collect());
     }
@@ -459,7 +462,7 @@ impl ClientConnection {
         }
         let request = self.next_request;
         self.next_request += 1;
-        let deadline = deadline + latency_allowance(&self.learned);
+        let deadline = deadline + latency_allowance(&self.connection_info);
         let timeout = deadline.since(self.clock.now());
         Frame::from(CatalogRequest {
             id: request,

@@ -120,7 +120,7 @@ struct ActiveLink {
 /// Retry state for dialling a replica that is not connected.
 #[derive(Debug)]
 struct Dial {
-    at: Time,
+    next_attempt_at: Time,
     backoff: Backoff,
     is_in_progress: bool,
 }
@@ -139,7 +139,7 @@ impl ReplicaLinks {
     /// Returns when the next replica must be dialled.
     pub(super) fn deadline(&self) -> Option<Time> {
         let waiting = self.dials.values().filter(|dial| !dial.is_in_progress);
-        waiting.map(|dial| dial.at).min()
+        waiting.map(|dial| dial.next_attempt_at).min()
     }
 
     /// Dials the members that are not linked, each with back-off.
@@ -154,15 +154,15 @@ impl ReplicaLinks {
         let is_missing =
             |node: &NodeId| *node != self.context.own_id && !self.links.contains_key(node);
         self.dials.retain(|node, dial| {
-            dial.is_in_progress || is_missing(node) && members().any(|w| w == node)
+            dial.is_in_progress || is_missing(node) && members().any(|member_id| member_id == node)
         });
         for node in members().filter(|node| is_missing(node)) {
             let dial = self.dials.entry(*node).or_insert_with(|| Dial {
-                at: now,
+                next_attempt_at: now,
                 backoff: Backoff::default(),
                 is_in_progress: false,
             });
-            if dial.is_in_progress || dial.at > now {
+            if dial.is_in_progress || dial.next_attempt_at > now {
                 continue;
             }
             if let Some(member) = catalog.member(*node) {
@@ -178,7 +178,7 @@ impl ReplicaLinks {
         if let Some(dial) = self.dials.get_mut(&node) {
             dial.is_in_progress = false;
             let pause = dial.backoff.next_wait().min(PAUSE_MAX);
-            dial.at = now + Span(u64::try_from(pause.as_micros()).unwrap_or(u64::MAX));
+            dial.next_attempt_at = now + Span(u64::try_from(pause.as_micros()).unwrap_or(u64::MAX));
         }
     }
 

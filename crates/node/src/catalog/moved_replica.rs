@@ -34,7 +34,7 @@ pub(crate) async fn keep_addresses_current(
     let client = CatalogClient::of_replica(local_addresses, Arc::clone(&credentials));
     let mut logged_error = None;
     loop {
-        sleep(INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
         match update(&replica, &client, &credentials).await {
             Ok(()) => logged_error = None,
             Err(error) if logged_error.as_ref() != Some(&error) => {
@@ -51,7 +51,7 @@ async fn update(
     client: &CatalogClient,
     credentials: &Credentials,
 ) -> Result<(), CatalogError> {
-    let members = client.members(TIMEOUT).await?;
+    let members = client.members(REQUEST_TIMEOUT).await?;
     let (this_member, others): (Vec<Member>, _) = members
         .into_iter()
         .partition(|member| member.node == replica.node);
@@ -65,7 +65,7 @@ async fn update(
         node: replica.node,
         addresses: addresses.clone(),
     };
-    let result = client.command(command.clone(), TIMEOUT).await;
+    let result = client.command(command.clone(), REQUEST_TIMEOUT).await;
     if result == Err(CatalogError::Refused(Refusal::NeedsUpgrade)) {
         for member in &others {
             if wire_version_of(member, credentials).await < Some(TENTH_VERSION) {
@@ -73,8 +73,12 @@ async fn update(
             }
         }
         let version = COMMAND_VERSION;
-        (client.command(CatalogCommand::SetCommandVersion { version }, TIMEOUT)).await?;
-        client.command(command, TIMEOUT).await?;
+        (client.command(
+            CatalogCommand::SetCommandVersion { version },
+            REQUEST_TIMEOUT,
+        ))
+        .await?;
+        client.command(command, REQUEST_TIMEOUT).await?;
     } else {
         result?;
     }
@@ -133,5 +137,5 @@ async fn new_addresses(
 }
 
 /// How often the addresses are checked.
-const INTERVAL: Duration = Duration::from_secs(3);
-const TIMEOUT: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

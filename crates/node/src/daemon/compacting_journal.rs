@@ -97,14 +97,14 @@ impl<S: RecordedState> CompactingJournal<S> {
     /// Replaces all records with another journal's records, the last of which is numbered `last`.
     pub(super) fn replace(&mut self, records: Vec<Vec<u8>>, last: Lsn) -> Result<(), JournalError> {
         if let Some(thread) = self.compaction_thread.take() {
-            self.finish(thread);
+            self.finish_compaction(thread);
         }
         self.compact_at = COMPACTION_THRESHOLD_BYTES;
         self.journal.replace(records, last)
     }
 
     /// Starts a compaction thread. On failure, keeps the journal unchanged and retries later.
-    fn begin(&mut self) {
+    fn begin_compaction(&mut self) {
         let history_file = self.history_file.clone();
         let spawn_result = self.journal.begin_compaction().and_then(|compaction| {
             let thread = thread::Builder::new().name("compaction".to_owned());
@@ -116,12 +116,12 @@ impl<S: RecordedState> CompactingJournal<S> {
         });
         match spawn_result {
             Ok(thread) => self.compaction_thread = Some(thread),
-            Err(error) => self.postpone(&error),
+            Err(error) => self.postpone_compaction(&error),
         }
     }
 
     /// Joins the compaction thread and installs its result.
-    fn finish(&mut self, thread: JoinHandle<Result<CompactedRecords, JournalError>>) {
+    fn finish_compaction(&mut self, thread: JoinHandle<Result<CompactedRecords, JournalError>>) {
         let before = self.journal.live_bytes();
         let compacted = thread.join().unwrap_or_else(|_| {
             let panicked = std::io::Error::other("the compaction has panicked");
@@ -133,11 +133,11 @@ impl<S: RecordedState> CompactingJournal<S> {
                 self.compact_at = COMPACTION_THRESHOLD_BYTES.max(2 * after);
                 tracing::debug!(before, after, "the journal is compacted");
             }
-            Err(error) => self.postpone(&error),
+            Err(error) => self.postpone_compaction(&error),
         }
     }
 
-    fn postpone(&mut self, error: &JournalError) {
+    fn postpone_compaction(&mut self, error: &JournalError) {
         self.compact_at = self.journal.live_bytes() + COMPACTION_THRESHOLD_BYTES;
         tracing::warn!(%error, "cannot compact the journal; continuing with the uncompacted journal");
     }
@@ -165,10 +165,10 @@ impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
             .compaction_thread
             .take_if(|thread| thread.is_finished())
         {
-            self.finish(thread);
+            self.finish_compaction(thread);
         }
         if self.compaction_thread.is_none() && self.journal.live_bytes() >= self.compact_at {
-            self.begin();
+            self.begin_compaction();
         }
         self.compaction_thread.is_some()
     }

@@ -452,7 +452,7 @@ fn to_line(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("plain data has a form in JSON");
     // JSON only escapes control characters below 0x20, so replace the rest. Most lines have none,
     // which a quick byte scan detects.
-    if json.bytes().any(|byte| byte >= DELETE) {
+    if json.bytes().any(|byte| byte >= ASCII_DEL) {
         json.replace(char::is_control, "\u{fffd}") + "\n"
     } else {
         json + "\n"
@@ -461,7 +461,7 @@ fn to_line(value: &impl Serialize) -> String {
 
 /// ASCII DEL, the lowest control character that JSON does not escape. All higher control characters
 /// are encoded in UTF-8 as two bytes above this value.
-const DELETE: u8 = 0x7f;
+const ASCII_DEL: u8 = 0x7f;
 /// The name of the file in a master's state directory.
 pub(super) const FILE_NAME: &str = "events.jsonl";
 /// This constant and the four below are values of a line's `event` field.
@@ -528,7 +528,9 @@ mod tests {
     }
 
     fn logged_task_ids(log: &EventLog) -> Vec<u64> {
-        let records = log.find(TaskId(1), TaskId(u64::MAX)).expect("the task records are readable");
+        let records = log
+            .find(TaskId(1), TaskId(u64::MAX))
+            .expect("the task records are readable");
         assert!(records.iter().all(|(task, record)| record.task == *task));
         let lines = requests::to_lines(records.values().cloned());
         assert!(lines.iter().all(|line| !line.contains(char::is_control)));
@@ -560,8 +562,10 @@ mod tests {
     fn complete_lines_survive_a_crash() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
-        log.add(&ended_entry(3, 1..4), wall_ms()).expect("the write succeeds");
-        log.add(&ended_entry(5, 4..6), wall_ms()).expect("the write succeeds");
+        log.add(&ended_entry(3, 1..4), wall_ms())
+            .expect("the write succeeds");
+        log.add(&ended_entry(5, 4..6), wall_ms())
+            .expect("the write succeeds");
         assert_eq!(logged_task_ids(&log), [1, 2, 3, 4, 5]);
         let path = dir.path().join("events.jsonl");
         let mut text = fs::read(&path).expect("the log file is readable");
@@ -604,14 +608,20 @@ mod tests {
             );
             log.add(&submitted, wall_ms()).expect("the write succeeds");
         }
-        log.add(&ended_entry(3, 2..9), wall_ms()).expect("the write succeeds");
+        log.add(&ended_entry(3, 2..9), wall_ms())
+            .expect("the write succeeds");
         let retried = LogEvent::Retried(vec![(TaskId(3), TaskId(8))]);
-        log.add(&entry(4, retried), wall_ms()).expect("the write succeeds");
-        let records = log.find(TaskId(1), TaskId(99)).expect("the task records are readable");
+        log.add(&entry(4, retried), wall_ms())
+            .expect("the write succeeds");
+        let records = log
+            .find(TaskId(1), TaskId(99))
+            .expect("the task records are readable");
         let reopened = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
         assert_eq!(
             records,
-            reopened.find(TaskId(1), TaskId(99)).expect("the task records are readable")
+            reopened
+                .find(TaskId(1), TaskId(99))
+                .expect("the task records are readable")
         );
         let is_timed = |record: &TaskRecord| record.submitted_ms.is_some();
         assert!(records.values().all(is_timed), "{records:?}");
@@ -627,13 +637,19 @@ mod tests {
         sample.add_run_time("campus", 700);
         log.append_sample(1, &sample);
         let (mut read, mut position) = (String::new(), LogPosition::default());
-        log.add(&ended_entry(1, 1..2), wall_ms()).expect("the write succeeds");
-        let early_position = log.read_lines(position).expect("the log's lines are readable").end;
+        log.add(&ended_entry(1, 1..2), wall_ms())
+            .expect("the write succeeds");
+        let early_position = log
+            .read_lines(position)
+            .expect("the log's lines are readable")
+            .end;
 
         for task in 2..=400 {
             log.add(&ended_entry(task, task..task + 1), wall_ms())
                 .expect("the write succeeds");
-            let lines = log.read_lines(position).expect("the log's lines are readable");
+            let lines = log
+                .read_lines(position)
+                .expect("the log's lines are readable");
             assert!(!lines.is_restart);
             read += &lines.text;
             position = lines.end;
@@ -641,7 +657,11 @@ mod tests {
 
         assert_eq!(read.lines().count(), 401);
         assert!(logged_task_ids(&log)[0] > 200);
-        assert!(log.read_lines(early_position).expect("the log's lines are readable").is_restart);
+        assert!(
+            log.read_lines(early_position)
+                .expect("the log's lines are readable")
+                .is_restart
+        );
         let reopened = EventLog::open(dir.path(), 20_000).expect("the log opens");
         let samples = reopened.summary.history.samples();
         assert_eq!(samples.len(), 1);
@@ -659,7 +679,8 @@ mod tests {
             log.write().expect("the write succeeds");
         }
 
-        let text = fs::read_to_string(dir.path().join(FILE_NAME)).expect("the log file is readable");
+        let text =
+            fs::read_to_string(dir.path().join(FILE_NAME)).expect("the log file is readable");
         let last = text.lines().nth(1).expect("a second line");
         assert!(last.contains(r#""workers":0"#), "{text}");
     }

@@ -33,7 +33,7 @@ pub(super) struct MasterCatalog {
     /// The replica addresses, which the master passes on to its foremen and workers.
     pub address_book: AddressBook,
     /// The catalog's entry under the project's name at startup.
-    registered: NameLookup,
+    name_lookup: NameLookup,
     is_promoted: bool,
 }
 
@@ -66,7 +66,7 @@ impl MasterCatalog {
             client,
             addresses,
             address_book: AddressBook::of_catalog(discovery.catalog.clone()),
-            registered,
+            name_lookup: registered,
             is_promoted,
         }))
     }
@@ -74,7 +74,7 @@ impl MasterCatalog {
     /// Returns the highest epoch that the catalog has recorded for `master`.
     pub async fn greatest_epoch(&self, master: MasterId) -> Epoch {
         let registered = self
-            .registered
+            .name_lookup
             .project
             .as_ref()
             .map(|project| project.epoch);
@@ -95,7 +95,7 @@ impl MasterCatalog {
         master: MasterId,
         primary: &PrimaryConfig,
     ) -> Result<(), DaemonError> {
-        if !self.registered.has_answered {
+        if !self.name_lookup.has_answered {
             return Ok(());
         }
         let is_new = primary.own.epoch == Epoch(1);
@@ -124,7 +124,7 @@ impl MasterCatalog {
             client,
             addresses: own_addresses,
             address_book: book,
-            registered,
+            name_lookup: registered,
             is_promoted,
         } = self;
         let addresses = own_addresses.current();

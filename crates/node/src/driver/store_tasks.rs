@@ -54,26 +54,27 @@ impl SpaceNote {
 /// Polls the store's disk. Reports changes in free space and clean-up requests from `muster disk
 /// --clean`, and compacts the segments in which small files are packed.
 pub(super) async fn watch_space(store: StoreHandle) {
-    let (mut reported, mut since_ms, mut touched_ms) = (DiskSpace::UNKNOWN, wall_ms(), wall_ms());
+    let (mut reported_space, mut last_poll_ms, mut last_write_ms) =
+        (DiskSpace::UNKNOWN, wall_ms(), wall_ms());
     let disk = store.threads().disk.clone();
     let poll = move || {
         let contents = store.contents();
-        let need = if reported.is_short() || reported.was_full {
+        let need = if reported_space.is_short() || reported_space.was_full {
             CompactionNeed::Urgent
         } else {
             CompactionNeed::Periodic
         };
         // Ignore errors, because the next poll tries again.
         contents.compact(need).ok();
-        if let Ok(space) = contents.measure_space(std::mem::replace(&mut since_ms, wall_ms())) {
-            let has_changed =
-                space.free_bytes.abs_diff(reported.free_bytes) > reported.free_bytes / 64;
+        if let Ok(space) = contents.measure_space(std::mem::replace(&mut last_poll_ms, wall_ms())) {
+            let has_changed = space.free_bytes.abs_diff(reported_space.free_bytes)
+                > reported_space.free_bytes / 64;
             if has_changed
                 || space.was_full
-                || reported.was_full
-                || space.is_short() != reported.is_short()
+                || reported_space.was_full
+                || space.is_short() != reported_space.is_short()
             {
-                reported = space;
+                reported_space = space;
                 store.report(StoreEvent::Measured(space));
             }
         }
@@ -83,16 +84,17 @@ pub(super) async fn watch_space(store: StoreHandle) {
         }
         // Write occasionally to detect a stall, because a disk may serve reads from its cache while
         // all writes hang.
-        if since_ms.abs_diff(touched_ms) >= TOUCH_INTERVAL_MS {
-            touched_ms = since_ms;
-            let times = FileTimes::new().set_accessed(UNIX_EPOCH + Duration::from_millis(since_ms));
+        if last_poll_ms.abs_diff(last_write_ms) >= TOUCH_INTERVAL_MS {
+            last_write_ms = last_poll_ms;
+            let times =
+                FileTimes::new().set_accessed(UNIX_EPOCH + Duration::from_millis(last_poll_ms));
             File::open(contents.root())
                 .and_then(|root| root.set_times(times))
                 .ok();
         }
         if contents.file_system().is_remote() {
             REMOTE_INTERVAL
-        } else if reported.free_bytes < AMPLE_BYTES || reported.was_full {
+        } else if reported_space.free_bytes < AMPLE_BYTES || reported_space.was_full {
             LOW_SPACE_INTERVAL
         } else {
             housekeeping::INTERVAL

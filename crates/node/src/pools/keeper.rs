@@ -169,13 +169,13 @@ async fn update(
 struct RequestBackoff {
     consecutive_failures: u32,
     /// Rounds until the next request.
-    wait: u32,
+    rounds_to_wait: u32,
 }
 
 impl RequestBackoff {
     fn is_due(&mut self) -> bool {
-        self.wait = self.wait.saturating_sub(1);
-        self.wait == 0
+        self.rounds_to_wait = self.rounds_to_wait.saturating_sub(1);
+        self.rounds_to_wait == 0
     }
 
     fn record(&mut self, result: Result<(), CommandError>) {
@@ -188,7 +188,7 @@ impl RequestBackoff {
                 "pools start no workers: cannot ask which tasks are waiting; trying again"
             );
         }
-        self.wait = 1 << self.consecutive_failures.saturating_sub(QUICK_TRIES).min(5);
+        self.rounds_to_wait = 1 << self.consecutive_failures.saturating_sub(QUICK_TRIES).min(5);
     }
 }
 

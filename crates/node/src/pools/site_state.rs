@@ -25,8 +25,8 @@ pub struct SiteLoad {
     since_answer: Option<Clock>,
     workers: BTreeMap<String, WorkerUse>,
     waiting: Vec<WaitingTasks>,
-    drained: BTreeSet<String>,
-    samples: Vec<(String, WorkerLimits)>,
+    drained_hosts: BTreeSet<String>,
+    worker_limits: Vec<(String, WorkerLimits)>,
     pools: BTreeMap<String, (Definition, Pool)>,
     /// The site's limit on the total number of jobs across all pools.
     pub jobs_max: Option<u32>,
@@ -65,8 +65,8 @@ impl SiteLoad {
         }
         if is_fresh {
             pool.observe(now, definition, &self.workers);
-            pool.learn(now, definition, &self.samples);
-            pool.drained_hosts.clone_from(&self.drained);
+            pool.learn(now, definition, &self.worker_limits);
+            pool.drained_hosts.clone_from(&self.drained_hosts);
         }
         pool.own_host = host_name();
         let mut waiting = self.waiting.clone();
@@ -256,8 +256,8 @@ impl SiteLoad {
         self.workers = workers.collect();
         self.waiting = demand.tasks;
         (self.waiting).retain(|tasks| tasks.excluded.iter().all(|name| name != site));
-        self.drained = demand.drained.into_iter().collect();
-        self.samples = demand.samples;
+        self.drained_hosts = demand.drained.into_iter().collect();
+        self.worker_limits = demand.samples;
     }
 }
 

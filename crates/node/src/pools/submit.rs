@@ -107,7 +107,7 @@ impl Submitter<'_> {
             // not exist yet.
             self.dir.place(definition).join("muster-trial")
         } else {
-            self.program()?
+            self.ensure_program_copy()?
         };
         let version = program.file_name().unwrap_or_default().to_string_lossy();
         let version = version.trim_start_matches("muster-").to_owned();
@@ -262,7 +262,7 @@ impl Submitter<'_> {
 
     /// Returns the path of a copy of this executable that jobs can access and that survives an
     /// upgrade. Creates the copy if needed.
-    fn program(&self) -> Result<PathBuf, CommandError> {
+    fn ensure_program_copy(&self) -> Result<PathBuf, CommandError> {
         static VERSION: OnceLock<String> = OnceLock::new();
         let executable = Path::new("/proc/self/exe");
         if VERSION.get().is_none() {

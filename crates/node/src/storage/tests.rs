@@ -17,18 +17,18 @@ fn imports_stay_inside_the_offered_directory() {
     fs::write(site.path("x"), "a genome").unwrap();
     symlink("x", site.path("latest")).unwrap();
     symlink("../secret", site.path("out")).unwrap();
-    let find = |path| {
+    let import = |path| {
         site.storage
             .import(&RelPath::new(path).unwrap(), None, &AtomicBool::new(false))
             .map(|file| file.bytes)
     };
 
-    assert_eq!([find("data/x"), find("data/latest")], [Ok(8), Ok(8)]);
-    assert_eq!(find("others/x"), Err(DataUnavailable::NotOffered));
+    assert_eq!([import("data/x"), import("data/latest")], [Ok(8), Ok(8)]);
+    assert_eq!(import("others/x"), Err(DataUnavailable::NotOffered));
     for path in [
         "data", "data/*", "data/x/*", "data/y/*", "data/y", "data/out", "data/x/y",
     ] {
-        assert_eq!(find(path), Err(DataUnavailable::NoFile), "{path}");
+        assert_eq!(import(path), Err(DataUnavailable::NoFile), "{path}");
     }
 }
 

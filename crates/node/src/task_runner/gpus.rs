@@ -131,7 +131,7 @@ impl Gpus {
         devices: &Path,
         requested: Option<u32>,
     ) -> Gpus {
-        let (nvidia, has_amd) = (
+        let (nvidia_count, has_amd) = (
             count_devices(devices, "nvidia"),
             devices.join("kfd").exists(),
         );
@@ -139,29 +139,35 @@ impl Gpus {
             std::env::split_paths(&variable("PATH").unwrap_or_default())
                 .any(|dir| dir.join("nvidia-smi").exists())
         };
-        let is_amd = nvidia == 0 && (has_amd || variable(ROCR).is_some() && !has_nvidia_program());
+        let is_amd =
+            nvidia_count == 0 && (has_amd || variable(ROCR).is_some() && !has_nvidia_program());
         let mut gpus = Gpus::from_variables(variable, is_amd);
-        if let Some(given) = gpus
+        if let Some(listed_count) = gpus
             .variables
             .iter()
             .map(|(_, names)| names.len() as u32)
             .min()
         {
             let limit = if is_batch_job(variable) {
-                given
+                listed_count
             } else {
                 u32::MAX
             };
-            return gpus.with_count(requested.map_or(given, |requested| requested.min(limit)));
+            return gpus
+                .with_count(requested.map_or(listed_count, |requested| requested.min(limit)));
         }
-        let (names, found): (&[&str], _) = match (is_amd, nvidia) {
+        let (names, device_count): (&[&str], _) = match (is_amd, nvidia_count) {
             (true, _) => (&[ROCR], count_devices(&devices.join("dri"), "renderD")),
             (false, 0) => (&[CUDA, ROCR], 0),
-            (false, _) => (&[CUDA], nvidia),
+            (false, _) => (&[CUDA], nvidia_count),
         };
         gpus.variables = names.iter().map(|name| (*name, Vec::new())).collect();
         // A batch job without assigned devices gets no GPUs, even if its host has some.
-        gpus.with_count(requested.unwrap_or(if is_batch_job(variable) { 0 } else { found }))
+        gpus.with_count(requested.unwrap_or(if is_batch_job(variable) {
+            0
+        } else {
+            device_count
+        }))
     }
 
     /// Returns the devices listed in the environment variables.
@@ -311,7 +317,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         for device in devices {
             let path = dir.path().join(device);
-            fs::create_dir_all(path.parent().expect("the device path has a parent")).expect("a directory");
+            fs::create_dir_all(path.parent().expect("the device path has a parent"))
+                .expect("a directory");
             fs::write(path, "").expect("a file");
         }
         let variable = |name: &str| {

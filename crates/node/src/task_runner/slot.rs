@@ -36,8 +36,8 @@ pub(super) struct SlotTask {
     pub(super) number: u32,
     pub(super) fork_server: Arc<ForkServer>,
     pub(super) requests: mpsc::Receiver<ToSupervisor>,
-    pub(super) free: mpsc::Sender<RunId>,
-    pub(super) ended: mpsc::Sender<RunnerEvent>,
+    pub(super) finished_runs: mpsc::Sender<RunId>,
+    pub(super) event_sender: mpsc::Sender<RunnerEvent>,
     /// Whether a signal that kills a run may have been sent to the worker's whole batch job.
     pub(super) shares_signals: bool,
     pub(super) overlay: OverlayRule,
@@ -140,7 +140,7 @@ impl SlotTask {
                 self.confinements.record(namespace, confinement);
                 // Reset the reported size, because a new supervisor removes its predecessor's input
                 // copies.
-                self.report_copies(0).await;
+                self.report_copy_bytes(0).await;
                 let connection = supervisor.insert(SupervisorConnection {
                     stream,
                     server,
@@ -177,11 +177,11 @@ impl SlotTask {
         }
     }
 
-    async fn report_copies(&self, bytes: u64) {
+    async fn report_copy_bytes(&self, bytes: u64) {
         let slot = self.number;
         // Ignore the error, which means that the worker has stopped.
         (self
-            .ended
+            .event_sender
             .send(RunnerEvent::CopiesKept { slot, bytes })
             .await)
             .ok();
@@ -262,7 +262,7 @@ impl SlotTask {
                         return Ok(Err(RunnerGone));
                     }
                 }
-                FromSupervisor::CopiesKept(bytes) => self.report_copies(bytes).await,
+                FromSupervisor::CopiesKept(bytes) => self.report_copy_bytes(bytes).await,
                 FromSupervisor::Refused(reason) => return Err(io::Error::other(reason)),
                 FromSupervisor::Ready(_) => {}
             }
@@ -289,13 +289,13 @@ impl SlotTask {
         end: Option<AttemptEnd>,
         missing_inputs: Vec<Digest>,
     ) -> Result<(), RunnerGone> {
-        self.free.send(run).await.map_err(|_| RunnerGone)?;
+        self.finished_runs.send(run).await.map_err(|_| RunnerGone)?;
         let ended = RunnerEvent::Ended {
             run,
             end,
             missing_inputs,
         };
-        self.ended.send(ended).await.map_err(|_| RunnerGone)
+        self.event_sender.send(ended).await.map_err(|_| RunnerGone)
     }
 
     /// Determines whether a supervisor died because of a host problem or because of its task.

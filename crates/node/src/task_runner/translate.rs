@@ -55,14 +55,15 @@ impl BaseEnv {
     /// Returns the variables for tasks at `site`.
     pub fn new(site: &str, source: EnvSource) -> Self {
         let text = |text: OsString| os_text::encode(text.as_encoded_bytes()).into_owned();
-        let merged = env::vars_os().map(|(name, value)| (text(name), text(value)));
+        let worker_variables = env::vars_os().map(|(name, value)| (text(name), text(value)));
         let is_inherited = |name: &str| match source {
             EnvSource::Clean => ESSENTIAL_VARIABLES.contains(&name),
             EnvSource::Worker => !name.starts_with("MUSTER_"),
             EnvSource::Command => true,
         };
-        let mut variables: Vec<(String, String)> =
-            merged.filter(|(name, _)| is_inherited(name)).collect();
+        let mut variables: Vec<(String, String)> = worker_variables
+            .filter(|(name, _)| is_inherited(name))
+            .collect();
         if !variables.iter().any(|(name, _)| name == "PATH") {
             variables.push(("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned()));
         }

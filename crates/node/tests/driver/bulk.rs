@@ -13,15 +13,15 @@ use muster_store::ContentStore;
 use muster_transport::endpoint::{Link, LinkKind};
 use quinn::ReadExactError;
 
-use super::toy::{Node, World, digest_of, hold, pattern};
+use super::toy::{Node, World, digest_of, pattern, store_bytes};
 
 #[tokio::test]
 async fn small_and_large_files_transfer_in_both_directions() {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
-    let (to_worker, ..) = master.hears_up().await;
-    let (to_master, ..) = worker.hears_up().await;
+    let (to_worker, ..) = master.expect_link_up().await;
+    let (to_master, ..) = worker.expect_link_up().await;
 
     let mut files: Vec<Vec<u8>> = (0..600).map(|n| pattern(n, n * 7)).collect();
     files.push(pattern(1, 3 << 20));
@@ -29,7 +29,7 @@ async fn small_and_large_files_transfer_in_both_directions() {
     files.push(pattern(3, 1 << 20));
     let inputs: Vec<Digest> = files
         .iter()
-        .map(|bytes| hold(&master.store, bytes))
+        .map(|bytes| store_bytes(&master.store, bytes))
         .collect();
     fetch(&worker, to_master, &files, &inputs).await;
     expect_fetch_results(&mut worker, to_master, &inputs, FetchResult::Stored).await;
@@ -38,7 +38,7 @@ async fn small_and_large_files_transfer_in_both_directions() {
     let outputs = [pattern(4, 2 << 20), pattern(5, 10)];
     let digests: Vec<Digest> = outputs
         .iter()
-        .map(|bytes| hold(&worker.store, bytes))
+        .map(|bytes| store_bytes(&worker.store, bytes))
         .collect();
     fetch(&master, to_worker, &outputs, &digests).await;
     expect_fetch_results(&mut master, to_worker, &digests, FetchResult::Stored).await;
@@ -50,15 +50,15 @@ async fn missing_or_oversized_files_are_not_stored() {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
-    let (to_master, ..) = worker.hears_up().await;
-    master.hears_up().await;
+    let (to_master, ..) = worker.expect_link_up().await;
+    master.expect_link_up().await;
 
     let missing = digest_of(b"nowhere");
     fetch_one(&worker, to_master, missing, 100).await;
     expect_fetch_results(&mut worker, to_master, &[missing], FetchResult::Absent).await;
 
     for bytes in [pattern(1, 100), pattern(1, 2 << 20)] {
-        let oversized = hold(&master.store, &bytes);
+        let oversized = store_bytes(&master.store, &bytes);
         fetch_one(&worker, to_master, oversized, bytes.len() as u64 - 1).await;
         expect_fetch_results(&mut worker, to_master, &[oversized], FetchResult::Failed).await;
         assert_eq!(worker.store.contains(oversized), None);
@@ -70,10 +70,10 @@ async fn deleted_file_can_be_fetched_again() {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
-    let (to_master, ..) = worker.hears_up().await;
-    master.hears_up().await;
+    let (to_master, ..) = worker.expect_link_up().await;
+    master.expect_link_up().await;
     let bytes = pattern(1, 1_000);
-    let digest = hold(&master.store, &bytes);
+    let digest = store_bytes(&master.store, &bytes);
     let fetch = || Output::Fetch {
         link: to_master,
         digest,
@@ -86,7 +86,7 @@ async fn deleted_file_can_be_fetched_again() {
     };
     for _ in 0..20 {
         // Requests take effect in the order in which they were made, even if they overlap. The last one wins.
-        worker.does(vec![fetch(), forget(), fetch()]).await;
+        worker.emit(vec![fetch(), forget(), fetch()]).await;
         expect_fetch_results(
             &mut worker,
             to_master,
@@ -95,8 +95,8 @@ async fn deleted_file_can_be_fetched_again() {
         )
         .await;
         assert_eq!(worker.store.contains(digest), Some(1_000));
-        worker.does(vec![forget()]).await;
-        worker.does(vec![fetch()]).await;
+        worker.emit(vec![forget()]).await;
+        worker.emit(vec![fetch()]).await;
         expect_fetch_results(&mut worker, to_master, &[digest], FetchResult::Stored).await;
         assert_eq!(worker.store.contains(digest), Some(1_000));
     }
@@ -177,11 +177,11 @@ async fn fetch(node: &Node, link: LinkId, files: &[Vec<u8>], digests: &[Digest])
             bytes: contents.len() as u64,
             urgency: Urgency::Staging,
         });
-    node.does(fetches.collect()).await;
+    node.emit(fetches.collect()).await;
 }
 
 async fn fetch_one(node: &Node, link: LinkId, digest: Digest, bytes: u64) {
-    node.does(vec![Output::Fetch {
+    node.emit(vec![Output::Fetch {
         link,
         digest,
         bytes,
@@ -199,7 +199,7 @@ async fn expect_fetch_results(
 ) {
     let mut pending = digests.to_vec();
     while !pending.is_empty() {
-        match node.hears().await {
+        match node.next_input().await {
             Input::Fetched { link, digest, end } if link == from && end == expected => {
                 let index = pending.iter().position(|wanted| *wanted == digest);
                 pending.swap_remove(index.expect("each fetch finishes only once"));

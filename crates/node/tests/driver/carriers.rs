@@ -26,8 +26,8 @@ use muster_transport::tasks::Tasks;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use super::parts::{ask, ends};
-use super::toy::{Plan, World, digest_of, hold, pattern};
+use super::parts::{expect_fetch_end, start_fetch};
+use super::toy::{NodeOptions, World, digest_of, pattern, store_bytes};
 
 /// What the firewall does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +120,7 @@ async fn uploads_over_tcp_need_the_right_role_and_contents() {
 async fn closing_a_link_closes_its_tcp_streams() {
     let world = World::new();
     let master = world.master();
-    let request = BulkRequest::Get(vec![hold(&master.store, &pattern(1, 2 << 20))]);
+    let request = BulkRequest::Get(vec![store_bytes(&master.store, &pattern(1, 2 << 20))]);
     let link = world.dial(Role::User, "u", &master, LinkKind::Bulk).await;
     let mut streams = Streams::request_over_tcp(&link, &request).await.unwrap();
     let bytes = stream::read_length(&mut streams.receiving).await.unwrap();
@@ -165,9 +165,9 @@ async fn transfer(route: Route, rule: FirewallRule, contents: &[u8]) -> usize {
         world.node(
             Role::Worker,
             "w",
-            Plan {
+            NodeOptions {
                 parent: Some(firewall.address),
-                ..Plan::default()
+                ..NodeOptions::default()
             },
         )
     };
@@ -179,15 +179,15 @@ async fn transfer(route: Route, rule: FirewallRule, contents: &[u8]) -> usize {
             } else {
                 (&worker, &mut master)
             };
-            hold(&from.store, contents);
-            let (link, ..) = to.hears_up().await;
-            ask(to, link, digest, contents.len()).await;
-            ends(to, digest, FetchResult::Stored).await;
+            store_bytes(&from.store, contents);
+            let (link, ..) = to.expect_link_up().await;
+            start_fetch(to, link, digest, contents.len()).await;
+            expect_fetch_end(to, digest, FetchResult::Stored).await;
             to.store.path(digest)
         }
         Route::ToUser => {
             let file = FileRef {
-                digest: hold(&master.store, contents),
+                digest: store_bytes(&master.store, contents),
                 bytes: contents.len() as u64,
             };
             let target = DownloadTarget {

@@ -19,14 +19,14 @@ use muster_proto::wire::{
 use muster_proto::{LinkId, RelPath, Resources, Role, TaskId};
 use muster_transport::endpoint::DialError;
 
-use super::toy::{Node, Plan, World, anywhere, digest_of, hold, pattern};
+use super::toy::{Node, NodeOptions, World, digest_of, free_address, pattern, store_bytes};
 
 #[tokio::test]
 async fn large_submit_is_split_into_ordered_frames() {
     let world = World::new();
     let mut master = world.master();
     let client = connect(&world, &master).await;
-    let (link, ..) = master.hears_up().await;
+    let (link, ..) = master.expect_link_up().await;
     let shared_template = template();
     let tasks: Vec<TaskBody> = (0..BATCH_MAX + 1).map(task).collect();
     let serve = async {
@@ -70,19 +70,22 @@ async fn interrupted_submit_is_resent_with_the_same_sequence() {
     let world = World::new();
     let mut master = world.master();
     let client = connect(&world, &master).await;
-    let (link, ..) = master.hears_up().await;
+    let (link, ..) = master.expect_link_up().await;
     let shared_template = template();
     let crash = async {
         let first = expect_submit(&mut master, link).await;
         let mut master = restart(&world, master).await;
-        let (link, ..) = master.hears_up().await;
+        let (link, ..) = master.expect_link_up().await;
         let second = expect_submit(&mut master, link).await;
         assert_eq!(first, second);
         reply_to_submit(&master, link, second.sequence, Ok((TaskId(5), 1))).await;
         master
     };
     let (ranges, _master) = tokio::join!(client.submit(&shared_template, vec![task(1)]), crash);
-    assert_eq!(ranges.expect("the submit is accepted"), [(TaskId(5), TaskId(5))]);
+    assert_eq!(
+        ranges.expect("the submit is accepted"),
+        [(TaskId(5), TaskId(5))]
+    );
 }
 
 #[tokio::test]
@@ -90,7 +93,7 @@ async fn outcome_is_delivered_once_across_master_restarts() {
     let world = World::new();
     let mut master = world.master();
     let client = connect(&world, &master).await;
-    let (link, ..) = master.hears_up().await;
+    let (link, ..) = master.expect_link_up().await;
     let all = vec![(TaskId(1), TaskId(3))];
     let mut outcome_stream = client.watch(all.clone()).await.expect("a watch");
     expect_watch(&mut master, link, &all).await;
@@ -99,12 +102,15 @@ async fn outcome_is_delivered_once_across_master_restarts() {
         next_outcomes(&mut outcome_stream).await,
         ([1, 2].to_vec(), 1)
     );
-    client.mark_delivered(&[TaskId(1)]).await.expect("the acknowledgement is sent");
+    client
+        .mark_delivered(&[TaskId(1)])
+        .await
+        .expect("the acknowledgement is sent");
     assert_eq!(expect_delivered(&mut master, link).await, [TaskId(1)]);
 
     // The master lost the last acknowledgement, and sends all outcomes again.
     let mut master = restart(&world, master).await;
-    let (link, ..) = master.hears_up().await;
+    let (link, ..) = master.expect_link_up().await;
     expect_watch(&mut master, link, &all).await;
     send_outcomes(&master, link, &[1, 2, 3], 0).await;
     assert_eq!(next_outcomes(&mut outcome_stream).await, ([3].to_vec(), 0));
@@ -128,10 +134,10 @@ async fn concurrent_requests_get_their_replies() {
     let world = World::new();
     let mut master = world.master();
     let client = connect(&world, &master).await;
-    let (link, ..) = master.hears_up().await;
+    let (link, ..) = master.expect_link_up().await;
     let serve = async {
         for _ in 0..3 {
-            let reply: Frame = match master.hears_frame(link).await {
+            let reply: Frame = match master.expect_frame(link).await {
                 Frame::CancelTasks(cancel) => Cancelled {
                     count: cancel.ranges.len() as u64,
                 }
@@ -163,14 +169,17 @@ async fn concurrent_requests_get_their_replies() {
     assert_eq!(cancelled.expect("an answer"), 2);
     assert_eq!(status.expect("an answer").epoch, 7);
     assert_eq!(history.expect("an answer"), ["Task(TaskId(4))"]);
-    client.mark_delivered(&[TaskId(1)]).await.expect("the acknowledgement is sent");
+    client
+        .mark_delivered(&[TaskId(1)])
+        .await
+        .expect("the acknowledgement is sent");
     client.close().await;
     assert_eq!(
         expect_delivered(&mut master, link).await,
         [TaskId(1)],
         "the client sends queued frames before closing"
     );
-    master.hears_down(link).await;
+    master.expect_link_down(link).await;
 }
 
 #[tokio::test]
@@ -208,7 +217,10 @@ async fn files_are_uploaded_and_downloaded() {
 
     // Restart the master first, so that the download has to reconnect.
     let _master = restart(&world, master).await;
-    client.get_files(&dir, &targets).await.expect("the download succeeds");
+    client
+        .get_files(&dir, &targets)
+        .await
+        .expect("the download succeeds");
     for (target, bytes) in targets.iter().zip(&outputs) {
         assert!(
             fs::read(dir.join(target.name.as_str())).expect("a file") == *bytes,
@@ -233,9 +245,9 @@ async fn files_are_uploaded_and_downloaded() {
 #[tokio::test]
 async fn connecting_to_a_non_master_fails_immediately() {
     let world = World::new();
-    let plan = Plan {
-        listens_at: Some(anywhere()),
-        ..Plan::default()
+    let plan = NodeOptions {
+        listens_at: Some(free_address()),
+        ..NodeOptions::default()
     };
     let foreman = world.node(Role::Foreman, "f", plan);
     let result = Client::connect(client_options(&world, &foreman)).await;
@@ -247,7 +259,7 @@ async fn connecting_to_a_non_master_fails_immediately() {
 
 /// Stores `bytes` at the master, and returns a download target for them.
 fn target(master: &Node, n: usize, bytes: &[u8]) -> DownloadTarget {
-    let digest = hold(&master.store, bytes);
+    let digest = store_bytes(&master.store, bytes);
     DownloadTarget {
         name: RelPath::new(&format!("results/{}/{n}", n % 7)).expect("a name"),
         file: FileRef {
@@ -280,29 +292,29 @@ async fn connect(world: &World, master: &Node) -> Client {
 async fn restart(world: &World, master: Node) -> Node {
     let address = master.address;
     master.stop().await;
-    let plan = Plan {
+    let plan = NodeOptions {
         listens_at: address,
-        ..Plan::default()
+        ..NodeOptions::default()
     };
     world.node(Role::Master, "m", plan)
 }
 
 async fn expect_submit(master: &mut Node, link: LinkId) -> Submit {
-    match master.hears_frame(link).await {
+    match master.expect_frame(link).await {
         Frame::Submit(submit) => submit,
         other => panic!("expected Submit, got {other:?}"),
     }
 }
 
 async fn expect_watch(master: &mut Node, link: LinkId, ranges: &[(TaskId, TaskId)]) {
-    match master.hears_frame(link).await {
+    match master.expect_frame(link).await {
         Frame::Watch(watch) => assert_eq!(watch.ranges, ranges),
         other => panic!("expected Watch, got {other:?}"),
     }
 }
 
 async fn expect_delivered(master: &mut Node, link: LinkId) -> Vec<TaskId> {
-    match master.hears_frame(link).await {
+    match master.expect_frame(link).await {
         Frame::Delivered(Delivered { tasks }) => tasks,
         other => panic!("expected Delivered, got {other:?}"),
     }

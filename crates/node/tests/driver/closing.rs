@@ -12,7 +12,7 @@ use muster_transfer::netbench::{NetworkConditions, UdpProxy};
 use muster_transport::endpoint::CloseReason;
 use tokio::time::{sleep, timeout};
 
-use super::toy::{Node, Raw, World, down, heavy};
+use super::toy::{Node, RawConnection, World, large_frame, parent_frame};
 
 /// Number of 1 MB frames to queue. Three exceed QUIC's buffers, and take three seconds through the
 /// proxy.
@@ -38,13 +38,13 @@ async fn a_closed_link_still_sends_earlier_frames() {
 async fn a_closed_link_outlasts_a_short_outage() {
     let mut pair = SlowPair::connect().await;
     pair.proxy.cut();
-    pair.master.sends(pair.link, down(1)).await;
+    pair.master.sends(pair.link, parent_frame(1)).await;
 
     pair.close().await;
     sleep(OUTAGE).await;
     pair.proxy.restore();
 
-    assert_eq!(pair.user.frame().await, down(1));
+    assert_eq!(pair.user.frame().await, parent_frame(1));
 }
 
 #[tokio::test]
@@ -53,7 +53,7 @@ async fn a_peer_that_has_ended_its_own_stream_gets_the_queued_frames() {
     pair.queue_frames().await;
 
     pair.user.sending.finish().unwrap();
-    pair.master.hears_down(pair.link).await;
+    pair.master.expect_link_down(pair.link).await;
 
     read_frames(&mut pair.user).await;
     assert_eq!(
@@ -85,7 +85,7 @@ async fn a_closed_link_gives_up_on_a_peer_that_has_stopped_reading() {
 struct SlowPair {
     master: Node,
     link: LinkId,
-    user: Raw,
+    user: RawConnection,
     proxy: UdpProxy,
     _world: World,
 }
@@ -100,8 +100,8 @@ impl SlowPair {
         };
         let address = master.address.expect("the master has an address");
         let proxy = UdpProxy::start_with(address, 1, conditions).expect("a proxy");
-        let user = world.raw_at(Role::User, "u", proxy.address()).await;
-        let (link, ..) = master.hears_up().await;
+        let user = world.connect_raw_at(Role::User, "u", proxy.address()).await;
+        let (link, ..) = master.expect_link_up().await;
         SlowPair {
             master,
             link,
@@ -114,22 +114,24 @@ impl SlowPair {
     /// Makes the master queue the large frames. Waits for a small marker frame from the same batch,
     /// which proves that they are queued.
     async fn queue_frames(&mut self) {
-        let frames = [down(0)].into_iter().chain(vec![heavy(); FRAMES]);
+        let frames = [parent_frame(0)]
+            .into_iter()
+            .chain(vec![large_frame(); FRAMES]);
         let (link, gate) = (self.link, Gate::Now);
         let outputs = frames.map(|frame| Output::Send { link, frame, gate });
-        self.master.does(outputs.collect()).await;
-        assert_eq!(self.user.frame().await, down(0));
+        self.master.emit(outputs.collect()).await;
+        assert_eq!(self.user.frame().await, parent_frame(0));
     }
 
     async fn close(&mut self) {
         let (link, code) = (self.link, CloseCode::Done);
-        self.master.does(vec![Output::Close { link, code }]).await;
-        self.master.hears_down(link).await;
+        self.master.emit(vec![Output::Close { link, code }]).await;
+        self.master.expect_link_down(link).await;
     }
 }
 
-async fn read_frames(user: &mut Raw) {
+async fn read_frames(user: &mut RawConnection) {
     for _ in 0..FRAMES {
-        assert!(user.frame().await == heavy());
+        assert!(user.frame().await == large_frame());
     }
 }

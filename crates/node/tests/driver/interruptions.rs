@@ -19,8 +19,8 @@ use quinn::SendStream;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::sleep;
 
-use super::parts::{ask, ends};
-use super::toy::{Node, Plan, Raw, World, anywhere, hold, pattern};
+use super::parts::{expect_fetch_end, start_fetch};
+use super::toy::{Node, NodeOptions, RawConnection, World, free_address, pattern, store_bytes};
 
 const FILE_BYTES: u64 = 32 << 20;
 /// Size of the file on the wire. The file is sent in chunks, called groups. The hashes that verify
@@ -76,15 +76,15 @@ async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
 }
 
 /// Starts a master that fetches the file from the worker `relay`.
-async fn start_receiver(world: &World, name: &str, digest: Digest) -> (Node, Raw) {
-    let plan = Plan {
-        listens_at: Some(anywhere()),
-        ..Plan::default()
+async fn start_receiver(world: &World, name: &str, digest: Digest) -> (Node, RawConnection) {
+    let plan = NodeOptions {
+        listens_at: Some(free_address()),
+        ..NodeOptions::default()
     };
     let mut receiver = world.node(Role::Master, name, plan);
-    let control = world.raw(Role::Worker, "relay", &receiver).await;
-    let (link, ..) = receiver.hears_up().await;
-    ask(&receiver, link, digest, FILE_BYTES as usize).await;
+    let control = world.connect_raw(Role::Worker, "relay", &receiver).await;
+    let (link, ..) = receiver.expect_link_up().await;
+    start_fetch(&receiver, link, digest, FILE_BYTES as usize).await;
     (receiver, control)
 }
 
@@ -105,7 +105,7 @@ impl Relay {
     async fn start(world: &World, contents: &[u8]) -> Relay {
         let sender = world.master();
         Relay {
-            digest: hold(&sender.store, contents),
+            digest: store_bytes(&sender.store, contents),
             sent_bytes: 0,
             to_sender: connect(world, &sender).await,
             _sender: sender,
@@ -117,7 +117,7 @@ impl Relay {
         let (link, digest) = (connect(world, receiver).await, self.digest);
         tokio::select! {
             _ = self.serve_until(&link, 2 * FILE_BYTES) => panic!("the file was sent twice"),
-            () = ends(receiver, digest, FetchResult::Stored) => {}
+            () = expect_fetch_end(receiver, digest, FetchResult::Stored) => {}
         }
         assert!(receiver.store.verify(digest).expect("the file is stored"));
     }

@@ -18,7 +18,7 @@ use muster_testkit::{ProtectedTree, assert_listed};
 use muster_transport::endpoint::{Link, LinkKind};
 use quinn::{ReadExactError, RecvStream, SendStream};
 
-use super::toy::{Node, World, digest_of, hold, pattern};
+use super::toy::{Node, World, digest_of, pattern, store_bytes};
 
 /// A test case: its name, the file size, a function that corrupts the correct reply, and the
 /// expected fetch result.
@@ -193,8 +193,8 @@ async fn no_wrong_contents_get_into_a_store() {
     let protected = ProtectedTree::create(&world.dir.path().join("protected"));
     let mut master = world.master();
     // Connect the hostile peer as a worker, so that the master can fetch from it.
-    let control = world.raw(Role::Worker, "liar", &master).await;
-    let (to_liar, ..) = master.hears_up().await;
+    let control = world.connect_raw(Role::Worker, "liar", &master).await;
+    let (to_liar, ..) = master.expect_link_up().await;
     let bulk = world
         .dial(Role::Worker, "liar", &master, LinkKind::Bulk)
         .await;
@@ -202,14 +202,14 @@ async fn no_wrong_contents_get_into_a_store() {
     for (n, (case, bytes, corrupt, end)) in BAD_REPLIES.into_iter().enumerate() {
         // Use different contents for each case, so that no case resumes another's partial download.
         let contents = pattern(n + 2, bytes);
-        let wanted = hold(&liar.store, &contents);
+        let wanted = store_bytes(&liar.store, &contents);
         let fetch = || Output::Fetch {
             link: to_liar,
             digest: wanted,
             bytes: bytes as u64,
             urgency: Urgency::Staging,
         };
-        master.does(vec![fetch()]).await;
+        master.emit(vec![fetch()]).await;
         let fetch_ended = expect_fetch_result(&mut master, to_liar, wanted, case, end);
         liar.answer(&bulk, corrupt, fetch_ended).await;
         let stored_size = master.store.contains(wanted);
@@ -227,7 +227,7 @@ async fn no_wrong_contents_get_into_a_store() {
             "{case}: the unrequested file is not stored"
         );
         // Check that a correct reply is still accepted afterwards.
-        master.does(vec![fetch()]).await;
+        master.emit(vec![fetch()]).await;
         let fetch_ended =
             expect_fetch_result(&mut master, to_liar, wanted, case, FetchResult::Stored);
         liar.answer(&bulk, |_| {}, fetch_ended).await;
@@ -235,11 +235,14 @@ async fn no_wrong_contents_get_into_a_store() {
         protected.assert_untouched(case);
     }
     drop(control);
-    let puts = check_invalid_uploads(&world, &master).await;
+    let upload_cases = check_invalid_uploads(&world, &master).await;
     protected.assert_untouched("what users put");
     assert_listed(
         "bulk",
-        BAD_REPLIES.iter().map(|(case, ..)| *case).chain(puts),
+        BAD_REPLIES
+            .iter()
+            .map(|(case, ..)| *case)
+            .chain(upload_cases),
     );
 }
 
@@ -252,7 +255,7 @@ impl HostilePeer {
     fn new(dir: &Path) -> Self {
         let store = ContentStore::open(&dir.join("liar")).expect("a store");
         for bytes in [SMALL, LARGE] {
-            hold(&store, &pattern(1, bytes));
+            store_bytes(&store, &pattern(1, bytes));
         }
         Self { store }
     }
@@ -353,7 +356,7 @@ async fn expect_fetch_result(
     expected: FetchResult,
 ) {
     loop {
-        match node.hears().await {
+        match node.next_input().await {
             Input::Arriving { .. } => {}
             Input::Fetched { link, digest, end } if link == from && digest == wanted => {
                 return assert_eq!(end, expected, "{case}");
@@ -452,7 +455,7 @@ async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
         share_dir: ShareDir::PerUser,
     });
     let client = client.await.expect("a client");
-    master.hears_up().await;
+    master.expect_link_up().await;
     let path = world.dir.path().join("input");
     let digest = digest_of(&pattern(1, SMALL));
     for (case, replace_file) in cases {

@@ -18,34 +18,37 @@ use muster_transport::endpoint::{CloseReason, LinkKind};
 use tracing::subscriber::Interest;
 use tracing::{Level, Metadata, span};
 
-use super::toy::{Fact, Node, Plan, World, anywhere, down, encoded, heavy, up};
+use super::toy::{
+    ByteRecord, Node, NodeOptions, World, child_frame, encoded, free_address, large_frame,
+    parent_frame,
+};
 
 #[tokio::test]
 async fn frames_go_both_ways_between_link_up_and_link_down() {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
-    let (to_worker, peer, relation) = master.hears_up().await;
+    let (to_worker, peer, relation) = master.expect_link_up().await;
     assert_eq!((&peer, relation), (&worker.peer, Relation::Child));
-    let (to_master, peer, relation) = worker.hears_up().await;
+    let (to_master, peer, relation) = worker.expect_link_up().await;
     assert_eq!((&peer, relation), (&master.peer, Relation::Parent));
 
     for n in 0..1_000 {
-        master.sends(to_worker, down(n)).await;
-        worker.sends(to_master, up(n)).await;
+        master.sends(to_worker, parent_frame(n)).await;
+        worker.sends(to_master, child_frame(n)).await;
     }
     for n in 0..1_000 {
-        assert_eq!(worker.hears_frame(to_master).await, down(n));
-        assert_eq!(master.hears_frame(to_worker).await, up(n));
+        assert_eq!(worker.expect_frame(to_master).await, parent_frame(n));
+        assert_eq!(master.expect_frame(to_worker).await, child_frame(n));
     }
-    worker.sends(to_master, up(1_000)).await;
+    worker.sends(to_master, child_frame(1_000)).await;
     worker.stop().await;
     assert_eq!(
-        master.hears_frame(to_worker).await,
-        up(1_000),
+        master.expect_frame(to_worker).await,
+        child_frame(1_000),
         "a stopping worker still sends its queued frames"
     );
-    master.hears_down(to_worker).await;
+    master.expect_link_down(to_worker).await;
     master.stop().await;
 }
 
@@ -54,37 +57,37 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
     let world = World::new();
     let (mut master, commit_results, committed) = start_master_with_manual_journal(&world);
     let mut worker = world.worker("w", &master);
-    let (to_worker, ..) = master.hears_up().await;
-    let (to_master, ..) = worker.hears_up().await;
+    let (to_worker, ..) = master.expect_link_up().await;
+    let (to_master, ..) = worker.expect_link_up().await;
     let send = |n, gate| Output::Send {
         link: to_worker,
-        frame: down(n),
+        frame: parent_frame(n),
         gate,
     };
     master
-        .does(vec![
-            Output::Record(Fact(7)),
-            Output::Record(Fact(8)),
+        .emit(vec![
+            Output::Record(ByteRecord(7)),
+            Output::Record(ByteRecord(8)),
             send(2, Gate::Durable(Lsn(2))),
             send(1, Gate::Durable(Lsn(1))),
             send(0, Gate::Now),
         ])
         .await;
-    assert_eq!(worker.hears_frame(to_master).await, down(0));
+    assert_eq!(worker.expect_frame(to_master).await, parent_frame(0));
     // The disk fails and the commit is tried again. Nothing may be sent before it succeeds.
     commit_results
         .send(Err("the disk is full".to_owned()))
         .expect("the journal is running");
-    master.sends(to_worker, down(9)).await;
+    master.sends(to_worker, parent_frame(9)).await;
     assert_eq!(
-        worker.hears_frame(to_master).await,
-        down(9),
+        worker.expect_frame(to_master).await,
+        parent_frame(9),
         "frames without a gate do not wait for the journal"
     );
     while count_status_notes(&master, &mut worker, to_worker, to_master).await == 0 {}
     commit_results.send(Ok(())).expect("the journal is running");
-    assert_eq!(worker.hears_frame(to_master).await, down(1));
-    assert_eq!(worker.hears_frame(to_master).await, down(2));
+    assert_eq!(worker.expect_frame(to_master).await, parent_frame(1));
+    assert_eq!(worker.expect_frame(to_master).await, parent_frame(2));
     assert_eq!(
         committed.recv(),
         Ok(vec![7, 8]),
@@ -100,16 +103,16 @@ async fn submit_is_refused_while_the_journal_fails() {
     let world = World::new();
     let (mut master, commit_results, _committed) = start_master_with_manual_journal(&world);
     let mut worker = world.worker("w", &master);
-    let (to_worker, ..) = master.hears_up().await;
-    let (to_master, ..) = worker.hears_up().await;
-    let mut user = world.raw(Role::User, "u", &master).await;
-    let (to_user, ..) = master.hears_up().await;
+    let (to_worker, ..) = master.expect_link_up().await;
+    let (to_master, ..) = worker.expect_link_up().await;
+    let mut user = world.connect_raw(Role::User, "u", &master).await;
+    let (to_user, ..) = master.expect_link_up().await;
     // Accept two submissions, and then make the disk fail.
     user.sends(&encoded(&submit(1))).await;
-    assert_eq!(master.hears_frame(to_user).await, submit(1));
-    master.does(vec![Output::Record(Fact(7))]).await;
+    assert_eq!(master.expect_frame(to_user).await, submit(1));
+    master.emit(vec![Output::Record(ByteRecord(7))]).await;
     user.sends(&encoded(&submit(2))).await;
-    assert_eq!(master.hears_frame(to_user).await, submit(2));
+    assert_eq!(master.expect_frame(to_user).await, submit(2));
     commit_results
         .send(Err("the disk is full".to_owned()))
         .expect("the journal is running");
@@ -122,14 +125,14 @@ async fn submit_is_refused_while_the_journal_fails() {
     assert_eq!(user.frame().await, Frame::from(refused));
     user.sends(&encoded(&submit(2))).await;
     assert_eq!(
-        master.hears_frame(to_user).await,
+        master.expect_frame(to_user).await,
         submit(2),
         "an accepted submit that is resent reaches the state machine"
     );
     commit_results.send(Ok(())).expect("the journal is running");
     while count_status_notes(&master, &mut worker, to_worker, to_master).await > 0 {}
     user.sends(&encoded(&submit(3))).await;
-    assert_eq!(master.hears_frame(to_user).await, submit(3));
+    assert_eq!(master.expect_frame(to_user).await, submit(3));
     master.stop().await;
 }
 
@@ -160,18 +163,18 @@ fn template() -> Template {
 async fn duplicate_worker_name_is_refused() {
     let world = World::new();
     let mut master = world.master();
-    let mut first = world.raw(Role::Worker, "w", &master).await;
-    let (old, ..) = master.hears_up().await;
+    let mut first = world.connect_raw(Role::Worker, "w", &master).await;
+    let (old, ..) = master.expect_link_up().await;
     let kind = LinkKind::Control;
     let second = world.dial(Role::Worker, "w", &master, kind).await;
     let reason = second.closed().await;
     assert_eq!(reason, CloseReason::Closed(CloseCode::NameTaken));
-    master.sends(old, down(1)).await;
-    assert_eq!(first.frame().await, down(1));
+    master.sends(old, parent_frame(1)).await;
+    assert_eq!(first.frame().await, parent_frame(1));
     drop(first);
-    master.hears_down(old).await;
-    world.raw(Role::Worker, "w", &master).await;
-    let (new, ..) = master.hears_up().await;
+    master.expect_link_down(old).await;
+    world.connect_raw(Role::Worker, "w", &master).await;
+    let (new, ..) = master.expect_link_up().await;
     assert_ne!(old, new);
 }
 
@@ -179,14 +182,14 @@ async fn duplicate_worker_name_is_refused() {
 async fn one_user_can_have_several_links() {
     let world = World::new();
     let mut master = world.master();
-    let mut first = world.raw(Role::User, "u", &master).await;
-    let (first_link, _, relation) = master.hears_up().await;
+    let mut first = world.connect_raw(Role::User, "u", &master).await;
+    let (first_link, _, relation) = master.expect_link_up().await;
     assert_eq!(relation, Relation::User);
-    let _second = world.raw(Role::User, "u", &master).await;
-    let (second_link, ..) = master.hears_up().await;
+    let _second = world.connect_raw(Role::User, "u", &master).await;
+    let (second_link, ..) = master.expect_link_up().await;
     assert_ne!(first_link, second_link);
-    master.sends(first_link, down(1)).await;
-    assert_eq!(first.frame().await, down(1));
+    master.sends(first_link, parent_frame(1)).await;
+    assert_eq!(first.frame().await, parent_frame(1));
 }
 
 #[tokio::test]
@@ -196,18 +199,18 @@ async fn a_child_reconnects_when_its_parent_is_back() {
     let address = master.address;
     let mut worker = world.worker("w", &master);
     for n in 0..2 {
-        let (to_worker, ..) = master.hears_up().await;
-        let (to_master, ..) = worker.hears_up().await;
-        master.sends(to_worker, down(n)).await;
-        assert_eq!(worker.hears_frame(to_master).await, down(n));
+        let (to_worker, ..) = master.expect_link_up().await;
+        let (to_master, ..) = worker.expect_link_up().await;
+        master.sends(to_worker, parent_frame(n)).await;
+        assert_eq!(worker.expect_frame(to_master).await, parent_frame(n));
         master.stop().await;
-        worker.hears_down(to_master).await;
+        worker.expect_link_down(to_master).await;
         master = world.node(
             Role::Master,
             "m",
-            Plan {
+            NodeOptions {
                 listens_at: address,
-                ..Plan::default()
+                ..NodeOptions::default()
             },
         );
     }
@@ -219,14 +222,14 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
     let _guard = tracing::subscriber::set_default(WarningCounter(Arc::clone(&warnings)));
     let world = World::new();
     let mut master = world.master();
-    let mut good = world.raw(Role::Worker, "good", &master).await;
-    let (good_link, ..) = master.hears_up().await;
+    let mut good = world.connect_raw(Role::Worker, "good", &master).await;
+    let (good_link, ..) = master.expect_link_up().await;
 
-    let mut long = encoded(&up(1));
+    let mut long = encoded(&child_frame(1));
     long[..4].copy_from_slice(&u32::MAX.to_le_bytes());
-    let mut unknown = encoded(&up(1));
+    let mut unknown = encoded(&child_frame(1));
     unknown[4..6].copy_from_slice(&999_u16.to_le_bytes());
-    let mut trailing_byte = encoded(&up(1));
+    let mut trailing_byte = encoded(&child_frame(1));
     trailing_byte.push(0);
     trailing_byte[0] += 1;
     let hello = Hello {
@@ -238,16 +241,16 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
         ("long", long),
         ("unknown", unknown),
         ("left-over", trailing_byte),
-        ("not-allowed", encoded(&down(1))),
+        ("not-allowed", encoded(&parent_frame(1))),
         ("greets-twice", encoded(&hello.into())),
     ];
     for (number, (name, bytes)) in cases.into_iter().enumerate() {
-        let mut bad = world.raw(Role::Worker, name, &master).await;
-        let (link, ..) = master.hears_up().await;
-        bad.sends(&encoded(&up(5))).await;
-        assert_eq!(master.hears_frame(link).await, up(5), "{name}");
+        let mut bad = world.connect_raw(Role::Worker, name, &master).await;
+        let (link, ..) = master.expect_link_up().await;
+        bad.sends(&encoded(&child_frame(5))).await;
+        assert_eq!(master.expect_frame(link).await, child_frame(5), "{name}");
         bad.sends(&bytes).await;
-        master.hears_down(link).await;
+        master.expect_link_down(link).await;
         assert_eq!(
             bad.link.closed().await,
             CloseReason::Closed(CloseCode::Protocol),
@@ -255,8 +258,8 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
         );
         assert_eq!(warnings.load(Ordering::Relaxed), number + 1, "{name}");
     }
-    good.sends(&encoded(&up(6))).await;
-    assert_eq!(master.hears_frame(good_link).await, up(6));
+    good.sends(&encoded(&child_frame(6))).await;
+    assert_eq!(master.expect_frame(good_link).await, child_frame(6));
 }
 
 #[tokio::test]
@@ -281,32 +284,32 @@ async fn incompatible_versions_are_refused() {
         assert_eq!(link.closed().await, CloseReason::Closed(CloseCode::Version));
     }
     // The state machine saw neither of the refused links.
-    world.raw(Role::Worker, "good", &master).await;
-    assert_eq!(master.hears_up().await.1.name, "good");
+    world.connect_raw(Role::Worker, "good", &master).await;
+    assert_eq!(master.expect_link_up().await.1.name, "good");
 }
 
 #[tokio::test]
 async fn a_peer_that_does_not_read_is_closed_and_others_are_not() {
     let world = World::new();
     let mut master = world.master();
-    let slow = world.raw(Role::Worker, "slow", &master).await;
-    let (slow_link, ..) = master.hears_up().await;
-    let mut good = world.raw(Role::Worker, "good", &master).await;
-    let (good_link, ..) = master.hears_up().await;
+    let slow = world.connect_raw(Role::Worker, "slow", &master).await;
+    let (slow_link, ..) = master.expect_link_up().await;
+    let mut good = world.connect_raw(Role::Worker, "good", &master).await;
+    let (good_link, ..) = master.expect_link_up().await;
     let flood = async {
         for n in 0..80 {
-            master.sends(slow_link, heavy()).await;
-            master.sends(good_link, down(n)).await;
-            assert_eq!(good.frame().await, down(n));
+            master.sends(slow_link, large_frame()).await;
+            master.sends(good_link, parent_frame(n)).await;
+            assert_eq!(good.frame().await, parent_frame(n));
         }
     };
     // Wait for the close reason during the flood, because quinn overwrites it if a stateless reset
     // follows.
     let (reason, ()) = tokio::join!(slow.link.closed(), flood);
     assert_eq!(reason, CloseReason::Closed(CloseCode::Slow));
-    master.hears_down(slow_link).await;
-    master.sends(good_link, down(80)).await;
-    assert_eq!(good.frame().await, down(80));
+    master.expect_link_down(slow_link).await;
+    master.sends(good_link, parent_frame(80)).await;
+    assert_eq!(good.frame().await, parent_frame(80));
 }
 
 #[tokio::test]
@@ -314,9 +317,9 @@ async fn driver_adds_memory_and_traffic_to_status() {
     let world = World::new();
     let mut master = world.master();
     let worker = world.worker("w", &master);
-    master.hears_up().await;
-    let mut user = world.raw(Role::User, "u", &master).await;
-    let (to_user, ..) = master.hears_up().await;
+    master.expect_link_up().await;
+    let mut user = world.connect_raw(Role::User, "u", &master).await;
+    let (to_user, ..) = master.expect_link_up().await;
     let reply = StatusReply {
         tasks: Box::default(),
         links: vec![LinkStatus {
@@ -347,12 +350,12 @@ async fn driver_adds_memory_and_traffic_to_status() {
 async fn pending_fetch_ends_when_its_link_closes() {
     let world = World::new();
     let mut master = world.master();
-    let raw = world.raw(Role::Worker, "w", &master).await;
-    let (link, ..) = master.hears_up().await;
+    let raw = world.connect_raw(Role::Worker, "w", &master).await;
+    let (link, ..) = master.expect_link_up().await;
     let digest = muster_proto::Digest([1; 32]);
     // The peer has no bulk connection, so the fetch is still running when the link ends.
     master
-        .does(vec![Output::Fetch {
+        .emit(vec![Output::Fetch {
             link,
             digest,
             bytes: 1,
@@ -360,19 +363,19 @@ async fn pending_fetch_ends_when_its_link_closes() {
         }])
         .await;
     raw.link.close(CloseCode::Done);
-    let input = master.hears().await;
+    let input = master.next_input().await;
     assert!(
         matches!(input, Input::Fetched { digest: ended, .. } if ended == digest),
         "{input:?}"
     );
-    master.hears_down(link).await;
+    master.expect_link_down(link).await;
 }
 
 /// Returns the number of warnings (notes) in the master's status, which is non-zero while its
 /// journal is failing.
 async fn count_status_notes(master: &Node, worker: &mut Node, down: LinkId, up: LinkId) -> usize {
     master.sends(down, StatusReply::default().into()).await;
-    match worker.hears_frame(up).await {
+    match worker.expect_frame(up).await {
         Frame::StatusReply(reply) => reply.notes.len(),
         other => panic!("expected StatusReply, got {other:?}"),
     }
@@ -385,14 +388,14 @@ fn start_master_with_manual_journal(
 ) -> (Node, mpsc::Sender<CommitResult>, mpsc::Receiver<Vec<u8>>) {
     let (commit_results, permits) = mpsc::channel();
     let (written, committed) = mpsc::channel();
-    let plan = Plan {
-        listens_at: Some(anywhere()),
+    let plan = NodeOptions {
+        listens_at: Some(free_address()),
         log: Some(Box::new(ManualJournal {
             batch: Vec::new(),
             permits,
             written,
         })),
-        ..Plan::default()
+        ..NodeOptions::default()
     };
     (
         world.node(Role::Master, "m", plan),

@@ -14,7 +14,7 @@ use muster_proto::{Digest, LinkId, Role};
 use muster_transfer::netbench::{NetworkConditions, UdpProxy};
 use tokio::time::sleep;
 
-use super::toy::{Node, Plan, World, anywhere, hold, pattern};
+use super::toy::{Node, NodeOptions, World, free_address, pattern, store_bytes};
 
 /// When a receiver detects that a file is corrupt, the sender deletes its copy and tells its own
 /// state machine that the file is missing (guarantee X5).
@@ -31,34 +31,37 @@ async fn check_corrupt_contents(large_size: usize) {
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
     let mut other = world.worker("v", &master);
-    let (to_master, ..) = worker.hears_up().await;
-    let (other_to_master, ..) = other.hears_up().await;
+    let (to_master, ..) = worker.expect_link_up().await;
+    let (other_to_master, ..) = other.expect_link_up().await;
     for _ in 0..2 {
-        master.hears_up().await;
+        master.expect_link_up().await;
     }
-    let (fresh, served) = (pattern(3, large_size), pattern(4, large_size));
+    let (never_sent, already_sent) = (pattern(3, large_size), pattern(4, large_size));
     let small = pattern(5, 900);
-    let (fresh, served) = (hold(&master.store, &fresh), hold(&master.store, &served));
-    let small = hold(&master.store, &small);
+    let (never_sent, already_sent) = (
+        store_bytes(&master.store, &never_sent),
+        store_bytes(&master.store, &already_sent),
+    );
+    let small = store_bytes(&master.store, &small);
 
-    ask(&other, other_to_master, served, large_size).await;
-    ends(&mut other, served, FetchResult::Stored).await;
+    start_fetch(&other, other_to_master, already_sent, large_size).await;
+    expect_fetch_end(&mut other, already_sent, FetchResult::Stored).await;
     // Delete one file's stored hash tree, to simulate an interrupted writer or a full disk.
-    let name = fresh.to_string();
+    let name = never_sent.to_string();
     let proofs_dir = master.store.root().join("proofs").join(&name[..1]);
     fs::remove_file(proofs_dir.join(name)).expect("the hash tree exists");
-    for digest in [fresh, served, small] {
+    for digest in [never_sent, already_sent, small] {
         flip_bit(&master.store.path(digest), 600);
     }
     for (digest, length, expected) in [
-        (fresh, large_size, FetchResult::Absent),
-        (served, large_size, FetchResult::Failed),
+        (never_sent, large_size, FetchResult::Absent),
+        (already_sent, large_size, FetchResult::Failed),
         (small, 900, FetchResult::Absent),
     ] {
-        ask(&worker, to_master, digest, length).await;
-        ends(&mut worker, digest, expected).await;
+        start_fetch(&worker, to_master, digest, length).await;
+        expect_fetch_end(&mut worker, digest, expected).await;
         // Skip other inputs, because every failed stream reports its file again.
-        while !matches!(master.hears().await, Input::Missed { digest: missed } if missed == digest)
+        while !matches!(master.next_input().await, Input::Missed { digest: missed } if missed == digest)
         {
         }
         assert_eq!(master.store.contains(digest), None);
@@ -72,15 +75,15 @@ async fn truncated_partial_contents_are_received_again() {
     let world = World::new();
     let master = world.master();
     let bytes = pattern(6, 4 << 20);
-    let digest = hold(&master.store, &bytes);
+    let digest = store_bytes(&master.store, &bytes);
     let dir = world.dir.path().join("worker-w");
     for suffix in ["", ".pairs"] {
         let mut worker = world.worker("w", &master);
-        let (link, ..) = worker.hears_up().await;
+        let (link, ..) = worker.expect_link_up().await;
         let path = dir.join("partial").join(format!("{digest}{suffix}"));
         fs::write(&path, b"a part of something").expect("written");
-        ask(&worker, link, digest, bytes.len()).await;
-        ends(&mut worker, digest, FetchResult::Stored).await;
+        start_fetch(&worker, link, digest, bytes.len()).await;
+        expect_fetch_end(&mut worker, digest, FetchResult::Stored).await;
         assert!(worker.store.verify(digest).expect("the file exists"));
         worker.store.remove(digest).expect("removed");
     }
@@ -100,38 +103,44 @@ async fn contents_are_served_while_they_arrive() {
     let mut foreman = world.node(
         Role::Foreman,
         "f",
-        Plan {
-            listens_at: Some(anywhere()),
+        NodeOptions {
+            listens_at: Some(free_address()),
             parent: Some(proxy.address()),
-            ..Plan::default()
+            ..NodeOptions::default()
         },
     );
     let mut worker = world.worker("w", &foreman);
-    let (to_foreman, ..) = worker.hears_up().await;
+    let (to_foreman, ..) = worker.expect_link_up().await;
     let mut to_master = None;
     for _ in 0..2 {
-        let (link, peer, _) = foreman.hears_up().await;
+        let (link, peer, _) = foreman.expect_link_up().await;
         if peer.role == Role::Master {
             to_master = Some(link);
         }
     }
     let to_master = to_master.expect("one of the two is the master");
-    master.hears_up().await;
+    master.expect_link_up().await;
     let bytes = pattern(7, 24 << 20);
-    let digest = hold(&master.store, &bytes);
-    ask(&foreman, to_master, digest, bytes.len()).await;
+    let digest = store_bytes(&master.store, &bytes);
+    start_fetch(&foreman, to_master, digest, bytes.len()).await;
     // The foreman's state machine learns that it may forward tasks that need the file.
-    while !matches!(foreman.hears().await, Input::Arriving { digest: begun } if begun == digest) {}
-    ask(&worker, to_foreman, digest, bytes.len()).await;
+    while !matches!(foreman.next_input().await, Input::Arriving { digest: begun } if begun == digest)
+    {
+    }
+    start_fetch(&worker, to_foreman, digest, bytes.len()).await;
 
     let partial = world.dir.path().join("worker-w/partial");
     let arriving = partial.join(digest.to_string());
     while fs::metadata(&arriving).map_or(0, |metadata| metadata.permissions().mode() & 0o600) == 0 {
         sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(foreman.store.contains(digest), None, "the foreman is still receiving the file");
-    ends(&mut worker, digest, FetchResult::Stored).await;
-    ends(&mut foreman, digest, FetchResult::Stored).await;
+    assert_eq!(
+        foreman.store.contains(digest),
+        None,
+        "the foreman is still receiving the file"
+    );
+    expect_fetch_end(&mut worker, digest, FetchResult::Stored).await;
+    expect_fetch_end(&mut foreman, digest, FetchResult::Stored).await;
     let downstream_bytes = proxy.passed().down;
     assert!(
         downstream_bytes < bytes.len() as u64 * 102 / 100 + (1 << 20),
@@ -144,7 +153,7 @@ fn proxy(master: &Node) -> UdpProxy {
     UdpProxy::start(master.address.expect("the master has an address"), 7).expect("a relay")
 }
 
-pub async fn ask(node: &Node, link: LinkId, digest: Digest, length: usize) {
+pub async fn start_fetch(node: &Node, link: LinkId, digest: Digest, length: usize) {
     let bytes = length as u64;
     let fetch = Output::Fetch {
         link,
@@ -152,13 +161,13 @@ pub async fn ask(node: &Node, link: LinkId, digest: Digest, length: usize) {
         bytes,
         urgency: Urgency::Staging,
     };
-    node.does(vec![fetch]).await;
+    node.emit(vec![fetch]).await;
 }
 
 /// Waits for the fetch of `wanted` to finish, and returns its result.
 async fn wait_for_fetch(node: &mut Node, wanted: Digest) -> FetchResult {
     loop {
-        match node.hears().await {
+        match node.next_input().await {
             Input::Fetched { digest, end, .. } if digest == wanted => return end,
             Input::LinkDown { .. } | Input::LinkUp { .. } | Input::Arriving { .. } => {}
             other => panic!("expected a fetch result, got {other:?}"),
@@ -166,12 +175,13 @@ async fn wait_for_fetch(node: &mut Node, wanted: Digest) -> FetchResult {
     }
 }
 
-pub async fn ends(node: &mut Node, wanted: Digest, expected: FetchResult) {
+pub async fn expect_fetch_end(node: &mut Node, wanted: Digest, expected: FetchResult) {
     assert_eq!(wait_for_fetch(node, wanted).await, expected);
 }
 
 fn flip_bit(path: &PathBuf, offset: u64) {
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("the file is made writable");
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))
+        .expect("the file is made writable");
     let file = OpenOptions::new()
         .read(true)
         .write(true)

@@ -26,37 +26,37 @@ use tempfile::TempDir;
 use tokio::sync::{mpsc, oneshot};
 
 /// An output that the test makes the state machine emit.
-pub type Deed = Output<Fact, Never>;
+pub type ToyOutput = Output<ByteRecord, Never>;
 /// An input that the state machine reports to the test.
-pub type Heard = Input<Vec<Deed>>;
+pub type ToyInput = Input<Vec<ToyOutput>>;
 
 /// A one-byte journal record.
 #[derive(Debug)]
-pub struct Fact(pub u8);
+pub struct ByteRecord(pub u8);
 
-impl Record for Fact {
+impl Record for ByteRecord {
     fn encode(&self, buffer: &mut Vec<u8>) {
         buffer.push(self.0);
     }
 
-    fn decode(bytes: &[u8]) -> Result<Fact, InvalidRecord> {
+    fn decode(bytes: &[u8]) -> Result<ByteRecord, InvalidRecord> {
         match bytes {
-            [byte] => Ok(Fact(*byte)),
+            [byte] => Ok(ByteRecord(*byte)),
             _ => Err(InvalidRecord::Malformed),
         }
     }
 }
 
 pub struct Toy {
-    inputs: mpsc::UnboundedSender<Heard>,
+    inputs: mpsc::UnboundedSender<ToyInput>,
     is_draining: bool,
 }
 
 impl Machine for Toy {
-    type Input = Heard;
-    type Output = Deed;
+    type Input = ToyInput;
+    type Output = ToyOutput;
 
-    fn handle(&mut self, _now: Time, input: Heard, out: &mut Vec<Deed>) {
+    fn handle(&mut self, _now: Time, input: ToyInput, out: &mut Vec<ToyOutput>) {
         match input {
             Input::Local(outputs) => out.extend(outputs),
             Input::Drain => self.is_draining = true,
@@ -100,8 +100,8 @@ pub struct Node {
     pub peer: Peer,
     pub address: Option<SocketAddr>,
     pub store: Arc<ContentStore>,
-    outputs: mpsc::Sender<Vec<Deed>>,
-    inputs: mpsc::UnboundedReceiver<Heard>,
+    outputs: mpsc::Sender<Vec<ToyOutput>>,
+    inputs: mpsc::UnboundedReceiver<ToyInput>,
     stop: oneshot::Sender<()>,
     ended: oneshot::Receiver<Toy>,
     _tasks: Tasks,
@@ -109,7 +109,7 @@ pub struct Node {
 
 /// Options for starting a `Node`.
 #[derive(Default)]
-pub struct Plan {
+pub struct NodeOptions {
     pub listens_at: Option<SocketAddr>,
     pub parent: Option<SocketAddr>,
     pub log: Option<Box<dyn JournalBackend>>,
@@ -137,9 +137,9 @@ impl World {
         self.node(
             Role::Master,
             "m",
-            Plan {
-                listens_at: Some(anywhere()),
-                ..Plan::default()
+            NodeOptions {
+                listens_at: Some(free_address()),
+                ..NodeOptions::default()
             },
         )
     }
@@ -149,14 +149,14 @@ impl World {
         self.node(
             Role::Worker,
             name,
-            Plan {
+            NodeOptions {
                 parent: parent.address,
-                ..Plan::default()
+                ..NodeOptions::default()
             },
         )
     }
 
-    pub fn node(&self, role: Role, name: &str, plan: Plan) -> Node {
+    pub fn node(&self, role: Role, name: &str, plan: NodeOptions) -> Node {
         let credentials = self.credentials(role, name);
         let relations = [
             (Role::Foreman, Relation::Child),
@@ -226,13 +226,18 @@ impl World {
     }
 
     /// Opens a control connection to `to` without a driver, and completes the handshake.
-    pub async fn raw(&self, role: Role, name: &str, to: &Node) -> Raw {
-        self.raw_at(role, name, to.address.expect("the node has an address"))
+    pub async fn connect_raw(&self, role: Role, name: &str, to: &Node) -> RawConnection {
+        self.connect_raw_at(role, name, to.address.expect("the node has an address"))
             .await
     }
 
     /// Like `raw`, but dials `address`, which may be a proxy.
-    pub async fn raw_at(&self, role: Role, name: &str, address: SocketAddr) -> Raw {
+    pub async fn connect_raw_at(
+        &self,
+        role: Role,
+        name: &str,
+        address: SocketAddr,
+    ) -> RawConnection {
         let link = self.dial_at(role, name, address, LinkKind::Control).await;
         let (mut sending, receiving) = link.open().await.expect("a stream");
         let hello = Hello {
@@ -244,7 +249,7 @@ impl World {
             .write_all(&encoded(&hello.into()))
             .await
             .expect("written");
-        let mut raw = Raw {
+        let mut raw = RawConnection {
             link,
             sending,
             receiving,
@@ -254,8 +259,13 @@ impl World {
     }
 
     pub async fn dial(&self, role: Role, name: &str, to: &Node, kind: LinkKind) -> Link {
-        self.dial_at(role, name, to.address.expect("the node has an address"), kind)
-            .await
+        self.dial_at(
+            role,
+            name,
+            to.address.expect("the node has an address"),
+            kind,
+        )
+        .await
     }
 
     async fn dial_at(&self, role: Role, name: &str, address: SocketAddr, kind: LinkKind) -> Link {
@@ -269,24 +279,24 @@ impl World {
 
 impl Node {
     /// Makes the state machine emit `outputs`.
-    pub async fn does(&self, outputs: Vec<Deed>) {
+    pub async fn emit(&self, outputs: Vec<ToyOutput>) {
         self.outputs.send(outputs).await.expect("the node runs");
     }
 
     /// Makes the state machine send `frame` at once.
     pub async fn sends(&self, link: LinkId, frame: Frame) {
         let gate = Gate::Now;
-        self.does(vec![Output::Send { link, frame, gate }]).await;
+        self.emit(vec![Output::Send { link, frame, gate }]).await;
     }
 
     /// Returns the next input of the state machine.
-    pub async fn hears(&mut self) -> Heard {
+    pub async fn next_input(&mut self) -> ToyInput {
         self.inputs.recv().await.expect("the node runs")
     }
 
     /// Expects a new link as the next input.
-    pub async fn hears_up(&mut self) -> (LinkId, Peer, Relation) {
-        match self.hears().await {
+    pub async fn expect_link_up(&mut self) -> (LinkId, Peer, Relation) {
+        match self.next_input().await {
             Input::LinkUp {
                 link,
                 peer,
@@ -297,16 +307,16 @@ impl Node {
     }
 
     /// Expects the end of `link` as the next input.
-    pub async fn hears_down(&mut self, link: LinkId) {
-        match self.hears().await {
+    pub async fn expect_link_down(&mut self, link: LinkId) {
+        match self.next_input().await {
             Input::LinkDown { link: closed } if closed == link => {}
             other => panic!("expected LinkDown for {link}, got {other:?}"),
         }
     }
 
     /// Expects a frame on `link` as the next input.
-    pub async fn hears_frame(&mut self, link: LinkId) -> Frame {
-        match self.hears().await {
+    pub async fn expect_frame(&mut self, link: LinkId) -> Frame {
+        match self.next_input().await {
             Input::Frame { link: from, frame } if from == link => frame,
             other => panic!("expected a frame on {link}, got {other:?}"),
         }
@@ -327,13 +337,13 @@ impl Node {
 }
 
 /// A control connection on which the test reads and writes directly.
-pub struct Raw {
+pub struct RawConnection {
     pub link: Link,
     pub sending: SendStream,
     pub receiving: RecvStream,
 }
 
-impl Raw {
+impl RawConnection {
     pub async fn sends(&mut self, bytes: &[u8]) {
         self.sending.write_all(bytes).await.expect("written");
     }
@@ -365,7 +375,7 @@ impl Raw {
 }
 
 /// Returns a loopback address with a free port.
-pub fn anywhere() -> SocketAddr {
+pub fn free_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, muster_testkit::reserve_port()).into()
 }
 
@@ -376,14 +386,14 @@ pub fn encoded(frame: &Frame) -> Vec<u8> {
 }
 
 /// A frame that only parents send, identified by `n`.
-pub fn down(n: u64) -> Frame {
+pub fn parent_frame(n: u64) -> Frame {
     let attempts = vec![(TaskId(n), first_attempt())];
     let master = MasterId(1);
     Ack { master, attempts }.into()
 }
 
 /// A frame that only children send, identified by `n`.
-pub fn up(n: u64) -> Frame {
+pub fn child_frame(n: u64) -> Frame {
     let attempts = vec![(TaskId(n), first_attempt())];
     let master = MasterId(1);
     Started { master, attempts }.into()
@@ -397,7 +407,7 @@ fn first_attempt() -> AttemptNo {
 }
 
 /// A frame of almost 1 MiB.
-pub fn heavy() -> Frame {
+pub fn large_frame() -> Frame {
     let lines = vec![muster_proto::reason::Sentence::Text("x".repeat(32 << 10)); 31];
     ExplainReply { lines }.into()
 }
@@ -418,7 +428,7 @@ pub fn digest_of(bytes: &[u8]) -> Digest {
 }
 
 /// Puts `bytes` into `store`.
-pub fn hold(store: &ContentStore, bytes: &[u8]) -> Digest {
+pub fn store_bytes(store: &ContentStore, bytes: &[u8]) -> Digest {
     let mut writer = store.writer(bytes.len() as u64).expect("a writer");
     writer.write_all(bytes).expect("written");
     writer.finish(None).expect("stored").0

@@ -98,7 +98,7 @@ impl RenewalAttempts {
             Need::Renewal | Need::NewKey => ROUTINE_WAIT_MAX_MS,
             Need::UrgentRenewal | Need::Recovery | Need::Replacement => URGENT_WAIT_MAX_MS,
         };
-        let wait_ms = wait_max_ms.min(FIRST_WAIT_MS << self.failures.min(16));
+        let wait_ms = wait_max_ms.min(BASE_WAIT_MS << self.failures.min(16));
         self.failures == 0
             || trust_version != self.trust
             || !(self.at_ms..self.at_ms.saturating_add(wait_ms)).contains(&now_ms)
@@ -120,7 +120,7 @@ impl RenewalAttempts {
 }
 
 /// The base of the back-off. After n failures, the delay is this value times 2 to the power of n.
-const FIRST_WAIT_MS: u64 = 1_000;
+const BASE_WAIT_MS: u64 = 1_000;
 const ROUTINE_WAIT_MAX_MS: u64 = 300_000;
 const URGENT_WAIT_MAX_MS: u64 = 30_000;
 

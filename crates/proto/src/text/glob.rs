@@ -117,7 +117,10 @@ mod tests {
             ("a\u{ef2a}[[]", &["a\u{ef2a}\u{ef5b}"], &["ab\u{ef5b}"]),
         ] {
             for name in matching {
-                assert!(matches_file_name(pattern, name), "{pattern} should match {name}");
+                assert!(
+                    matches_file_name(pattern, name),
+                    "{pattern} should match {name}"
+                );
             }
             for name in non_matching {
                 assert!(

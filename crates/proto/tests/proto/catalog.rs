@@ -232,7 +232,7 @@ pub fn answers() -> Vec<Frame> {
 
 /// Returns one Raft message. The catalog's own tests check the encoding of the other message
 /// bodies.
-pub fn said() -> Frame {
+pub fn raft_message() -> Frame {
     let message = Message {
         from: NodeId(1),
         to: NodeId(2),

@@ -8,7 +8,7 @@ use muster_proto::{MasterId, TaskId};
 use crate::golden::{decoded, encoded, encoded_for, golden};
 use crate::samples::{attempt_no, digest, ran};
 
-fn reports(lost: AttemptEnd, failures: [Failure; 2]) -> Frame {
+fn reports(lost_attempt: AttemptEnd, failures: [Failure; 2]) -> Frame {
     let ends = failures.map(|failure| AttemptEnd::Ran(ran(Err(failure))));
     let report = |end| AttemptReport {
         task: TaskId(300),
@@ -17,7 +17,7 @@ fn reports(lost: AttemptEnd, failures: [Failure; 2]) -> Frame {
     };
     Frame::from(Reports {
         master: MasterId::default(),
-        reports: ends.into_iter().chain([lost]).map(report).collect(),
+        reports: ends.into_iter().chain([lost_attempt]).map(report).collect(),
     })
 }
 

@@ -404,7 +404,7 @@ impl Draw {
         }
     }
 
-    pub fn ran(&mut self) -> Arc<RunResult> {
+    pub fn run_result(&mut self) -> Arc<RunResult> {
         let result = if self.flag() {
             Ok(())
         } else {
@@ -461,7 +461,7 @@ impl Draw {
 
     pub fn report(&mut self) -> AttemptReport {
         let end = if self.flag() {
-            AttemptEnd::Ran(self.ran())
+            AttemptEnd::Ran(self.run_result())
         } else {
             AttemptEnd::Lost(self.pick(&Loss::ALL).0)
         };
@@ -476,7 +476,7 @@ impl Draw {
         let kind = match self.below(3) {
             0 => OutcomeKind::Ran {
                 attempt_no: self.attempt_no(),
-                ran: self.ran(),
+                ran: self.run_result(),
             },
             1 => OutcomeKind::GivenUp(self.failure()),
             _ => OutcomeKind::Cancelled,

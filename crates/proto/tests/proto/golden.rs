@@ -20,9 +20,9 @@ use muster_proto::{Capabilities, SourceUrl, tagged};
 use muster_testkit::golden::read_hex;
 
 use crate::later_samples::{
-    eighth_samples, ninth_samples, seventh_samples, sixth_samples, submit_with_settings,
+    schema_6_samples, schema_7_samples, schema_8_samples, schema_9_samples, submit_with_settings,
 };
-use crate::samples::{digest, fourth_samples, samples, second_samples, third_samples};
+use crate::samples::{digest, samples, schema_2_samples, schema_3_samples, schema_4_samples};
 
 /// Encodes a frame for the newest wire version.
 pub fn encoded(frame: &Frame) -> Vec<u8> {
@@ -78,12 +78,12 @@ pub fn encoded_for(version: u16, frame: &Frame) -> Vec<u8> {
 /// Returns the samples for schemas 2 to 8, each paired with its schema number.
 fn earlier_samples() -> impl Iterator<Item = (u16, Frame)> {
     let samples = [
-        (2, second_samples()),
-        (3, third_samples()),
-        (4, fourth_samples()),
-        (6, sixth_samples()),
-        (7, seventh_samples()),
-        (8, eighth_samples()),
+        (2, schema_2_samples()),
+        (3, schema_3_samples()),
+        (4, schema_4_samples()),
+        (6, schema_6_samples()),
+        (7, schema_7_samples()),
+        (8, schema_8_samples()),
     ];
     samples
         .into_iter()
@@ -114,11 +114,15 @@ fn every_frame_kind_matches_its_golden_file() {
         );
         if kind.has_tagged_fields() {
             frames.extend(
-                ninth_samples()
+                schema_9_samples()
                     .into_iter()
                     .filter(|frame| frame.kind() == kind),
             );
-            frames = Vec::from_iter(frames.into_iter().map(crate::waste_samples::as_released));
+            frames = Vec::from_iter(
+                frames
+                    .into_iter()
+                    .map(crate::waste_samples::with_v9_capabilities),
+            );
             let bytes: Vec<Vec<u8>> = frames.iter().map(encoded).collect();
             golden(&file_name(kind, 9), &bytes, advice);
             assert_eq!(
@@ -178,7 +182,7 @@ fn version_8_keeps_settings_and_user_variables_cannot_spoof_them() {
 fn frames_are_downgraded_for_version_1() {
     let newer_frames = earlier_samples()
         .map(|(_, frame)| frame)
-        .chain(ninth_samples());
+        .chain(schema_9_samples());
     for frame in newer_frames {
         let bytes = encoded_for(1, &frame);
         let reduced = decoded(&bytes).expect("a valid frame");

@@ -33,7 +33,7 @@ fn allocation_limit(payload: usize) -> usize {
 /// and the two newest that `kind` has.
 fn check_decoding(kind: FrameKind, payload: &[u8]) {
     let headers =
-        (1..=9).map(|schema| Header::read(head(payload.len() as u32, kind as u16, schema)));
+        (1..=9).map(|schema| Header::read(header_bytes(payload.len() as u32, kind as u16, schema)));
     let mut headers: Vec<Header> = headers.flatten().collect();
     headers.drain(1..headers.len().saturating_sub(2).max(1));
     headers
@@ -61,7 +61,7 @@ fn check_decoding_with_header(header: Header, payload: &[u8]) {
     }
 }
 
-fn head(bytes: u32, kind: u16, schema: u16) -> [u8; HEADER_BYTES] {
+fn header_bytes(bytes: u32, kind: u16, schema: u16) -> [u8; HEADER_BYTES] {
     let [a, b, c, d] = bytes.to_le_bytes();
     let ([e, f], [g, h]) = (kind.to_le_bytes(), schema.to_le_bytes());
     [a, b, c, d, e, f, g, h]
@@ -222,15 +222,15 @@ fn bytes_after_a_frame_are_refused() {
 fn invalid_header_is_refused_without_its_payload() {
     let long = u32::try_from(FRAME_BYTES_MAX).expect("the limit fits") + 1;
     assert_eq!(
-        Header::read(head(long, 1, 1)),
+        Header::read(header_bytes(long, 1, 1)),
         Err(WireError::Long { bytes: long })
     );
     assert_eq!(
-        Header::read(head(u32::MAX, 1, 1)),
+        Header::read(header_bytes(u32::MAX, 1, 1)),
         Err(WireError::Long { bytes: u32::MAX })
     );
     assert_eq!(
-        Header::read(head(long - 1, 1, 1)),
+        Header::read(header_bytes(long - 1, 1, 1)),
         Ok(Header {
             bytes: long - 1,
             kind: FrameKind::Hello,
@@ -248,7 +248,7 @@ fn invalid_header_is_refused_without_its_payload() {
         (1, u16::MAX),
     ] {
         assert_eq!(
-            Header::read(head(0, kind, schema)),
+            Header::read(header_bytes(0, kind, schema)),
             Err(WireError::Unknown { kind, schema })
         );
     }

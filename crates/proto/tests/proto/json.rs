@@ -37,7 +37,7 @@ fn json_payloads_match_golden_files() {
     for &kind in FrameKind::ALL {
         let lines: String = samples(kind)
             .into_iter()
-            .map(crate::waste_samples::as_released)
+            .map(crate::waste_samples::with_v9_capabilities)
             .map(|frame| json(&frame).to_string() + "\n")
             .collect();
         let name = format!("{:03}.jsonl", kind as u16);

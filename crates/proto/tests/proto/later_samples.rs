@@ -23,7 +23,7 @@ use crate::failure_samples::exhausted;
 use crate::samples::{body, demand, path, ran, template_in_place};
 
 /// Returns frames that use the fields added in schema 6.
-pub fn sixth_samples() -> Vec<Frame> {
+pub fn schema_6_samples() -> Vec<Frame> {
     let outcomes = Outcomes {
         outcomes: vec![Outcome {
             task: TaskId(302),
@@ -39,7 +39,7 @@ pub fn sixth_samples() -> Vec<Frame> {
 }
 
 /// Returns frames that use the fields added in schema 7.
-pub fn seventh_samples() -> Vec<Frame> {
+pub fn schema_7_samples() -> Vec<Frame> {
     let mut result = ran(Ok(()));
     Arc::make_mut(&mut result).measured = ResourceUsage {
         read_bytes: 4_096,
@@ -97,7 +97,7 @@ pub fn seventh_samples() -> Vec<Frame> {
 }
 
 /// Returns frames that use the fields added in schema 8.
-pub fn eighth_samples() -> Vec<Frame> {
+pub fn schema_8_samples() -> Vec<Frame> {
     let mut status = StatusReply::default();
     (status.failed, status.pools) = (3, pools().pools.into());
     vec![status.into()]
@@ -162,7 +162,7 @@ pub fn submit_with_settings() -> Submit {
 }
 
 /// Returns frames that together use the tagged fields of schema 9.
-pub fn ninth_samples() -> Vec<Frame> {
+pub fn schema_9_samples() -> Vec<Frame> {
     let (base, path, signature) = ("/data".to_owned(), "out".to_owned(), Signature([8; 16]));
     let output_dir = Some(Arc::new(OutputDir {
         base,
@@ -228,7 +228,7 @@ fn protection_samples() -> [Frame; 2] {
 
 /// Returns the samples for `kind`, if it is one of the frames about takeovers, projects, task
 /// numbering or task states.
-pub fn about_identity(kind: FrameKind) -> Vec<Frame> {
+pub fn master_state_samples(kind: FrameKind) -> Vec<Frame> {
     let (master, epoch, range) = (MasterId(9), Epoch(300), (TaskId(2), TaskId(300)));
     let mut numbering = Numbering::consecutive(master, 3);
     (numbering.incarnation, numbering.last_used) = (Incarnation(u64::MAX), TaskId(1_000));

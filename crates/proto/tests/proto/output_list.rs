@@ -16,7 +16,7 @@ proptest! {
 
     #[test]
     fn a_result_is_decoded_as_it_was_encoded(seed: u64) {
-        let mut ran = RunResult::clone(&Draw::new(seed).ran());
+        let mut ran = RunResult::clone(&Draw::new(seed).run_result());
         prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran.clone()));
         // Also check the default layout, which current workers always use.
         ran.list_layout = ListLayout::default();
@@ -137,7 +137,9 @@ fn returned_file(entry: &OutputEntry) -> ReturnedFile {
         },
         EntryKind::Packed => archive,
         EntryKind::UnchangedPack => unchanged(archive),
-        EntryKind::Unnamed | EntryKind::Special | EntryKind::LowerLimit => panic!("not a returned file"),
+        EntryKind::Unnamed | EntryKind::Special | EntryKind::LowerLimit => {
+            panic!("not a returned file")
+        }
     };
     ReturnedFile {
         executable: entry.executable,

@@ -32,7 +32,7 @@ pub fn output_requests() -> Vec<Frame> {
         .collect()
 }
 
-pub fn peeked() -> Vec<Frame> {
+pub fn output_replies() -> Vec<Frame> {
     let chunk = OutputChunk {
         attempt_no: attempt_no(1),
         at: 300,

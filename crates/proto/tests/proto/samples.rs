@@ -28,8 +28,8 @@ use muster_proto::{
 
 use crate::catalog;
 use crate::failure_samples::failures;
-use crate::output_samples::{output_requests, peeked};
-use crate::status_samples::{about_data, about_processes, explained, status_reply};
+use crate::output_samples::{output_replies, output_requests};
+use crate::status_samples::{data_lookups, explain_reply, status_reply, trust_or_process};
 
 pub const MASTER: MasterId = MasterId(0x1122_3344_5566_7788);
 
@@ -121,7 +121,7 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         | FrameKind::SubmitInfo
         | FrameKind::ProjectInfo
         | FrameKind::Follow
-        | FrameKind::TaskStates => crate::later_samples::about_identity(kind),
+        | FrameKind::TaskStates => crate::later_samples::master_state_samples(kind),
         FrameKind::Activity | FrameKind::Inspect | FrameKind::InspectReply => {
             crate::view_samples::of(kind)
         }
@@ -150,8 +150,8 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::TimeLeft => time_left(),
         FrameKind::PoolCapacity => vec![Frame::from(PoolCapacity { workers: 300 })],
         FrameKind::Demand => vec![demand(&[], "")],
-        FrameKind::Trust | FrameKind::MasterProcess => vec![about_processes(kind)],
-        FrameKind::FindData | FrameKind::FoundData => about_data(kind),
+        FrameKind::Trust | FrameKind::MasterProcess => vec![trust_or_process(kind)],
+        FrameKind::FindData | FrameKind::FoundData => data_lookups(kind),
         FrameKind::Inventory => vec![inventory(), empty_inventory()],
         FrameKind::RetireTemplates => vec![retire_templates()],
         FrameKind::RetainFiles => vec![Frame::from(RetainFiles {
@@ -168,14 +168,14 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::Status => vec![Frame::from(Status {})],
         FrameKind::StatusReply => vec![status_reply()],
         FrameKind::Explain => explain(),
-        FrameKind::ExplainReply => vec![explained()],
+        FrameKind::ExplainReply => vec![explain_reply()],
         FrameKind::ReadOutput => output_requests(),
-        FrameKind::ReadOutputReply => peeked(),
+        FrameKind::ReadOutputReply => output_replies(),
         FrameKind::CatalogRequest => catalog::requests(),
         FrameKind::CatalogCancel => vec![Frame::from(CatalogCancel { id: 300 })],
         FrameKind::CatalogResponse => catalog::answers(),
         FrameKind::ReplicaHello => vec![replica_hello()],
-        FrameKind::RaftMessage => vec![catalog::said()],
+        FrameKind::RaftMessage => vec![catalog::raft_message()],
     }
 }
 
@@ -202,7 +202,7 @@ pub fn path(text: &str) -> RelPath {
 }
 
 /// Frames that together use every variant of schema 2.
-pub fn second_samples() -> Vec<Frame> {
+pub fn schema_2_samples() -> Vec<Frame> {
     let template = Arc::new(template_in_place());
     let mut task = body();
     task.inputs[0].kind = InputKind::File(ATTRIBUTES);
@@ -269,7 +269,7 @@ pub fn second_samples() -> Vec<Frame> {
 }
 
 /// Frames that together use every variant of schema 3.
-pub fn third_samples() -> Vec<Frame> {
+pub fn schema_3_samples() -> Vec<Frame> {
     let template = Arc::new(Template {
         start_interval: Some(Span::secs(2)),
         checkpoint: true,
@@ -320,7 +320,7 @@ pub fn third_samples() -> Vec<Frame> {
 }
 
 /// Frames that together use every variant of schema 4.
-pub fn fourth_samples() -> Vec<Frame> {
+pub fn schema_4_samples() -> Vec<Frame> {
     let kinds = [
         DependencyKind::Succeeded,
         DependencyKind::Failed,

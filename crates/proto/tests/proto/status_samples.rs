@@ -13,7 +13,7 @@ use muster_proto::{Digest, Epoch, MasterId, Peer, Role};
 use crate::samples::{digest, path};
 
 /// Returns a sample `Trust` or `MasterProcess` frame, depending on `kind`.
-pub fn about_processes(kind: FrameKind) -> Frame {
+pub fn trust_or_process(kind: FrameKind) -> Frame {
     if kind == FrameKind::Trust {
         trust()
     } else {
@@ -22,7 +22,7 @@ pub fn about_processes(kind: FrameKind) -> Frame {
 }
 
 /// Returns sample `FindData` requests or `FoundData` replies, depending on `kind`.
-pub fn about_data(kind: FrameKind) -> Vec<Frame> {
+pub fn data_lookups(kind: FrameKind) -> Vec<Frame> {
     if kind == FrameKind::FindData {
         let find = |master| FindData {
             ask: 300,
@@ -150,7 +150,7 @@ pub fn status_reply() -> Frame {
     })
 }
 
-pub fn explained() -> Frame {
+pub fn explain_reply() -> Frame {
     let lines = ["submitted", "t7 waits: größe"].map(Sentence::cut_text);
     let lines = lines.into();
     ExplainReply { lines }.into()

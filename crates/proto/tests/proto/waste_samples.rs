@@ -54,7 +54,7 @@ fn outlasts_jobs_becomes_time_limit_for_version_9() {
 
 /// Removes the capabilities added after wire version 9 from an `Offer`, so that it matches the
 /// golden files.
-pub fn as_released(mut frame: Frame) -> Frame {
+pub fn with_v9_capabilities(mut frame: Frame) -> Frame {
     if let Frame::Offer(offer) = &mut frame {
         offer.capabilities = offer.capabilities.without(
             Capabilities::EXCLUDE

@@ -24,7 +24,7 @@ proptest! {
     fn weight_bounds_the_encoded_size(seed: u64) {
         let mut draw = Draw::new(seed);
         let (template, body) = (draw.template(), draw.body());
-        let (ran, report, outcome) = (draw.ran(), draw.report(), draw.outcome());
+        let (ran, report, outcome) = (draw.run_result(), draw.report(), draw.outcome());
         prop_assert!(bytes_of(&template) <= template.weight(), "{template:?}");
         prop_assert!(bytes_of(&body) <= body.weight(), "{body:?}");
         prop_assert!(bytes_of(&ran) <= ran.weight(), "{ran:?}");

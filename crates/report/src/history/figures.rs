@@ -98,14 +98,14 @@ pub(super) fn running(history: &History) -> Vec<f64> {
         .filter(|_| history.ended() < history.submitted);
     let bucket_value = |(index, sampled): (usize, f64)| {
         let end_ms = steps.begin_ms + (index as u64 + 1) * steps.step_ms;
-        let since_last = last
+        let latest_running = last
             .filter(|last| last.at_ms < end_ms)
             .map(|last| last.phases.running as f64);
-        let ended_ms = buckets
+        let completed_run_ms = buckets
             .spans
             .get(index)
             .map_or(0, |bucket| bucket.running_ms);
-        (ended_ms as f64 / steps.step_ms as f64).max(since_last.unwrap_or(sampled))
+        (completed_run_ms as f64 / steps.step_ms as f64).max(latest_running.unwrap_or(sampled))
     };
     sampled.into_iter().enumerate().map(bucket_value).collect()
 }

@@ -5,7 +5,7 @@ use muster_proto::logs::load_history::LoadSample;
 use super::page::report_page;
 use super::*;
 
-pub(crate) fn log() -> String {
+pub(crate) fn sample_event_log() -> String {
     let mut lines = vec![
         r#"{"event":"slots_changed","lsn":1,"site":"a","name":"w1","role":"worker","slots":4,"at_ms":1000000}"#.to_owned(),
         r#"{"event":"tasks_submitted","lsn":2,"first":1,"count":10,"submitted_ms":1001000}"#.to_owned(),
@@ -28,13 +28,16 @@ pub(crate) fn log() -> String {
 
 #[test]
 fn a_log_is_folded_into_counts_times_and_groups() {
-    let history = History::read(log().as_bytes()).expect("the sample log is readable");
+    let history = History::read(sample_event_log().as_bytes()).expect("the sample log is readable");
     assert_eq!(
         (history.submitted, history.done, history.failed),
         (10, 9, 1)
     );
     assert_eq!((history.attempts, history.repeated["evicted"]), (11, 1));
-    assert_eq!(history.unreadable, 1, "only the truncated last line is unreadable");
+    assert_eq!(
+        history.unreadable, 1,
+        "only the truncated last line is unreadable"
+    );
     assert!((history.core_s - 181.0).abs() < 0.1);
     let running: u64 = history
         .buckets
@@ -73,7 +76,7 @@ fn the_notes_account_for_every_submitted_task() {
 
 #[test]
 fn attempt_rows_sum_to_assigned_total() {
-    let history = History::read(log().as_bytes()).expect("the sample log is readable");
+    let history = History::read(sample_event_log().as_bytes()).expect("the sample log is readable");
     let table = tables::attempts(&history);
     let sum_counts = |rows: &[Vec<String>]| -> u64 {
         rows.iter()
@@ -86,7 +89,7 @@ fn attempt_rows_sum_to_assigned_total() {
 
 #[test]
 fn page_lists_worker_changes_and_escapes_text() {
-    let history = History::read(log().as_bytes()).expect("the sample log is readable");
+    let history = History::read(sample_event_log().as_bytes()).expect("the sample log is readable");
     let page = report_page("<p>", &history, None);
     assert!(page.contains("a/w1 came with 4 slots") && page.contains("a/w1 left with 4 slots"));
     assert!(!page.contains("<b>\"") && !page.contains("fit <b>") && page.contains("fit &lt;b&gt;"));
@@ -127,7 +130,7 @@ fn workers_are_drawn_by_pool_in_a_bounded_number_of_steps() {
 
 #[test]
 fn stragglers_begin_at_three_times_the_mean() {
-    let history = History::read(log().as_bytes()).expect("the sample log is readable");
+    let history = History::read(sample_event_log().as_bytes()).expect("the sample log is readable");
     assert_eq!(figures::run_times(&history).limits, [30.0]);
 }
 

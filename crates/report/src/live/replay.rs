@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn tasks_run_from_their_start_until_they_end_or_are_lost() {
-        let log = crate::history::tests::log();
+        let log = crate::history::tests::sample_event_log();
         let mut lines: Vec<&str> = log.lines().collect();
         lines.insert(
             2,

@@ -40,9 +40,8 @@ proptest! {
         // Align a different pair first, to check that stale data in the aligner's buffers does no
         // harm.
         aligner.align([&second, &first], Method::Parts);
-        // `one` is the scalar result, and `all` is the SIMD result.
-        let (one, all) = (ScoreMatrix::new(reads, method).best(reads, method), aligner.align(reads, method));
-        prop_assert_eq!(format!("{one:?}"), format!("{all:?}"));
+        let (scalar, simd) = (ScoreMatrix::new(reads, method).best(reads, method), aligner.align(reads, method));
+        prop_assert_eq!(format!("{scalar:?}"), format!("{simd:?}"));
     }
 }
 

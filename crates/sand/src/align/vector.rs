@@ -157,12 +157,12 @@ impl Aligner {
         let from_diagonal = load(second_previous, index - 1) + match_score;
         let from_left = load(previous, index - 1) - i16x16::splat(1);
         let from_above = load(previous, index) - i16x16::splat(1);
-        let is_first = from_left.simd_gt(from_diagonal);
-        let mut score = is_first.select(from_left, from_diagonal);
-        let mut step = is_first & i16x16::splat(AlignmentStep::First as i16);
-        let is_second = from_above.simd_gt(score);
-        score = is_second.select(from_above, score);
-        step = is_second.select(i16x16::splat(AlignmentStep::Second as i16), step);
+        let is_left_better = from_left.simd_gt(from_diagonal);
+        let mut score = is_left_better.select(from_left, from_diagonal);
+        let mut step = is_left_better & i16x16::splat(AlignmentStep::First as i16);
+        let is_above_better = from_above.simd_gt(score);
+        score = is_above_better.select(from_above, score);
+        step = is_above_better.select(i16x16::splat(AlignmentStep::Second as i16), step);
         if method == Method::Parts {
             let is_start = i16x16::splat(0).simd_gt(score);
             score = is_start.select(i16x16::splat(0), score);

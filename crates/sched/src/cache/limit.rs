@@ -10,7 +10,7 @@ use muster_proto::{Span, Time};
 pub(super) struct CacheLimit {
     pub configured: u64,
     /// The size of the files outside the store that also count against `configured`.
-    pub others: u64,
+    pub other_file_bytes: u64,
     /// The last measurement of the disk.
     pub space: DiskSpace,
     disk_limit: u64,
@@ -24,7 +24,7 @@ impl CacheLimit {
     pub fn new(configured: u64) -> CacheLimit {
         CacheLimit {
             configured,
-            others: 0,
+            other_file_bytes: 0,
             space: DiskSpace::UNKNOWN,
             disk_limit: u64::MAX,
             quota_limit: None,
@@ -54,14 +54,15 @@ impl CacheLimit {
     }
 
     /// Returns the smaller of the disk limit and the quota limit.
-    pub fn room(&self) -> u64 {
+    pub fn disk_or_quota_limit(&self) -> u64 {
         self.quota_limit
             .map_or(self.disk_limit, |(bytes, _)| bytes.min(self.disk_limit))
     }
 
     /// Returns the smallest of all limits.
     pub fn bytes_max(&self) -> u64 {
-        self.room().min(self.configured.saturating_sub(self.others))
+        self.disk_or_quota_limit()
+            .min(self.configured.saturating_sub(self.other_file_bytes))
     }
 }
 

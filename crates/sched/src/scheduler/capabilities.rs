@@ -43,7 +43,7 @@ impl Scheduler {
     /// Excludes a child from the classes whose `--exclude` list names it.
     pub(super) fn exclude_by_name(&mut self, child: u32) {
         let child = self.children.get_mut(child);
-        for class in &self.excluding {
+        for class in &self.classes_with_exclusions {
             if child.has_name_among(&self.classes.get(*class).spec.excluded) {
                 child.excluded.insert(*class);
             }
@@ -57,7 +57,7 @@ impl Scheduler {
         if names.is_empty() {
             return;
         }
-        self.excluding.insert(class);
+        self.classes_with_exclusions.insert(class);
         for number in self.children.numbers() {
             let child = self.children.get_mut(number);
             if child.has_name_among(names) {

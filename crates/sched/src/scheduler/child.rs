@@ -152,7 +152,7 @@ pub(super) struct Child {
     /// The sites below a foreman.
     pub sites_below: Vec<String>,
     /// The child's position in join order. Positions are never reused.
-    pub joined: NonZeroU32,
+    pub join_order: NonZeroU32,
     /// A sequence number like `joined`. It is renewed whenever the child starts to offer resources
     /// again. A task that avoids this child stops doing so when the number changes.
     pub offering_since: NonZeroU32,
@@ -181,7 +181,7 @@ pub(super) struct Child {
     next_classes: VecDeque<u32>,
     pub leases: TaskList,
     /// The number of the child's last entry in the change log.
-    pub changed: u64,
+    pub last_log_entry: u64,
     /// Run times at this child, by category.
     pub run_times: SmallMap<u32, RunTimes>,
     pub files: AssumedFiles,
@@ -212,7 +212,7 @@ impl Child {
             site_number: 0,
             name: String::new(),
             sites_below: Vec::new(),
-            joined,
+            join_order: joined,
             offering_since: joined,
             number,
             is_paused: false,
@@ -228,7 +228,7 @@ impl Child {
             prefetched_ns: 0,
             next_classes: VecDeque::new(),
             leases: TaskList::EMPTY,
-            changed: 0,
+            last_log_entry: 0,
             run_times: SmallMap::new(),
             files: AssumedFiles::default(),
             ended_task_inputs: VecDeque::new(),
@@ -347,10 +347,10 @@ impl Child {
         if !self.health.allows_lease(self.leases.length) {
             return false;
         }
-        let all_ns = self.prefetched_ns;
+        let total_prefetched_ns = self.prefetched_ns;
         let leases = *self.class_leases(class, request);
         let slots = u64::from(leases.slots);
-        let other_classes = Span((all_ns - leases.prefetched_ns) / 1_000);
+        let other_classes_time = Span((total_prefetched_ns - leases.prefetched_ns) / 1_000);
         let tasks_in = |span: Span, mean: Span| slots.saturating_mul(span.0) / mean.0.max(1);
         let overhead_tasks = leases.tasks_in_overhead(mean);
         // Assume at least `RUN_TIME_MIN` per task, because the measured tasks may have done
@@ -362,7 +362,7 @@ impl Child {
         } else {
             PREFETCH_MAX
         };
-        let limit = tasks_in(window - other_classes, mean)
+        let limit = tasks_in(window - other_classes_time, mean)
             .saturating_add(overhead_tasks.min(slots))
             .min(slots * u64::from(PREFETCH_PER_SLOT_MAX))
             .min(share.max(min_share));

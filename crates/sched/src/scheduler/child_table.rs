@@ -21,7 +21,7 @@ pub(super) struct ChildRef {
 #[derive(Debug, Default)]
 pub(super) struct ChildTable {
     children: Vec<Option<Child>>,
-    free: Vec<u32>,
+    free_numbers: Vec<u32>,
     by_id: SeqMap<ChildId, u32>,
     last_joined: Option<NonZeroU32>,
     placeable: u64,
@@ -35,7 +35,7 @@ pub(super) struct ChildTable {
     /// again, because every class will still see that entry.
     last_read: u64,
     /// The children whose eligibility for classes may have changed.
-    reshaped: BTreeSet<u32>,
+    eligibility_changed: BTreeSet<u32>,
 }
 
 impl ChildTable {
@@ -55,7 +55,10 @@ impl ChildTable {
 
     /// Adds a new child with no resources, and returns its number.
     pub fn insert(&mut self, id: ChildId, kind: ChildKind, site: &str, host: &str) -> u32 {
-        let number = self.free.pop().unwrap_or(self.children.len() as u32);
+        let number = self
+            .free_numbers
+            .pop()
+            .unwrap_or(self.children.len() as u32);
         if number as usize == self.children.len() {
             self.children.push(None);
         }
@@ -76,8 +79,8 @@ impl ChildTable {
         };
         self.placeable -= u64::from(child.is_placeable());
         self.by_id.remove(&child.id);
-        self.reshaped.remove(&number);
-        self.free.push(number);
+        self.eligibility_changed.remove(&number);
+        self.free_numbers.push(number);
     }
 
     /// Modifies a child, logs the change, and updates the count of placeable children.
@@ -87,23 +90,23 @@ impl ChildTable {
         change(child);
         let is_placeable = child.is_placeable();
         self.placeable = self.placeable + u64::from(is_placeable) - u64::from(was_placeable);
-        self.reshaped.insert(number);
+        self.eligibility_changed.insert(number);
         self.mark_changed(number);
     }
 
     /// Takes the children that [`ChildTable::change`] has changed since the last call.
     pub fn take_reshaped(&mut self) -> BTreeSet<u32> {
-        std::mem::take(&mut self.reshaped)
+        std::mem::take(&mut self.eligibility_changed)
     }
 
     /// Notes that a child may have more free slots than before.
     pub fn mark_changed(&mut self, number: u32) {
         let (last_read, change) = (self.last_read, self.last_change + 1);
         let child = self.get_mut(number);
-        if child.changed > last_read {
+        if child.last_log_entry > last_read {
             return;
         }
-        child.changed = change;
+        child.last_log_entry = change;
         self.last_change = change;
         self.changes.push_back((change, number));
         if self.changes.len() > 2 * self.children.len() + CHANGE_LOG_SLACK {
@@ -141,7 +144,7 @@ impl ChildTable {
             .copied();
         let current = changes.filter(|&(change, number)| is_latest(&self.children, change, number));
         current.map(|(_, number)| ChildRef {
-            joined: self.get(number).joined,
+            joined: self.get(number).join_order,
             number,
         })
     }
@@ -166,7 +169,7 @@ impl ChildTable {
     /// Returns a reference that becomes stale when the child leaves.
     pub fn reference(&self, number: u32) -> ChildRef {
         ChildRef {
-            joined: self.get(number).joined,
+            joined: self.get(number).join_order,
             number,
         }
     }
@@ -175,7 +178,7 @@ impl ChildTable {
     pub fn resolve(&mut self, child: ChildRef) -> Option<&mut Child> {
         self.children[child.number as usize]
             .as_mut()
-            .filter(|occupant| occupant.joined == child.joined)
+            .filter(|occupant| occupant.join_order == child.joined)
     }
 
     /// Returns every child's number, ordered by id.
@@ -210,7 +213,7 @@ impl ChildTable {
             "changes are logged in order"
         );
         for child in self.iter() {
-            let change = (child.changed, child.number);
+            let change = (child.last_log_entry, child.number);
             assert!(
                 self.changes.binary_search(&change).is_ok(),
                 "a child's last change is logged"
@@ -222,7 +225,7 @@ impl ChildTable {
 /// Returns whether a log entry is its child's latest, and the child is still in the table.
 fn is_latest(children: &[Option<Child>], change: u64, number: u32) -> bool {
     let child = children[number as usize].as_ref();
-    child.is_some_and(|child| child.changed == change)
+    child.is_some_and(|child| child.last_log_entry == change)
 }
 
 /// Slack in the change log's length before superseded entries are dropped.

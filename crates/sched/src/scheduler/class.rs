@@ -164,13 +164,13 @@ pub(super) struct Class {
     /// still start workers for them.
     pub awaits_site_until: Option<Time>,
     /// How often the first task was skipped because a later task suited the child better.
-    pub passed_over: u32,
+    pub head_skip_count: u32,
     /// Children that may have a free slot for this class; verified before use.
     pub free_slots: BTreeSet<ChildRef>,
     /// Children without a free slot that may prefetch a task of this class; verified before use.
     pub prefetching: PrefetchCandidates,
     /// The last entry of the children's change log that `free_slots` and `prefetching` reflect.
-    pub seen: u64,
+    pub last_seen_change: u64,
     /// Running attempts that may become stragglers, grouped by how often their straggler threshold
     /// has been doubled.
     pub watched: BTreeMap<u32, BTreeSet<WatchedAttempt>>,
@@ -236,7 +236,7 @@ impl ClassTable {
     /// exists.
     pub fn acquire(&mut self, spec: &ClassSpec) -> Option<u32> {
         let number = *self.by_spec.get(spec)?;
-        self.add_user(number);
+        self.add_reference(number);
         Some(number)
     }
 
@@ -267,16 +267,16 @@ impl ClassTable {
             fitting_child: None,
             fails_everywhere_until: Time(0),
             awaits_site_until: None,
-            passed_over: 0,
+            head_skip_count: 0,
             free_slots: BTreeSet::new(),
             prefetching: PrefetchCandidates::default(),
-            seen: 0,
+            last_seen_change: 0,
             watched: BTreeMap::new(),
         });
         number
     }
 
-    pub fn add_user(&mut self, number: u32) {
+    pub fn add_reference(&mut self, number: u32) {
         self.get_mut(number).ref_count += 1;
     }
 

@@ -39,8 +39,8 @@ impl Drains {
         self.windows.is_empty()
     }
 
-    /// Returns whether a drain forbids `owner`'s tasks on `child` at any time in the range `run`.
-    pub fn forbid(&self, owner: MasterId, run: RangeInclusive<Time>, child: &Child) -> bool {
+    /// Returns whether a drain forbids `owner`'s tasks on `child` at any time in the range `period`.
+    pub fn forbid(&self, owner: MasterId, period: RangeInclusive<Time>, child: &Child) -> bool {
         let owners = [None, Some(owner)];
         let mut drains = owners
             .iter()
@@ -48,16 +48,18 @@ impl Drains {
             .flatten();
         drains.any(|drain| {
             [&child.host, &child.site, &child.name].contains(&&drain.name)
-                && *run.end() >= drain.begins
-                && *run.start() < drain.ends
+                && *period.end() >= drain.begins
+                && *period.start() < drain.ends
         })
     }
 
     /// Returns the time at which the next drain begins or ends.
     fn next_transition(&self, now: Time) -> Option<Time> {
         let drains = self.windows.values().flatten();
-        let edges = drains.flat_map(|drain| [drain.begins, drain.ends]);
-        edges.filter(|at| *at > now && *at < Time(u64::MAX)).min()
+        let transitions = drains.flat_map(|drain| [drain.begins, drain.ends]);
+        transitions
+            .filter(|at| *at > now && *at < Time(u64::MAX))
+            .min()
     }
 }
 
@@ -113,9 +115,9 @@ impl Scheduler {
     /// Advances the scheduler's clock. Returns whether a drain has begun or ended, or a host
     /// exclusion has ended.
     pub fn advance_drains(&mut self, now: Time) -> bool {
-        let edge = self.drains.next_transition(self.now);
+        let transition = self.drains.next_transition(self.now);
         self.now = now;
-        let has_changed = edge.is_some_and(|edge| edge <= now);
+        let has_changed = transition.is_some_and(|transition| transition <= now);
         if has_changed {
             self.drains.windows.retain(|_, drains| {
                 drains.retain(|drain| drain.ends > now);

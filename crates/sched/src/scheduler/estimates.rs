@@ -43,7 +43,7 @@ pub(super) struct Estimates {
     pub uploads: BTreeMap<TaskKey, Upload>,
     /// The fallback for categories that have no results yet. It is copied from whichever category
     /// delivered the latest result.
-    latest: TypicalTask,
+    fallback_task: TypicalTask,
 }
 
 #[derive(Debug, Default)]
@@ -299,7 +299,7 @@ impl Estimates {
             on_fast_cpus,
             typical.samples,
         ));
-        self.latest = *typical;
+        self.fallback_task = *typical;
     }
 
     /// Compares the run time `wall` with recent run times of the same category at the fastest other
@@ -320,7 +320,7 @@ impl Estimates {
         });
         let others = others
             .take(SITES_COMPARED_MAX)
-            .map(|(other, work)| (self.site(other).cpus.relative.mean, work.run_times));
+            .map(|(other, work)| (self.site(other).cpus.run_time_ratio.mean, work.run_times));
         let Some((other_mean, reference)) = others.min_by_key(|(mean, _)| *mean) else {
             return false;
         };
@@ -418,7 +418,7 @@ impl Scheduler {
         if category_typical.samples > 0 {
             category_typical
         } else {
-            self.estimates.latest
+            self.estimates.fallback_task
         }
     }
 
@@ -491,7 +491,7 @@ impl Scheduler {
             self.estimates.sites[site as usize]
                 .upload
                 .begin(self.now, bytes);
-            self.classes.add_user(class);
+            self.classes.add_reference(class);
             let may_copy = self.classes.get(class).spec.has_speculation;
             self.estimates.uploads.insert(
                 key,

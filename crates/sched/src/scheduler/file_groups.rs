@@ -175,11 +175,11 @@ impl FileGroups {
         let Some(group) = self.groups.get_mut(&key) else {
             return;
         };
-        if let Some(old) = position(key, group) {
+        if let Some(old) = rank_of(key, group) {
             self.order.remove(&old);
         }
         change(group);
-        match position(key, group) {
+        match rank_of(key, group) {
             Some(new) => drop(self.order.insert(new)),
             None if group.tasks == 0 => drop(self.groups.remove(&key)),
             None => {}
@@ -188,7 +188,7 @@ impl FileGroups {
 }
 
 /// Returns the rank of a group, or `None` if it has no waiting task.
-fn position(key: GroupKey, group: &Group) -> Option<GroupRank> {
+fn rank_of(key: GroupKey, group: &Group) -> Option<GroupRank> {
     let (first_position, _) = *group.waiting.first()?;
     let waiting = group.waiting.len() as u64 * RATIO_SCALE;
     Some(GroupRank {

@@ -113,7 +113,7 @@ pub(super) struct SiteReport {
     /// The number of leases of each class that have begun since the report.
     leased_since_report: SmallMap<u32, u32>,
     /// The steps whose tasks cannot use the free shapes, for example because they need a feature.
-    unfit: BTreeSet<(MasterId, u32)>,
+    unfit_steps: BTreeSet<(MasterId, u32)>,
 }
 
 impl SiteReport {
@@ -168,8 +168,9 @@ impl Scheduler {
         let unfit = waiting
             .filter(|class| free.holds(&class.spec.request))
             .chain(unfit.iter().map(|class| self.classes.get(class.0)));
-        site.unfit.retain(|(owner, _)| *owner != master);
-        site.unfit.extend(unfit.map(|class| (master, class.step)));
+        site.unfit_steps.retain(|(owner, _)| *owner != master);
+        site.unfit_steps
+            .extend(unfit.map(|class| (master, class.step)));
         (site.free, site.leased_since_report) = (free, SmallMap::new());
         (site.has_shapes, site.is_new) = (frame.startable.is_some(), true);
         site.waiting.insert(
@@ -178,9 +179,9 @@ impl Scheduler {
         );
         site.waiting.retain(|_, keys| !keys.is_empty());
         if site.waiting.is_empty() {
-            self.backlogged.remove(&child);
+            self.backlogged_foremen.remove(&child);
         } else {
-            self.backlogged.insert(child);
+            self.backlogged_foremen.insert(child);
             if !site.free.is_empty() {
                 self.children.mark_changed(number);
             }
@@ -315,7 +316,7 @@ impl Scheduler {
     /// Whether any worker below this scheduler may have a free core.
     pub fn may_have_free_cores(&self) -> bool {
         let sites = self
-            .backlogged
+            .backlogged_foremen
             .iter()
             .filter_map(|id| self.children.find(*id));
         let mut reports = sites.filter_map(|number| self.children.get(number).report.as_ref());
@@ -328,7 +329,7 @@ impl Scheduler {
         let child = self.children.get_mut(number);
         if child.kind == ChildKind::Foreman {
             child.report = None;
-            self.backlogged.insert(child.id);
+            self.backlogged_foremen.insert(child.id);
         }
     }
 
@@ -337,7 +338,7 @@ impl Scheduler {
             self.children.get(child).report.as_ref()?,
             self.classes.get(class),
         );
-        let is_unfit = site.unfit.contains(&(class.spec.owner, class.step));
+        let is_unfit = site.unfit_steps.contains(&(class.spec.owner, class.step));
         Some(if is_unfit {
             0
         } else {

@@ -20,6 +20,8 @@
 //! If the tasks fail on all hosts, no host is excluded and the failures are accepted. A broken
 //! command therefore fails as quickly as on a single host.
 
+mod symptom;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use muster_proto::limits::{AT_ONCE_MAX, MOVES_MAX};
@@ -31,6 +33,7 @@ use muster_proto::task::{TaskBody, Template};
 use muster_proto::text::missing_part::MissingPart;
 use muster_proto::{MasterId, Span, TaskKey, Time};
 
+use self::symptom::{Symptom, symptom_of_failure};
 use super::child::Child;
 use super::{ChildId, ChildKind, Scheduler};
 
@@ -102,7 +105,7 @@ impl HostRecord {
 /// The moved tasks, the excluded hosts, and the failure reports for users.
 #[derive(Debug, Default)]
 pub(super) struct HostFaults {
-    moved: BTreeMap<TaskKey, MovedTask>,
+    moved_tasks: BTreeMap<TaskKey, MovedTask>,
     /// When each exclusion ends, with its child and class. Entries may be stale.
     exclusions: BTreeSet<(Time, ChildId, u32)>,
     /// The sites that could start more workers. Entries may be stale.
@@ -111,7 +114,7 @@ pub(super) struct HostFaults {
     /// longer exist.
     site_waits: BTreeSet<(Time, u32)>,
     /// Whether an exclusion has ended since the last call of `end_host_exclusions`.
-    has_lifted: bool,
+    has_lifted_exclusion: bool,
     /// The latest failures, oldest first. They outlive their classes, for `muster status`.
     reports: VecDeque<FailureReport>,
 }
@@ -134,20 +137,6 @@ struct FailureReport {
     failure: HostFailure,
 }
 
-/// What an attempt's result suggests about its host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Symptom {
-    /// The task succeeded, or ran for a long time.
-    Works,
-    /// The program, or a program, module or library that it needs, is missing or cannot be executed.
-    CannotStart,
-    /// Like `CannotStart`, but after the task had run for a long time.
-    LacksProgramLate,
-    /// The task failed immediately for another reason.
-    AtOnce,
-    /// The task exceeded a limit, lacked an input or was stopped.
-    Unrelated,
-}
 
 /// How promising a child is for a moved task, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -219,7 +208,7 @@ impl Scheduler {
     /// Returns the number of times that a task was moved.
     pub fn moves_of(&self, key: TaskKey) -> u8 {
         self.host_faults
-            .moved
+            .moved_tasks
             .get(&key)
             .map_or(0, |moved| moved.moves)
     }
@@ -234,7 +223,7 @@ impl Scheduler {
 
     /// Forgets the moves of a task that will not be queued here again.
     pub fn forget_moves(&mut self, key: TaskKey) {
-        self.host_faults.moved.remove(&key);
+        self.host_faults.moved_tasks.remove(&key);
     }
 
     /// Returns the hosts that have lately failed tasks which work elsewhere, with the tasks' masters.
@@ -308,7 +297,7 @@ impl Scheduler {
     /// Whether a task avoids a child, because the task was moved and a better child exists.
     pub(super) fn prefers_other_host(&self, task: u32, child: u32) -> bool {
         let entry = self.tasks.get(task);
-        let Some(moved) = self.host_faults.moved.get(&entry.key) else {
+        let Some(moved) = self.host_faults.moved_tasks.get(&entry.key) else {
             return false;
         };
         let prospect = prospect_of(entry.class, self.children.get(child), moved);
@@ -328,7 +317,7 @@ impl Scheduler {
 
     /// Whether any task was moved.
     pub(super) fn has_moved_tasks(&self) -> bool {
-        !self.host_faults.moved.is_empty()
+        !self.host_faults.moved_tasks.is_empty()
     }
 
     /// Ends the exclusions that are over. Returns whether any has ended since the last call.
@@ -347,7 +336,7 @@ impl Scheduler {
             && until <= self.now
         {
             self.host_faults.site_waits.pop_first();
-            self.host_faults.has_lifted = true;
+            self.host_faults.has_lifted_exclusion = true;
             for child in self.children.numbers() {
                 let record = self.children.get(child).host_records.get(class);
                 if record.is_some_and(|record| !record.is_proven) {
@@ -355,7 +344,7 @@ impl Scheduler {
                 }
             }
         }
-        std::mem::take(&mut self.host_faults.has_lifted)
+        std::mem::take(&mut self.host_faults.has_lifted_exclusion)
     }
 
     /// Returns the end of the first exclusion.
@@ -551,7 +540,7 @@ impl Scheduler {
         let failed_host_id = self.children.get(pair.child).host_id;
         let tried_hosts = self
             .host_faults
-            .moved
+            .moved_tasks
             .get(&key)
             .map_or(&[][..], |moved| &moved.failed_on);
         let task = self.tasks.find(key);
@@ -595,7 +584,7 @@ impl Scheduler {
             self.children.change(pair.child, |child| {
                 child.excluded.remove(&pair.class);
             });
-            self.host_faults.has_lifted = true;
+            self.host_faults.has_lifted_exclusion = true;
         }
     }
 
@@ -665,7 +654,7 @@ impl Scheduler {
     }
 
     fn earlier_hosts(&self, key: TaskKey, class: u32) -> Vec<ClassAtChild> {
-        let moved_task = self.host_faults.moved.get(&key).into_iter();
+        let moved_task = self.host_faults.moved_tasks.get(&key).into_iter();
         let children = moved_task.flat_map(|moved| &moved.failed_on);
         let child_numbers = children.filter_map(|(child, _)| self.children.find(*child));
         child_numbers
@@ -724,38 +713,10 @@ impl Scheduler {
     }
 
     fn moved_task(&mut self, key: TaskKey) -> &mut MovedTask {
-        self.host_faults.moved.entry(key).or_default()
+        self.host_faults.moved_tasks.entry(key).or_default()
     }
 }
 
-fn symptom_of_failure(failure: &Failure) -> Symptom {
-    match failure {
-        Failure::NotFound
-        | Failure::NotExecutable
-        | Failure::CannotStart(_)
-        | Failure::NoInterpreter(_)
-        | Failure::Exit(126 | 127) => Symptom::CannotStart,
-        // An illegal instruction is handled separately: the master retries the task on a newer CPU.
-        Failure::Signal(4) | Failure::Exit(132) => Symptom::Unrelated,
-        Failure::Exit(_) | Failure::Signal(_) | Failure::OutputMissing(_) => Symptom::AtOnce,
-        Failure::TimeLimit
-        | Failure::InputMissing(_)
-        | Failure::TooMuchOutput
-        | Failure::LostTooOften
-        | Failure::Exhausted { .. }
-        | Failure::BadArchive { .. }
-        | Failure::OutputUnchanged(_)
-        | Failure::Cancelled
-        | Failure::Dependency(_)
-        | Failure::NoCheckpoint(_)
-        | Failure::OutputGone(..)
-        | Failure::NoRoom(_)
-        | Failure::DirectoryFull
-        | Failure::Overlapped
-        | Failure::NotStored(..)
-        | Failure::OutlastsJobs(_) => Symptom::Unrelated,
-    }
-}
 
 fn prospect_of(class: u32, child: &Child, moved: &MovedTask) -> Prospect {
     let record = child.host_records.get(class).copied().unwrap_or_default();

@@ -108,7 +108,7 @@ impl Scheduler {
             return None;
         };
         let number = self.children.find(*child)?;
-        let joined = self.children.get(number).joined;
+        let joined = self.children.get(number).join_order;
         (self.could_run_task(task, number)
             && self.has_slot(class, ChildRef { joined, number }, SlotKind::Running))
         .then_some(number)

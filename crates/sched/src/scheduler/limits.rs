@@ -22,16 +22,16 @@ use super::{Scheduler, WaitReason};
 pub(super) struct Limits {
     groups: BTreeMap<LimitGroup, GroupState>,
     /// Tasks whose foreman may run a speculative copy. They count twice until their lease ends.
-    permitted: BTreeSet<TaskKey>,
+    speculation_permits: BTreeSet<TaskKey>,
     /// Leased tasks that `muster update` has moved to another group, each with its new group. Such
     /// a task counts against both its old and its new group.
-    joined: BTreeMap<TaskKey, LimitGroup>,
+    regrouped_tasks: BTreeMap<TaskKey, LimitGroup>,
 }
 
 #[derive(Debug, Default)]
 struct GroupState {
     classes: BTreeSet<u32>,
-    runs: u32,
+    attempt_count: u32,
     /// Maps each leased task whose start has not been reported yet to its child. There is usually
     /// at most one, but adopting a reconnected child's tasks may add more.
     starting: BTreeMap<u32, u32>,
@@ -55,14 +55,16 @@ impl Limits {
         if let Some(state) = self.state_mut(spec) {
             state.classes.remove(&number);
             self.groups.retain(|_, group| {
-                !group.classes.is_empty() || group.runs > 0 || now < group.next_start
+                !group.classes.is_empty() || group.attempt_count > 0 || now < group.next_start
             });
         }
     }
 
     /// Returns how many more attempts of a class may be leased.
     pub fn room(&self, spec: &ClassSpec) -> u32 {
-        let runs = spec.group.map_or(0, |group| self.groups[&group].runs);
+        let runs = spec
+            .group
+            .map_or(0, |group| self.groups[&group].attempt_count);
         spec.leased_max
             .map_or(u32::MAX, |limit| limit.saturating_sub(runs))
     }
@@ -79,13 +81,13 @@ impl Limits {
         }
     }
 
-    fn leave_joined_group(&mut self, key: TaskKey) {
+    fn leave_new_group(&mut self, key: TaskKey) {
         if let Some(state) = self
-            .joined
+            .regrouped_tasks
             .remove(&key)
             .and_then(|group| self.groups.get_mut(&group))
         {
-            state.runs -= 1;
+            state.attempt_count -= 1;
         }
     }
 
@@ -103,7 +105,7 @@ impl Scheduler {
             return false;
         };
         let class = self.tasks.get(task).class;
-        if self.limits.permitted.contains(&key) || self.limit_of(class).is_some() {
+        if self.limits.speculation_permits.contains(&key) || self.limit_of(class).is_some() {
             return false;
         }
         // A task without a group has no limit to count against.
@@ -111,7 +113,7 @@ impl Scheduler {
             && self.classes.get(class).spec.group.is_some()
         {
             self.count_run(task, child);
-            self.limits.permitted.insert(key);
+            self.limits.speculation_permits.insert(key);
         }
         true
     }
@@ -119,14 +121,14 @@ impl Scheduler {
     /// Counts a task's current lease against the `--jobs` limit of `class`, after an update has
     /// moved the task there.
     pub fn count_lease_in(&mut self, key: TaskKey, class: super::ClassId) {
-        self.limits.leave_joined_group(key);
+        self.limits.leave_new_group(key);
         if let Some(task) = self.tasks.find(key).map(|task| self.tasks.get(task))
             && task.state.child().is_some()
             && let Some(group) = self.classes.get(class.0).spec.group
             && self.classes.get(task.class).spec.group != Some(group)
         {
-            self.limits.joined.insert(key, group);
-            self.limits.groups.entry(group).or_default().runs += 1;
+            self.limits.regrouped_tasks.insert(key, group);
+            self.limits.groups.entry(group).or_default().attempt_count += 1;
         }
     }
 
@@ -145,7 +147,10 @@ impl Scheduler {
     /// Like `limit_of`, but checks only the limits of the class's group.
     pub(super) fn limit_of_group(&self, spec: &ClassSpec) -> Option<WaitReason> {
         let state = &self.limits.groups[&spec.group?];
-        if let Some(limit) = spec.leased_max.filter(|limit| state.runs >= *limit) {
+        if let Some(limit) = spec
+            .leased_max
+            .filter(|limit| state.attempt_count >= *limit)
+        {
             return Some(WaitReason::AtLimit { most: limit });
         }
         // Also wait while a start report is pending, because the next interval begins only with
@@ -159,7 +164,7 @@ impl Scheduler {
         let Some(state) = self.limits.state_mut(spec) else {
             return;
         };
-        state.runs += 1;
+        state.attempt_count += 1;
         if let Some(interval) = spec.start_interval {
             // Wait for a start report only if the child supports `START_REPORTS`. For an older
             // child, count the interval from now, because waiting would block the group until the
@@ -191,13 +196,13 @@ impl Scheduler {
     pub(super) fn count_end(&mut self, task: u32) {
         let entry = self.tasks.get(task);
         let (key, spec) = (entry.key, &self.classes.get(entry.class).spec);
-        self.limits.leave_joined_group(key);
+        self.limits.leave_new_group(key);
         if spec.group.is_none() {
             return;
         }
-        let runs = 1 + u32::from(self.limits.permitted.remove(&key));
+        let runs = 1 + u32::from(self.limits.speculation_permits.remove(&key));
         if let Some(state) = self.limits.state_mut(spec) {
-            state.runs -= runs;
+            state.attempt_count -= runs;
         }
         self.count_start(self.now, task);
     }

@@ -32,7 +32,7 @@ impl Scheduler {
             let number = self.children.insert(child, kind, site, host);
             self.children.get_mut(number).site_number = self.estimates.add_child(site);
             self.foremen += u32::from(kind == ChildKind::Foreman);
-            self.backlogged
+            self.backlogged_foremen
                 .extend((kind == ChildKind::Foreman).then_some(child));
             return;
         };
@@ -170,7 +170,7 @@ impl Scheduler {
         self.reservations.forget_child(number);
         self.estimates
             .remove_child(self.children.get(number).site_number);
-        self.backlogged.remove(&child);
+        self.backlogged_foremen.remove(&child);
         self.total.subtract_sum(self.children.get(number).total());
         self.census.subtract(&self.children.get(number).shapes);
         self.foremen -= u32::from(self.children.get(number).kind == ChildKind::Foreman);

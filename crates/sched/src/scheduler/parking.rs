@@ -21,7 +21,7 @@ impl Scheduler {
         }
         let fitting = self.children.iter().find(|child| self.fits(class, child));
         let fitting = fitting.map(|child| ChildRef {
-            joined: child.joined,
+            joined: child.join_order,
             number: child.number,
         });
         self.classes.get_mut(class).fitting_child = fitting;

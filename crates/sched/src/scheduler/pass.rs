@@ -231,10 +231,13 @@ impl Scheduler {
 
     fn turn_of(&self, rank: &Rank) -> Turn<u128> {
         Turn {
-            project_usage: self.classes.projects.expected(rank.master, &self.total),
+            project_usage: self
+                .classes
+                .projects
+                .expected_usage(rank.master, &self.total),
             project: rank.master.into(),
             priority: rank.priority,
-            person_usage: self.classes.people.expected(rank.person, &self.total),
+            person_usage: self.classes.people.expected_usage(rank.person, &self.total),
             position: rank.position,
         }
     }

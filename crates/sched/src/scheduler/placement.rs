@@ -111,7 +111,7 @@ impl Scheduler {
                     task
                 }
                 None => {
-                    self.classes.get_mut(class).passed_over = 0;
+                    self.classes.get_mut(class).head_skip_count = 0;
                     first
                 }
             };
@@ -174,10 +174,10 @@ impl Scheduler {
     pub(super) fn update_candidates(&mut self, class: u32) {
         let class = self.classes.get_mut(class);
         let last_change = self.children.last_change();
-        if class.seen < last_change {
-            let changed = self.children.changed_since(class.seen);
+        if class.last_seen_change < last_change {
+            let changed = self.children.changed_since(class.last_seen_change);
             class.free_slots.extend(changed);
-            class.seen = last_change;
+            class.last_seen_change = last_change;
         }
     }
 
@@ -233,7 +233,7 @@ impl Scheduler {
         {
             return Some((child, SlotKind::Running));
         }
-        let must_filter_candidates = self.too_small.contains_key(&key)
+        let must_filter_candidates = self.too_small_disks.contains_key(&key)
             || self.has_moved_tasks() && self.moves_of(key) > 0
             || avoid.is_some() && self.foremen > 1;
         let candidates_max = if algorithm != Algorithm::FirstCome
@@ -343,7 +343,7 @@ impl Scheduler {
         // the case if the task did not fit on other disks, if it has failed on other hosts, or if
         // no other child can run it.
         avoid.filter(|avoid| {
-            !self.too_small.contains_key(&task.key)
+            !self.too_small_disks.contains_key(&task.key)
                 && self.moves_of(task.key) == 0
                 && self.can_avoid(class, *avoid)
         })

@@ -152,7 +152,7 @@ impl Scheduler {
     pub fn note_loss(&mut self, now: Time, key: TaskKey, loss: Loss) -> bool {
         self.limit_avoidance_after(key, loss);
         let is_too_large = self
-            .too_small
+            .too_small_disks
             .get(&key)
             .zip(self.child_of(key))
             .is_some_and(|(tried, child)| tried.contains(&child));
@@ -331,10 +331,19 @@ mod tests {
     fn failure_streak_is_compared_with_the_failure_rate_elsewhere() {
         assert!(is_unlikely(5, 0, 40), "no task fails on other children");
         assert!(!is_unlikely(4, 0, 20), "four failures may be a coincidence");
-        assert!(!is_unlikely(15, 100, 100), "half of the tasks fail elsewhere");
+        assert!(
+            !is_unlikely(15, 100, 100),
+            "half of the tasks fail elsewhere"
+        );
         assert!(is_unlikely(30, 100, 100));
-        assert!(!is_unlikely(100, 900, 100), "90 % of the tasks fail elsewhere");
-        assert!(!is_unlikely(1_000, 1_000, 1), "the tasks fail almost everywhere");
+        assert!(
+            !is_unlikely(100, 900, 100),
+            "90 % of the tasks fail elsewhere"
+        );
+        assert!(
+            !is_unlikely(1_000, 1_000, 1),
+            "the tasks fail almost everywhere"
+        );
         assert!(is_unlikely(u64::MAX, 0, u64::MAX));
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Recalled {
 impl Scheduler {
     /// Whether a child may hold a task that has not begun.
     pub fn may_have_unstarted(&self) -> bool {
-        self.counts.leased > 0 && (self.prefetched > 0 || !self.backlogged.is_empty())
+        self.counts.leased > 0 && (self.prefetched > 0 || !self.backlogged_foremen.is_empty())
     }
 
     /// Returns up to `limit` leased tasks that may not have started, and for which other children
@@ -245,7 +245,7 @@ impl Scheduler {
     /// tasks.
     pub(super) fn take_new_backlogs(&mut self) -> Vec<(u32, WaitingByClass)> {
         let mut backlogs = Vec::new();
-        for id in &self.backlogged {
+        for id in &self.backlogged_foremen {
             if let Some(number) = self.children.find(*id)
                 && let Some(site) = &mut self.children.get_mut(number).report
                 && std::mem::take(&mut site.is_new)

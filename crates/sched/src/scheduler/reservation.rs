@@ -36,7 +36,7 @@ pub(super) struct Reservations {
     released: Vec<u32>,
     /// The planned hand-overs. Maps a class to the foreman that gets the class's first task after
     /// this pass.
-    handed_over: BTreeMap<u32, u32>,
+    planned_hand_overs: BTreeMap<u32, u32>,
     /// Prefetched tasks that reserved workers should return.
     to_recall: Vec<Placement>,
 }
@@ -88,7 +88,7 @@ impl Reservations {
     /// Prepares for a scheduling pass. Drops hand-overs that were planned outside a pass, and
     /// reopens the reserved workers for backfill if a review is due.
     pub fn begin_pass(&mut self, now: Time) {
-        self.handed_over.clear();
+        self.planned_hand_overs.clear();
         if self.review_at.take_if(|at| *at <= now).is_some() {
             self.released.extend(self.by_worker.keys());
         }
@@ -109,7 +109,7 @@ impl Reservations {
 
     /// Reserves the worker of `opening` if the class needs it, and returns whether it does. The
     /// class needs the `tasks_ahead` workers with the earliest openings.
-    fn offer(&mut self, class: u32, opening: Opening, tasks_ahead: u32) -> bool {
+    fn reserve_if_needed(&mut self, class: u32, opening: Opening, tasks_ahead: u32) -> bool {
         let was_reserved = self.class_at(opening.worker) == Some(class);
         if was_reserved {
             self.insert(class, opening);
@@ -286,7 +286,7 @@ impl Scheduler {
                     && self.could_run(class, child)
                 {
                     self.reservations
-                        .handed_over
+                        .planned_hand_overs
                         .entry(class)
                         .or_insert(foreman);
                 }
@@ -315,11 +315,11 @@ impl Scheduler {
         task_inputs: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> bool {
-        if self.reservations.handed_over.is_empty() {
+        if self.reservations.planned_hand_overs.is_empty() {
             return true;
         }
         for class in self.pass.blocked.clone() {
-            let Some(child) = self.reservations.handed_over.remove(&class) else {
+            let Some(child) = self.reservations.planned_hand_overs.remove(&class) else {
                 continue;
             };
             if out.len() >= out_len_max {
@@ -371,7 +371,7 @@ impl Scheduler {
             .has_few_prefetched()
         {
             self.reservations
-                .handed_over
+                .planned_hand_overs
                 .entry(class)
                 .or_insert(foreman);
         }
@@ -384,7 +384,8 @@ impl Scheduler {
             let (later, _) = self.forecast(class, worker);
             self.reservations.insert(class, later);
         }
-        self.reservations.offer(class, opening, tasks_ahead)
+        self.reservations
+            .reserve_if_needed(class, opening, tasks_ahead)
     }
 
     /// Counts the ready tasks in `class` that rank ahead of `rival`'s task at `position`. Stops

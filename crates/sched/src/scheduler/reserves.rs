@@ -352,7 +352,9 @@ impl Iterator for QueueWalk<'_> {
             self.queues.insert(turn, heads);
             // Skip tasks that have failed on some host, because the master must choose their next
             // host.
-            if self.sched.moves_of(task.key) == 0 && !self.sched.too_small.contains_key(&task.key) {
+            if self.sched.moves_of(task.key) == 0
+                && !self.sched.too_small_disks.contains_key(&task.key)
+            {
                 return Some((task.key, ClassId(task.class)));
             }
         }

@@ -29,7 +29,7 @@ pub(super) struct WorkerCensus {
     /// Disk space is zeroed in the keys, because it varies between otherwise equal workers.
     workers: BTreeMap<Resources, u64>,
     /// The shapes of the scarce workers that waiting tasks need for their GPUs or memory.
-    wanted: BTreeSet<Resources>,
+    wanted_shapes: BTreeSet<Resources>,
     has_changed: bool,
 }
 
@@ -60,8 +60,8 @@ impl WorkerCensus {
         for need in needs.take(WANTED_MAX).filter(|need| self.is_scarce(need)) {
             wanted.extend(self.workers.keys().filter(|shape| need.fits(shape)));
         }
-        self.has_changed |= wanted != self.wanted;
-        self.wanted = wanted;
+        self.has_changed |= wanted != self.wanted_shapes;
+        self.wanted_shapes = wanted;
     }
 
     /// Classifies a request. Its core count matters only while other tasks wait for scarce workers,
@@ -72,8 +72,8 @@ impl WorkerCensus {
             ..*request
         };
         let mut fitting = self.workers.keys().filter(|shape| request.fits(shape));
-        let is_wanted = |shape| self.wanted.contains(shape);
-        if self.is_scarce(&request) || !self.wanted.is_empty() && fitting.all(is_wanted) {
+        let is_wanted = |shape| self.wanted_shapes.contains(shape);
+        if self.is_scarce(&request) || !self.wanted_shapes.is_empty() && fitting.all(is_wanted) {
             Supply::Scarce
         } else {
             Supply::Ample

@@ -38,10 +38,10 @@ pub(super) struct Shares<K> {
     elsewhere: BTreeMap<K, ResourceSum>,
     /// The numbers of the holders that compete with each other, such as the people of one project.
     groups: BTreeMap<u32, Vec<u32>>,
-    /// The time up to which `received` is counted.
-    counted: Time,
-    /// The longest typical run time among all holders, as of `counted`.
-    longest: Span,
+    /// The time up to which `accumulated_usage` is counted.
+    charged_until: Time,
+    /// The longest typical run time among all holders, as of `charged_until`.
+    longest_run_time: Span,
 }
 
 /// The resource usage of one holder.
@@ -65,11 +65,11 @@ pub(super) struct Share {
     /// The holder's dominant share since the last pass, in units of 1 / [`WHOLE`].
     part: u64,
     /// The accumulated usage: `part` times microseconds, divided by the weight.
-    received: u128,
+    accumulated_usage: u128,
     /// Whether the holder had tasks at the last comparison of shares, or shortly before.
     is_active: bool,
     /// When the holder's last task ended.
-    pub ended: Time,
+    pub last_task_ended_at: Time,
     pub run_times: RunTimes,
 }
 
@@ -163,7 +163,10 @@ impl<K: Ord + Clone> Shares<K> {
     pub fn weighted_cores(&self, key: &K, added_milli: u64) -> (u64, Time) {
         let share = self.by_key.get(key).map(|number| self.get(*number));
         let (used, ended) = share.map_or((0, Time(0)), |share| {
-            (share.used_everywhere().cores_milli, share.ended)
+            (
+                share.used_everywhere().cores_milli,
+                share.last_task_ended_at,
+            )
         });
         let scaled = used
             .saturating_add(added_milli)
@@ -181,29 +184,36 @@ impl<K: Ord + Clone> Shares<K> {
             .map(|number| (*number, self.get(*number)));
         holders
             .filter(|(_, share)| {
-                share.queues == 0 && share.is_active && share.ended + REPLY_WAIT > self.counted
+                share.queues == 0
+                    && share.is_active
+                    && share.last_task_ended_at + REPLY_WAIT > self.charged_until
             })
-            .map(|(number, share)| (self.expected(number, total), share.ended + REPLY_WAIT))
+            .map(|(number, share)| {
+                (
+                    self.expected_usage(number, total),
+                    share.last_task_ended_at + REPLY_WAIT,
+                )
+            })
             .min()
     }
 
     /// Charges each holder for the time since the last scheduling pass. Called at the start of a
     /// pass.
     pub fn count_until(&mut self, now: Time, total: &ResourceSum) {
-        let span = now.since(std::mem::replace(&mut self.counted, now));
+        let span = now.since(std::mem::replace(&mut self.charged_until, now));
         if !self.is_contended() {
             for share in self.holders.iter_mut().flatten() {
-                (share.received, share.part) = (0, 0);
+                (share.accumulated_usage, share.part) = (0, 0);
             }
             return;
         }
-        self.longest = RUN_MIN;
+        self.longest_run_time = RUN_MIN;
         let mut used = ResourceSum::default();
         for share in self.holders.iter_mut().flatten() {
             used.add_sum(&share.used);
-            share.received += share.charge(share.part, span);
-            self.longest = self
-                .longest
+            share.accumulated_usage += share.charge(share.part, span);
+            self.longest_run_time = self
+                .longest_run_time
                 .max(share.run_times.recent().unwrap_or_default());
         }
         let groups = std::mem::take(&mut self.groups);
@@ -249,17 +259,24 @@ impl<K: Ord + Clone> Shares<K> {
                 .map(|number| self.get(*number))
                 .filter(|share| share.is_active)
         };
-        let leader = present().max_by_key(|share| share.received);
+        let leader = present().max_by_key(|share| share.accumulated_usage);
         let (max_usage, one_run) = leader.map_or((0, 0), |share| {
-            (share.received, share.charge(WHOLE, self.longest))
+            (
+                share.accumulated_usage,
+                share.charge(WHOLE, self.longest_run_time),
+            )
         });
-        let min_usage = present().map(|share| share.received).min().unwrap_or(0);
+        let min_usage = present()
+            .map(|share| share.accumulated_usage)
+            .min()
+            .unwrap_or(0);
         for number in members {
             let share = self.get_mut(*number);
             let has_tasks = share.queues > 0 || share.used != ResourceSum::default();
-            let is_present = has_tasks || share.is_active && share.ended + CREDIT_EXPIRY > now;
+            let is_present =
+                has_tasks || share.is_active && share.last_task_ended_at + CREDIT_EXPIRY > now;
             if is_present && !share.is_active {
-                share.received = share.received.max(min_usage);
+                share.accumulated_usage = share.accumulated_usage.max(min_usage);
             }
             share.is_active = is_present;
             // Allow only minimal credit to a holder that waits for uncontested GPUs, because no
@@ -271,19 +288,24 @@ impl<K: Ord + Clone> Shares<K> {
             } else {
                 1
             };
-            share.received = share.received.max(max_usage.saturating_sub(runs * one_run));
+            share.accumulated_usage = share
+                .accumulated_usage
+                .max(max_usage.saturating_sub(runs * one_run));
         }
     }
 
     /// Returns a holder's weighted usage, including the advance charge for its leased tasks.
-    pub fn expected(&self, number: u32, total: &ResourceSum) -> u128 {
+    pub fn expected_usage(&self, number: u32, total: &ResourceSum) -> u128 {
         if !self.is_contended() {
             return 0;
         }
         let share = self.get(number);
-        let run_time = share.run_times.recent().unwrap_or(self.longest);
-        share.received
-            + share.charge(share.part_of(share.used_everywhere(), total), self.longest)
+        let run_time = share.run_times.recent().unwrap_or(self.longest_run_time);
+        share.accumulated_usage
+            + share.charge(
+                share.part_of(share.used_everywhere(), total),
+                self.longest_run_time,
+            )
             + share.charge(share.part_of(share.waiting, total), run_time)
     }
 
@@ -296,11 +318,13 @@ impl<K: Ord + Clone> Shares<K> {
         total: &ResourceSum,
     ) -> u32 {
         let lead = self
-            .expected(rival, total)
-            .saturating_sub(self.expected(number, total));
+            .expected_usage(rival, total)
+            .saturating_sub(self.expected_usage(number, total));
         let share = self.get(number);
-        let charge_per_task =
-            share.charge(share.part_of(ResourceSum::of(request), total), self.longest);
+        let charge_per_task = share.charge(
+            share.part_of(ResourceSum::of(request), total),
+            self.longest_run_time,
+        );
         u32::try_from(lead.div_ceil(charge_per_task.max(1))).unwrap_or(u32::MAX)
     }
 
@@ -392,7 +416,10 @@ impl Scheduler {
         let share = self.classes.people.get(person);
         let mut usage = share.used_everywhere();
         usage.add_sum(&share.waiting);
-        let others = self.backlogged.iter().filter(|other| **other != site);
+        let others = self
+            .backlogged_foremen
+            .iter()
+            .filter(|other| **other != site);
         let waiting = others.filter_map(|other| {
             let report = self
                 .children

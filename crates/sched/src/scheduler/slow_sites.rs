@@ -118,7 +118,7 @@ impl Scheduler {
         }
         // Hold a site until its first large upload has measured its link, because a task cannot be
         // moved once it has started.
-        let is_link_unmeasured = task.output_bytes >= PROVEN_BYTES_MIN
+        let is_link_unmeasured = task.output_bytes >= LARGE_RESULT_BYTES_MIN
             && measured.upload.pending_bytes > 0
             && !measured.upload.is_measured_for(task.output_bytes);
         let turnaround = self.turnaround_with_inputs(class, site);
@@ -151,7 +151,7 @@ impl Scheduler {
             slow.held.insert(id, since);
             let review_at = self.now + Span(task.run_time.0 / 8).clamp(MARGIN, REVIEW_INTERVAL_MAX);
             slow.review_at = Some(slow.review_at.unwrap_or(review_at).min(review_at));
-            self.estimates.cpus_of(site).hold(
+            self.estimates.cpus_of(site).record_skip(
                 self.now,
                 review_at,
                 turnaround.usual,
@@ -174,7 +174,9 @@ impl Scheduler {
         self.custom_policy.is_some()
             || policy.algorithm == Algorithm::PreferredHosts
                 && self.children.get(child).preference(&policy.preferred) < usize::MAX
-            || first.is_some_and(|key| self.moves_of(key) > 0 || self.too_small.contains_key(&key))
+            || first.is_some_and(|key| {
+                self.moves_of(key) > 0 || self.too_small_disks.contains_key(&key)
+            })
     }
 
     /// Estimates how soon the other sites could finish a class. Returns `None` if no other site
@@ -246,5 +248,5 @@ impl Scheduler {
 const MARGIN: Span = Span::secs(1);
 const REVIEW_INTERVAL_MAX: Span = Span::secs(30);
 /// The result size at or above which a site must finish its first upload before it gets more tasks.
-const PROVEN_BYTES_MIN: u64 = 1 << 20;
+const LARGE_RESULT_BYTES_MIN: u64 = 1 << 20;
 const YEAR: Span = Span::secs(365 * 86_400);

@@ -90,8 +90,8 @@ impl Scheduler {
 
     /// Removes the speculative copies that a child holds.
     pub fn end_speculative_runs_at(&mut self, child: ChildId) {
-        let run_twice: Vec<TaskKey> = self.speculated_tasks.iter().copied().collect();
-        for key in run_twice {
+        let speculated_keys: Vec<TaskKey> = self.speculated_tasks.iter().copied().collect();
+        for key in speculated_keys {
             if self.speculative_child_of(key) == Some(child) {
                 self.end_speculative_run(key);
             }

@@ -174,7 +174,7 @@ impl Scheduler {
             return;
         }
         let key = self.tasks.get(task).key;
-        let aborts = self.aborts.get(&key).copied().unwrap_or_default();
+        let aborts = self.straggler_aborts.get(&key).copied().unwrap_or_default();
         if aborts.is_long {
             return;
         }
@@ -219,13 +219,13 @@ impl Scheduler {
     }
 
     fn count_abort(&mut self, key: TaskKey, child: u32) {
-        let joined = self.children.get(child).joined;
-        let aborts = self.aborts.entry(key).or_default();
+        let joined = self.children.get(child).join_order;
+        let aborts = self.straggler_aborts.entry(key).or_default();
         aborts.count += 1;
         aborts.is_long |= aborts.first.is_some_and(|first| first != joined);
         aborts.first.get_or_insert(joined);
-        if self.aborts.len() > ABORTED_TASKS_MAX {
-            self.aborts.pop_first();
+        if self.straggler_aborts.len() > ABORTED_TASKS_MAX {
+            self.straggler_aborts.pop_first();
         }
     }
 }

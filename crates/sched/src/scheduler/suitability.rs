@@ -45,7 +45,7 @@ impl Scheduler {
     ) -> Option<u32> {
         let skips_max = PASSED_OVER_MAX.max(2 * self.children.placeable());
         let has_affinity = self.affinities.contains_key(&self.tasks.get(first).key);
-        if has_affinity || u64::from(self.classes.get(number).passed_over) >= skips_max {
+        if has_affinity || u64::from(self.classes.get(number).head_skip_count) >= skips_max {
             return None;
         }
         let better = match self.classes.get(number).spec.policy.algorithm {
@@ -64,7 +64,7 @@ impl Scheduler {
                 && !self.goes_last(*task)
                 && self.may_take_out_of_order(*task, child, kind)
         })?;
-        self.classes.get_mut(number).passed_over += 1;
+        self.classes.get_mut(number).head_skip_count += 1;
         Some(better)
     }
 
@@ -128,7 +128,7 @@ impl Scheduler {
             .run_time_at(class, child)
             .zip(self.typical_run_time(class))
         {
-            Some((child_files, everywhere)) => child_files.0.saturating_mul(1_000) / everywhere.0,
+            Some((on_child, everywhere)) => on_child.0.saturating_mul(1_000) / everywhere.0,
             None => 1_000,
         }
     }
@@ -141,7 +141,7 @@ impl Scheduler {
         };
         let entry = self.children.get(child);
         let child = ChildRef {
-            joined: entry.joined,
+            joined: entry.join_order,
             number: child,
         };
         avoid != Some(entry.offering_since)

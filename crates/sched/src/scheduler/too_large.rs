@@ -16,12 +16,12 @@ impl Scheduler {
     /// until [`Scheduler::forget_too_large`].
     pub fn note_too_large(&mut self, key: TaskKey) {
         let holder = self.child_of(key);
-        self.too_small.entry(key).or_default().extend(holder);
+        self.too_small_disks.entry(key).or_default().extend(holder);
     }
 
     /// Lets a task go to any child again.
     pub fn forget_too_large(&mut self, key: TaskKey) {
-        self.too_small.remove(&key);
+        self.too_small_disks.remove(&key);
     }
 
     /// Returns whether an untried child could run the task, counting children that are temporarily
@@ -43,7 +43,7 @@ impl Scheduler {
     /// Whether a task is considered too large for a child, because it did not fit that child's disk
     /// or has already tried `DISKS_TRIED_MAX` disks.
     pub(super) fn is_too_large(&self, task: u32, child: u32) -> bool {
-        let tried = self.too_small.get(&self.tasks.get(task).key);
+        let tried = self.too_small_disks.get(&self.tasks.get(task).key);
         tried.is_some_and(|children| {
             children.len() >= DISKS_TRIED_MAX || children.contains(&self.children.get(child).id)
         })

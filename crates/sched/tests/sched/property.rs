@@ -98,11 +98,11 @@ impl World {
             placements: Vec::new(),
         };
         for (n, (algorithm, _)) in Algorithm::ALL.into_iter().enumerate() {
-            let mut resources = Resources::cores(1 + world.below(4) as u32);
-            resources.memory_bytes = world.below(3);
+            let mut resources = Resources::cores(1 + world.random_below(4) as u32);
+            resources.memory_bytes = world.random_below(3);
             let preferred = vec!["h2".to_owned(), "h1".to_owned()];
             let fast_abort_percent = (n % 2 == 0).then_some(150);
-            let priority = world.below(3) as i32;
+            let priority = world.random_below(3) as i32;
             let policy = Policy {
                 priority,
                 algorithm,
@@ -141,7 +141,7 @@ impl World {
 
     /// Returns a random number below `n`. The generator differs from the scheduler's, so that the
     /// two cannot correlate.
-    fn below(&mut self, n: u64) -> u64 {
+    fn random_below(&mut self, n: u64) -> u64 {
         self.random = self
             .random
             .wrapping_mul(6_364_136_223_846_793_005)
@@ -150,13 +150,13 @@ impl World {
     }
 
     fn step(&mut self) {
-        let pause = self.below(100_000);
+        let pause = self.random_below(100_000);
         self.now = self.now + Span(pause);
-        match self.below(12) {
+        match self.random_below(12) {
             0 => self.join(),
             1 => self.offer(),
             2 => self.pause_or_resume(),
-            3 if self.below(3) == 0 => self.leave(),
+            3 if self.random_below(3) == 0 => self.leave(),
             3..=5 => (0..10).for_each(|_| self.submit()),
             6 => self.adopt(),
             7 => self.stragglers(),
@@ -171,7 +171,7 @@ impl World {
     }
 
     fn join(&mut self) {
-        let child = ChildId(self.below(8) as u32);
+        let child = ChildId(self.random_below(8) as u32);
         let kind = if child.0 % 4 == 3 {
             ChildKind::Foreman
         } else {
@@ -183,7 +183,7 @@ impl World {
     }
 
     fn random_child(&mut self) -> Option<ChildId> {
-        let n = self.below(self.shapes.len().max(1) as u64) as usize;
+        let n = self.random_below(self.shapes.len().max(1) as u64) as usize;
         self.shapes.keys().nth(n).copied()
     }
 
@@ -197,9 +197,13 @@ impl World {
         let kinds = if child.0 % 4 == 3 { 3 } else { 1 };
         let mut shapes = Vec::new();
         for _ in 0..kinds {
-            let mut shape = Resources::cores(1 + self.below(8) as u32);
-            shape.memory_bytes = self.below(6);
-            let count = if kinds == 1 { 1 } else { self.below(4) as u32 };
+            let mut shape = Resources::cores(1 + self.random_below(8) as u32);
+            shape.memory_bytes = self.random_below(6);
+            let count = if kinds == 1 {
+                1
+            } else {
+                self.random_below(4) as u32
+            };
             shapes.push((shape, count));
         }
         self.sched.set_offer(child, &shapes);
@@ -210,7 +214,7 @@ impl World {
         let Some(child) = self.random_child() else {
             return;
         };
-        if self.below(3) == 0 {
+        if self.random_below(3) == 0 {
             self.sched.pause(child)
         } else {
             self.sched.resume(child)
@@ -249,7 +253,7 @@ impl World {
 
     fn submit(&mut self) {
         let key = self.new_key();
-        let class = self.below(self.classes.len() as u64) as usize;
+        let class = self.random_below(self.classes.len() as u64) as usize;
         self.sched.enqueue(key, self.classes[class].0, None);
         self.ready.insert(key, class);
     }
@@ -313,20 +317,20 @@ impl World {
     }
 
     fn end_random_lease(&mut self) {
-        let n = self.below(self.leased.len().max(1) as u64) as usize;
+        let n = self.random_below(self.leased.len().max(1) as u64) as usize;
         let Some((key, (_, child))) = self.leased.iter().nth(n).map(|(key, held)| (*key, *held))
         else {
             return;
         };
         if self.sched.speculative_child_of(key).is_some() {
-            match self.below(2) {
+            match self.random_below(2) {
                 0 => assert!(self.sched.end_speculative_run(key).is_some()),
                 _ => assert!(self.continue_with_speculative_run(key)),
             }
             return;
         }
-        let wall = Span(self.below(300_000));
-        match self.below(6) {
+        let wall = Span(self.random_below(300_000));
+        match self.random_below(6) {
             0 => self.sched.mark_started(self.now, key),
             1 => {
                 self.sched.remove(key);
@@ -350,7 +354,7 @@ impl World {
 
     fn place(&mut self) -> PlacementProgress {
         let mut out = Vec::new();
-        let budget = 1 + self.below(40) as usize;
+        let budget = 1 + self.random_below(40) as usize;
         let placed = self.sched.place(budget, &OneFileEach, &mut out);
         assert!(out.len() <= budget, "placements stay within the budget");
         for placed in out {

@@ -235,7 +235,7 @@ impl Sweep {
                 .iter()
                 .filter_map(|setting| self.cells(setting).nth(key))
                 .collect();
-            let (unit, places) = parse_axis(&values)?;
+            let (unit, x_values) = parse_axis(&values)?;
             let title = if unit.is_empty() {
                 self.keys[key].clone()
             } else {
@@ -246,7 +246,7 @@ impl Sweep {
                 SweepAxis {
                     key,
                     title,
-                    x_values: places,
+                    x_values,
                 },
             ))
         });

@@ -185,18 +185,18 @@ impl ChaosRun {
                 host.replica
                     .as_ref()
                     .map_or(format!("{id} is down"), |node| {
-                        let s = node.status();
+                        let replica_status = node.status();
                         let ReplicaStatus {
                             term,
                             committed,
                             applied,
                             ..
-                        } = s;
-                        let leader = short_ids(&Vec::from_iter(s.leader));
+                        } = replica_status;
+                        let leader = short_ids(&Vec::from_iter(replica_status.leader));
                         let (voters, outgoing, learners) = (
-                            short_ids(&s.voters),
-                            short_ids(&s.outgoing),
-                            short_ids(&s.learners),
+                            short_ids(&replica_status.voters),
+                            short_ids(&replica_status.outgoing),
+                            short_ids(&replica_status.learners),
                         );
                         let log = format!("{applied} of {committed}");
                         let members = format!("[{voters}] [{outgoing}] [{learners}]");

@@ -96,12 +96,16 @@ impl CatalogOperator {
                     .iter()
                     .all(|host| voters.contains(&host.storage))
         };
-        let node = |host: &ReplicaHost| {
+        let sees_settled = |host: &ReplicaHost| {
             host.replica
                 .as_ref()
-                .map(|node| is_settled(node.membership()))
+                .map(|sees_settled| is_settled(sees_settled.membership()))
         };
-        world.current_leader().is_some() && world.hosts.iter().all(|host| node(host) == Some(true))
+        world.current_leader().is_some()
+            && world
+                .hosts
+                .iter()
+                .all(|host| sees_settled(host) == Some(true))
     }
 
     /// Returns whether the target membership is durable on every host, which makes it safe to wipe

@@ -37,13 +37,13 @@ pub struct ReplicaHost {
     records: Vec<Vec<u8>>,
     /// The sequence number of `records[0]`.
     first_record: u64,
-    durable: u64,
+    last_durable_record: u64,
     is_syncing: bool,
     is_rewriting: bool,
     /// Messages that are held back until the given record is durable.
     gated_messages: Vec<(Lsn, NodeId, Message)>,
     tick_at: Option<u64>,
-    linked: BTreeSet<usize>,
+    linked_hosts: BTreeSet<usize>,
 }
 
 impl ReplicaHost {
@@ -120,12 +120,12 @@ impl CatalogWorld {
                 is_founder: host_index == 0,
                 records: Vec::new(),
                 first_record: 1,
-                durable: 0,
+                last_durable_record: 0,
                 is_syncing: false,
                 is_rewriting: false,
                 gated_messages: Vec::new(),
                 tick_at: None,
-                linked: BTreeSet::new(),
+                linked_hosts: BTreeSet::new(),
             });
         }
         world.first_membership.voters = vec![world.hosts[0].storage];
@@ -176,12 +176,12 @@ impl CatalogWorld {
     /// Returns the membership that a host would know after a restart from its durable records.
     pub fn durable_membership(&self, host_index: usize) -> Option<Membership> {
         let host = &self.hosts[host_index];
-        let kept_count = (host.durable + 1 - host.first_record) as usize;
+        let kept_count = (host.last_durable_record + 1 - host.first_record) as usize;
         let records = host.records[..kept_count]
             .iter()
             .map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"));
         let config = Config {
-            last_lsn: Lsn(host.durable),
+            last_lsn: Lsn(host.last_durable_record),
             ..self.config(host_index, 0)
         };
         let mut node =
@@ -214,7 +214,8 @@ impl CatalogWorld {
     /// Returns the entries in a host's journal.
     pub fn entries(&self, host_index: usize) -> Vec<Entry> {
         let records = self.hosts[host_index].records.iter();
-        let events = records.map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"));
+        let events =
+            records.map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"));
         let entries = events.map(|event| match event {
             CatalogRecord::LogUpdated(update) => update.entries,
             CatalogRecord::Created(..) => Vec::new(),
@@ -240,7 +241,10 @@ impl CatalogWorld {
                 return false;
             };
             self.now = self.now.max(*at);
-            let (_, event) = self.events.pop_first().expect("the event queue is not empty");
+            let (_, event) = self
+                .events
+                .pop_first()
+                .expect("the event queue is not empty");
             self.process_event(event);
         }
         true
@@ -293,7 +297,7 @@ impl CatalogWorld {
             } => {
                 if self.hosts[host].boot == boot
                     && self.hosts[other_host].boot == other_boot + 1
-                    && self.hosts[host].linked.remove(&other_host)
+                    && self.hosts[host].linked_hosts.remove(&other_host)
                 {
                     self.handle_input(host, ReplicaInput::LinkDown { node: other });
                 }
@@ -339,7 +343,7 @@ impl CatalogWorld {
             .map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"))
             .collect();
         // Records read at startup are durable, because the journal syncs them.
-        host.durable = host.last_record();
+        host.last_durable_record = host.last_record();
         match CatalogReplica::new(Time(self.now), config, records) {
             Ok(node) => host.replica = Some(node),
             Err(reason) => {
@@ -383,7 +387,7 @@ impl CatalogWorld {
             self.hosts[other].storage,
             self.hosts[other].identity.clone(),
         );
-        if !self.hosts[host].linked.insert(other) {
+        if !self.hosts[host].linked_hosts.insert(other) {
             self.handle_input(host, ReplicaInput::LinkDown { node });
         }
         self.handle_input(host, ReplicaInput::LinkUp { node, peer });
@@ -400,21 +404,23 @@ impl CatalogWorld {
         if self.hosts[host_index].replica.is_none() {
             return;
         }
-        let pending = self.hosts[host_index].last_record() - self.hosts[host_index].durable;
+        let pending =
+            self.hosts[host_index].last_record() - self.hosts[host_index].last_durable_record;
         let surviving_unsynced = if pending > 0 {
             self.rng.below(pending + 1)
         } else {
             0
         };
         let host = &mut self.hosts[host_index];
-        let kept_count = (host.durable + surviving_unsynced + 1 - host.first_record) as usize;
+        let kept_count =
+            (host.last_durable_record + surviving_unsynced + 1 - host.first_record) as usize;
         host.records.truncate(kept_count);
         host.replica = None;
         let (id, boot) = (host.storage, host.boot);
         host.boot += 1;
         (host.is_syncing, host.is_rewriting, host.tick_at) = (false, false, None);
         host.gated_messages.clear();
-        host.linked.clear();
+        host.linked_hosts.clear();
         for other in (0..self.hosts.len()).filter(|other| *other != host_index) {
             let at = self.now + self.rng.between(1, 1_500) * 1_000;
             let other_boot = self.hosts[other].boot;
@@ -440,7 +446,7 @@ impl CatalogWorld {
         self.kill_process(host_index, downtime_us);
         let host = &mut self.hosts[host_index];
         host.records.clear();
-        (host.first_record, host.durable) = (1, 0);
+        (host.first_record, host.last_durable_record) = (1, 0);
         host.is_founder = self.mutant == CatalogMutant::FoundAfterWipe;
         if self.mutant != CatalogMutant::VoteAfterWipe {
             host.storage = NodeId(self.rng.next() | 1);
@@ -504,7 +510,7 @@ impl CatalogWorld {
                     let host = &mut self.hosts[host_index];
                     match gate {
                         Gate::Durable(lsn)
-                            if lsn.0 > host.durable
+                            if lsn.0 > host.last_durable_record
                                 && self.mutant != CatalogMutant::AckBeforeSync =>
                         {
                             host.gated_messages.push((lsn, node, message));
@@ -543,20 +549,23 @@ impl CatalogWorld {
         }
         self.schedule_sync(host_index);
         if self.mutant == CatalogMutant::AckBeforeSync
-            && self.hosts[host_index].last_record() > self.hosts[host_index].durable
+            && self.hosts[host_index].last_record() > self.hosts[host_index].last_durable_record
         {
             let lsn = Lsn(self.hosts[host_index].last_record());
             let mut out = Vec::new();
             if let Some(node) = self.hosts[host_index].replica.as_mut() {
                 node.handle(Time(self.now), ReplicaInput::Durable { lsn }, &mut out);
             }
-            assert!(out.is_empty(), "a `Durable` input produces no immediate output");
+            assert!(
+                out.is_empty(),
+                "a `Durable` input produces no immediate output"
+            );
         }
     }
 
     fn schedule_sync(&mut self, host_index: usize) {
         let host = &mut self.hosts[host_index];
-        if host.is_syncing || host.last_record() <= host.durable {
+        if host.is_syncing || host.last_record() <= host.last_durable_record {
             return;
         }
         host.is_syncing = true;
@@ -580,7 +589,7 @@ impl CatalogWorld {
             return;
         }
         host.is_syncing = false;
-        host.durable = host.durable.max(lsn.0);
+        host.last_durable_record = host.last_durable_record.max(lsn.0);
         self.handle_input(host_index, ReplicaInput::Durable { lsn });
         self.send_released(host_index);
         self.schedule_sync(host_index);
@@ -588,7 +597,7 @@ impl CatalogWorld {
 
     fn send_released(&mut self, host_index: usize) {
         let host = &mut self.hosts[host_index];
-        let durable = host.durable;
+        let durable = host.last_durable_record;
         let (ready, held): (Vec<_>, Vec<_>) = std::mem::take(&mut host.gated_messages)
             .into_iter()
             .partition(|(lsn, _, _)| lsn.0 <= durable);
@@ -623,7 +632,7 @@ impl CatalogWorld {
                 bytes
             })
             .collect();
-        host.durable = host.last_record();
+        host.last_durable_record = host.last_record();
         host.is_rewriting = false;
         let lsn = Lsn(host.last_record());
         self.handle_input(host_index, ReplicaInput::Rewritten { lsn });

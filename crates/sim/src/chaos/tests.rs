@@ -115,7 +115,11 @@ fn each_seed_has_its_own_description_and_faults() {
     };
     assert_eq!(first_line(7), first_line(7));
     let descriptions: std::collections::BTreeSet<_> = (0..20).map(first_line).collect();
-    assert_eq!(descriptions.len(), 20, "each seed has a different description");
+    assert_eq!(
+        descriptions.len(),
+        20,
+        "each seed has a different description"
+    );
     let kinds = |seed| {
         generate_world(seed, &profile)
             .fault_plan

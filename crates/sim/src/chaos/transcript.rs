@@ -158,14 +158,21 @@ impl Transcript {
         reason = "most frames name no attempts"
     )]
     fn attempts_in_frame(&self, frame: &Frame) -> Vec<String> {
-        let key = |master: MasterId, task: TaskId| self.tasks.contains(&TaskKey { master, task });
+        let is_selected =
+            |master: MasterId, task: TaskId| self.tasks.contains(&TaskKey { master, task });
         let format_attempts = |master, attempts: &[(TaskId, AttemptNo)]| -> Vec<String> {
-            let selected = attempts.iter().filter(|(task, _)| key(master, *task));
+            let selected = attempts
+                .iter()
+                .filter(|(task, _)| is_selected(master, *task));
             selected
                 .map(|(task, attempt_no)| format!("{task}#{attempt_no}"))
                 .collect()
         };
-        let is_selected_id = |task: &TaskId| self.tasks.iter().any(|key| key.task == *task);
+        let is_selected_id = |task: &TaskId| {
+            self.tasks
+                .iter()
+                .any(|is_selected| is_selected.task == *task)
+        };
         let format_tasks = |tasks: &mut dyn Iterator<Item = TaskId>| -> Vec<String> {
             let selected = tasks.filter(is_selected_id);
             selected.map(|task| task.to_string()).collect()
@@ -175,7 +182,7 @@ impl Transcript {
                 let selected = assign
                     .tasks
                     .iter()
-                    .filter(|task| key(assign.master, task.task));
+                    .filter(|task| is_selected(assign.master, task.task));
                 selected
                     .map(|task| format!("{}#{} as {}", task.task, task.attempt_no, assign.epoch))
                     .collect()
@@ -184,7 +191,7 @@ impl Transcript {
                 let selected = reports
                     .reports
                     .iter()
-                    .filter(|report| key(reports.master, report.task));
+                    .filter(|report| is_selected(reports.master, report.task));
                 selected.map(describe_report).collect()
             }
             Frame::Ack(ack) => format_attempts(ack.master, &ack.attempts),

@@ -68,7 +68,7 @@ pub struct WrittenFiles {
     /// The number of completed steps.
     pub steps: u64,
     /// The hash of the command, the environment and the inputs.
-    source: u64,
+    invocation_hash: u64,
     /// Whether the task has deleted an input, which it does in its first step.
     has_deleted_input: bool,
     /// An input that the task copies unchanged to its first site output (an output that stays at
@@ -109,7 +109,7 @@ impl WrittenFiles {
         let steps = state.map_or(printed_steps, |(state, _)| decode(state.file).1);
         WrittenFiles {
             steps,
-            source: hash_source(run),
+            invocation_hash: hash_invocation(run),
             copied_input: choose_copied_input(run),
             has_deleted_input: checkpoint.layout.is_some(),
             files,
@@ -121,7 +121,8 @@ impl WrittenFiles {
     pub(super) fn advance_to(&mut self, steps: u64) {
         while self.steps < steps {
             self.steps += 1;
-            let line = mix(self.source ^ mix(2 * self.steps + u64::from(self.has_deleted_input)));
+            let line =
+                mix(self.invocation_hash ^ mix(2 * self.steps + u64::from(self.has_deleted_input)));
             for (file, _) in &mut self.files {
                 let before = hash(decode(file.file).0, file.name.as_str().as_bytes());
                 file.file = encode(mix(before ^ line), self.steps);
@@ -181,7 +182,7 @@ impl WrittenFiles {
             withheld: 0,
             layout: self
                 .has_deleted_input
-                .then(|| checkpoint_file("deletions", self.source)),
+                .then(|| checkpoint_file("deletions", self.invocation_hash)),
             stdout: Some(checkpoint_file("stdout", self.stdout)),
             stderr: None,
             run_time,
@@ -264,7 +265,7 @@ fn choose_copied_input(run: &Invocation<'_>) -> Option<FileRef> {
 }
 
 /// Hashes a program's arguments, environment and inputs, independently of the order of the inputs.
-fn hash_source(run: &Invocation<'_>) -> u64 {
+fn hash_invocation(run: &Invocation<'_>) -> u64 {
     let files = run
         .files
         .iter()

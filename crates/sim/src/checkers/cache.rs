@@ -35,20 +35,20 @@ pub struct CacheChecker {
     disk_full: BTreeSet<ActorId>,
     /// Actors that return new leases immediately, because they are shutting down or restricted by
     /// site rules.
-    refusing: BTreeSet<ActorId>,
+    refusing_actors: BTreeSet<ActorId>,
     /// Actors that are shutting down, and so keep refusing leases even if their rules change.
-    leaving: BTreeSet<ActorId>,
+    terminating_actors: BTreeSet<ActorId>,
     /// A foreman's previous lease for a task, kept here after a later attempt of the task was
     /// assigned.
-    replaced: BTreeMap<(ActorId, TaskKey), Lease>,
+    replaced_leases: BTreeMap<(ActorId, TaskKey), Lease>,
     /// Pairs of a foreman and a task, where a child has told the foreman after a reconnect that the
     /// task is still running. The foreman may keep (adopt) that attempt, and refuse a new lease for
     /// the task.
-    listed: BTreeSet<(ActorId, TaskKey)>,
+    reported_running: BTreeSet<(ActorId, TaskKey)>,
     /// The attempts assigned to each foreman.
-    assigned: BTreeSet<(ActorId, AttemptId)>,
+    assigned_attempts: BTreeSet<(ActorId, AttemptId)>,
     /// The inputs and checkpoints of the attempts that a foreman may restart without its master.
-    restarted: BTreeMap<(ActorId, TaskKey), Vec<Digest>>,
+    restart_files: BTreeMap<(ActorId, TaskKey), Vec<Digest>>,
     features: BTreeMap<ActorId, BTreeSet<String>>,
     /// Files of results that no parent has acknowledged.
     results: BTreeMap<(ActorId, AttemptId), Vec<Digest>>,
@@ -59,7 +59,7 @@ pub struct CacheChecker {
     site_outputs: BTreeSet<(ActorId, MasterId, Digest)>,
     /// The files in unanswered `WriteData` requests, keyed by `(foreman, parent, request ID)`. A
     /// duplicated request has two entries.
-    writes: BTreeMap<(ActorId, ActorId, u64), Vec<Digest>>,
+    pending_writes: BTreeMap<(ActorId, ActorId, u64), Vec<Digest>>,
 }
 
 #[derive(Debug)]
@@ -91,17 +91,17 @@ impl CacheChecker {
             epochs: BTreeMap::new(),
             leases: BTreeMap::new(),
             disk_full: BTreeSet::new(),
-            refusing: BTreeSet::new(),
-            leaving: BTreeSet::new(),
-            replaced: BTreeMap::new(),
-            listed: BTreeSet::new(),
-            assigned: BTreeSet::new(),
-            restarted: BTreeMap::new(),
+            refusing_actors: BTreeSet::new(),
+            terminating_actors: BTreeSet::new(),
+            replaced_leases: BTreeMap::new(),
+            reported_running: BTreeSet::new(),
+            assigned_attempts: BTreeSet::new(),
+            restart_files: BTreeMap::new(),
             features: actors.features.clone(),
             results: BTreeMap::new(),
             outputs: BTreeMap::new(),
             site_outputs: BTreeSet::new(),
-            writes: BTreeMap::new(),
+            pending_writes: BTreeMap::new(),
         }
     }
 
@@ -134,10 +134,10 @@ impl CacheChecker {
         let site_outputs = self.site_outputs.iter();
         let site_outputs =
             site_outputs.filter_map(|(at, _, digest)| (*at == actor).then_some(digest));
-        let written = self.writes.iter().filter(|(key, _)| key.0 == actor);
-        let outputs = outputs.chain(written.flat_map(|(_, files)| files));
-        let restarted = self.restarted.iter().filter(|(key, _)| key.0 == actor);
-        let inputs = inputs.chain(restarted.flat_map(|(_, files)| files));
+        let actor_writes = self.pending_writes.iter().filter(|(key, _)| key.0 == actor);
+        let outputs = outputs.chain(actor_writes.flat_map(|(_, files)| files));
+        let actor_restart_files = self.restart_files.iter().filter(|(key, _)| key.0 == actor);
+        let inputs = inputs.chain(actor_restart_files.flat_map(|(_, files)| files));
         let needed: BTreeSet<&Digest> = inputs.chain(outputs).chain(site_outputs).collect();
         held.iter()
             .filter(|(digest, _)| !needed.contains(digest))
@@ -153,7 +153,10 @@ impl CacheChecker {
                 frame: Frame::WriteData(request),
                 ..
             } => {
-                let files = self.writes.entry((*to, *from, request.ask)).or_default();
+                let files = self
+                    .pending_writes
+                    .entry((*to, *from, request.ask))
+                    .or_default();
                 files.extend(request.write.iter().map(|write| write.version.file.digest));
             }
             Observation::FrameSent {
@@ -162,7 +165,7 @@ impl CacheChecker {
                 frame: Frame::DataWritten(answer),
                 ..
             } => {
-                self.writes
+                self.pending_writes
                     .get_mut(&(*from, *to, answer.ask))
                     .and_then(Vec::pop);
             }
@@ -251,9 +254,9 @@ impl CacheChecker {
 
     fn on_process_killed(&mut self, actor: &ActorId) {
         self.disk_full.remove(actor);
-        self.leaving.remove(actor);
+        self.terminating_actors.remove(actor);
         if self.workers.contains(actor) {
-            self.refusing.remove(actor);
+            self.refusing_actors.remove(actor);
         }
         self.leases.retain(|(holder, _), _| holder != actor);
         self.epochs.retain(|(holder, _), _| holder != actor);
@@ -264,7 +267,7 @@ impl CacheChecker {
 
     fn on_operator_action(&mut self, actor: ActorId, action: &OperatorAction) {
         if matches!(action, OperatorAction::Terminate) {
-            self.leaving.insert(actor);
+            self.terminating_actors.insert(actor);
         }
         match action {
             OperatorAction::SetRules(rules)
@@ -274,10 +277,10 @@ impl CacheChecker {
                         ..SiteRules::default()
                     }) =>
             {
-                self.refusing.remove(&actor);
+                self.refusing_actors.remove(&actor);
             }
             OperatorAction::SetRules(_) | OperatorAction::Terminate => {
-                self.refusing.insert(actor);
+                self.refusing_actors.insert(actor);
                 self.mark_uncertain(actor, |_| true);
             }
             _ => {}
@@ -317,7 +320,7 @@ impl CacheChecker {
             Ok(SpoolEvent::Spooled(results)) => {
                 for result in results {
                     self.result_held(actor, result.attempt, &result.ran);
-                    self.restarted.remove(&(actor, result.attempt.key));
+                    self.restart_files.remove(&(actor, result.attempt.key));
                 }
             }
             Ok(SpoolEvent::Reserve(master, event)) => {
@@ -339,11 +342,11 @@ impl CacheChecker {
         if let ReserveEvent::Added(batch) = event {
             for task in &batch.tasks {
                 let attempt = AttemptId::new(master, task.task, task.attempt_no);
-                if self.assigned.contains(&(actor, attempt)) {
+                if self.assigned_attempts.contains(&(actor, attempt)) {
                     let inputs = batch.templates[&task.template]
                         .files()
                         .chain(task.body.files());
-                    self.restarted
+                    self.restart_files
                         .entry((actor, attempt.key))
                         .or_default()
                         .extend(inputs.map(|input| input.file.digest));
@@ -351,7 +354,7 @@ impl CacheChecker {
             }
         } else if let ReserveEvent::Saved(task, _, saved) = event {
             let files = self
-                .restarted
+                .restart_files
                 .entry((actor, TaskKey { master, task }))
                 .or_default();
             files.extend(saved.ran.files().map(|file| file.digest));
@@ -370,7 +373,7 @@ impl CacheChecker {
                     .held
                     .iter()
                     .filter(|held| held.run_time > Span::ZERO);
-                self.listed
+                self.reported_running
                     .extend(running.map(|held| (to, held.attempt.key)));
             }
             Frame::Cancel(cancel) => {
@@ -466,7 +469,7 @@ impl CacheChecker {
                 task: task.task,
             };
             if self.foremen.contains(&to) {
-                self.assigned.insert((
+                self.assigned_attempts.insert((
                     to,
                     AttemptId {
                         key,
@@ -483,9 +486,9 @@ impl CacheChecker {
             };
             // The receiver may refuse the lease. For example, a foreman keeps an adopted attempt
             // instead if that attempt has made much progress.
-            let is_refused = self.listed.remove(&(to, key))
-                || self.refusing.contains(&to)
-                || self.leaving.contains(&to)
+            let is_refused = self.reported_running.remove(&(to, key))
+                || self.refusing_actors.contains(&to)
+                || self.terminating_actors.contains(&to)
                 || self
                     .features
                     .get(&to)
@@ -514,7 +517,7 @@ impl CacheChecker {
             {
                 // Track both leases, because a foreman keeps the earlier attempt if it has made
                 // much progress.
-                self.replaced.insert((to, key), previous);
+                self.replaced_leases.insert((to, key), previous);
                 self.leases
                     .entry((to, key))
                     .and_modify(|lease| lease.certainty = Certainty::Uncertain);
@@ -548,7 +551,7 @@ impl CacheChecker {
         if lease.is_some_and(|lease| lease.attempt_no == attempt_no) {
             self.leases.remove(&lease_key);
             self.leases
-                .extend(self.replaced.remove(&lease_key).map(|lease| {
+                .extend(self.replaced_leases.remove(&lease_key).map(|lease| {
                     (
                         lease_key,
                         Lease {
@@ -558,11 +561,11 @@ impl CacheChecker {
                     )
                 }));
         } else if self
-            .replaced
+            .replaced_leases
             .get(&lease_key)
             .is_some_and(|lease| lease.attempt_no == attempt_no)
         {
-            self.replaced.remove(&lease_key);
+            self.replaced_leases.remove(&lease_key);
         }
     }
 

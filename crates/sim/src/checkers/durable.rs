@@ -16,13 +16,13 @@ use crate::checkers::{Facts, Findings};
 /// The results that foremen have made durable.
 #[derive(Debug, Default)]
 pub struct DurabilityChecker {
-    spooled: BTreeSet<(ActorId, AttemptId)>,
+    durable_results: BTreeSet<(ActorId, AttemptId)>,
     /// The run time in each attempt's last durable checkpoint, keyed by `(foreman, attempt)`. Has
     /// entries only for attempts that the foreman may restart without its master.
-    saved: BTreeMap<(ActorId, AttemptId), Span>,
+    durable_checkpoints: BTreeMap<(ActorId, AttemptId), Span>,
     /// The checkpointed run time in each interrupted attempt's report, keyed by `(foreman, child,
     /// attempt)`.
-    interruptions: BTreeMap<(ActorId, ActorId, AttemptId), Span>,
+    reported_checkpoints: BTreeMap<(ActorId, ActorId, AttemptId), Span>,
 }
 
 impl DurabilityChecker {
@@ -53,9 +53,9 @@ impl DurabilityChecker {
                     if let AttemptEnd::Ran(ran) = &report.end
                         && ran.is_interrupted()
                     {
-                        self.interruptions.insert(key, saved_time(ran));
+                        self.reported_checkpoints.insert(key, saved_time(ran));
                     } else {
-                        self.interruptions.remove(&key);
+                        self.reported_checkpoints.remove(&key);
                     }
                 }
             }
@@ -67,7 +67,9 @@ impl DurabilityChecker {
             } if facts.actors.queue_of(*from).is_none() => {
                 self.check_ack(*from, *to, ack, findings)
             }
-            Observation::DiskLost { actor } => self.spooled.retain(|(foreman, _)| foreman != actor),
+            Observation::DiskLost { actor } => {
+                self.durable_results.retain(|(foreman, _)| foreman != actor)
+            }
             Observation::FrameSent { from, frame, .. } => {
                 self.check_frame(facts, *from, frame, findings)
             }
@@ -78,17 +80,17 @@ impl DurabilityChecker {
     fn track_spool_record(&mut self, foreman: ActorId, record: &[u8]) {
         match SpoolEvent::decode(record) {
             Ok(SpoolEvent::Spooled(results)) => self
-                .spooled
+                .durable_results
                 .extend(results.iter().map(|result| (foreman, result.attempt))),
             Ok(SpoolEvent::Reserve(master, ReserveEvent::Added(batch))) => {
                 for task in batch.tasks {
-                    self.saved
+                    self.durable_checkpoints
                         .entry((foreman, AttemptId::new(master, task.task, task.attempt_no)))
                         .or_default();
                 }
             }
             Ok(SpoolEvent::Reserve(master, ReserveEvent::Saved(task, attempt_no, saved))) => {
-                self.saved.insert(
+                self.durable_checkpoints.insert(
                     (foreman, AttemptId::new(master, task, attempt_no)),
                     saved_time(&saved.ran),
                 );
@@ -156,9 +158,10 @@ impl DurabilityChecker {
                 key,
                 attempt_no: *attempt_no,
             };
-            let reported = self.interruptions.get(&(foreman, child, attempt));
-            let is_saved = reported.is_some() && reported <= self.saved.get(&(foreman, attempt));
-            if !is_saved && !self.spooled.contains(&(foreman, attempt)) {
+            let reported = self.reported_checkpoints.get(&(foreman, child, attempt));
+            let is_saved =
+                reported.is_some() && reported <= self.durable_checkpoints.get(&(foreman, attempt));
+            if !is_saved && !self.durable_results.contains(&(foreman, attempt)) {
                 let description = format!(
                     "foreman {} acknowledges {attempt}, which is not durable",
                     foreman.0

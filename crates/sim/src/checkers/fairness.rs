@@ -25,7 +25,7 @@ pub struct FairnessChecker {
     running: BTreeMap<AttemptId, u64>,
     counted_until: Time,
     /// How long a waiting master may go without any of its tasks starting.
-    start_max: Span,
+    start_wait_max: Span,
     /// The longest wait for a start while others ran tasks.
     longest_wait: Span,
 }
@@ -70,7 +70,7 @@ impl FairnessChecker {
     /// Creates a checker for masters whose runs take at most `longest` each.
     pub fn new(actors: &ActorsByRole, longest: Span) -> Self {
         let masters = actors.masters.iter();
-        let turn = longest.0 + PREFETCH_MAX.0;
+        let round = longest.0 + PREFETCH_MAX.0;
         Self {
             masters: masters
                 .map(|(actor, _)| (*actor, MasterShare::default()))
@@ -78,7 +78,7 @@ impl FairnessChecker {
             actors: actors.clone(),
             running: BTreeMap::new(),
             counted_until: Time(0),
-            start_max: Span(2 * turn * actors.masters.len() as u64) + START_SLACK,
+            start_wait_max: Span(2 * round * actors.masters.len() as u64) + START_SLACK,
             longest_wait: Span(0),
         }
     }
@@ -149,7 +149,7 @@ impl FairnessChecker {
         cores_milli: u64,
         findings: &mut Findings<'_>,
     ) {
-        let (start_max, wait_before) = (self.start_max, self.longest_wait);
+        let (start_max, wait_before) = (self.start_wait_max, self.longest_wait);
         let Some(master) = self.master_of(key) else {
             return;
         };

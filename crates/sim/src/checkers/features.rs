@@ -26,7 +26,7 @@ pub struct FeatureTracker {
     last_starts: BTreeMap<String, Time>,
     epochs: BTreeMap<MasterId, Epoch>,
     /// The tasks that were open when each master's journal was compacted.
-    compacted: BTreeMap<ActorId, Vec<TaskKey>>,
+    open_at_compaction: BTreeMap<ActorId, Vec<TaskKey>>,
     /// Attempts that a parent has asked to stop with a `Vacate` frame.
     vacated: BTreeSet<AttemptId>,
     /// Attempts that were leased before their predecessors had ended. This cannot be inferred
@@ -127,7 +127,7 @@ impl FeatureTracker {
                 self.on_operator_action(facts, actor, action)
             }
             Observation::ProcessStarted { actor, .. } => {
-                for key in self.compacted.remove(&actor).unwrap_or_default() {
+                for key in self.open_at_compaction.remove(&actor).unwrap_or_default() {
                     if facts
                         .book
                         .get(key)
@@ -157,10 +157,10 @@ impl FeatureTracker {
                 }
             }
             OperatorAction::Compact => {
-                self.compacted.insert(actor, open.collect());
+                self.open_at_compaction.insert(actor, open.collect());
             }
             OperatorAction::Restore => {
-                self.compacted.remove(&actor);
+                self.open_at_compaction.remove(&actor);
                 open.for_each(|key| self.add(facts, key, Feature::Restore));
             }
             _ => {}

@@ -18,10 +18,10 @@ use crate::checkers::{Facts, Findings};
 #[derive(Debug, Default)]
 pub(super) struct HostFaultChecker {
     /// When each task failed because its program was missing.
-    failed: BTreeMap<TaskKey, Vec<Time>>,
+    missing_program_times: BTreeMap<TaskKey, Vec<Time>>,
     /// How often each task was handed back to a parent. A site that hands a task back forgets how
     /// often it has moved the task.
-    returns: BTreeMap<TaskKey, usize>,
+    return_counts: BTreeMap<TaskKey, usize>,
 }
 
 impl HostFaultChecker {
@@ -48,7 +48,10 @@ impl HostFaultChecker {
             Observation::RunEnded {
                 attempt, result, ..
             } if result.result == Err(Failure::Exit(EXIT_NOT_FOUND)) => {
-                self.failed.entry(attempt.key).or_default().push(now);
+                self.missing_program_times
+                    .entry(attempt.key)
+                    .or_default()
+                    .push(now);
             }
             Observation::FrameSent {
                 frame: Frame::Reports(frame),
@@ -58,7 +61,10 @@ impl HostFaultChecker {
                 let lost = (frame.reports.iter())
                     .filter(|report| matches!(report.end, AttemptEnd::Lost(_)));
                 for task in lost.map(|report| report.task) {
-                    *self.returns.entry(TaskKey { master, task }).or_default() += 1;
+                    *self
+                        .return_counts
+                        .entry(TaskKey { master, task })
+                        .or_default() += 1;
                 }
             }
             _ => {}
@@ -75,7 +81,9 @@ impl HostFaultChecker {
         outcome: &Outcome,
         findings: &mut Findings<'_>,
     ) {
-        let (Some(failure_times), Some(task)) = (self.failed.get(&key), facts.book.get(key)) else {
+        let (Some(failure_times), Some(task)) =
+            (self.missing_program_times.get(&key), facts.book.get(key))
+        else {
             return;
         };
         let submitted = &*task.description;
@@ -93,7 +101,7 @@ impl HostFaultChecker {
             failure_times.len(),
             usize::from(submitted.template.policy.retries) + 1,
         );
-        let returns = self.returns.get(&key).copied().unwrap_or(0);
+        let returns = self.return_counts.get(&key).copied().unwrap_or(0);
         let has_single_worker = facts.actors.workers_of(key.master).count() == 1;
         let moves_max = if has_single_worker {
             0

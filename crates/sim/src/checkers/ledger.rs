@@ -27,13 +27,13 @@ pub struct OutcomeChecker {
     /// Acknowledgements that reached the worker.
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
     /// Failed attempts that a foreman may rerun on another host, although they were acknowledged.
-    movable: BTreeSet<AttemptId>,
+    rerunnable_attempts: BTreeSet<AttemptId>,
     /// The attempts in each site's reserve (tasks that the site may start without the master). An
     /// entry is removed when the master leases or acknowledges the attempt.
     ///
     /// The master may lease such an attempt without knowing that the site has already run it. The
     /// lease is allowed, but the site must not run the attempt again.
-    reserved: BTreeSet<(ActorId, AttemptId)>,
+    reserve_attempts: BTreeSet<(ActorId, AttemptId)>,
     /// The outputs that are delivered to a user. Other outputs may stay at their sites.
     result_files: BTreeSet<Digest>,
     /// The outputs that may stay at their sites. A checkpoint may also contain these files.
@@ -153,7 +153,7 @@ impl OutcomeChecker {
                 && facts.actors.foremen.contains(&receiver)
             {
                 let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
-                self.movable.insert(attempt);
+                self.rerunnable_attempts.insert(attempt);
             }
         }
     }
@@ -174,7 +174,7 @@ impl OutcomeChecker {
                     check_assign(facts.book, assign, queued_at, findings);
                 }
             }
-            (Frame::Reserve(reserve), Some(master)) => self.reserved.extend(
+            (Frame::Reserve(reserve), Some(master)) => self.reserve_attempts.extend(
                 reserve
                     .added
                     .tasks
@@ -197,7 +197,7 @@ impl OutcomeChecker {
             ),
             (Frame::Ack(ack), _) => {
                 for attempt in ended_attempts(facts, ack) {
-                    self.reserved.remove(&(to, attempt));
+                    self.reserve_attempts.remove(&(to, attempt));
                     self.acknowledged_runs
                         .entry(attempt)
                         .or_insert(findings.now);
@@ -257,7 +257,7 @@ impl OutcomeChecker {
     ) {
         let (attempt, uid) = (run.attempt, ChaosTask::from_argv(&run.argv).task_uid);
         if self.acknowledged_to_worker.contains(&(worker, attempt))
-            && !self.movable.contains(&attempt)
+            && !self.rerunnable_attempts.contains(&attempt)
         {
             let description = format!(
                 "{attempt} was acknowledged to worker {} and runs there again",
@@ -296,10 +296,10 @@ impl OutcomeChecker {
             // have ended.
             let may_speculate =
                 (book.get(attempt.key)).is_some_and(|task| task.description.template.speculation);
-            let was_reserved = self.reserved.remove(&(to, attempt));
+            let was_reserved = self.reserve_attempts.remove(&(to, attempt));
             if !may_speculate
                 && !was_reserved
-                && !self.movable.contains(&attempt)
+                && !self.rerunnable_attempts.contains(&attempt)
                 && self
                     .acknowledged_runs
                     .get(&attempt)

@@ -21,7 +21,7 @@ pub struct OrderChecker {
     last_starts: BTreeMap<AttemptId, Time>,
     first_successes: BTreeMap<AttemptId, Time>,
     /// The `task_uid`s of the tasks whose successful result a foreman has made durable.
-    spooled: BTreeSet<u64>,
+    durable_at_site: BTreeSet<u64>,
 }
 
 impl OrderChecker {
@@ -45,7 +45,7 @@ impl OrderChecker {
                 if let Ok(SpoolEvent::Spooled(results)) = SpoolEvent::decode(record) {
                     let successes = results.iter().filter(|spooled| spooled.ran.result.is_ok());
                     let tasks = successes.filter_map(|spooled| facts.book.get(spooled.attempt.key));
-                    self.spooled.extend(tasks.map(BookedTask::uid));
+                    self.durable_at_site.extend(tasks.map(BookedTask::uid));
                 }
             }
             Observation::RunStarted { run, .. } => {
@@ -65,7 +65,7 @@ impl OrderChecker {
     fn check_start(&self, book: &TaskBook, attempt: AttemptId, findings: &mut Findings<'_>) {
         let master = attempt.key.master;
         let is_durable = |key: &TaskKey| {
-            let is_spooled = |task: &BookedTask| self.spooled.contains(&task.uid());
+            let is_spooled = |task: &BookedTask| self.durable_at_site.contains(&task.uid());
             book.get(*key).is_none_or(is_spooled) || success_of(book, *key).is_some()
         };
         // Skip restored masters, because a restore rolls back outcomes.

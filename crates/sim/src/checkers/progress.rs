@@ -22,7 +22,7 @@ pub struct ProgressChecker {
 #[derive(Debug, Default)]
 struct Progress {
     /// Each attempt's last known run time, and when it was observed.
-    clocks: BTreeMap<AttemptNo, (Span, Time)>,
+    run_times: BTreeMap<AttemptNo, (Span, Time)>,
     /// The times at which the master has leased attempts.
     leased_at: BTreeMap<AttemptNo, Time>,
     /// Attempts that the master has cancelled.
@@ -31,7 +31,7 @@ struct Progress {
     /// saved.
     reported: BTreeMap<AttemptNo, (Time, Span)>,
     /// The last checkpoint that the master acknowledged: its attempt, arrival time and run time.
-    saved: Option<(AttemptNo, Time, Span)>,
+    acknowledged_checkpoint: Option<(AttemptNo, Time, Span)>,
     /// Whether any result has reached the master.
     has_result: bool,
     /// The attempt that is furthest along according to an inventory, as `(attempt, reporting child,
@@ -62,7 +62,7 @@ impl ProgressChecker {
                         .get(attempt.key)
                         .is_some_and(|task| task.description.template.in_place.is_none())
                         && !failures.is_cancelled(attempt.key)
-                        && is_unchanged(facts, attempt)
+                        && is_progress_valid(facts, attempt)
                     {
                         findings.add(
                             "progress",
@@ -110,7 +110,7 @@ impl ProgressChecker {
                 for task in &assign.tasks {
                     let progress = self.progress_mut(assign.master, task.task);
                     progress
-                        .clocks
+                        .run_times
                         .entry(task.attempt_no)
                         .or_insert((task.body.saved_time(), queued_at));
                     progress
@@ -123,7 +123,7 @@ impl ProgressChecker {
                 for (task, attempt_no) in &ack.attempts {
                     let progress = self.progress_mut(ack.master, *task);
                     if let Some((at, run_time)) = progress.reported.remove(attempt_no) {
-                        progress.saved = Some((*attempt_no, at, run_time));
+                        progress.acknowledged_checkpoint = Some((*attempt_no, at, run_time));
                     }
                 }
             }
@@ -174,7 +174,7 @@ impl ProgressChecker {
             *run_time + Span(now.since(*at).0 * 12 / 10) < held.run_time
         };
         let mut others = progress
-            .clocks
+            .run_times
             .iter()
             .filter(|(other, _)| **other != attempt_no)
             .peekable();
@@ -187,7 +187,7 @@ impl ProgressChecker {
             progress.leader = Some((attempt_no, child, now));
         }
         let clock = progress
-            .clocks
+            .run_times
             .entry(attempt_no)
             .or_insert((held.run_time, now));
         if clock.0 + now.since(clock.1) < held.run_time {
@@ -201,7 +201,7 @@ impl ProgressChecker {
         let Some((progress, (saving_attempt, at, run_time))) = self
             .tasks
             .get(&key)
-            .and_then(|progress| Some((progress, progress.saved?)))
+            .and_then(|progress| Some((progress, progress.acknowledged_checkpoint?)))
         else {
             return;
         };
@@ -218,7 +218,7 @@ impl ProgressChecker {
         // lost link and never observed.
         let is_next = is_next && (attempt_no.n == 1 || saving_attempt.n + 1 == attempt_no.n);
         let is_kept =
-            !progress.cancelled.contains(&saving_attempt) && is_unchanged(facts, run.attempt);
+            !progress.cancelled.contains(&saving_attempt) && is_progress_valid(facts, run.attempt);
         if is_next && is_kept && run.saved_time() < run_time {
             findings.add(
                 "progress",
@@ -240,7 +240,7 @@ impl ProgressChecker {
 /// Returns whether a task's earlier progress is still usable. It is not if the task has ended or
 /// got new inputs, or if its master was restored from a backup. Moving a master invalidates only
 /// the progress of tasks with dependencies.
-fn is_unchanged(facts: Facts<'_>, attempt: AttemptId) -> bool {
+fn is_progress_valid(facts: Facts<'_>, attempt: AttemptId) -> bool {
     let (book, master) = (facts.book, attempt.key.master);
     let is_open = book
         .get(attempt.key)

@@ -14,13 +14,13 @@ use crate::chaos_task::SEATS;
 #[derive(Debug, Default)]
 pub struct ReserveChecker {
     /// The unused reserve entries of each foreman, with the master that sent them.
-    unused: BTreeMap<(ActorId, AttemptId), ActorId>,
+    unused_entries: BTreeMap<(ActorId, AttemptId), ActorId>,
     /// When each link came up, by actor and peer.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
     /// Foremen that have lost the link to a child, and are exempt from the check. Such a foreman
     /// may have used its reserve legitimately earlier, in a frame that was lost before this checker
     /// saw it.
-    interrupted: BTreeSet<ActorId>,
+    exempt_foremen: BTreeSet<ActorId>,
 }
 
 impl ReserveChecker {
@@ -37,7 +37,7 @@ impl ReserveChecker {
             Observation::LinkDown { actor, peer } => {
                 self.linked_since.remove(&(actor, peer));
                 if facts.actors.queue_of(peer).is_none() {
-                    self.interrupted.insert(actor);
+                    self.exempt_foremen.insert(actor);
                 }
             }
             Observation::ProcessKilled { actor } => self
@@ -55,7 +55,7 @@ impl ReserveChecker {
                 ..
             } => {
                 for task in &assign.tasks {
-                    self.unused.remove(&(
+                    self.unused_entries.remove(&(
                         to,
                         AttemptId::new(assign.master, task.task, task.attempt_no),
                     ));
@@ -69,12 +69,12 @@ impl ReserveChecker {
             } => {
                 for task in &assign.tasks {
                     let attempt = AttemptId::new(assign.master, task.task, task.attempt_no);
-                    if let Some(master) = self.unused.remove(&(from, attempt))
+                    if let Some(master) = self.unused_entries.remove(&(from, attempt))
                         && self
                             .linked_since
                             .get(&(from, master))
                             .is_some_and(|since| *since < queued_at)
-                        && !self.interrupted.contains(&from)
+                        && !self.exempt_foremen.contains(&from)
                     {
                         findings.add(
                             "reserves",
@@ -100,7 +100,7 @@ impl ReserveChecker {
     ) {
         for task in &change.added.tasks {
             let attempt = AttemptId::new(change.master, task.task, task.attempt_no);
-            self.unused.insert((foreman, attempt), master);
+            self.unused_entries.insert((foreman, attempt), master);
             let Some(entry) = facts.book.get(attempt.key) else {
                 continue;
             };

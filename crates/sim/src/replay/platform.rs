@@ -172,7 +172,7 @@ impl Platform {
         if histories.is_empty() {
             for (name, hosts) in estimate.hosts.clone() {
                 let mut history = WorkerHistory::default();
-                let workers = estimate.workers(estimate.task_cores, hosts.len() as u32);
+                let workers = estimate.workers(estimate.max_task_cores, hosts.len() as u32);
                 history.change(Span::ZERO, &WorkerCounts::new(), &workers);
                 histories.push((
                     Site {
@@ -217,9 +217,9 @@ impl WorkerChoice {
 struct ShapeEstimator<'a> {
     /// The workers that have run tasks, by site.
     hosts: BTreeMap<&'a String, BTreeSet<&'a String>>,
-    task_cores: u32,
-    task_bytes: u64,
-    task_gpus: u32,
+    max_task_cores: u32,
+    max_task_memory_bytes: u64,
+    max_task_gpus: u32,
     choice: WorkerChoice,
     is_used: bool,
 }
@@ -228,17 +228,18 @@ impl<'a> ShapeEstimator<'a> {
     fn new(tasks: &'a BTreeMap<TaskId, LoggedTask>, choice: WorkerChoice) -> Self {
         let mut estimate = ShapeEstimator {
             hosts: BTreeMap::new(),
-            task_cores: 1,
-            task_bytes: 1,
-            task_gpus: 0,
+            max_task_cores: 1,
+            max_task_memory_bytes: 1,
+            max_task_gpus: 0,
             choice,
             is_used: false,
         };
         for task in tasks.values() {
             let (record, settings) = (&task.record, task.settings());
-            estimate.task_cores = estimate.task_cores.max(task.cores());
-            estimate.task_bytes = estimate.task_bytes.max(settings.memory_bytes);
-            estimate.task_gpus = estimate.task_gpus.max(settings.gpus);
+            estimate.max_task_cores = estimate.max_task_cores.max(task.cores());
+            estimate.max_task_memory_bytes =
+                estimate.max_task_memory_bytes.max(settings.memory_bytes);
+            estimate.max_task_gpus = estimate.max_task_gpus.max(settings.gpus);
             if !record.host.is_empty() {
                 estimate
                     .hosts
@@ -263,7 +264,7 @@ impl<'a> ShapeEstimator<'a> {
                 .all(|change| change.slots.is_multiple_of(*cores))
         };
         let cores = (1..=(slots / hosts_seen).min(10_000)).rfind(divides);
-        cores.unwrap_or(1).max(self.task_cores).min(slots)
+        cores.unwrap_or(1).max(self.max_task_cores).min(slots)
     }
 
     /// Returns `count` workers with enough memory that it never limits a task.
@@ -272,8 +273,8 @@ impl<'a> ShapeEstimator<'a> {
         let cores = self.choice.cores.unwrap_or(cores);
         let shape = Resources {
             cores_milli: cores.saturating_mul(1_000),
-            gpus: self.task_gpus,
-            memory_bytes: self.task_bytes.saturating_mul(cores.into()),
+            gpus: self.max_task_gpus,
+            memory_bytes: self.max_task_memory_bytes.saturating_mul(cores.into()),
             disk_bytes: 0,
         };
         [(shape, count.min(WORKERS_MAX))].into()

@@ -191,7 +191,7 @@ impl ScenarioBuilder<'_> {
                     spec.processor_speed,
                     &format!("master {}", spec.name),
                 );
-                self.world.observer.set_queue(master, queue);
+                self.world.observer.set_master_id(master, queue);
             }
         }
     }

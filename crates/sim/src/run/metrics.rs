@@ -152,7 +152,10 @@ impl RunMetrics {
 
     /// Adds a category to the report.
     pub fn add_category(&mut self, name: &str) {
-        let group = self.attempts.groups.number(GroupKind::Category, name);
+        let group = self
+            .attempts
+            .groups
+            .index_or_insert(GroupKind::Category, name);
         self.categories.insert(name.to_owned(), group);
     }
 
@@ -388,10 +391,13 @@ impl RunMetrics {
         }
     }
 
-    pub fn set_queue(&mut self, actor: ActorId, queue: MasterId) {
+    pub fn set_master_id(&mut self, actor: ActorId, queue: MasterId) {
         self.actors[actor.0].queue = queue;
         let kind = self.traffic.name_of(self.kind_of_actor[actor.0]);
-        let group = self.attempts.groups.number(GroupKind::Master, kind);
+        let group = self
+            .attempts
+            .groups
+            .index_or_insert(GroupKind::Master, kind);
         self.masters.insert(queue, group);
     }
 

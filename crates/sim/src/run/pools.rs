@@ -96,7 +96,7 @@ struct Pool {
     /// The time until which no worker starts.
     closed_until: Time,
     rng: Rng,
-    kept: Option<OnDemandPool>,
+    on_demand_pool: Option<OnDemandPool>,
 }
 
 #[derive(Debug)]
@@ -106,7 +106,7 @@ struct Pilot {
     /// When the pool first saw the worker idle.
     idle_since: Option<Time>,
     /// The pilot is restarted after an eviction until this time.
-    returns_until: Time,
+    restarts_until: Time,
     sessions: u32,
     is_up: bool,
     is_gone: bool,
@@ -194,7 +194,7 @@ impl Pools {
             ended_at: None,
             closed_until: Time(0),
             rng,
-            kept: on_demand,
+            on_demand_pool: on_demand,
         });
         self.schedule_closures(pool, from);
         for _ in 0..spec.initial_workers {
@@ -372,7 +372,7 @@ impl Pools {
         self.event_queue.schedule(now + self.poll_interval, next);
         self.dismiss_idle(pool, world);
         let Pool {
-            kept: on_demand,
+            on_demand_pool: on_demand,
             pilots,
             ..
         } = &mut self.pools[pool];
@@ -415,12 +415,12 @@ impl Pools {
         for (job, shape) in requests.submit {
             let pilot = self.enqueue_pilot(pool, now);
             self.pools[pool].pilots[pilot].shape = shape;
-            if let Some(on_demand) = &mut self.pools[pool].kept {
+            if let Some(on_demand) = &mut self.pools[pool].on_demand_pool {
                 on_demand.pilots.insert(job, pilot);
             }
         }
         for job in requests.cancel {
-            let on_demand = self.pools[pool].kept.as_ref();
+            let on_demand = self.pools[pool].on_demand_pool.as_ref();
             if let Some(pilot) = on_demand.and_then(|on_demand| on_demand.pilots.get(&job)) {
                 self.remove_pilot(pool, *pilot, world);
             }
@@ -431,7 +431,7 @@ impl Pools {
     fn dismiss_idle(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
         let Pool {
-            kept: on_demand,
+            on_demand_pool: on_demand,
             pilots,
             ..
         } = &mut self.pools[pool];
@@ -461,7 +461,7 @@ impl Pools {
     pub fn job_time(&self) -> BTreeMap<String, JobTime> {
         let mut times: BTreeMap<String, JobTime> = BTreeMap::new();
         for pool in &self.pools {
-            if let Some(on_demand) = &pool.kept {
+            if let Some(on_demand) = &pool.on_demand_pool {
                 let sum = times.entry(pool.spec.name.clone()).or_default();
                 sum.add(&on_demand.time());
             }
@@ -493,7 +493,7 @@ impl Pools {
             actor: NOT_STARTED,
             shape: pool_state.spec.shape(),
             idle_since: None,
-            returns_until: lifetime.map_or(at, |lifetime| at + lifetime),
+            restarts_until: lifetime.map_or(at, |lifetime| at + lifetime),
             sessions: 0,
             is_up: false,
             is_gone: false,
@@ -636,7 +636,9 @@ impl Pools {
         let actor = self.pools[pool].pilots[pilot].actor;
         // Workers of an on-demand pool always stop gracefully: they either exit by themselves or
         // get SIGTERM when their job is cancelled.
-        if self.pools[pool].spec.eviction_notice.is_some() || self.pools[pool].kept.is_some() {
+        if self.pools[pool].spec.eviction_notice.is_some()
+            || self.pools[pool].on_demand_pool.is_some()
+        {
             world.observer.set_leave_cause(actor, cause);
             world.drain_process(actor);
             let end = PoolEvent::EndSession {
@@ -674,7 +676,7 @@ impl Pools {
                 return self.event_queue.schedule(now.max(*from), event);
             }
         }
-        let will_restart = pilot_state.returns_until > now || self.pools[pool].closed_until > now;
+        let will_restart = pilot_state.restarts_until > now || self.pools[pool].closed_until > now;
         if will_restart && !self.pools[pool].pilots[pilot].is_gone {
             self.wait_in_queue(pool, pilot, now);
         } else {
@@ -693,13 +695,13 @@ impl Pilot {
 impl Pool {
     /// Returns whether the pool keeps requesting new workers.
     fn requests_more_workers(&self) -> bool {
-        self.kept.is_some() || self.spec.request_interval.is_some()
+        self.on_demand_pool.is_some() || self.spec.request_interval.is_some()
     }
 
     /// Passes the names of an on-demand pool's retired workers to its demand reader. The reader
     /// tells the foreman or master to give these workers no more tasks.
     fn report_retired(&self, world: &mut World<RoleMachine, RunMetrics>) {
-        if let Some(on_demand) = &self.kept
+        if let Some(on_demand) = &self.on_demand_pool
             && let Some(RoleMachine::DemandReader(reader)) =
                 world.state_machine_mut(on_demand.reader)
         {

@@ -85,8 +85,8 @@ mod tests {
     #[test]
     fn replays_recorded_run_times_and_failures() {
         // With one slot, the run times add up. The failing task runs twice.
-        let lengths = [1_000, 300, 2_000];
-        let work = work(&lengths, 1);
+        let run_times_ms = [1_000, 300, 2_000];
+        let work = work(&run_times_ms, 1);
         let report = run_recorded(&scenario(1), &[work], &RunOptions::default());
         assert_eq!((report.received, report.failed), (2, 1));
         assert_eq!(report.assigned, 4, "the failing task is retried once");
@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn large_submits_are_split_into_frames() {
-        let lengths = vec![10; BATCH_MAX + 5];
-        let actions = work(&lengths, usize::MAX).submit_actions(0);
+        let run_times_ms = vec![10; BATCH_MAX + 5];
+        let actions = work(&run_times_ms, usize::MAX).submit_actions(0);
         let sizes = actions.iter().map(|(_, action)| match action {
             UserAction::Submit(_, bodies) => bodies.len(),
             UserAction::SubmitGenerated(..)
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(sizes.collect::<Vec<_>>(), [BATCH_MAX, 5]);
         let report = run_recorded(
             &scenario(64),
-            &[work(&lengths, usize::MAX)],
+            &[work(&run_times_ms, usize::MAX)],
             &RunOptions::default(),
         );
         assert_eq!(report.received, BATCH_MAX as u64 + 5);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     /// Returns tasks with these run times in milliseconds. The task at index `failing` fails.
-    fn work(lengths: &[u64], failing: usize) -> RecordedWork {
+    fn work(run_times_ms: &[u64], failing: usize) -> RecordedWork {
         let result = |n| {
             if n == failing {
                 Err(Failure::Exit(3))
@@ -185,7 +185,7 @@ mod tests {
                 category: "c".to_owned(),
                 ..Template::default()
             },
-            tasks: lengths
+            tasks: run_times_ms
                 .iter()
                 .enumerate()
                 .map(|n| (body(), ran(n)))

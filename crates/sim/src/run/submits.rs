@@ -35,9 +35,9 @@ struct SubmitPlan<'a> {
     free_bytes: usize,
     /// The ID and submit time of each listed task that is part of a dependency graph, by table and
     /// position.
-    listed: BTreeMap<(usize, usize), (TaskId, Span)>,
+    graph_tasks: BTreeMap<(usize, usize), (TaskId, Span)>,
     /// The ID ranges of the generated tasks, by category.
-    generated: BTreeMap<&'a str, Vec<Dependency>>,
+    generated_ranges: BTreeMap<&'a str, Vec<Dependency>>,
 }
 
 /// A listed job, or all generated tasks of a `[[work]]` table. Entries are submitted in sort order.
@@ -119,7 +119,7 @@ impl<'a> SubmitPlan<'a> {
         let dependencies = work
             .after
             .as_deref()
-            .and_then(|category| self.generated.get(category).cloned());
+            .and_then(|category| self.generated_ranges.get(category).cloned());
         let input_bytes = work.own_input_bytes.0;
         let batch_size = BATCH_MAX as u64 / if input_bytes > 0 { 2 } else { 1 };
         for part in 0..work.tasks.div_ceil(batch_size) {
@@ -139,7 +139,7 @@ impl<'a> SubmitPlan<'a> {
                     .push((at, UserAction::SubmitGenerated(Arc::clone(template), batch)));
             }
         }
-        self.generated
+        self.generated_ranges
             .entry(&work.category)
             .or_default()
             .push(Dependency {
@@ -203,7 +203,7 @@ impl<'a> SubmitPlan<'a> {
             });
         }
         if let Some(links) = &job.links {
-            self.listed.insert(
+            self.graph_tasks.insert(
                 (work.table, links.number),
                 (TaskId(self.task_count + 1), job.at),
             );
@@ -214,7 +214,7 @@ impl<'a> SubmitPlan<'a> {
 
     fn add_links(&self, body: &mut TaskBody, work: &WorkSpec, links: &TaskLinks) {
         let dependency_on = |number: usize, kind| {
-            let (task, _) = self.listed[&(work.table, number)];
+            let (task, _) = self.graph_tasks[&(work.table, number)];
             Dependency {
                 first: task,
                 last: task,
@@ -224,7 +224,7 @@ impl<'a> SubmitPlan<'a> {
         // Decide how each input reaches the task. The input is a dependency on its producer if both
         // tasks are submitted at the same time, or if the file stays at a site. Otherwise the user
         // has already downloaded the file, and uploads it as a plain input.
-        let submit_time = |number: usize| self.listed[&(work.table, number)].1;
+        let submit_time = |number: usize| self.graph_tasks[&(work.table, number)].1;
         let writer_of = |file: &LinkedFile| {
             file.writer.filter(|writer| {
                 submit_time(*writer) == submit_time(links.number)

@@ -27,12 +27,12 @@ fn simulate(text: &str, seed: u64) -> RunReport {
 }
 
 /// Runs a scenario with space-separated `KEY=VALUE` overrides. The report lists every task.
-fn simulate_with_overrides(text: &str, changes: &str) -> RunReport {
-    let pairs = changes
+fn simulate_with_overrides(text: &str, overrides: &str) -> RunReport {
+    let pairs = overrides
         .split(' ')
         .filter_map(|change| change.split_once('='));
-    let set = Vec::from_iter(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    let scenario = Scenario::load(text, &set, &mut |_| Err(String::new())).unwrap();
+    let owned_pairs = Vec::from_iter(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let scenario = Scenario::load(text, &owned_pairs, &mut |_| Err(String::new())).unwrap();
     run(
         &scenario,
         &RunOptions {
@@ -348,9 +348,9 @@ at_once = 20
     );
     // Derive the number of long tasks from the mean run time. A long task takes 110 minutes more
     // than a short task.
-    let all = report.received as f64;
-    let long = all * (report.execution_minutes.mean - 10.0) / 110.0;
-    10.0 * (all - long) / (10.0 * (all - long) + 120.0 * long)
+    let all_tasks = report.received as f64;
+    let long_tasks = all_tasks * (report.execution_minutes.mean - 10.0) / 110.0;
+    10.0 * (all_tasks - long_tasks) / (10.0 * (all_tasks - long_tasks) + 120.0 * long_tasks)
 }
 
 #[test]
@@ -389,12 +389,16 @@ cores = 8
         );
     }
     let report = simulate(&text, 1);
-    let alone = report.timeline.iter();
-    let alone = alone.filter(|point| point.at_s > 3_660 && point.running == 1);
-    let first = alone.map(|point| point.at_s).next().expect("the wide task runs");
+    let single_task_points = report.timeline.iter();
+    let single_task_points =
+        single_task_points.filter(|point| point.at_s > 3_660 && point.running == 1);
+    let wide_start_s = single_task_points
+        .map(|point| point.at_s)
+        .next()
+        .expect("the wide task runs");
     // The wide task is submitted after 61 minutes. The small tasks ahead of it start within another
     // hour, and run for at most 15 minutes.
-    assert!(first < 8_640, "{first}");
+    assert!(wide_start_s < 8_640, "{wide_start_s}");
     assert!(report.is_complete);
 }
 
@@ -437,9 +441,13 @@ at_once = 10
 "#,
         1,
     );
-    let early = report.timeline.iter().filter(|point| point.at_s < 7_500);
-    let early = early.map(|point| point.received).max();
-    assert_eq!(early, Some(40), "four rounds at the idle site take 40 min");
+    let early_results = report.timeline.iter().filter(|point| point.at_s < 7_500);
+    let early_results = early_results.map(|point| point.received).max();
+    assert_eq!(
+        early_results,
+        Some(40),
+        "four rounds at the idle site take 40 min"
+    );
 }
 
 /// Run times of microseconds make a worker prefetch many tasks. If longer tasks follow, the

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use muster_proto::Span;
 
 use super::csv_reader;
-use super::job_list::{InvalidJobs, offset_of, parse_instant};
+use super::job_list::{InvalidJobs, parse_instant, time_origin};
 
 /// The hosts of a pool, each with its sorted `(from, to)` intervals of availability.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,8 +46,8 @@ impl HostTimes {
                 hosts.entry(name).or_default().push((from, to));
             }
         }
-        let first = hosts.values().flatten().map(|(from, _)| *from).min();
-        let offset = offset_of(first.ok_or(InvalidJobs::Empty)?);
+        let earliest = hosts.values().flatten().map(|(from, _)| *from).min();
+        let offset = time_origin(earliest.ok_or(InvalidJobs::Empty)?);
         let hosts = hosts.into_values().map(|mut times| {
             times.sort_unstable();
             let times = times.into_iter();
@@ -78,7 +78,11 @@ mod tests {
             hosts,
             [&[secs(10, 20), secs(7_200, 10_800)][..], &[secs(0, 3_600)]]
         );
-        let error_for = |text| HostTimes::read(text).expect_err("the table is invalid").to_string();
+        let error_for = |text| {
+            HostTimes::read(text)
+                .expect_err("the table is invalid")
+                .to_string()
+        };
         assert!(error_for("host,from\na,1\n").contains("a heading such as to"));
         assert!(error_for("host,from,to\na,1,late\n").starts_with("has \"late\" in row 2"));
     }

@@ -20,8 +20,8 @@ use std::collections::BTreeMap;
 
 use muster_proto::Span;
 
-use cells::span_of;
-pub(super) use cells::{offset_of, parse_instant};
+use cells::seconds_to_span;
+pub(super) use cells::{parse_instant, time_origin};
 pub use graph::{LinkedFile, NamedFile, TaskLinks, TaskNames};
 pub use table::write_table;
 
@@ -211,7 +211,7 @@ pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, Inval
         return Err(InvalidJobs::TooMany);
     }
     let first = parsed.jobs.iter().map(|parsed| parsed.job.at).min();
-    let offset = offset_of(first.ok_or(InvalidJobs::Empty)?);
+    let offset = time_origin(first.ok_or(InvalidJobs::Empty)?);
     graph::link(&mut parsed.jobs)?;
     check_submitters(&parsed.jobs)?;
     let counts = parsed

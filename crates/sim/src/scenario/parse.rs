@@ -117,14 +117,14 @@ pub(super) fn line_of(text: &str, at: usize) -> usize {
 /// See [`Scenario::load`].
 pub(super) fn load(
     text: &str,
-    set: &[(String, String)],
+    override_pairs: &[(String, String)],
     read: &mut dyn FnMut(&str) -> Result<String, String>,
 ) -> Result<Scenario, InvalidScenario> {
     let document =
         DeTable::parse(text).map_err(|error| InvalidScenario::invalid_toml(text, &error))?;
-    let changes: Vec<ParsedOverride<'_>> = set.iter().map(ParsedOverride::new).collect();
+    let changes: Vec<ParsedOverride<'_>> = override_pairs.iter().map(ParsedOverride::new).collect();
     let ends = text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n');
-    let mut reader = LoadContext {
+    let mut context = LoadContext {
         line_ends: ends.map(|(at, _)| at).collect(),
         overrides: OverrideSet::new(&changes),
         read,
@@ -132,10 +132,10 @@ pub(super) fn load(
         entry_locations: Vec::new(),
         references: Vec::new(),
     };
-    let mut scenario = scenario(TableReader::root(&mut reader, document.get_ref()))?;
-    reader.overrides.check_all_used()?;
+    let mut scenario = scenario(TableReader::root(&mut context, document.get_ref()))?;
+    context.overrides.check_all_used()?;
     totals::resolve_totals(&mut scenario)?;
-    validate(&scenario, &reader.entry_locations, &reader.references)?;
+    validate(&scenario, &context.entry_locations, &context.references)?;
     scenario.sites.retain(|site| site.count > 0);
     Ok(scenario)
 }

@@ -23,7 +23,7 @@ use super::{Bytes, DailyHours, Dist, Duration, HostTimes, Rate};
 /// Reads the keys of one TOML table, and remembers which keys were requested.
 #[derive(Debug)]
 pub(super) struct TableReader<'r, 'd> {
-    reader: &'r mut LoadContext<'d>,
+    context: &'r mut LoadContext<'d>,
     table: Option<&'d DeTable<'d>>,
     location: SourceLocation<'d>,
     /// The table's name in error messages.
@@ -54,7 +54,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
     /// Creates a reader for the whole scenario.
     pub fn root(reader: &'r mut LoadContext<'d>, table: &'d DeTable<'d>) -> Self {
         Self {
-            reader,
+            context: reader,
             table: Some(table),
             location: SourceLocation::Whole,
             title: "the scenario".to_owned(),
@@ -75,7 +75,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
     ) -> Result<T, InvalidScenario> {
         match get(self, key)? {
             Some(value) => Ok(value),
-            None => Err(self.missing(key, &format!("lacks the key `{key}`"))),
+            None => Err(self.missing_key_error(key, &format!("lacks the key `{key}`"))),
         }
     }
 
@@ -117,7 +117,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             );
             return Err(self.error(found.location, key, &problem));
         };
-        self.reader.references.push(Reference {
+        self.context.references.push(Reference {
             location: found.location,
             origin: format!("`{key}` of {}", self.title),
             kind,
@@ -317,7 +317,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         let Some(file) = self.text(key)? else {
             return Ok(None);
         };
-        let jobs = match self.reader.read_file(&file) {
+        let jobs = match self.context.read_file(&file) {
             Ok(text) => job_list::read(&file, &text, defaults).map_err(|cause| cause.to_string()),
             Err(cause) => Err(format!("cannot be read: {cause}")),
         };
@@ -333,7 +333,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         let Some(file) = self.text(key)? else {
             return Ok(None);
         };
-        let hosts = match self.reader.read_file(&file) {
+        let hosts = match self.context.read_file(&file) {
             Ok(text) => HostTimes::read(&text).map_err(|cause| cause.to_string()),
             Err(cause) => Err(format!("cannot be read: {cause}")),
         };
@@ -381,7 +381,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
                 format!("`{key}` of {}", self.title)
             },
             path: join_path(&self.path, key),
-            reader: self.reader,
+            context: self.context,
             table,
             location,
             reach: OverrideReach::Bare,
@@ -393,7 +393,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
     pub fn has(&mut self, key: &'static str) -> bool {
         let path = join_path(&self.path, key);
         self.find_value(key, OverrideReach::Dotted).is_some()
-            || self.reader.overrides.has_key_below(&path)
+            || self.context.overrides.has_key_below(&path)
     }
 
     /// Calls `read` for each `[[key]]` table. `label` is the key that identifies a table in
@@ -416,12 +416,12 @@ impl<'r, 'd> TableReader<'r, 'd> {
                 return Err(self.error(location, key, &problem));
             };
             let name = table.get(label).and_then(|name| name.get_ref().as_str());
-            let location = self.reader.locate(location, entry.span());
-            self.reader.entry_locations.push((key, location));
+            let location = self.context.locate(location, entry.span());
+            self.context.entry_locations.push((key, location));
             items.push(read(TableReader {
                 title: name.map_or_else(|| format!("[[{key}]]"), |name| format!("{key} `{name}`")),
                 path: join_path(key, name.unwrap_or_default()),
-                reader: self.reader,
+                context: self.context,
                 table: Some(table),
                 location,
                 reach: OverrideReach::Bare,
@@ -452,9 +452,9 @@ impl<'r, 'd> TableReader<'r, 'd> {
 
     /// Refuses keys that were not requested.
     pub fn refuse_unknown(&self) -> Result<(), InvalidScenario> {
-        match self.unknown().next() {
+        match self.unknown_keys().next() {
             None => Ok(()),
-            Some(key) => Err(self.unknown_key(key)),
+            Some(key) => Err(self.unknown_key_error(key)),
         }
     }
 
@@ -465,7 +465,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
 
     /// Returns the error for a scenario without any `[[key]]` table.
     pub fn missing_table_error(&self, key: &'static str) -> InvalidScenario {
-        self.missing(key, &format!("needs at least one [[{key}]]"))
+        self.missing_key_error(key, &format!("needs at least one [[{key}]]"))
     }
 
     /// Accepts a key that is read elsewhere.
@@ -493,7 +493,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         // `workers=10`, must not change them.
         let bare = (reach == OverrideReach::Bare && self.path != "claims").then_some(key);
         match self
-            .reader
+            .context
             .overrides
             .find(&join_path(&self.path, key), bare)
         {
@@ -516,12 +516,12 @@ impl<'r, 'd> TableReader<'r, 'd> {
     fn find_in_file(&self, key: &str) -> Option<(SourceLocation<'d>, &'d DeValue<'d>)> {
         let value = self.table?.get(key)?;
         Some((
-            self.reader.locate(self.location, value.span()),
+            self.context.locate(self.location, value.span()),
             value.get_ref(),
         ))
     }
 
-    fn unknown(&self) -> impl Iterator<Item = &'d Spanned<DeString<'d>>> {
+    fn unknown_keys(&self) -> impl Iterator<Item = &'d Spanned<DeString<'d>>> {
         let keys = self.table.map(|table| table.keys());
         keys.into_iter()
             .flatten()
@@ -529,23 +529,25 @@ impl<'r, 'd> TableReader<'r, 'd> {
     }
 
     /// Returns the error for a missing or misspelled `key`.
-    fn missing(&self, key: &'static str, problem: &str) -> InvalidScenario {
+    fn missing_key_error(&self, key: &'static str, problem: &str) -> InvalidScenario {
         let typo = self
-            .unknown()
+            .unknown_keys()
             .find(|found| is_likely_typo(found.get_ref(), key));
         match typo {
-            Some(typo) => self.unknown_key(typo),
+            Some(typo) => self.unknown_key_error(typo),
             None => self.table_error(problem),
         }
     }
 
-    fn unknown_key(&self, key: &Spanned<DeString<'_>>) -> InvalidScenario {
+    fn unknown_key_error(&self, key: &Spanned<DeString<'_>>) -> InvalidScenario {
         let suggestion = suggest(key.get_ref(), self.known_keys.iter().copied());
-        self.reader.locate(self.location, key.span()).error(format!(
-            "{} has no key `{}`; {suggestion}",
-            self.title,
-            key.get_ref()
-        ))
+        self.context
+            .locate(self.location, key.span())
+            .error(format!(
+                "{} has no key `{}`; {suggestion}",
+                self.title,
+                key.get_ref()
+            ))
     }
 
     fn error(&self, location: SourceLocation<'_>, key: &str, problem: &str) -> InvalidScenario {

@@ -79,7 +79,7 @@ fn flat_vs_hierarchy_variants_have_equal_worker_counts() {
     );
     for (name, overrides) in &variants {
         let scenario = Scenario::load(text, overrides, &mut no_files).unwrap();
-        assert_eq!(workers(&scenario), 512, "{name}");
+        assert_eq!(count_workers(&scenario), 512, "{name}");
         let expected = usize::from(name != "flat") + usize::from(name == "three-levels");
         assert_eq!(scenario.sites.len(), expected, "{name}");
     }
@@ -90,9 +90,12 @@ fn million_variants_have_ten_tasks_per_worker() {
     let text = shipped("million").unwrap();
     for (name, overrides) in Scenario::variants(text).unwrap() {
         let scenario = Scenario::load(text, &overrides, &mut no_files).unwrap();
-        assert_eq!(workers(&scenario).to_string(), name);
+        assert_eq!(count_workers(&scenario).to_string(), name);
         let masters = u64::from(scenario.masters[0].count);
-        assert_eq!(masters * scenario.work[0].tasks, 10 * workers(&scenario));
+        assert_eq!(
+            masters * scenario.work[0].tasks,
+            10 * count_workers(&scenario)
+        );
     }
 }
 
@@ -260,7 +263,7 @@ fn to_overrides(overrides: &[(&str, &str)]) -> Vec<(String, String)> {
         .collect()
 }
 
-fn workers(scenario: &Scenario) -> u64 {
+fn count_workers(scenario: &Scenario) -> u64 {
     let site_count = |pool: &PoolSpec| match &pool.site {
         None => 1,
         Some(name) => {

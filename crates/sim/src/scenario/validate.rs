@@ -91,8 +91,8 @@ impl Validator<'_, '_> {
             .map(|master| (master.name.as_str(), master.count));
         let sites = sites.iter().map(|site| (site.name.as_str(), site.count));
         let processes: Vec<_> = masters
-            .map(|kind| ("master", kind))
-            .chain(sites.map(|kind| ("site", kind)))
+            .map(|group| ("master", group))
+            .chain(sites.map(|group| ("site", group)))
             .collect();
         let pools: Vec<_> = pools
             .iter()
@@ -101,20 +101,20 @@ impl Validator<'_, '_> {
         for all in [processes, pools] {
             let mut seen: Vec<(&str, u32)> = Vec::new();
             let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-            for (list, kind) in all {
+            for (list, group) in all {
                 let index = counts.entry(list).or_default();
                 let collides =
-                    |other: &&(&str, u32)| names_collide(other.0, other.1, kind.0, kind.1);
+                    |other: &&(&str, u32)| names_collide(other.0, other.1, group.0, group.1);
                 if let Some(other) = seen.iter().find(collides) {
-                    let message = if other.0 == kind.0 {
-                        format!("the name `{}` is taken already", kind.0)
+                    let message = if other.0 == group.0 {
+                        format!("the name `{}` is taken already", group.0)
                     } else {
-                        format!("one of `{}` may be called `{}` as well", other.0, kind.0)
+                        format!("one of `{}` may be called `{}` as well", other.0, group.0)
                     };
                     return Err(self.error_at(list, *index, message));
                 }
                 *index += 1;
-                seen.push(kind);
+                seen.push(group);
             }
         }
         Ok(())
@@ -128,28 +128,26 @@ impl Validator<'_, '_> {
             ..
         } = self.scenario;
         let name = reference.name.as_str();
-        let kinds_of_sites = || sites.iter().map(|site| (site.name.as_str(), site.count));
-        let kinds_of_masters = || {
+        let site_groups = || sites.iter().map(|site| (site.name.as_str(), site.count));
+        let master_groups = || {
             masters
                 .iter()
                 .map(|master| (master.name.as_str(), master.count))
         };
-        let names_one_member = |(kind, count): (&str, u32)| is_member_name(name, kind, count);
-        let is_kind = |(kind, count): (&str, u32)| kind == name && count > 0;
+        let names_one_member = |(group, count): (&str, u32)| is_member_name(name, group, count);
+        let is_group = |(group, count): (&str, u32)| group == name && count > 0;
         let (exists, message) = match reference.kind {
-            ReferenceKind::Masters => (kinds_of_masters().any(is_kind), "[[master]]"),
-            ReferenceKind::Sites => (kinds_of_sites().any(is_kind), "[[site]]"),
-            ReferenceKind::SitesOrNone => (kinds_of_sites().any(|kind| kind.0 == name), "[[site]]"),
+            ReferenceKind::Masters => (master_groups().any(is_group), "[[master]]"),
+            ReferenceKind::Sites => (site_groups().any(is_group), "[[site]]"),
+            ReferenceKind::SitesOrNone => (site_groups().any(|group| group.0 == name), "[[site]]"),
             ReferenceKind::Above => (
-                kinds_of_sites().chain(kinds_of_masters()).any(is_kind),
+                site_groups().chain(master_groups()).any(is_group),
                 "[[site]] or [[master]]",
             ),
             ReferenceKind::Pool => (pools.iter().any(|pool| pool.name == name), "[[pool]]"),
-            ReferenceKind::OneSite => (kinds_of_sites().any(names_one_member), "site"),
+            ReferenceKind::OneSite => (site_groups().any(names_one_member), "site"),
             ReferenceKind::OneProcess => (
-                kinds_of_sites()
-                    .chain(kinds_of_masters())
-                    .any(names_one_member),
+                site_groups().chain(master_groups()).any(names_one_member),
                 "site or master",
             ),
         };
@@ -168,7 +166,7 @@ impl Validator<'_, '_> {
         let sites = sites.map(|site| (site.name.as_str(), site.count));
         let masters = self.scenario.masters.iter();
         let masters = masters.map(|master| (master.name.as_str(), master.count));
-        let kinds: Vec<(&str, u32)> = match reference_kind {
+        let groups: Vec<(&str, u32)> = match reference_kind {
             ReferenceKind::Masters => masters.collect(),
             ReferenceKind::Sites | ReferenceKind::SitesOrNone | ReferenceKind::OneSite => {
                 sites.collect()
@@ -183,21 +181,24 @@ impl Validator<'_, '_> {
             reference_kind,
             ReferenceKind::OneSite | ReferenceKind::OneProcess
         );
-        let many = kinds.iter().find(|(kind, count)| {
-            let number = name.strip_prefix(kind);
+        let numbered_group = groups.iter().find(|(group, count)| {
+            let number = name.strip_prefix(group);
             let is_numbered = number.is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_digit()));
             names_one_member && *count > 1 && is_numbered
         });
-        if let Some((kind, count)) = many {
-            return format!(", but `{kind}1` to `{kind}{count}`");
+        if let Some((group, count)) = numbered_group {
+            return format!(", but `{group}1` to `{group}{count}`");
         }
-        if kinds
+        if groups
             .iter()
-            .any(|(kind, count)| *kind == name && *count == 0)
+            .any(|(group, count)| *group == name && *count == 0)
         {
             ", for its count is 0".to_owned()
         } else {
-            format!("; {}", suggest(name, kinds.iter().map(|(kind, _)| *kind)))
+            format!(
+                "; {}",
+                suggest(name, groups.iter().map(|(group, _)| *group))
+            )
         }
     }
 
@@ -225,7 +226,7 @@ impl Validator<'_, '_> {
             };
             match sites.iter().find(|other| other.name == *parent_name) {
                 Some(parent) => site = parent,
-                None => return Some(RootMasters::Kind(parent_name)),
+                None => return Some(RootMasters::Group(parent_name)),
             }
         }
         None
@@ -276,11 +277,12 @@ impl Validator<'_, '_> {
                 .map_err(|message| self.error_at("work", index, message))?;
             for master in masters {
                 for (number, kind) in work.kinds().iter().enumerate() {
-                    self.fits(work, kind, master).map_err(|message| {
-                        let job = work.listed().iter().find(|job| job.kind == number);
-                        let id = job.map(|job| format!(" (job {:?} of the list)", job.id));
-                        self.error_at("work", index, message + &id.unwrap_or_default())
-                    })?;
+                    self.check_task_fits(work, kind, master)
+                        .map_err(|message| {
+                            let job = work.listed().iter().find(|job| job.kind == number);
+                            let id = job.map(|job| format!(" (job {:?} of the list)", job.id));
+                            self.error_at("work", index, message + &id.unwrap_or_default())
+                        })?;
                 }
             }
         }
@@ -328,7 +330,12 @@ impl Validator<'_, '_> {
         })
     }
 
-    fn fits(&self, work: &WorkSpec, kind: &JobKind, master: &MasterSpec) -> Result<(), String> {
+    fn check_task_fits(
+        &self,
+        work: &WorkSpec,
+        kind: &JobKind,
+        master: &MasterSpec,
+    ) -> Result<(), String> {
         let category = &kind.category;
         let pools: Vec<&PoolSpec> = self
             .scenario
@@ -393,7 +400,7 @@ impl Validator<'_, '_> {
         let site = self.scenario.sites.iter().find(|site| site.name == *name);
         match site.and_then(|site| self.root_masters(site)) {
             Some(RootMasters::All) => true,
-            Some(RootMasters::Kind(kind)) => kind == master.name,
+            Some(RootMasters::Group(group)) => group == master.name,
             None => false,
         }
     }
@@ -402,16 +409,16 @@ impl Validator<'_, '_> {
 #[derive(Debug)]
 enum RootMasters<'a> {
     All,
-    Kind(&'a str),
+    Group(&'a str),
 }
 
 /// Returns whether `name` names a member of a group. For the group `campus`, the member is `campus`
 /// if `count` is 1. Otherwise the members are `campus1`, `campus2` and so on.
-fn is_member_name(name: &str, kind: &str, count: u32) -> bool {
+fn is_member_name(name: &str, group_name: &str, count: u32) -> bool {
     match count {
         0 => false,
-        1 => name == kind,
-        _ => name.strip_prefix(kind).is_some_and(|number| {
+        1 => name == group_name,
+        _ => name.strip_prefix(group_name).is_some_and(|number| {
             let parsed = number.parse::<u32>();
             !number.starts_with(['0', '+']) && parsed.is_ok_and(|n| (1..=count).contains(&n))
         }),
@@ -421,8 +428,8 @@ fn is_member_name(name: &str, kind: &str, count: u32) -> bool {
 /// Returns whether the names of two groups could be confused. For example, a group `campus` with
 /// several members collides with a group `campus2`.
 fn names_collide(one: &str, one_count: u32, other: &str, other_count: u32) -> bool {
-    let numbered = |many: &str, count: u32, name: &str| {
-        let number = name.strip_prefix(many).unwrap_or_default();
+    let numbered = |numbered_group: &str, count: u32, name: &str| {
+        let number = name.strip_prefix(numbered_group).unwrap_or_default();
         count > 1 && !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
     };
     one == other || numbered(one, one_count, other) || numbered(other, other_count, one)

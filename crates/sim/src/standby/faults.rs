@@ -51,7 +51,7 @@ pub(super) struct FaultPlan {
     /// The maximum message delay in the absence of faults.
     pub delay: Span,
     /// Calls to the catalog that arrive after their caller has timed out, per thousand.
-    pub late_calls: u64,
+    pub late_call_permille: u64,
 }
 
 impl FaultPlan {
@@ -70,7 +70,7 @@ impl FaultPlan {
         FaultPlan {
             faults,
             delay: Span::millis(*rng.pick(&[1, 20, 200])),
-            late_calls: *rng.pick(&[0, 20, 200]),
+            late_call_permille: *rng.pick(&[0, 20, 200]),
         }
     }
 }
@@ -103,7 +103,7 @@ impl fmt::Display for FaultPlan {
             f,
             "delays up to {} ms, {} of 1000 calls late",
             self.delay.0 / 1_000,
-            self.late_calls
+            self.late_call_permille
         )?;
         self.faults
             .iter()

@@ -11,7 +11,7 @@ pub(super) type Finding = (&'static str, String);
 pub(super) struct History {
     pub acknowledged: Vec<Record>,
     /// The latest primary's process ID, and the journal that it started with.
-    latest: (u64, Vec<Record>),
+    latest_primary: (u64, Vec<Record>),
 }
 
 impl History {
@@ -19,7 +19,7 @@ impl History {
     /// files.
     pub fn start_primary(&mut self, process: u64, disk: &Disk) -> Result<(), Finding> {
         self.check_disk("nothing_lost", disk)?;
-        self.latest = (process, disk.journal.clone());
+        self.latest_primary = (process, disk.journal.clone());
         Ok(())
     }
 
@@ -31,7 +31,7 @@ impl History {
         index: usize,
         record: Record,
     ) -> Result<(), Finding> {
-        let (latest, inherited) = &self.latest;
+        let (latest, inherited) = &self.latest_primary;
         let matches_history = self
             .acknowledged
             .get(index)

@@ -23,12 +23,12 @@ pub(super) struct Host {
     pub disk: Disk,
     pub process: Process,
     /// The random ID of the current process, or 0 while the host is down.
-    pub number: u64,
+    pub process_id: u64,
     pub paused_until: Time,
     /// The disk commits no records until this time.
     pub slow_until: Time,
     /// The speed of the host's clock. 1000 is exact.
-    rate: u64,
+    clock_rate_permille: u64,
 }
 
 pub(super) enum Process {
@@ -56,15 +56,15 @@ impl Host {
         Host {
             disk,
             process: Process::Down(Time(0)),
-            number: 0,
+            process_id: 0,
             paused_until: Time(0),
             slow_until: Time(0),
-            rate,
+            clock_rate_permille: rate,
         }
     }
 
     pub fn clock(&self, now: Time) -> Time {
-        Time(now.0 * self.rate / 1_000)
+        Time(now.0 * self.clock_rate_permille / 1_000)
     }
 
     pub fn primary(&self) -> Option<&PrimaryProcess> {
@@ -91,7 +91,7 @@ impl World {
             process: process_id,
             standby: None,
         };
-        (host.number, host.disk.role) = (process_id, Role::Alone);
+        (host.process_id, host.disk.role) = (process_id, Role::Alone);
         host.process = Process::Primary(Box::new(PrimaryProcess {
             machine: Primary::new(
                 host.clock(self.now),
@@ -116,7 +116,7 @@ impl World {
     /// Kills a host's process. Its disk keeps some of the records that were being written.
     pub fn crash(&mut self, host: usize, downtime: Span) {
         let host = &mut self.hosts[host];
-        host.number = 0;
+        host.process_id = 0;
         let unwritten =
             match std::mem::replace(&mut host.process, Process::Down(self.now + downtime)) {
                 Process::Down(_) => Vec::new(),
@@ -261,7 +261,7 @@ impl World {
                 if matches!(&call, CatalogCall::Swap { record, .. } if record.standby.is_some()) {
                     disk.role = Role::Paired;
                 }
-                self.call(host, call);
+                self.call_catalog(host, call);
             }
             PrimaryOutput::Alone => disk.role = Role::Alone,
             PrimaryOutput::Begin(link, mirror) => {
@@ -302,7 +302,7 @@ impl World {
         let Host {
             disk,
             process: Process::Primary(primary),
-            number: process_id,
+            process_id,
             ..
         } = &mut self.hosts[host]
         else {

@@ -28,17 +28,17 @@ pub(super) struct Sender {
 enum Stage {
     /// Waiting for the journal to reach this position before taking a snapshot. The set holds the
     /// files that the standby already has.
-    Journal(Lsn, BTreeSet<Digest>),
+    AwaitingJournal(Lsn, BTreeSet<Digest>),
     /// The snapshot's records have been read. The missing files and the records are sent next.
-    Store(Vec<Record>, BTreeSet<Digest>),
-    Changes(Cursor),
+    SendingSnapshot(Vec<Record>, BTreeSet<Digest>),
+    SendingChanges(Cursor),
 }
 
 impl Sender {
     pub fn with_snapshot(link: LinkId, last: Lsn, standby_files: BTreeSet<Digest>) -> Sender {
         Sender {
             link,
-            stage: Stage::Journal(last, standby_files),
+            stage: Stage::AwaitingJournal(last, standby_files),
             next_heartbeat: Time(0),
         }
     }
@@ -46,7 +46,7 @@ impl Sender {
     pub fn resuming(link: LinkId, last: Lsn, standby_files: BTreeSet<Digest>) -> Sender {
         Sender {
             link,
-            stage: Stage::Changes(Cursor::new(last, standby_files)),
+            stage: Stage::SendingChanges(Cursor::new(last, standby_files)),
             next_heartbeat: Time(0),
         }
     }
@@ -59,7 +59,7 @@ pub(super) struct StandbyProcess {
     /// The mirror and the epoch that the primary has announced on this link.
     pub start: Option<(MirrorId, Epoch)>,
     pub unwritten: Vec<Record>,
-    items: u64,
+    items_received: u64,
 }
 
 fn local_copy(disk: &Disk) -> Option<LocalCopy> {
@@ -91,11 +91,12 @@ impl World {
         };
         let mut messages = Vec::new();
         match &mut sender.stage {
-            Stage::Journal(min_lsn, _) if disk.last() < *min_lsn => {}
-            Stage::Journal(_, standby_files) => {
-                sender.stage = Stage::Store(disk.journal.clone(), std::mem::take(standby_files))
+            Stage::AwaitingJournal(min_lsn, _) if disk.last() < *min_lsn => {}
+            Stage::AwaitingJournal(_, standby_files) => {
+                sender.stage =
+                    Stage::SendingSnapshot(disk.journal.clone(), std::mem::take(standby_files))
             }
-            Stage::Store(records, standby_files) => {
+            Stage::SendingSnapshot(records, standby_files) => {
                 let cursor = Cursor::new(Lsn(records.len() as u64), disk.files.clone());
                 messages.extend(
                     disk.files
@@ -108,9 +109,9 @@ impl World {
                         .difference(&disk.files)
                         .map(|digest| Message::Step(Step::Forget(*digest))),
                 );
-                sender.stage = Stage::Changes(cursor);
+                sender.stage = Stage::SendingChanges(cursor);
             }
-            Stage::Changes(cursor) => {
+            Stage::SendingChanges(cursor) => {
                 let mut steps = cursor.next_steps(backlog);
                 if self.mutant == Some(StandbyMutant::RecordBeforeFile) {
                     steps.sort_by_key(|step| matches!(step, Step::File(_)));
@@ -139,11 +140,11 @@ impl World {
 
     pub fn start_standby(&mut self, host: usize) {
         let host = &mut self.hosts[host];
-        host.number = self.rng.next();
+        host.process_id = self.rng.next();
         let machine = Standby::new(
             host.clock(self.now),
             PROJECT.to_owned(),
-            host.number,
+            host.process_id,
             local_copy(&host.disk),
         );
         host.process = Process::Standby(Box::new(StandbyProcess {
@@ -152,7 +153,7 @@ impl World {
             last_heartbeat_at: self.now,
             start: None,
             unwritten: Vec::new(),
-            items: 0,
+            items_received: 0,
         }));
     }
 
@@ -187,7 +188,7 @@ impl World {
                     .map(|position| position.durable);
                 let progress = Progress {
                     durable,
-                    items: standby.items,
+                    items: standby.items_received,
                 };
                 self.send(link, Stream::ToPrimary, Message::Progress(progress));
             }
@@ -196,8 +197,11 @@ impl World {
                     host,
                     (host + 1 + self.rng.below(HOSTS as u64 - 1) as usize) % HOSTS,
                 );
-                (standby.link, standby.last_heartbeat_at, standby.items) =
-                    (Some(link), self.now, 0);
+                (
+                    standby.link,
+                    standby.last_heartbeat_at,
+                    standby.items_received,
+                ) = (Some(link), self.now, 0);
                 let files = disk.files.clone();
                 self.send(link, Stream::ToPrimary, Message::Request(position, files));
             }
@@ -234,7 +238,7 @@ impl World {
         if standby.link != Some(link) {
             return Ok(());
         }
-        standby.items += u64::from(!matches!(message, Message::Signal(_)));
+        standby.items_received += u64::from(!matches!(message, Message::Signal(_)));
         match message {
             Message::Start(_, epoch) if epoch < disk.epoch() => self.disconnect_from_primary(host),
             Message::Start(mirror, epoch) => standby.start = Some((mirror, epoch)),
@@ -294,7 +298,7 @@ impl World {
         standby.machine.check();
         for output in outputs {
             match output {
-                StandbyOutput::Catalog(call) => self.call(host, call),
+                StandbyOutput::Catalog(call) => self.call_catalog(host, call),
                 StandbyOutput::Promote => self.promote(host)?,
             }
         }
@@ -308,6 +312,6 @@ impl World {
             let has_primary_disk = self.hosts.iter().any(|host| host.disk.role == Role::Paired);
             self.counts.recovered_disks += u64::from(!has_primary_disk);
         }
-        self.start_primary(host, Some(self.hosts[host].number))
+        self.start_primary(host, Some(self.hosts[host].process_id))
     }
 }

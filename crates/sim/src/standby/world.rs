@@ -42,7 +42,7 @@ pub(super) struct World {
     events: EventQueue<Event>,
     catalog: Directory,
     /// The number of commands that the catalog has applied.
-    index: u64,
+    applied_commands: u64,
 }
 
 impl World {
@@ -67,7 +67,7 @@ impl World {
             plan,
             events,
             catalog: Directory::default(),
-            index: 0,
+            applied_commands: 0,
         };
         for version in 2..=muster_catalog::COMMAND_VERSION {
             world.apply(
@@ -93,7 +93,7 @@ impl World {
     fn run_to_end(&mut self) -> Result<(), Finding> {
         self.start_primary(0, None)?;
         self.run_until(FAULTS_END + WARM_UP + FAULT_TIME_MAX)?;
-        self.plan.late_calls = 0;
+        self.plan.late_call_permille = 0;
         self.run_until(self.now + RECOVERY_TIME)?;
         let acknowledged_before = self.history.acknowledged.len();
         self.run_until(self.now + Span::secs(5))?;
@@ -170,7 +170,7 @@ impl World {
                 }
             }
             Event::Call(caller, call, is_awaited) => {
-                let answer = self.answer(call);
+                let answer = self.execute_catalog_call(call);
                 if is_awaited {
                     let is_lost = self.network.open_at(CATALOG, caller.0) > self.now;
                     let (delay, answer) = if is_lost {
@@ -183,7 +183,7 @@ impl World {
                 }
                 self.check_in_sync()
             }
-            Event::Answer((host, process), answer) if self.hosts[host].number == process => {
+            Event::Answer((host, process), answer) if self.hosts[host].process_id == process => {
                 self.handle_catalog_answer(host, answer)
             }
             Event::Answer(..) => Ok(()),
@@ -198,10 +198,10 @@ impl World {
     }
 
     /// Sends a call to the catalog. A delayed call may still arrive after its caller has timed out.
-    pub fn call(&mut self, host: usize, call: CatalogCall) {
-        let caller = (host, self.hosts[host].number);
+    pub fn call_catalog(&mut self, host: usize, call: CatalogCall) {
+        let caller = (host, self.hosts[host].process_id);
         let mut at = self.network.open_at(host, CATALOG).max(self.now) + self.draw_delay();
-        if self.rng.permille(self.plan.late_calls) {
+        if self.rng.permille(self.plan.late_call_permille) {
             at = at + CALL_TIMEOUT + Span(self.rng.below(10_000_000));
         }
         let is_awaited = at < self.now + CALL_TIMEOUT;
@@ -232,7 +232,7 @@ impl World {
         Span(1 + self.rng.below(self.plan.delay.0))
     }
 
-    fn answer(&mut self, call: CatalogCall) -> CatalogAnswer {
+    fn execute_catalog_call(&mut self, call: CatalogCall) -> CatalogAnswer {
         if let CatalogCall::Swap { expect, record } = call
             && !matches!(
                 self.apply(
@@ -257,18 +257,19 @@ impl World {
             site: "home".to_owned(),
             name: PROJECT.to_owned(),
         };
-        self.index += 2;
+        self.applied_commands += 2;
         let open = Proposal {
             requester: requester.clone(),
             id: None,
             command: CatalogCommand::OpenSession,
         };
-        let CommandReply::SessionOpened { session } = self.catalog.apply(self.index - 1, &open)
+        let CommandReply::SessionOpened { session } =
+            self.catalog.apply(self.applied_commands - 1, &open)
         else {
             unreachable!("every role may open a session");
         };
         self.catalog.apply(
-            self.index,
+            self.applied_commands,
             &Proposal {
                 requester,
                 id: Some(CommandId { session, seq: 1 }),

@@ -33,10 +33,10 @@ pub struct Model {
     name: String,
     toml: String,
     /// The run time of each task in seconds, one per line.
-    lengths: String,
+    run_times_csv: String,
     /// The overhead that is added to each task's sleep.
-    start: Span,
-    own_bytes: Option<u64>,
+    task_overhead: Span,
+    task_input_bytes: Option<u64>,
 }
 
 impl Model {
@@ -51,16 +51,16 @@ impl Model {
         let rows = rows.map(|length| format!("{:.6}\n", (*length + start).as_secs_f64()));
         Model {
             toml: toml(workload, host, site_name),
-            lengths: rows.collect(),
-            start,
-            own_bytes: workload.files.map(|files| files.own_bytes),
+            run_times_csv: rows.collect(),
+            task_overhead: start,
+            task_input_bytes: workload.files.map(|files| files.own_bytes),
             name,
         }
     }
 
     /// Returns the scenario and the trace of run times that it refers to, each with its file name.
     pub fn files(&self) -> [(String, &str); 2] {
-        [("toml", &self.toml), ("csv", &self.lengths)]
+        [("toml", &self.toml), ("csv", &self.run_times_csv)]
             .map(|(extension, text)| (format!("{}.{extension}", self.name), text.as_str()))
     }
 
@@ -69,7 +69,7 @@ impl Model {
     /// # Errors
     /// Fails if the scenario is invalid, which would be a bug in this module.
     pub fn run(&self, tasks: &WorkloadTasks, seed: u64) -> Result<RunReport, InvalidScenario> {
-        let mut read = |_: &str| Ok(self.lengths.clone());
+        let mut read = |_: &str| Ok(self.run_times_csv.clone());
         let scenario = Scenario::load(&self.toml, &[], &mut read)?;
         let bodies = tasks.bodies.iter().zip(&tasks.lengths).enumerate();
         let work = RecordedWork {
@@ -89,7 +89,7 @@ impl Model {
 
     /// Returns the result of task `n`.
     fn task_result(&self, n: usize, length: Span) -> RunResult {
-        let wall = length + self.start;
+        let wall = length + self.task_overhead;
         let output = |own_bytes| {
             ReturnedFile::new(
                 RelPath::new(OUTPUT).expect("a word is a path"),
@@ -105,7 +105,7 @@ impl Model {
                 wall,
                 ..ResourceUsage::default()
             },
-            outputs: self.own_bytes.map(output).into_iter().collect(),
+            outputs: self.task_input_bytes.map(output).into_iter().collect(),
             ..RunResult::without_run(String::new(), Ok(()))
         }
     }

@@ -45,7 +45,7 @@ struct Step {
     sleep: Span,
     script: &'static str,
     /// Each task's dependency on its counterpart in the previous step.
-    needs: Option<DependencyKind>,
+    dependency_kind: Option<DependencyKind>,
     input_bytes: Option<u64>,
     output: Option<(u64, OutputLocation)>,
 }
@@ -139,7 +139,7 @@ impl WorkShape {
             tasks,
             sleep: Span::millis(100),
             script: "sleep .1",
-            needs: None,
+            dependency_kind: None,
             input_bytes: None,
             output: None,
         };
@@ -152,7 +152,7 @@ impl WorkShape {
                 ..sleep(1_600)
             }],
             WorkShape::Chains => Vec::from_iter((0..30).map(|step| Step {
-                needs: (step > 0).then_some(DependencyKind::Succeeded),
+                dependency_kind: (step > 0).then_some(DependencyKind::Succeeded),
                 ..sleep(32)
             })),
             WorkShape::Pipelines => pipeline_steps(),
@@ -166,7 +166,7 @@ fn pipeline_steps() -> Vec<Step> {
         tasks: 8,
         sleep: Span::millis(500),
         script,
-        needs,
+        dependency_kind: needs,
         input_bytes: None,
         output: Some((4 << 20, OutputLocation::Site)),
     };
@@ -184,7 +184,7 @@ impl Step {
     /// Builds the task with ID `number`. The caller adds its input file.
     fn body(&self, number: u64) -> TaskBody {
         let predecessor = TaskId(number.saturating_sub(self.tasks));
-        let dependency = self.needs.clone().map(|kind| Dependency {
+        let dependency = self.dependency_kind.clone().map(|kind| Dependency {
             first: predecessor,
             last: predecessor,
             kind,
@@ -214,14 +214,14 @@ impl Step {
                 location,
             )
         });
-        let start = if output.is_some() {
+        let overhead_us = if output.is_some() {
             host.script_us
         } else {
             host.start_us
         };
         RunResult {
             measured: ResourceUsage {
-                wall: self.sleep + Span(start),
+                wall: self.sleep + Span(overhead_us),
                 ..ResourceUsage::default()
             },
             outputs: output.into_iter().collect(),

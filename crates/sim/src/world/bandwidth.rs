@@ -77,9 +77,9 @@ struct Channel {
     /// The last rate computation that visited this channel.
     round: u64,
     /// The bandwidth that the current rate computation has not allocated yet.
-    left: f64,
+    unallocated: f64,
     /// The number of transfers that have no rate yet in the current computation.
-    waiting: u64,
+    unrated_transfers: u64,
     /// The fraction of the bandwidth in use since `load_since`.
     load: f64,
     load_since: Time,
@@ -117,8 +117,8 @@ impl Bandwidth {
             turns_end: Time(0),
             paths: Vec::new(),
             round: 0,
-            left: 0.0,
-            waiting: 0,
+            unallocated: 0.0,
+            unrated_transfers: 0,
             load: 0.0,
             load_since: Time(0),
             used_s: 0.0,
@@ -288,7 +288,7 @@ impl Bandwidth {
             .map(|channel| Reverse((self.share_of(*channel).to_bits(), *channel)))
             .collect();
         while let Some(Reverse((share, channel))) = shares.pop() {
-            if self.channels[channel.0 as usize].waiting == 0 {
+            if self.channels[channel.0 as usize].unrated_transfers == 0 {
                 continue;
             }
             let current_share = self.share_of(channel);
@@ -313,7 +313,7 @@ impl Bandwidth {
             let used_s = self.used_seconds(now, id);
             let channel = &mut self.channels[id.0 as usize];
             (channel.used_s, channel.load_since) = (used_s, now);
-            channel.load = 1.0 - channel.left / channel.bytes_per_s as f64;
+            channel.load = 1.0 - channel.unallocated / channel.bytes_per_s as f64;
             channel.full_since = (channel.load > 0.99).then(|| channel.full_since.unwrap_or(now));
         }
     }
@@ -339,12 +339,12 @@ impl Bandwidth {
             if std::mem::replace(&mut state.round, self.round) == self.round {
                 continue;
             }
-            state.left = state.bytes_per_s as f64;
-            state.waiting = 0;
+            state.unallocated = state.bytes_per_s as f64;
+            state.unrated_transfers = 0;
             channels.push(channel);
             for path in &state.paths {
                 let active = &self.paths[*path];
-                state.waiting += active.transfers.len() as u64;
+                state.unrated_transfers += active.transfers.len() as u64;
                 if paths.insert(*path) {
                     pending.extend(&active.path.channels);
                 }
@@ -357,7 +357,7 @@ impl Bandwidth {
     /// rate yet.
     fn share_of(&self, channel: ChannelId) -> f64 {
         let channel = &self.channels[channel.0 as usize];
-        channel.left.max(0.0) / channel.waiting.max(1) as f64
+        channel.unallocated.max(0.0) / channel.unrated_transfers.max(1) as f64
     }
 
     /// Sets the rate of a path's transfers, unless it was already set in this round.
@@ -369,8 +369,8 @@ impl Bandwidth {
         let transfers = active.transfers.len() as u64;
         for channel in &active.path.channels {
             let channel = &mut self.channels[channel.0 as usize];
-            channel.left -= bytes_per_s * transfers as f64;
-            channel.waiting -= transfers;
+            channel.unallocated -= bytes_per_s * transfers as f64;
+            channel.unrated_transfers -= transfers;
         }
         let rate = ((bytes_per_s * BYTE_PARTS as f64) as u128).max(1);
         if rate != active.rate {

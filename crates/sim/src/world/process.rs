@@ -64,7 +64,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             gated_effects: VecDeque::new(),
             fetches: BTreeMap::new(),
             fetches_started: 0,
-            followers: BTreeMap::new(),
+            blocked_fetches: BTreeMap::new(),
             broadcast_trees: BroadcastTrees::default(),
             runs: SmallMap::new(),
             queued_runs: BTreeMap::new(),
@@ -108,7 +108,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         for (conn, side) in self.network.connections_of(actor) {
             self.close_endpoint(conn, side, super::links::CloseMode::Silent);
         }
-        self.redirect_followers(process.followers.into_values().flatten());
+        self.redirect_blocked_fetches(process.blocked_fetches.into_values().flatten());
         if let Some(restart_after) = restart_after {
             self.event_queue
                 .schedule(now + restart_after, ScheduledEvent::Restart { actor });

@@ -26,16 +26,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
-        let Some(ahead) = run_spec.after_run else {
+        let Some(preceding_run) = run_spec.after_run else {
             return self.execute_run(actor, run_spec);
         };
-        let is_in_queue =
-            |queue: &VecDeque<SimulatedRun>| queue.iter().any(|run_spec| run_spec.run == ahead);
+        let is_in_queue = |queue: &VecDeque<SimulatedRun>| {
+            queue.iter().any(|run_spec| run_spec.run == preceding_run)
+        };
         let mut queues = process.queued_runs.values_mut();
-        if process.runs.contains_key(ahead) {
+        if process.runs.contains_key(preceding_run) {
             process
                 .queued_runs
-                .entry(ahead)
+                .entry(preceding_run)
                 .or_default()
                 .push_back(run_spec);
         } else if let Some(queue) = queues.find(|queue| is_in_queue(queue)) {
@@ -216,8 +217,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(run_spec) = process.runs.get_mut(run) else {
             return;
         };
-        let is_modelled = TaskModel::index_from_argv(&run_spec.argv).is_some();
-        if is_modelled && run_spec.checkpoint.is_none() {
+        let is_scenario_task = TaskModel::index_from_argv(&run_spec.argv).is_some();
+        if is_scenario_task && run_spec.checkpoint.is_none() {
             return self.kill_run(actor, run);
         }
         let elapsed = now.since(run_spec.started);
@@ -228,7 +229,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
         // Schedule a new `RunDone` event. The original event does not fire earlier, and is ignored
         // because the run has been removed by then.
-        let end = if is_modelled {
+        let end = if is_scenario_task {
             now
         } else {
             run_spec.started + chaos_task::run_result(run_spec).measured.wall

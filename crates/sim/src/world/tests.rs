@@ -21,7 +21,10 @@ fn a_short_cut_delays_frames_and_loses_none() {
     let before = world.observer.numbers_received();
     world.run_until(secs(30));
     let after = world.observer.numbers_received();
-    assert!(after.len() > before.len() + 15, "the delayed frames arrive after the cut");
+    assert!(
+        after.len() > before.len() + 15,
+        "the delayed frames arrive after the cut"
+    );
     assert!(
         after.windows(2).all(|two| two[1] == two[0] + 1),
         "in order, without a gap: {after:?}"
@@ -42,7 +45,10 @@ fn long_cut_times_out_each_end_separately_and_the_child_reconnects() {
         downs.iter().all(|at| (secs(19)..=secs(23)).contains(at)),
         "{downs:?}"
     );
-    assert_ne!(downs[0], downs[1], "the two ends time out at different times");
+    assert_ne!(
+        downs[0], downs[1],
+        "the two ends time out at different times"
+    );
     world.run_until(secs(70));
     let ups = world.observer.times("up");
     assert_eq!(ups.len(), 4, "both ends report the new link");
@@ -226,7 +232,7 @@ struct TestMachine {
     records_numbers: bool,
     fetches: bool,
     link: Option<LinkId>,
-    next: Option<Time>,
+    next_send_at: Option<Time>,
     last_number: u64,
 }
 
@@ -236,7 +242,7 @@ impl TestMachine {
         records_numbers: false,
         fetches: false,
         link: None,
-        next: None,
+        next_send_at: None,
         last_number: 0,
     };
     const SENDING: TestMachine = TestMachine {
@@ -277,7 +283,7 @@ impl Machine for TestMachine {
         match input {
             Input::LinkUp { link, .. } => {
                 self.link = Some(link);
-                self.next = self.sends_numbers.then_some(now + Span::millis(500));
+                self.next_send_at = self.sends_numbers.then_some(now + Span::millis(500));
                 for n in if self.fetches { 1..3 } else { 0..0 } {
                     let digest = chaos_task::digest_from_seed(n);
                     out.push(Output::Fetch {
@@ -288,10 +294,10 @@ impl Machine for TestMachine {
                     });
                 }
             }
-            Input::LinkDown { .. } => (self.link, self.next) = (None, None),
+            Input::LinkDown { .. } => (self.link, self.next_send_at) = (None, None),
             Input::Tick => {
                 self.last_number += 1;
-                self.next = Some(now + Span::millis(500));
+                self.next_send_at = Some(now + Span::millis(500));
                 let gate = if self.records_numbers {
                     Gate::Durable(Lsn(self.last_number))
                 } else {
@@ -324,7 +330,7 @@ impl Machine for TestMachine {
     }
 
     fn deadline(&self) -> Option<Deadline> {
-        self.next.map(|at| Deadline { at, why: "count" })
+        self.next_send_at.map(|at| Deadline { at, why: "count" })
     }
 
     fn check(&self) {}

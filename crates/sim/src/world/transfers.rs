@@ -271,7 +271,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 return self.fetch_from_next_source(actor, fetch);
             }
             // The source has not received any of the file yet, so wait for it.
-            return self.follow_source(
+            return self.wait_for_source(
                 peer,
                 digest,
                 ScheduledEvent::FetchStarted {
@@ -325,7 +325,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         {
             pending.is_streaming = true;
         }
-        self.resume_followers(actor, digest);
+        self.resume_blocked_fetches(actor, digest);
         self.handle_input(actor, Input::Arriving { digest });
     }
 
@@ -351,15 +351,22 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Suspends a transfer until its source has received more.
-    fn follow_source(&mut self, peer: ActorId, digest: Digest, event: ScheduledEvent) {
+    fn wait_for_source(&mut self, peer: ActorId, digest: Digest, event: ScheduledEvent) {
         if let Some(process) = &mut self.actors[peer.0].process {
-            process.followers.entry(digest).or_default().push(event);
+            process
+                .blocked_fetches
+                .entry(digest)
+                .or_default()
+                .push(event);
         }
     }
 
     /// Switches the fetches that were waiting on a dead source to their next source. Fetches
     /// without another source fail when their link is lost.
-    pub(super) fn redirect_followers(&mut self, followers: impl Iterator<Item = ScheduledEvent>) {
+    pub(super) fn redirect_blocked_fetches(
+        &mut self,
+        followers: impl Iterator<Item = ScheduledEvent>,
+    ) {
         for event in followers {
             let (ScheduledEvent::FetchStarted {
                 actor,
@@ -386,9 +393,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Wakes the transfers that wait for a file from `peer`. Called when the peer's own fetch of
     /// that file has progressed or failed.
-    fn resume_followers(&mut self, peer: ActorId, digest: Digest) {
+    fn resume_blocked_fetches(&mut self, peer: ActorId, digest: Digest) {
         let process = self.actors[peer.0].process.as_mut();
-        let followers = process.and_then(|process| process.followers.remove(&digest));
+        let followers = process.and_then(|process| process.blocked_fetches.remove(&digest));
         for event in followers.into_iter().flatten() {
             self.event_queue.schedule(self.now, event);
         }
@@ -496,7 +503,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 return self.fetch_from_next_source(actor, fetch);
             }
             // This fetch has caught up with its source, and waits for the rest of the file.
-            return self.follow_source(peer, digest, retry_event);
+            return self.wait_for_source(peer, digest, retry_event);
         }
         let end = self.fetch_result_from(peer, peer_incarnation, digest, bytes);
         if end == FetchResult::Absent {
@@ -594,7 +601,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             self.bandwidth
                 .cancel_transfer(self.now, transfer, transfer_id(actor, fetch));
         }
-        self.resume_followers(actor, digest);
+        self.resume_blocked_fetches(actor, digest);
         self.observe(&Observation::FetchEnded {
             actor,
             peer,
@@ -648,7 +655,7 @@ fn lossy_bytes_per_s(round_trip_us: u64, loss_ppm: u64) -> Option<u64> {
     if loss_ppm == 0 || round_trip_us >= LONG_ROUND_TRIP_US {
         return None;
     }
-    let round_trip_s = (round_trip_us + HOSTS_US) as f64 / 1e6;
+    let round_trip_s = (round_trip_us + HOST_DELAY_US) as f64 / 1e6;
     let loss = loss_ppm as f64 / 1e6;
     Some((CUBIC_BYTES / (round_trip_s * loss.sqrt())) as u64)
 }
@@ -662,6 +669,6 @@ fn window_bytes_per_s(round_trip_us: u64) -> Option<u64> {
 /// The minimum round-trip time at which a peer counts as distant.
 const LONG_ROUND_TRIP_US: u64 = DISTANT_RTT_MIN.0;
 /// The time that the two hosts add to a round trip.
-const HOSTS_US: u64 = 400;
+const HOST_DELAY_US: u64 = 400;
 /// Cubic's bytes in flight, multiplied by the square root of the packet loss rate.
 const CUBIC_BYTES: f64 = 6_300.0;

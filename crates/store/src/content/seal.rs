@@ -186,11 +186,20 @@ mod tests {
         assert!(!is_sealed_now(&file, DIGEST));
         assert!(seal(&file, DIGEST).unwrap());
         assert!(is_sealed_now(&file, DIGEST));
-        assert!(!is_sealed_now(&file, Digest([8; 32])), "the seal is invalid for another digest");
+        assert!(
+            !is_sealed_now(&file, Digest([8; 32])),
+            "the seal is invalid for another digest"
+        );
         file.write_all(b"").unwrap();
-        assert!(is_sealed_now(&file, DIGEST), "an empty write keeps the seal");
+        assert!(
+            is_sealed_now(&file, DIGEST),
+            "an empty write keeps the seal"
+        );
         file.write_all(b"!").unwrap();
-        assert!(!is_sealed_now(&file, DIGEST), "a write breaks the seal immediately");
+        assert!(
+            !is_sealed_now(&file, DIGEST),
+            "a write breaks the seal immediately"
+        );
     }
 
     #[test]

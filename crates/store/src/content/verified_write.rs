@@ -62,20 +62,20 @@ impl VerifiedWriter {
         let partial = Arc::clone(&self.partial);
         // Complete the item left over from the previous call, and add it to this call's batch to
         // save a write.
-        let mut first = std::mem::take(&mut self.incomplete);
+        let mut split_item = std::mem::take(&mut self.incomplete);
         let missing_bytes = match &self.next {
-            Some(item) if !first.is_empty() => item_bytes(item) - first.len(),
+            Some(item) if !split_item.is_empty() => item_bytes(item) - split_item.len(),
             _ => 0,
         };
-        let (end_of_first, rest) = bytes.split_at(missing_bytes.min(bytes.len()));
-        first.extend_from_slice(end_of_first);
+        let (split_item_end, rest) = bytes.split_at(missing_bytes.min(bytes.len()));
+        split_item.extend_from_slice(split_item_end);
         let mut batch = WriteBatch::new(&partial);
         let progress = self
-            .process(&first, &mut batch)
+            .process(&split_item, &mut batch)
             .and_then(|_| self.process(rest, &mut batch));
         // Write the batch even after a verification error, because the earlier items are valid.
         batch.write()?;
-        Ok((batch.written, progress?))
+        Ok((batch.written_bytes, progress?))
     }
 
     fn process<'a>(
@@ -142,11 +142,11 @@ struct WriteBatch<'a, 'p> {
     partial: &'p Partial,
     groups: Vec<ChunkNum>,
     slices: Vec<IoSlice<'a>>,
-    bytes: u64,
+    pending_bytes: u64,
     /// Offset of the first pair.
     pairs_offset: u64,
     pairs: Vec<u8>,
-    written: u64,
+    written_bytes: u64,
 }
 
 impl<'a, 'p> WriteBatch<'a, 'p> {
@@ -155,10 +155,10 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
             partial,
             groups: Vec::new(),
             slices: Vec::new(),
-            bytes: 0,
+            pending_bytes: 0,
             pairs_offset: 0,
             pairs: Vec::new(),
-            written: 0,
+            written_bytes: 0,
         }
     }
 
@@ -168,16 +168,17 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
             // group's pairs must be on disk before it is marked as present.
             self.write()?;
             self.partial.mark_written(start, 1);
-            self.written += group.len() as u64;
+            self.written_bytes += group.len() as u64;
             return Ok(());
         }
-        let is_contiguous = |first: &ChunkNum| first.to_bytes() + self.bytes == start.to_bytes();
+        let is_contiguous =
+            |split_item: &ChunkNum| split_item.to_bytes() + self.pending_bytes == start.to_bytes();
         if !self.groups.first().is_some_and(is_contiguous) || self.slices.len() == SLICES_MAX {
             self.write()?;
         }
         self.groups.push(start);
         self.slices.push(IoSlice::new(group));
-        self.bytes += group.len() as u64;
+        self.pending_bytes += group.len() as u64;
         Ok(())
     }
 
@@ -200,15 +201,16 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
     /// Writes the pairs and then the groups that they prove.
     fn write(&mut self) -> io::Result<()> {
         self.write_pairs()?;
-        let Some(first) = self.groups.first() else {
+        let Some(split_item) = self.groups.first() else {
             return Ok(());
         };
         self.partial
-            .write_groups(first.to_bytes(), &mut self.slices)?;
-        self.partial.mark_written(*first, self.groups.len() as u64);
+            .write_groups(split_item.to_bytes(), &mut self.slices)?;
+        self.partial
+            .mark_written(*split_item, self.groups.len() as u64);
         self.groups.clear();
         self.slices.clear();
-        self.written += std::mem::take(&mut self.bytes);
+        self.written_bytes += std::mem::take(&mut self.pending_bytes);
         Ok(())
     }
 }

@@ -38,7 +38,10 @@ fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
         }
         let host = Host::new();
         plant(&host);
-        let answer = match host.host_share.copy_or_claim(&host.local_store, tree()) {
+        let answer = match host
+            .host_share
+            .copy_or_claim(&host.local_store, requested_file())
+        {
             Ok(ShareResult::Stored) => LookupResult::Stored,
             Ok(ShareResult::Claimed(claim)) => {
                 claim.renew().unwrap();
@@ -48,7 +51,7 @@ fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
             Err(_) => LookupResult::Refused,
         };
         assert_eq!(answer, *expected, "{case}");
-        let stored_length = host.local_store.contains(tree().digest);
+        let stored_length = host.local_store.contains(requested_file().digest);
         assert_eq!(
             stored_length.is_some(),
             answer == LookupResult::Stored,
@@ -59,10 +62,11 @@ fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
         if answer == LookupResult::Claimed {
             let honest = host.store("honest", CONTENTS);
             let _registration =
-                HostShare::register(&host.shared, &honest, "honest", StoreOwner::Worker).unwrap();
+                HostShare::register(&host.registry_dir, &honest, "honest", StoreOwner::Worker)
+                    .unwrap();
             let shared = host
                 .host_share
-                .copy_or_claim(&host.local_store, tree())
+                .copy_or_claim(&host.local_store, requested_file())
                 .unwrap();
             assert!(matches!(shared, ShareResult::Stored), "{case}");
         }
@@ -124,27 +128,27 @@ fn registration_entry_cases() -> Vec<Case> {
     vec![
         (
             "share/entry-is-a-pipe",
-            |host| create_fifo(&host.shared.join("copies-x")),
+            |host| create_fifo(&host.registry_dir.join("copies-x")),
             claimed,
         ),
         (
             "share/entry-is-a-file",
-            |host| fs::write(host.shared.join("copies-x"), "x").unwrap(),
+            |host| fs::write(host.registry_dir.join("copies-x"), "x").unwrap(),
             claimed,
         ),
         (
             "share/entry-is-an-empty-directory",
-            |host| fs::create_dir(host.shared.join("copies-x")).unwrap(),
+            |host| fs::create_dir(host.registry_dir.join("copies-x")).unwrap(),
             claimed,
         ),
         (
             "share/entry-leads-nowhere",
-            |host| symlink("nowhere", host.shared.join("copies-x")).unwrap(),
+            |host| symlink("nowhere", host.registry_dir.join("copies-x")).unwrap(),
             claimed,
         ),
         (
             "share/entry-leads-to-itself",
-            |host| symlink("copies-x", host.shared.join("copies-x")).unwrap(),
+            |host| symlink("copies-x", host.registry_dir.join("copies-x")).unwrap(),
             claimed,
         ),
         (
@@ -276,8 +280,8 @@ fn claim_file_cases() -> Vec<Case> {
         (
             "share/directory-becomes-a-link",
             |host| {
-                fs::rename(&host.shared, host.dir.path().join("moved")).unwrap();
-                symlink(host.protected.path(), &host.shared).unwrap();
+                fs::rename(&host.registry_dir, host.dir.path().join("moved")).unwrap();
+                symlink(host.protected.path(), &host.registry_dir).unwrap();
             },
             LookupResult::Refused,
         ),
@@ -287,7 +291,7 @@ fn claim_file_cases() -> Vec<Case> {
 /// A registered store, the registration directory, and a protected tree.
 struct Host {
     dir: tempfile::TempDir,
-    shared: PathBuf,
+    registry_dir: PathBuf,
     local_store: ContentStore,
     host_share: HostShare,
     protected: ProtectedTree,
@@ -303,7 +307,7 @@ impl Host {
         let protected = ProtectedTree::create(&dir.path().join("protected"));
         Self {
             dir,
-            shared,
+            registry_dir: shared,
             local_store,
             host_share,
             protected,
@@ -320,24 +324,25 @@ impl Host {
     }
 
     fn register_path(&self, path: &Path) {
-        symlink(path, self.shared.join("copies-x")).unwrap();
+        symlink(path, self.registry_dir.join("copies-x")).unwrap();
     }
 
     /// Registers another store, in which `plant` has replaced the requested file.
     fn register_tampered_store(&self, plant: impl Fn(&Path)) {
         let store = self.store("rotten", CONTENTS);
-        let path = store.path(tree().digest);
+        let path = store.path(requested_file().digest);
         fs::remove_file(&path).unwrap();
         plant(&path);
         self.register_path(store.root());
     }
 
     fn claim_path(&self) -> PathBuf {
-        self.shared.join(format!("{CLAIM_PREFIX}{}", tree().digest))
+        self.registry_dir
+            .join(format!("{CLAIM_PREFIX}{}", requested_file().digest))
     }
 }
 
-fn tree() -> HashTree {
+fn requested_file() -> HashTree {
     HashTree {
         digest: Digest(*blake3::hash(CONTENTS).as_bytes()),
         bytes: CONTENTS.len() as u64,

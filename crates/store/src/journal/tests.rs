@@ -52,7 +52,11 @@ fn only_committed_records_are_replayed() {
             torn: None
         }
     );
-    assert_eq!(journal.append(b"four"), Lsn(4), "numbering continues after reopening");
+    assert_eq!(
+        journal.append(b"four"),
+        Lsn(4),
+        "numbering continues after reopening"
+    );
     journal.commit().unwrap();
     let bytes = journal.live_bytes();
     drop(journal);

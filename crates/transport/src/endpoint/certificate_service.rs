@@ -45,7 +45,7 @@ pub(super) struct CertificateService {
 #[derive(Default)]
 struct RelayState {
     /// The signatures of the requests being forwarded. A duplicate indicates a forwarding loop.
-    open: BTreeSet<Vec<u8>>,
+    in_flight: BTreeSet<Vec<u8>>,
     /// The authority is assumed to be unreachable until this time.
     unreachable_until: Time,
 }
@@ -55,7 +55,8 @@ struct RelayGuard<'a>(&'a CertificateService, &'a [u8]);
 
 impl Drop for RelayGuard<'_> {
     fn drop(&mut self) {
-        self.0.with_relayed(|relayed| relayed.open.remove(self.1));
+        self.0
+            .with_relayed(|relayed| relayed.in_flight.remove(self.1));
     }
 }
 
@@ -65,7 +66,7 @@ impl CertificateService {
             credentials,
             connections: Semaphore::new(CONNECTIONS_MAX),
             request_permits: Semaphore::new(REQUESTS_MAX),
-            trust_list_permits: Semaphore::new(LISTS_MAX),
+            trust_list_permits: Semaphore::new(TRUST_LISTS_MAX),
             threads: ThreadPool::new("certificates", 2),
             clock: Clock::start(),
             relayed: Mutex::default(),
@@ -110,16 +111,16 @@ impl CertificateService {
                 &self.trust_list_permits,
             );
             let mut changes = self.credentials.trusted().changes();
-            let Ok(Some(hold)) = timeout(TRANSFER_TIMEOUT, response).await else {
+            let Ok(Some(long_poll_time)) = timeout(TRANSFER_TIMEOUT, response).await else {
                 return Some(());
             };
             // A trust query is a long poll. First allow time to deliver the reply. Then keep the
-            // connection open until the list changes or `hold` expires. Closing the connection
+            // connection open until the list changes or `long_poll_time` expires. Closing the connection
             // tells the peer to ask again.
             if timeout(REFUSAL_TIMEOUT, connection.closed()).await.is_err() {
                 tokio::select! {
                     _ = connection.closed() => {}
-                    _ = timeout(hold, changes.changed()) => {}
+                    _ = timeout(long_poll_time, changes.changed()) => {}
                 }
             }
             return Some(());
@@ -214,7 +215,7 @@ impl CertificateService {
         }
         request.hops = request.hops.saturating_add(1);
         if request.hops > HOPS_MAX
-            || !self.with_relayed(|relayed| relayed.open.insert(request.signature.clone()))
+            || !self.with_relayed(|relayed| relayed.in_flight.insert(request.signature.clone()))
         {
             return None;
         }
@@ -242,7 +243,7 @@ impl CertificateService {
 const CONNECTIONS_MAX: usize = 2_048;
 /// The maximum number of requests being answered or forwarded.
 const REQUESTS_MAX: usize = 32;
-const LISTS_MAX: usize = 4;
+const TRUST_LISTS_MAX: usize = 4;
 /// The maximum request size, enough for a few certificates.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The timeout for receiving a request, and for sending its reply.

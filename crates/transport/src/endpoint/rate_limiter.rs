@@ -134,11 +134,7 @@ mod tests {
             })
             .collect();
         let total = Duration::from_secs(4);
-        assert_eq!(
-            send_times[63],
-            total - BURST,
-            "64 chunks take 1/16 s each"
-        );
+        assert_eq!(send_times[63], total - BURST, "64 chunks take 1/16 s each");
         assert!(
             send_times.windows(2).all(|pair| pair[0] < pair[1]),
             "the send times increase"

@@ -28,10 +28,12 @@ const ADDRESSES_MAX: usize = 10_000;
 /// Returns this process's dial history. Workers that share a process, as in a benchmark, each have
 /// their own history.
 pub(super) fn dial_history(peer: &Peer) -> Arc<UnansweredTries> {
-    static ALL: Mutex<BTreeMap<Option<String>, Arc<UnansweredTries>>> = Mutex::new(BTreeMap::new());
+    static HISTORIES: Mutex<BTreeMap<Option<String>, Arc<UnansweredTries>>> =
+        Mutex::new(BTreeMap::new());
     let worker = (peer.role == Role::Worker).then(|| peer.name.clone());
     Arc::clone(
-        ALL.lock()
+        HISTORIES
+            .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .entry(worker)
             .or_default(),

@@ -23,7 +23,7 @@ use super::tuning::{BULK_STREAMS, STREAM_WINDOW_BYTES, WINDOW_BYTES};
 pub struct PathWindow {
     connection: Connection,
     state: Mutex<WindowState>,
-    used: Notify,
+    credit_taken: Notify,
 }
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl PathWindow {
         PathWindow {
             connection,
             state,
-            used: Notify::new(),
+            credit_taken: Notify::new(),
         }
     }
 
@@ -112,7 +112,7 @@ impl PathWindow {
             state.outstanding += bytes;
             state.receiving_bytes += bytes;
         });
-        self.used.notify_one();
+        self.credit_taken.notify_one();
         ReceiveCredit {
             window: Arc::clone(self),
             bytes,
@@ -124,7 +124,7 @@ impl PathWindow {
     pub fn send(self: &Arc<Self>, bytes: u64) -> SendCredit {
         let bytes = bytes.min(WINDOW_BYTES_MAX);
         self.change(|state| state.sending_bytes += bytes);
-        self.used.notify_one();
+        self.credit_taken.notify_one();
         SendCredit {
             window: Arc::clone(self),
             bytes,
@@ -139,7 +139,7 @@ impl PathWindow {
 
     /// Waits until a transfer has taken a credit since the last call.
     pub async fn wait_for_use(&self) {
-        self.used.notified().await;
+        self.credit_taken.notified().await;
     }
 
     /// Applies `change` to the counters, and updates the connection's windows and the budget to

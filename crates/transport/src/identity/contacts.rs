@@ -25,12 +25,12 @@ pub struct Contact {
 /// background, at most once a minute per member. Does nothing if this process has no access to the
 /// authority's directory.
 pub(crate) fn record(credentials: &Credentials, key: Digest, host: IpAddr) {
-    static NOTED: Mutex<BTreeMap<Digest, Contact>> = Mutex::new(BTreeMap::new());
+    static LAST_CONTACTS: Mutex<BTreeMap<Digest, Contact>> = Mutex::new(BTreeMap::new());
     let Some(dir) = credentials.authority_dir() else {
         return;
     };
     let (host, at_ms) = (host.to_canonical(), wall_ms());
-    let mut recorded = NOTED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut recorded = LAST_CONTACTS.lock().unwrap_or_else(PoisonError::into_inner);
     if recorded
         .get(&key)
         .is_some_and(|last| at_ms.abs_diff(last.at_ms) < INTERVAL_MS)

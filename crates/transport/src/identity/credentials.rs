@@ -174,12 +174,12 @@ impl Credentials {
     /// Returns whether the certificate currently needs renewal or replacement.
     pub fn need(&self) -> Need {
         let (current, trusted) = (self.current_certificate(), &self.inner.trusted);
-        let host = self.with_sources(|sources| sources.host_key());
+        let host_key = self.with_sources(|sources| sources.host_key());
         let standing = if trusted.revocation(&current.keys).is_some()
             || !trusted.has_authority(&current.authority)
         {
             Standing::Refused
-        } else if host.is_some_and(|host| current.keys.get(1).copied() != host)
+        } else if host_key.is_some_and(|host_key| current.keys.get(1).copied() != host_key)
             && !current.is_shared
         {
             Standing::OfOtherHost

@@ -377,9 +377,9 @@ impl Authority {
             site: wanted.site.clone().unwrap_or_else(|| holder.site.clone()),
             name: wanted.name.clone(),
         };
-        let derived_by = keys.get(1).copied();
+        let signer_host_key = keys.get(1).copied();
         let is_renewal = keys.first() == Some(applicant);
-        let life_ms = match (is_renewal, derived_by) {
+        let life_ms = match (is_renewal, signer_host_key) {
             (true, Some(_)) if holder == subject && holder.role == Role::Worker => {
                 Some(WORKER_LIFE_MS)
             }
@@ -399,12 +399,12 @@ impl Authority {
         Ok(ApprovedCertificate {
             subject,
             holder: if is_renewal {
-                derived_by
+                signer_host_key
             } else {
                 keys.first().copied()
             },
             lifetime_ms: life_ms,
-            is_member: is_renewal && derived_by.is_none(),
+            is_member: is_renewal && signer_host_key.is_none(),
         })
     }
 }

@@ -78,27 +78,31 @@ fn exposed_keys_are_refused_with_a_chmod_hint() {
         ("authority.key", 0o640),
         ("authority.key", 0o604),
     ] {
-        let world = World::new();
-        let exposed = world.dir().join(path);
+        let fixture = TempAuthority::new();
+        let exposed = fixture.dir().join(path);
         fs::set_permissions(&exposed, Permissions::from_mode(mode)).unwrap();
-        let error = Authority::open_or_create(world.dir()).unwrap_err();
+        let error = Authority::open_or_create(fixture.dir()).unwrap_err();
         assert!(
             matches!(error, IdentityError::Exposed { mode: found, .. } if found == mode),
             "{path} {mode:o}"
         );
         assert!(error.to_string().contains("chmod go-rwx"), "{error}");
-        assert_eq!(mode_of(&exposed), mode, "the permissions are left unchanged");
+        assert_eq!(
+            mode_of(&exposed),
+            mode,
+            "the permissions are left unchanged"
+        );
     }
 
-    let world = World::new();
-    world.credentials(&worker()).save(world.dir()).unwrap();
+    let fixture = TempAuthority::new();
+    fixture.credentials(&worker()).save(fixture.dir()).unwrap();
     fs::set_permissions(
-        world.dir().join("identity.pem"),
+        fixture.dir().join("identity.pem"),
         Permissions::from_mode(0o644),
     )
     .unwrap();
     assert!(matches!(
-        Credentials::load(world.dir()),
+        Credentials::load(fixture.dir()),
         Err(IdentityError::Exposed { .. })
     ));
 }
@@ -130,16 +134,16 @@ fn concurrent_creation_yields_one_authority() {
 
 #[test]
 fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
-    let world = World::new();
+    let fixture = TempAuthority::new();
     let (key, copy) = (
-        world.dir().join("authority.key"),
-        world.dir().join("authority.pem"),
+        fixture.dir().join("authority.key"),
+        fixture.dir().join("authority.pem"),
     );
     let (key_text, copy_text) = (
         fs::read_to_string(&key).unwrap(),
         fs::read_to_string(&copy).unwrap(),
     );
-    let other = World::new();
+    let other = TempAuthority::new();
     let other_text = fs::read_to_string(other.dir().join("authority.key")).unwrap();
     let other_key = &other_text[..other_text.find("-----BEGIN CERTIFICATE").unwrap()];
 
@@ -152,7 +156,7 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
         &(other_key.to_owned() + &copy_text),
     ] {
         fs::write(&key, damaged).unwrap();
-        let error = Authority::open_or_create(world.dir()).unwrap_err();
+        let error = Authority::open_or_create(fixture.dir()).unwrap_err();
         assert!(
             matches!(error, IdentityError::Damaged { .. }),
             "{damaged:?}: {error}"
@@ -160,7 +164,7 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
     }
 
     fs::remove_file(&key).unwrap();
-    let error = Authority::open_or_create(world.dir()).unwrap_err();
+    let error = Authority::open_or_create(fixture.dir()).unwrap_err();
     assert!(
         error.to_string().contains("the private key is gone"),
         "{error}"
@@ -172,7 +176,7 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
 
     fs::write(&key, &other_text).unwrap();
     fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
-    let error = Authority::open_or_create(world.dir()).unwrap_err();
+    let error = Authority::open_or_create(fixture.dir()).unwrap_err();
     assert!(
         error.to_string().contains("do not belong together"),
         "{error}"
@@ -181,16 +185,18 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
     fs::write(&key, &key_text).unwrap();
     fs::remove_file(&copy).unwrap();
     assert_eq!(
-        Authority::open_or_create(world.dir()).unwrap().federation(),
-        world.authority.federation()
+        Authority::open_or_create(fixture.dir())
+            .unwrap()
+            .federation(),
+        fixture.authority.federation()
     );
     assert_eq!(fs::read_to_string(&copy).unwrap(), copy_text);
 
-    fs::rename(&key, world.dir().join("elsewhere")).unwrap();
+    fs::rename(&key, fixture.dir().join("elsewhere")).unwrap();
     std::os::unix::fs::symlink("elsewhere", &key).unwrap();
     assert!(
         matches!(
-            Authority::open_or_create(world.dir()),
+            Authority::open_or_create(fixture.dir()),
             Err(IdentityError::Disk { .. })
         ),
         "a key file that is a symbolic link is refused"
@@ -231,10 +237,13 @@ fn invalid_names_get_no_certificate() {
 
 #[test]
 fn saved_credentials_can_be_loaded_and_replaced() {
-    let world = World::new();
-    let state = world.dir().join("state");
-    assert!(Credentials::load(&state).unwrap().is_none(), "no credentials are saved yet");
-    let first = world.credentials(&worker());
+    let fixture = TempAuthority::new();
+    let state = fixture.dir().join("state");
+    assert!(
+        Credentials::load(&state).unwrap().is_none(),
+        "no credentials are saved yet"
+    );
+    let first = fixture.credentials(&worker());
     first.save(&state).unwrap();
     let reopened = Credentials::load(&state).unwrap().unwrap();
     assert_eq!(
@@ -242,7 +251,7 @@ fn saved_credentials_can_be_loaded_and_replaced() {
         (&worker(), first.federation(), first.to_pem())
     );
 
-    world.credentials(&foreman()).save(&state).unwrap();
+    fixture.credentials(&foreman()).save(&state).unwrap();
     assert_eq!(
         Credentials::load(&state).unwrap().unwrap().peer(),
         &foreman(),
@@ -258,18 +267,18 @@ fn saved_credentials_can_be_loaded_and_replaced() {
 }
 
 /// A certificate authority in a temporary directory.
-struct World {
+struct TempAuthority {
     _home: TempDir,
     dir: PathBuf,
     authority: Authority,
 }
 
-impl World {
-    fn new() -> World {
+impl TempAuthority {
+    fn new() -> TempAuthority {
         let home = TempDir::new().expect("a temporary directory");
         let dir = home.path().join("muster");
         let authority = Authority::open_or_create(&dir).expect("a new authority");
-        World {
+        TempAuthority {
             _home: home,
             dir,
             authority,
@@ -281,7 +290,9 @@ impl World {
     }
 
     fn credentials(&self, identity: &Peer) -> Credentials {
-        self.authority.issue(identity).expect("the peer's name is valid")
+        self.authority
+            .issue(identity)
+            .expect("the peer's name is valid")
     }
 }
 

@@ -104,13 +104,13 @@ impl JoinedHost {
 
     /// Returns the unresolved addresses through which the host joined.
     pub fn address_texts(&self) -> Vec<String> {
-        read_lines(&root_of(&self.dir).join(ADDRESSES)).unwrap_or_default()
+        read_lines(&root_of(&self.dir).join(ADDRESSES_FILE)).unwrap_or_default()
     }
 
     /// Returns the addresses through which the host joined, and the catalog replicas learned since.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let mut texts = self.address_texts();
-        let replicas = read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_default();
+        let replicas = read_lines(&root_of(&self.dir).join(CATALOG_FILE)).unwrap_or_default();
         texts.extend(Vec::from_iter(
             replicas
                 .into_iter()
@@ -132,7 +132,7 @@ impl JoinedHost {
     /// # Errors
     /// Fails if a file cannot be written.
     pub fn add_addresses(&self, all: &[String], replicas: &[String]) -> Result<(), IdentityError> {
-        for (file, new) in [(ADDRESSES, all), (CATALOG, replicas)] {
+        for (file, new) in [(ADDRESSES_FILE, all), (CATALOG_FILE, replicas)] {
             let (path, mut lines) = (root_of(&self.dir).join(file), new.to_vec());
             lines.extend(
                 read_lines(&path)
@@ -148,12 +148,12 @@ impl JoinedHost {
     /// Returns the addresses of the catalog replicas. On a host that joined with an earlier
     /// release, the first call blocks while it queries the known processes.
     pub fn replicas(&self) -> Vec<String> {
-        read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_else(|| {
+        read_lines(&root_of(&self.dir).join(CATALOG_FILE)).unwrap_or_else(|| {
             let peers = self.peers_at(self.address_texts());
             let replicas = replicas_of(&peers);
             if !replicas.is_empty() || peers.iter().all(|(_, peer)| peer.is_some()) {
                 // Ignore errors, because the next command then just queries again.
-                write_lines(&root_of(&self.dir).join(CATALOG), &replicas).ok();
+                write_lines(&root_of(&self.dir).join(CATALOG_FILE), &replicas).ok();
             }
             replicas
         })
@@ -354,16 +354,16 @@ impl JoinedHost {
                 as_whom: host.peer().clone(),
             });
         }
-        let own_need = |stored: &Option<StoredCredentials>| {
+        let command_need = |stored: &Option<StoredCredentials>| {
             stored.as_ref().map_or(host.need(), StoredCredentials::need)
         };
-        let need = |stored: &Option<StoredCredentials>| own_need(stored).max(host.need());
-        let path = self.dir.join(ATTEMPTS);
+        let need = |stored: &Option<StoredCredentials>| command_need(stored).max(host.need());
+        let path = self.dir.join(ATTEMPTS_FILE);
         let mut attempts: RenewalAttempts = fs::read(&path)
             .ok()
             .and_then(|text| serde_json::from_slice(&text).ok())
             .unwrap_or_default();
-        let (is_usable, parents) = (own_need(&stored).is_usable(), self.addresses());
+        let (is_usable, parents) = (command_need(&stored).is_usable(), self.addresses());
         if !is_usable || attempts.is_due(wall_ms(), need(&stored), host.trusted().number()) {
             let renewal = async {
                 if let Some(stored) = &mut stored {
@@ -386,7 +386,7 @@ impl JoinedHost {
             attempts.note(wall_ms(), need(&stored), host.trusted().number());
             // Ignore errors: without the saved back-off, the next command just tries again.
             fs::write(&path, serde_json::to_vec(&attempts).unwrap_or_default()).ok();
-            if let (Ok(Err(error)), false) = (renewed, own_need(&stored).is_usable()) {
+            if let (Ok(Err(error)), false) = (renewed, command_need(&stored).is_usable()) {
                 return Err(error);
             }
         }
@@ -412,7 +412,7 @@ impl KnownReplicas {
     /// with `configured`, because the list then describes a different catalog.
     pub fn of(credentials: &Credentials, configured: &[String]) -> Option<KnownReplicas> {
         let dir = account_dir(credentials)?;
-        let known = read_lines(&dir.join(CATALOG))?;
+        let known = read_lines(&dir.join(CATALOG_FILE))?;
         configured
             .iter()
             .any(|address| known.contains(address))
@@ -430,7 +430,7 @@ impl KnownReplicas {
             let known = KnownReplicas::read(&dir);
             // If the list already contains an announced replica, catalog clients keep the list up
             // to date.
-            if !dir.join(ADDRESSES).exists()
+            if !dir.join(ADDRESSES_FILE).exists()
                 || announced
                     .iter()
                     .any(|address| known.contains(address) || address.contains(char::is_whitespace))
@@ -447,7 +447,7 @@ impl KnownReplicas {
 
     /// Reads the replica list in the key directory `dir`.
     pub fn read(dir: &Path) -> Vec<String> {
-        read_lines(&dir.join(CATALOG)).unwrap_or_default()
+        read_lines(&dir.join(CATALOG_FILE)).unwrap_or_default()
     }
 
     /// Returns the current list of replicas, which another process may have extended.
@@ -460,7 +460,7 @@ impl KnownReplicas {
     /// # Errors
     /// Fails if the file cannot be written.
     pub fn write(dir: &Path, replicas: &[String]) -> Result<(), IdentityError> {
-        write_lines(&dir.join(CATALOG), replicas)
+        write_lines(&dir.join(CATALOG_FILE), replicas)
     }
 
     /// Replaces the list with the addresses of the catalog's current `members`, and returns the new
@@ -468,7 +468,7 @@ impl KnownReplicas {
     /// reachable from more networks.
     pub fn update(&self, members: impl Iterator<Item = String>) -> Vec<String> {
         let read = |name| read_lines(&self.dir.join(name)).unwrap_or_default();
-        let (known, token_addresses) = (read(CATALOG), read(ADDRESSES));
+        let (known, token_addresses) = (read(CATALOG_FILE), read(ADDRESSES_FILE));
         let mut replicas = Vec::from_iter(
             known
                 .iter()
@@ -492,8 +492,8 @@ pub(super) fn preload_addresses(credentials: &Credentials) {
     crate::endpoint::Proxy::of_ssh_tunnel();
     if let Some(dir) = account_dir(credentials) {
         for path in [
-            dir.join(CATALOG),
-            dir.join(ADDRESSES),
+            dir.join(CATALOG_FILE),
+            dir.join(ADDRESSES_FILE),
             route::settings_file(&dir),
         ] {
             key_files::read(&path);
@@ -529,11 +529,11 @@ pub fn join_host<E: From<IdentityError>>(
         dir: role_dir,
     };
     if host.roles().len() == 1 {
-        write_lines(&dir.join(ADDRESSES), &[])?;
-        write_lines(&dir.join(CATALOG), &[])?;
+        write_lines(&dir.join(ADDRESSES_FILE), &[])?;
+        write_lines(&dir.join(CATALOG_FILE), &[])?;
     }
     remember_token(&host, token)?;
-    write_lines(&host.dir.join(INVITATION), &[digest_of(token)])?;
+    write_lines(&host.dir.join(INVITATION_FILE), &[digest_of(token)])?;
     Ok(host)
 }
 
@@ -569,7 +569,7 @@ pub fn joined_by(dir: &Path, token: &Token) -> Option<JoinedHost> {
     let wanted = Some(vec![digest_of(token)]);
     let mut roles = roles::open_all(dir).ok()?.into_iter();
     roles.find(|host| {
-        read_lines(&host.dir.join(INVITATION)) == wanted && host.credentials.need().is_usable()
+        read_lines(&host.dir.join(INVITATION_FILE)) == wanted && host.credentials.need().is_usable()
     })
 }
 
@@ -623,10 +623,10 @@ fn resolve(addresses: &[String]) -> Vec<SocketAddr> {
     tunnelled.chain(resolved.flatten()).collect()
 }
 
-const ADDRESSES: &str = "addresses";
-const CATALOG: &str = "catalog";
-const INVITATION: &str = "invitation";
-const ATTEMPTS: &str = "attempts";
+const ADDRESSES_FILE: &str = "addresses";
+const CATALOG_FILE: &str = "catalog";
+const INVITATION_FILE: &str = "invitation";
+const ATTEMPTS_FILE: &str = "attempts";
 /// How long a command whose credentials are still usable waits for their renewal.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a worker waits for its own credentials before it falls back to the shared credentials.

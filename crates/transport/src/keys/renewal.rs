@@ -128,8 +128,9 @@ pub(super) async fn renew_or_replace(
     // A worker that uses the shared key requests its own key instead of renewing.
     let wants_own_key =
         credentials.is_shared() && credentials.certified_peer() != *credentials.peer();
-    let is_stranded_worker = credentials.peer().role == Role::Worker && !need.is_usable();
-    if !(wants_own_key || is_stranded_worker || matches!(need, Need::NewKey | Need::Replacement)) {
+    let is_locked_out_worker = credentials.peer().role == Role::Worker && !need.is_usable();
+    if !(wants_own_key || is_locked_out_worker || matches!(need, Need::NewKey | Need::Replacement))
+    {
         match renew(credentials, parents).await {
             Err(IdentityError::Refused(refusal)) if refusal != CertificateRefusal::NoAuthority => {}
             renewed => return renewed,
@@ -156,15 +157,15 @@ impl HostUpkeep {
         }
         host.configure_renewal(process);
         let (role, site) = (process.peer().role, &process.peer().site);
-        let is_renewed = role != Role::Worker || host.credentials.peer().role == Role::Worker;
-        let is_daemon = is_renewed && !role.is_person();
+        let renews_host = role != Role::Worker || host.credentials.peer().role == Role::Worker;
+        let is_daemon = renews_host && !role.is_person();
         let commands = host.commands().filter(|_| is_daemon);
         let shared = host
             .shared_workers(site)
             .filter(|_| is_daemon && role != Role::Catalog);
         Some(HostUpkeep {
             host,
-            renews_host: is_renewed,
+            renews_host,
             commands,
             shared,
         })

@@ -31,8 +31,8 @@ struct Shared {
     name: &'static str,
     threads_max: usize,
     state: Mutex<PoolState>,
-    queued: Condvar,
-    finished: Condvar,
+    job_queued: Condvar,
+    became_idle: Condvar,
     queue_permits: Arc<Semaphore>,
 }
 
@@ -78,8 +78,8 @@ impl ThreadPool {
             name,
             threads_max,
             state: Mutex::default(),
-            queued: Condvar::new(),
-            finished: Condvar::new(),
+            job_queued: Condvar::new(),
+            became_idle: Condvar::new(),
             queue_permits: Arc::new(Semaphore::new(QUEUED_MAX)),
         }))))
     }
@@ -126,11 +126,11 @@ impl ThreadPool {
     pub fn wait_until_idle(&self, limit: Duration) {
         let is_busy =
             |state: &mut PoolState| state.threads > 0 && state.running + state.jobs.len() > 0;
-        drop(
-            self.shared()
-                .finished
-                .wait_timeout_while(lock(&self.shared().state), limit, is_busy),
-        );
+        drop(self.shared().became_idle.wait_timeout_while(
+            lock(&self.shared().state),
+            limit,
+            is_busy,
+        ));
     }
 
     pub(super) fn spawn<T: Send + 'static>(
@@ -158,7 +158,7 @@ impl Shared {
     /// Queues a job, and returns whether the pool has a thread.
     fn push(self: &Arc<Self>, job: Box<dyn FnOnce() + Send>) -> bool {
         lock(&self.state).jobs.push_back(job);
-        self.queued.notify_one();
+        self.job_queued.notify_one();
         self.grow()
     }
 
@@ -196,7 +196,7 @@ impl Shared {
                 state.running -= 1;
             }
             if state.running == 0 {
-                self.finished.notify_all();
+                self.became_idle.notify_all();
             }
             let idle_timeout = if state.threads > 1 {
                 IDLE_TIMEOUT
@@ -204,7 +204,7 @@ impl Shared {
                 Duration::MAX
             };
             let wait_result = self
-                .queued
+                .job_queued
                 .wait_timeout_while(state, idle_timeout, |state| {
                     state.jobs.is_empty() && !state.is_closed
                 });
@@ -226,7 +226,7 @@ impl fmt::Debug for Shared {
 impl Drop for PoolOwner {
     fn drop(&mut self) {
         lock(&self.0.state).is_closed = true;
-        self.0.queued.notify_all();
+        self.0.job_queued.notify_all();
     }
 }
 

@@ -241,13 +241,13 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
     );
     // A dialer also refuses a listener whose key is revoked.
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
-    let master = federation
+    let dialer = federation
         .authority
         .issue(&peer(Role::Worker, "nd", "w2"))
         .unwrap();
     let dialled = dial(
         listener.local_address(),
-        &master,
+        &dialer,
         LinkKind::Control,
         &[Role::Foreman],
     );
@@ -372,7 +372,7 @@ async fn isolated_foreman_gives_workers_shared_credentials() {
 }
 
 #[tokio::test]
-async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitation() {
+async fn taken_name_is_refused_without_consuming_the_invitation() {
     let federation = TestFederation::new();
     let address = [federation.address()];
     let token = federation.invite(Role::Submitter, "people", 60_000);
@@ -447,7 +447,9 @@ async fn a_backup_has_the_key_the_members_and_the_revocations() {
     federation.authority.write_backup(&file, "sites").unwrap();
     let text = std::fs::read_to_string(&file).unwrap();
     let restore = |text: &str, dir: &Path| {
-        restore_backup::<IdentityError>(text, &dir.join("keys"), || panic!("there are no other keys to move away"))
+        restore_backup::<IdentityError>(text, &dir.join("keys"), || {
+            panic!("there are no other keys to move away")
+        })
     };
 
     let dir = TempDir::new().unwrap();

@@ -254,7 +254,10 @@ async fn control_link_carries_one_stream_opened_by_the_dialer() {
     );
 
     let stream = client.open().await.unwrap();
-    assert!(poll_once(client.open()).await.is_none(), "the dialer cannot open a second stream");
+    assert!(
+        poll_once(client.open()).await.is_none(),
+        "the dialer cannot open a second stream"
+    );
     assert!(
         poll_once(server.open()).await.is_none(),
         "the listener cannot open a stream"
@@ -295,7 +298,10 @@ async fn bulk_link_carries_streams_opened_by_either_side() {
     for _ in 0..32 {
         streams.push(client.open().await.unwrap());
     }
-    assert!(poll_once(client.open()).await.is_none(), "a bulk link allows at most 32 open streams");
+    assert!(
+        poll_once(client.open()).await.is_none(),
+        "a bulk link allows at most 32 open streams"
+    );
 }
 
 #[tokio::test]
@@ -314,7 +320,7 @@ async fn reloaded_credentials_identify_the_same_peer() {
 }
 
 #[tokio::test]
-async fn a_listener_that_stops_closes_its_links_and_a_dropped_one_keeps_them() {
+async fn closing_a_listener_closes_links_but_dropping_it_does_not() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
@@ -385,18 +391,18 @@ async fn task_panic_is_logged_as_an_error() {
 async fn dropping_tasks_aborts_them_without_logging() {
     let (mut log, _guard) = Log::start();
     let mut tasks = Tasks::new();
-    let mut ends = Vec::new();
+    let mut receivers = Vec::new();
     for _ in 0..3 {
-        let (held, end) = oneshot::channel::<()>();
-        ends.push(end);
+        let (sender, receiver) = oneshot::channel::<()>();
+        receivers.push(receiver);
         tasks.spawn("patient", async move {
             std::future::pending::<()>().await;
-            drop(held);
+            drop(sender);
         });
     }
     drop(tasks);
-    for end in ends {
-        assert!(end.await.is_err(), "the task is gone");
+    for receiver in receivers {
+        assert!(receiver.await.is_err(), "the task is gone");
     }
     assert_eq!(log.drain(), [""; 0]);
 }
@@ -525,22 +531,22 @@ async fn connect_pair(
 /// Sends `bytes` from `sender` to `receiver` and back on a new stream.
 async fn echo(sender: &Link, receiver: &Link, bytes: &[u8]) {
     let ask = async {
-        let (mut to, mut from) = sender.open().await.unwrap();
-        let (sent, echoed) = tokio::join!(to.write_all(bytes), async {
+        let (mut send_stream, mut recv_stream) = sender.open().await.unwrap();
+        let (sent, echoed) = tokio::join!(send_stream.write_all(bytes), async {
             let mut echoed = vec![0; bytes.len()];
-            from.read_exact(&mut echoed).await.map(|()| echoed)
+            recv_stream.read_exact(&mut echoed).await.map(|()| echoed)
         });
         sent.unwrap();
-        to.finish().unwrap();
+        send_stream.finish().unwrap();
         echoed.unwrap()
     };
     let answer = async {
-        let (mut to, mut from) = receiver.accept().await.unwrap();
-        while let Some(chunk) = from.read_chunk(64 << 10, true).await.unwrap() {
-            to.write_chunk(chunk.bytes).await.unwrap();
+        let (mut send_stream, mut recv_stream) = receiver.accept().await.unwrap();
+        while let Some(chunk) = recv_stream.read_chunk(64 << 10, true).await.unwrap() {
+            send_stream.write_chunk(chunk.bytes).await.unwrap();
         }
-        to.finish().unwrap();
-        to.stopped().await.unwrap();
+        send_stream.finish().unwrap();
+        send_stream.stopped().await.unwrap();
     };
     let (echoed, ()) = tokio::join!(ask, answer);
     assert!(echoed == bytes, "the same bytes come back");

@@ -90,7 +90,9 @@ async fn tunnel_reports_its_close_reason() {
     let (address, _firewall) = firewall(listener.local_address()).await;
     let foreign = World::new().credentials(&worker());
     let refused = dial(address, &foreign, LinkKind::Bulk, &[Role::Foreman]);
-    let refused = refused.await.expect_err("a peer from another federation is refused");
+    let refused = refused
+        .await
+        .expect_err("a peer from another federation is refused");
     assert!(matches!(refused, DialError::Handshake { .. }), "{refused}");
 
     let credentials = world.credentials(&worker());

@@ -221,7 +221,7 @@ fn an_input_is_fetched_three_times_before_the_attempt_is_lost() {
 }
 
 #[test]
-fn a_run_that_the_worker_could_not_keep_alive_is_lost() {
+fn worker_fault_is_reported_as_a_lost_attempt() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
     harness.end_run(RunId(1), KILLED);
@@ -233,12 +233,16 @@ fn a_run_that_the_worker_could_not_keep_alive_is_lost() {
 }
 
 #[test]
-fn a_run_that_finds_the_disk_full_waits_for_others_and_is_lost_only_when_alone() {
+fn full_disk_loses_an_attempt_only_after_retries_alone() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1), first(2)]);
     harness.take_started();
     harness.end_run(RunId(1), AttemptEnd::Lost(Loss::NoSpace));
-    assert_eq!(harness.take_started(), [], "only one task may run after the disk was full");
+    assert_eq!(
+        harness.take_started(),
+        [],
+        "only one task may run after the disk was full"
+    );
     harness.succeed(RunId(2));
     assert_eq!(harness.take_started(), [(RunId(3), first(1))]);
     harness.take_frames(link);
@@ -287,8 +291,11 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     }
     assert_eq!(std::mem::take(&mut harness.fetches).len(), 3);
     harness.finish_fetch(link, 2, FetchResult::DiskFull);
-    assert_eq!(harness.forgotten, [digest(2), digest(3), digest(2)]);
-    assert_eq!(harness.frees, 1, "the task runner is told to delete its input copies");
+    assert_eq!(harness.deleted_files, [digest(2), digest(3), digest(2)]);
+    assert_eq!(
+        harness.free_space_requests, 1,
+        "the task runner is told to delete its input copies"
+    );
     harness.finish_fetch(link, 3, FetchResult::DiskFull);
     assert_eq!(
         std::mem::take(&mut harness.fetches),
@@ -296,20 +303,20 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
         "the inputs of tasks 2 and 3 are not fetched again yet"
     );
     harness.finish_fetch(link, 1, FetchResult::Stored);
-    let [(run, one)] = harness.take_started()[..] else {
+    let [(run, started_attempt)] = harness.take_started()[..] else {
         panic!("task 1 starts once its input has arrived");
     };
-    assert_eq!(one, first(1));
+    assert_eq!(started_attempt, first(1));
     assert_eq!(std::mem::take(&mut harness.fetches), [(link, digest(2))]);
     harness.finish_fetch(link, 2, FetchResult::DiskFull);
     assert_eq!(std::mem::take(&mut harness.fetches), [(link, digest(2))]);
     harness.succeed(run);
     harness.take_frames(link);
     harness.acknowledge(link, &[first(1)]);
-    harness.forgotten.clear();
+    harness.deleted_files.clear();
     harness.finish_fetch(link, 2, FetchResult::DiskFull);
     assert_eq!(
-        harness.forgotten,
+        harness.deleted_files,
         [digest(3), digest(1)],
         "the inputs of waiting task 3 and finished task 1 are deleted"
     );
@@ -335,7 +342,7 @@ fn a_run_that_finds_the_disk_full_makes_waiting_attempts_release_their_inputs() 
     assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
     harness.fetches.clear();
     harness.end_run(RunId(1), AttemptEnd::Lost(Loss::NoSpace));
-    assert_eq!(harness.forgotten, [digest(3), digest(2)]);
+    assert_eq!(harness.deleted_files, [digest(3), digest(2)]);
     assert_eq!(harness.take_started(), [(RunId(2), first(1))]);
     harness.succeed(RunId(2));
     assert_eq!(
@@ -461,7 +468,11 @@ fn a_report_is_delayed_only_while_there_is_other_work() {
     };
     harness.input(ended(0));
     harness.input(Input::Tick);
-    assert_eq!(harness.take_frames(link), [], "the report is delayed while task 2 runs");
+    assert_eq!(
+        harness.take_frames(link),
+        [],
+        "the report is delayed while task 2 runs"
+    );
     harness.now = harness.now + LINGER;
     harness.input(Input::Tick);
     assert_eq!(

@@ -27,7 +27,7 @@ fn w1_draining_worker_stops_checkpointing_runs_and_kills_the_others() {
 }
 
 #[test]
-fn m13_a_vacated_run_is_interrupted_if_it_has_saved_and_lost_otherwise() {
+fn m13_vacated_run_is_lost_unless_it_saved_a_checkpoint() {
     for checkpoint in [Some(Checkpoint::default()), None] {
         let (mut harness, link) = Harness::linked();
         harness.assign(link, &checkpointing_template(), &[first(1)]);

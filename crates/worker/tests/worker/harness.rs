@@ -32,10 +32,10 @@ pub struct Harness {
     pub stopped: Vec<RunId>,
     pub recalled: Vec<RunId>,
     /// The number of times that the task runner was told to free space.
-    pub frees: u32,
+    pub free_space_requests: u32,
     pub reads: Vec<OutputRead>,
-    pub forgotten: Vec<Digest>,
-    links: u32,
+    pub deleted_files: Vec<Digest>,
+    link_count: u32,
 }
 
 impl Harness {
@@ -64,10 +64,10 @@ impl Harness {
             killed: Vec::new(),
             stopped: Vec::new(),
             recalled: Vec::new(),
-            frees: 0,
+            free_space_requests: 0,
             reads: Vec::new(),
-            forgotten: Vec::new(),
-            links: 0,
+            deleted_files: Vec::new(),
+            link_count: 0,
         }
     }
 
@@ -92,7 +92,7 @@ impl Harness {
                 }
                 Output::Fetch { link, digest, .. } => self.fetches.push((link, digest)),
                 Output::Hurry { .. } => {}
-                Output::Forget { digest, .. } => self.forgotten.push(digest),
+                Output::Forget { digest, .. } => self.deleted_files.push(digest),
                 Output::Local(command @ RunnerCommand::Extend(..)) => {
                     panic!("unexpected: {command:?}")
                 }
@@ -102,7 +102,7 @@ impl Harness {
                 Output::Local(RunnerCommand::Recall(run)) => self.recalled.push(run),
                 Output::Local(RunnerCommand::Kill(run, _)) => self.killed.push(run),
                 Output::Local(RunnerCommand::Stop(run)) => self.stopped.push(run),
-                Output::Local(RunnerCommand::FreeSpace) => self.frees += 1,
+                Output::Local(RunnerCommand::FreeSpace) => self.free_space_requests += 1,
                 Output::Local(RunnerCommand::ReadOutput(read)) => self.reads.push(*read),
             }
         }
@@ -126,8 +126,8 @@ impl Harness {
     }
 
     pub fn connect_parent(&mut self, name: &str) -> LinkId {
-        self.links += 1;
-        let link = LinkId(self.links);
+        self.link_count += 1;
+        let link = LinkId(self.link_count);
         let peer = Peer {
             role: Role::Foreman,
             site: "campus".to_owned(),
@@ -231,7 +231,7 @@ impl Harness {
     }
 
     /// Takes the runs that were started, with the runs that they are queued behind.
-    pub fn take_started_runs(&mut self) -> Vec<StartedRun> {
+    pub fn take_started_or_queued(&mut self) -> Vec<StartedRun> {
         let starts = std::mem::take(&mut self.starts);
         let to_started_run = |start: StartRun| {
             let attempt = (start.attempt.key.task, start.attempt.attempt_no);

@@ -63,7 +63,8 @@ fn reply(result: Result<OutputChunk, OutputUnavailable>) -> [Frame; 1] {
 #[test]
 fn the_output_of_a_running_task_can_be_read() {
     let (mut harness, link, run) = worker_with_running_task();
-    let read = request_read(&mut harness, link, first(1)).expect("the worker reads a running task's output");
+    let read = request_read(&mut harness, link, first(1))
+        .expect("the worker reads a running task's output");
     assert_eq!((read.run, read.from), (run, 3));
     assert_eq!(read.source, OutputSource::Stderr);
     let result = Ok(chunk(&read));
@@ -73,7 +74,8 @@ fn the_output_of_a_running_task_can_be_read() {
 #[test]
 fn output_that_was_read_after_the_end_of_the_run_is_not_returned() {
     let (mut harness, link, run) = worker_with_running_task();
-    let read = request_read(&mut harness, link, first(1)).expect("the worker reads a running task's output");
+    let read = request_read(&mut harness, link, first(1))
+        .expect("the worker reads a running task's output");
     harness.succeed(run);
     harness.take_frames(link);
     assert_eq!(
@@ -110,7 +112,8 @@ fn the_output_of_a_run_is_not_read_while_others_may_be_queued_behind_it() {
 #[test]
 fn a_disconnected_parent_gets_no_output() {
     let (mut harness, link, _) = worker_with_running_task();
-    let read = request_read(&mut harness, link, first(1)).expect("the worker reads a running task's output");
+    let read = request_read(&mut harness, link, first(1))
+        .expect("the worker reads a running task's output");
     harness.disconnect(link);
     let new_link = harness.connect_parent("f1");
     harness.take_frames(new_link);

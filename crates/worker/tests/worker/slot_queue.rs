@@ -20,7 +20,7 @@ fn worker_with_short_runs(tasks: u64) -> (Harness, LinkId, Vec<StartedRun>) {
     harness.end_run(run, ran_for(Span::millis(1), Vec::new()));
     let attempts: Vec<_> = (2..2 + tasks).map(first).collect();
     harness.assign(link, &template(1, &[]), &attempts);
-    let runs = harness.take_started_runs();
+    let runs = harness.take_started_or_queued();
     (harness, link, runs)
 }
 
@@ -55,7 +55,11 @@ fn short_runs_are_queued_evenly_in_all_slots() {
 fn the_first_queued_run_takes_the_slot_of_a_run_that_ends() {
     let (mut harness, link, _) = worker_with_short_runs(6);
     harness.end_run(RunId(2), ran_for(Span::millis(1), Vec::new()));
-    assert_eq!(harness.take_started_runs(), [], "a queued run needs no second start command");
+    assert_eq!(
+        harness.take_started_or_queued(),
+        [],
+        "a queued run needs no second start command"
+    );
     harness.end_run(RunId(6), ran_for(Span::millis(1), Vec::new()));
     for run in [3, 4, 5, 7] {
         harness.end_run(RunId(run), ran_for(Span::millis(1), Vec::new()));
@@ -75,7 +79,7 @@ fn tasks_with_fast_abort_or_different_resources_are_not_queued() {
 
     let (mut harness, link, _) = worker_with_short_runs(4);
     harness.assign(link, &template(2, &[]), &[first(20)]);
-    assert_eq!(harness.take_started_runs(), []);
+    assert_eq!(harness.take_started_or_queued(), []);
 }
 
 #[test]
@@ -85,7 +89,7 @@ fn a_run_that_is_queued_for_long_is_recalled_and_starts_elsewhere() {
     harness.end_run(RunId(3), ran_for(Span::millis(22), Vec::new()));
     assert_eq!(harness.recalled, [RunId(6)]);
     harness.end_run(RunId(6), None);
-    let restarted = harness.take_started_runs();
+    let restarted = harness.take_started_or_queued();
     assert_eq!(
         restarted,
         [(RunId(7), None, first(6))],
@@ -109,7 +113,7 @@ fn a_free_slot_takes_the_last_queued_run() {
     harness.end_run(RunId(3), ran_for(Span::millis(1), Vec::new()));
     harness.end_run(RunId(7), ran_for(Span::millis(1), Vec::new()));
     harness.end_run(RunId(6), None);
-    assert_eq!(harness.take_started_runs().len(), 1);
+    assert_eq!(harness.take_started_or_queued().len(), 1);
 }
 
 #[test]
@@ -119,7 +123,7 @@ fn nothing_is_queued_behind_a_recalled_run() {
     assert_eq!(harness.recalled, [RunId(6)]);
     let tasks: Vec<_> = (7..=14).map(first).collect();
     harness.assign(link, &template(1, &[]), &tasks);
-    let started = harness.take_started_runs();
+    let started = harness.take_started_or_queued();
     assert_eq!(started.len(), 8);
     let has_follower = |run: u64| {
         started
@@ -151,15 +155,22 @@ fn the_inputs_of_a_cancelled_queued_run_are_kept_until_it_has_ended() {
     let (mut harness, link, _) = worker_with_short_runs(4);
     harness.assign(link, &template(1, &[9]), &[first(6)]);
     harness.finish_fetch(link, 9, FetchResult::Stored);
-    assert_eq!(harness.take_started_runs().len(), 1, "task 6 is queued");
+    assert_eq!(
+        harness.take_started_or_queued().len(),
+        1,
+        "task 6 is queued"
+    );
     harness.assign(link, &template(1, &[8]), &[first(7)]);
     harness.cancel(link, &[first(6)]);
     // A full disk evicts every unneeded file.
     harness.finish_fetch(link, 8, FetchResult::DiskFull);
-    assert!(!harness.forgotten.contains(&digest(9)), "the input is kept while the run may still start");
+    assert!(
+        !harness.deleted_files.contains(&digest(9)),
+        "the input is kept while the run may still start"
+    );
     harness.end_run(RunId(6), KILLED);
     harness.finish_fetch(link, 8, FetchResult::DiskFull);
-    assert!(harness.forgotten.contains(&digest(9)));
+    assert!(harness.deleted_files.contains(&digest(9)));
 }
 
 #[test]

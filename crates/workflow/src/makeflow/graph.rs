@@ -11,7 +11,7 @@ pub struct Graph {
     producers: Vec<Option<u32>>,
     /// Files that a rule reads from inside its own output directory. They are treated as having no
     /// producer, because the rule would otherwise depend on itself.
-    sources: BTreeSet<u32>,
+    inputs_in_own_output: BTreeSet<u32>,
     /// The direct successors of each rule.
     pub followers: Vec<Vec<u32>>,
     /// The direct predecessors of each rule.
@@ -59,13 +59,13 @@ impl Graph {
             followers: vec![Vec::new(); makeflow.rules.len()],
             needed: vec![Vec::new(); makeflow.rules.len()],
             producers,
-            sources: BTreeSet::new(),
+            inputs_in_own_output: BTreeSet::new(),
         };
         for (number, rule) in (0..).zip(&makeflow.rules) {
             for input in &rule.inputs {
                 let is_declared_output = graph.producers[input.file as usize].is_some();
                 if !is_declared_output && graph.maker_of(makeflow, input.file) == Some(number) {
-                    graph.sources.insert(input.file);
+                    graph.inputs_in_own_output.insert(input.file);
                 }
             }
         }
@@ -95,7 +95,7 @@ impl Graph {
         if let Some(producer) = self.producers[file as usize] {
             return Some(producer);
         }
-        if self.sources.contains(&file) {
+        if self.inputs_in_own_output.contains(&file) {
             return None;
         }
         let mut name = makeflow.files.name(file);

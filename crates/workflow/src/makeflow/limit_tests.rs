@@ -48,7 +48,9 @@ fn oversized_jx_error_names_the_limit() {
             JX_BYTES,
         ),
     ] {
-        let message = evaluate(&text).expect_err("the text exceeds a limit").message;
+        let message = evaluate(&text)
+            .expect_err("the text exceeds a limit")
+            .message;
         assert!(
             message.ends_with(&limit.message()) && message.len() < 200,
             "{text:.60}: {message}"
@@ -114,7 +116,9 @@ fn oversized_expansion_error_names_the_limit() {
             EXPANDED_BYTES,
         ),
     ] {
-        let error = parse(&text, &|_| None).map(drop).expect_err("the text exceeds a limit");
+        let error = parse(&text, &|_| None)
+            .map(drop)
+            .expect_err("the text exceeds a limit");
         assert_eq!(error.message, limit.message(), "{text:.60}");
     }
 }

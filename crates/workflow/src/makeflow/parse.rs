@@ -23,8 +23,8 @@ pub fn parse(
     let mut parser = Parser {
         text,
         offset: 0,
-        line: 0,
-        lines: 0,
+        start_line: 0,
+        end_line: 0,
         process,
         variables: BTreeMap::new(),
         budget: ExpansionBudget::default(),
@@ -68,8 +68,8 @@ struct Parser<'a> {
     text: &'a str,
     offset: usize,
     /// The number of the physical line on which the current logical line starts.
-    line: u32,
-    lines: u32,
+    start_line: u32,
+    end_line: u32,
     process: &'a dyn Fn(&str) -> Option<String>,
     variables: BTreeMap<String, String>,
     budget: ExpansionBudget,
@@ -102,9 +102,9 @@ impl<'a> Parser<'a> {
         }
         let end = end.min(bytes.len());
         self.offset = end + 1;
-        self.line = self.lines + 1;
+        self.start_line = self.end_line + 1;
         let breaks = bytes[start..end].iter().filter(|byte| **byte == b'\n');
-        self.lines = self.line + u32::try_from(breaks.count()).unwrap_or(u32::MAX);
+        self.end_line = self.start_line + u32::try_from(breaks.count()).unwrap_or(u32::MAX);
         // Accept CRLF line endings.
         let end = match bytes[start..end].last() {
             Some(b'\r') => end - 1,
@@ -351,7 +351,7 @@ impl<'a> Parser<'a> {
     }
 
     fn read_rule(&mut self, line: Part<'a>, colon: usize) -> Result<(), SyntaxError> {
-        let number = self.line;
+        let number = self.start_line;
         let header = |start, end| Part { start, end, ..line };
         let outputs = self.rule_files(header(line.start, colon))?;
         let inputs = self.rule_files(header(colon + 1, line.end))?;

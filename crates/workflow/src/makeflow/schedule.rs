@@ -35,9 +35,9 @@ pub struct Schedule {
     uses: Vec<Option<u32>>,
     unneeded: Vec<u32>,
     /// The bytes available to rules that run out of order, if storage is limited.
-    spare: Option<u64>,
+    spare_bytes: Option<u64>,
     /// Total size of each rule's outputs in bytes. Empty unless storage is limited.
-    sizes: Vec<u64>,
+    output_bytes: Vec<u64>,
     started_early: BTreeSet<u32>,
     /// The number of rules in each state.
     counts: [usize; 4],
@@ -88,8 +88,8 @@ impl Schedule {
             collection,
             uses: uses_of_files(makeflow, graph),
             unneeded: Vec::new(),
-            spare: None,
-            sizes: Vec::new(),
+            spare_bytes: None,
+            output_bytes: Vec::new(),
             started_early: BTreeSet::new(),
             counts: [order.len(), 0, 0, 0],
             order,
@@ -122,12 +122,12 @@ impl Schedule {
     ) -> Result<(), StorageError> {
         let size = |file: u32| makeflow.sizes.get(&file).copied().unwrap_or(0);
         let outputs = |rule: u32| makeflow.rules[rule as usize].outputs.iter();
-        self.sizes = (0..self.order.len() as u32)
+        self.output_bytes = (0..self.order.len() as u32)
             .map(|rule| outputs(rule).map(|output| size(output.file)).sum())
             .collect();
         let (mut uses, mut current_bytes, mut needed) = (uses_of_files(makeflow, graph), 0, 0);
         for rule in &self.order {
-            current_bytes += self.sizes[*rule as usize];
+            current_bytes += self.output_bytes[*rule as usize];
             needed = current_bytes.max(needed);
             for input in &makeflow.rules[*rule as usize].inputs {
                 if release(&mut uses, input.file) {
@@ -138,7 +138,7 @@ impl Schedule {
         if needed > limit {
             return Err(StorageError { needed, limit });
         }
-        self.spare = Some(limit - needed);
+        self.spare_bytes = Some(limit - needed);
         self.collection = Collection::AtCount(1);
         Ok(())
     }
@@ -151,7 +151,7 @@ impl Schedule {
     }
 
     fn fits_storage_limit(&self, rule: u32) -> bool {
-        let Some(spare) = self.spare else {
+        let Some(spare) = self.spare_bytes else {
             return true;
         };
         if self.positions[rule as usize] as usize == self.first_unfinished {
@@ -160,11 +160,11 @@ impl Schedule {
         let early_bytes: u64 = self
             .started_early
             .iter()
-            .map(|rule| self.sizes[*rule as usize])
+            .map(|rule| self.output_bytes[*rule as usize])
             .sum();
         // Count at least one byte, because a rule whose output size is unknown may still write
         // files.
-        spare > 0 && early_bytes + self.sizes[rule as usize].max(1) <= spare
+        spare > 0 && early_bytes + self.output_bytes[rule as usize].max(1) <= spare
     }
 
     /// Records that a rule has started.
@@ -172,7 +172,7 @@ impl Schedule {
         let position = self.positions[rule as usize];
         self.ready.remove(&position);
         self.set_state(rule, State::Running);
-        if self.spare.is_some() && position as usize != self.first_unfinished {
+        if self.spare_bytes.is_some() && position as usize != self.first_unfinished {
             self.started_early.insert(rule);
         }
     }

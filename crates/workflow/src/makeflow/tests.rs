@@ -9,7 +9,10 @@ fn parse_workflow(text: &str) -> Result<Makeflow, SyntaxError> {
 }
 
 fn first_rule(text: &str) -> Rule {
-    parse_workflow(text).expect("the workflow is valid").rules.remove(0)
+    parse_workflow(text)
+        .expect("the workflow is valid")
+        .rules
+        .remove(0)
 }
 
 struct NoFiles;
@@ -51,13 +54,14 @@ fn an_error_has_its_line_column_and_text() {
 #[test]
 fn jx_makes_a_rule_for_each_value() {
     let text = r#"{"define": {"n": 3}, "rules": [{"command": format("touch %d", i), "outputs": [format("%d", i)]} for i in range(n)]}"#;
-    let value =
-        jx::evaluate(text, &Variables::new(), &NoFiles, jx::Decimals::default()).expect("the JX text is valid");
+    let value = jx::evaluate(text, &Variables::new(), &NoFiles, jx::Decimals::default())
+        .expect("the JX text is valid");
     let makeflow = from_json(&value).expect("the workflow is valid");
     let commands: Vec<String> = makeflow.rules.iter().map(Rule::command).collect();
     assert_eq!(commands, ["touch 0", "touch 1", "touch 2"]);
     let overrides = Variables::from([("n".to_owned(), json!(1))]);
-    let value = jx::evaluate(text, &overrides, &NoFiles, jx::Decimals::default()).expect("the JX text is valid");
+    let value = jx::evaluate(text, &overrides, &NoFiles, jx::Decimals::default())
+        .expect("the JX text is valid");
     assert_eq!(value["rules"].as_array().map(Vec::len), Some(1));
 }
 
@@ -71,7 +75,8 @@ fn jx_refuses_logical_operators_on_numbers() {
 
 #[test]
 fn dependency_cycle_is_rejected() {
-    let makeflow = parse_workflow("a: b\n\tcp b a\nb: a\n\tcp a b\n").expect("the workflow is valid");
+    let makeflow =
+        parse_workflow("a: b\n\tcp b a\nb: a\n\tcp a b\n").expect("the workflow is valid");
     assert!(Graph::of(&makeflow).is_err());
 }
 

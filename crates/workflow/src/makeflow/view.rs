@@ -68,7 +68,9 @@ pub fn to_json(makeflow: &Makeflow) -> Value {
 fn rule_json(makeflow: &Makeflow, rule: &Rule) -> Value {
     let files = |files: &[RuleFile]| -> Vec<Value> {
         let file = |file: &RuleFile| match &file.name_there {
-            Some(there) => json!({ "dag_name": makeflow.name(file), "task_name": there }),
+            Some(sandbox_name) => {
+                json!({ "dag_name": makeflow.name(file), "task_name": sandbox_name })
+            }
             None => makeflow.name(file).into(),
         };
         files.iter().map(file).collect()

@@ -24,7 +24,7 @@ fn acceptance_rate_matches_theory() {
 }
 
 #[test]
-fn swaps_keep_every_rung_canonical() {
+fn swaps_preserve_each_rungs_energy_distribution() {
     // With long memory, a replica usually keeps its energy, so each rung's distribution depends
     // mostly on the swaps.
     let exchange = run_ensemble(plan(1.0, 8.0, 6, 4, 100), Memory::Long, 100_000);

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn after_reads_output_up_to_the_marker() {
+    fn wait_for_output_returns_the_text_after_the_marker() {
         let mut server = spawn_script("echo hello; echo listening on port 17.; read forever");
         assert_eq!(server.wait_for_output("listening on port ").unwrap(), "17");
         assert!(
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn until_fails_after_its_time_limit() {
+    fn wait_until_fails_after_its_time_limit() {
         let result = wait_until("a miracle", Duration::ZERO, || Ok(None::<()>));
         assert!(result.is_err());
     }

@@ -92,12 +92,12 @@ pub struct PackageGraph {
 struct Member {
     manifest: String,
     id: String,
-    direct: BTreeSet<String>,
+    direct_dependencies: BTreeSet<String>,
 }
 
 struct Node {
     name: String,
-    normal: Vec<String>,
+    normal_dependencies: Vec<String>,
 }
 
 impl PackageGraph {
@@ -141,7 +141,7 @@ impl PackageGraph {
                 Member {
                     manifest,
                     id,
-                    direct,
+                    direct_dependencies: direct,
                 },
             );
         }
@@ -158,7 +158,13 @@ impl PackageGraph {
                 .map(|edge| text(&edge["pkg"]))
                 .collect();
             let name = names.get(&id).cloned().unwrap_or_default();
-            graph.nodes.insert(id, Node { name, normal });
+            graph.nodes.insert(
+                id,
+                Node {
+                    name,
+                    normal_dependencies: normal,
+                },
+            );
         }
         Ok(graph)
     }
@@ -193,7 +199,7 @@ impl PackageGraph {
                 );
             }
             for next in node
-                .normal
+                .normal_dependencies
                 .iter()
                 .filter(|next| self.nodes.contains_key(*next))
             {
@@ -230,7 +236,7 @@ pub fn check(graph: &PackageGraph) -> Vec<Finding> {
             findings.extend(
                 ASYNC
                     .iter()
-                    .filter(|async_crate| member.direct.contains(**async_crate))
+                    .filter(|async_crate| member.direct_dependencies.contains(**async_crate))
                     .map(|async_crate| {
                         Finding::in_file(
                             &member.manifest,
@@ -249,7 +255,7 @@ fn check_pure_crate(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Fi
     let mut findings = Vec::new();
     for impure in IMPURE
         .iter()
-        .filter(|impure| member.direct.contains(**impure))
+        .filter(|impure| member.direct_dependencies.contains(**impure))
     {
         let advice = format!(
             "remove {impure}: {name} is pure, and dependencies point down only (ARCHITECTURE)."
@@ -273,7 +279,7 @@ fn check_role_crate(name: &str, member: &Member) -> Vec<Finding> {
         .iter()
         .map(|role| format!("muster-{role}"))
         .filter(|other| other != name);
-    let forbidden = others.filter(|other| member.direct.contains(other));
+    let forbidden = others.filter(|other| member.direct_dependencies.contains(other));
     forbidden
         .map(|other| {
             Finding::in_file(
@@ -286,7 +292,7 @@ fn check_role_crate(name: &str, member: &Member) -> Vec<Finding> {
 
 fn check_workflow_crate(member: &Member) -> Vec<Finding> {
     let workspace_dependencies = member
-        .direct
+        .direct_dependencies
         .iter()
         .filter(|name| *name == "muster" || name.starts_with("muster-"));
     let forbidden = workspace_dependencies.filter(|name| *name != "muster-proto");

@@ -89,7 +89,10 @@ fn the_native_structure_has_the_energy_of_its_contacts() {
     let energy = field.apply(&native, &mut vec![[0.0; 3]; native.len()]);
     let contacts = field.contacts().len();
     assert_eq!((native.len(), field.bond_count(), contacts), (76, 75, 151));
-    assert!(energy > -(contacts as f64), "non-native pairs only add energy");
+    assert!(
+        energy > -(contacts as f64),
+        "non-native pairs only add energy"
+    );
     assert!(
         energy < 0.1 - contacts as f64,
         "non-native pairs add less than 0.1: {energy}"

@@ -26,7 +26,9 @@ fn falling_energies_fail_the_physics_check() {
     let mut exchange = ensemble::exchange(1);
     for _ in 0..ensemble::ROUNDS {
         let falling: Vec<f64> = (0..ensemble::RUNGS).map(|rung| -(rung as f64)).collect();
-        exchange.finish_round(&falling).expect("the energies are finite");
+        exchange
+            .finish_round(&falling)
+            .expect("the energies are finite");
     }
     let checks = checks(&exchange, &Record::new(&exchange, 4));
     assert!(checks.iter().any(|(check, _)| *check == CheckResult::NotOk));
@@ -88,7 +90,9 @@ fn simulate_run(rounds: u32) -> (Exchange, Record) {
                 -84.0 + 8.0 * rung as f64 + 2.0 * noise
             })
             .collect();
-        exchange.finish_round(&energies).expect("the energies are finite");
+        exchange
+            .finish_round(&energies)
+            .expect("the energies are finite");
         for rung in 0..ensemble::RUNGS {
             let now = Time(u64::from(round) * 300_000 + rung as u64 * 1_000);
             record.add_result(now, ["site-a", "site-b"][rung % 2], &result(rung));

@@ -142,7 +142,10 @@ fn tampered_idle_copy_is_not_reused() {
             });
         }
         let finished = fixture.supervisor.run(&run);
-        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
+        let stdout_digest = finished
+            .stdout
+            .file
+            .expect("long stdout is saved in the store");
         assert!(fixture.world.contents(stdout_digest) == large().as_bytes());
     };
     assert_input_is_intact(&mut fixture);

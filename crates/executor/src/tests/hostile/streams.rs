@@ -122,7 +122,10 @@ fn long_stream_is_stored_even_if_its_file_is_replaced() {
             &[],
         );
         let finished = fixture.supervisor.run(&run);
-        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
+        let stdout_digest = finished
+            .stdout
+            .file
+            .expect("long stdout is saved in the store");
         assert!(
             fixture.world.contents(stdout_digest) == expected.as_bytes(),
             "{replace_command}"

@@ -196,7 +196,7 @@ pub(super) fn check_dial_error(
         DialError::Handshake { reason, .. } => check_close_reason(address, reason.clone()).is_err(),
     };
     let waited = Duration::from_micros(clock.now().since(started).0);
-    if is_permanent || waited >= master.patience() {
+    if is_permanent || waited >= master.effective_timeout() {
         let source = Arc::new(error);
         return Err(ClientError::Unreachable { address, source });
     }

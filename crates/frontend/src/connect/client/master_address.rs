@@ -101,7 +101,7 @@ impl MasterAddress {
 
     /// Returns how long the master may be unreachable. A short reconnect timeout is extended to
     /// cover a catalog election and a standby's take-over, when either is expected.
-    pub fn patience(&self) -> Duration {
+    pub fn effective_timeout(&self) -> Duration {
         let state = self.lock();
         let election = ELECTION_TIMEOUT * u32::from(state.has_seen_election);
         let take_over = TAKE_OVER_TIMEOUT * u32::from(state.has_standby);

@@ -43,7 +43,7 @@ pub(super) struct Download<'a> {
     /// Files that are not written yet, in order.
     remaining: &'a [ResultFile],
     /// The partially received next file, kept so that a retry resumes the transfer (guarantee X3).
-    interrupted: Option<TempFile>,
+    partial_file: Option<TempFile>,
 }
 
 impl<'a> Download<'a> {
@@ -60,7 +60,7 @@ impl<'a> Download<'a> {
             root: Arc::new(root_dir.map_err(file_error(root))?),
             path: root.to_owned(),
             remaining: targets,
-            interrupted: None,
+            partial_file: None,
         })
     }
 
@@ -71,14 +71,16 @@ impl<'a> Download<'a> {
 
     /// Returns how many bytes of the next file have been received.
     pub(super) fn resume_offset(&self) -> u64 {
-        self.interrupted.as_ref().map_or(0, TempFile::written_bytes)
+        self.partial_file
+            .as_ref()
+            .map_or(0, TempFile::written_bytes)
     }
 
     /// Skips the next file and returns it.
     pub(super) fn skip(&mut self) -> Option<&'a ResultFile> {
         let (first, rest) = self.remaining.split_first()?;
         self.remaining = rest;
-        self.discard_interrupted();
+        self.discard_partial();
         Some(first)
     }
 
@@ -145,7 +147,7 @@ impl<'a> Download<'a> {
             .count();
         if let Some(local_store) = local_store
             && large_count > 0
-            && self.interrupted.is_none()
+            && self.partial_file.is_none()
         {
             let copied_count = local_store
                 .get(&self.root, &candidates[..large_count])
@@ -198,13 +200,13 @@ impl<'a> Download<'a> {
     async fn resume(&mut self, link: &Link) -> Result<bool, TransferFailure> {
         let (root, next) = (Arc::clone(&self.root), &self.remaining[..1]);
         if !link.has_current_bulk_protocol() {
-            self.discard_interrupted();
-        } else if self.interrupted.is_none() && next[0].bytes() > PACK_BYTES {
+            self.discard_partial();
+        } else if self.partial_file.is_none() && next[0].bytes() > PACK_BYTES {
             let (file, path) = (
                 next[0].clone(),
                 self.path.join(path_of(&next[0].target.name)),
             );
-            self.interrupted = Some(
+            self.partial_file = Some(
                 blocking(move || root.resume_file(&file))
                     .await
                     .map_err(file_error(&path))?,
@@ -222,15 +224,15 @@ impl<'a> Download<'a> {
             Err(TransferFailure::Permanent(ClientError::Transfer(TransferError::Refused(
                 RefusalReason::WrongContents,
             )))) => {
-                self.discard_interrupted();
+                self.discard_partial();
                 Ok(false)
             }
             receive_result => receive_result.map(|()| true),
         }
     }
 
-    fn discard_interrupted(&mut self) {
-        if let Some(mut file) = self.interrupted.take() {
+    fn discard_partial(&mut self) {
+        if let Some(mut file) = self.partial_file.take() {
             file.keep_on_drop = false;
         }
     }
@@ -244,7 +246,7 @@ impl<'a> Download<'a> {
         let (link, batch) = (link.clone(), [file.clone()]);
         let (root, path) = (Arc::clone(&self.root), self.path.clone());
         let request = BulkRequest::Get(vec![file.digest()]);
-        let interrupted = self.interrupted.take();
+        let interrupted = self.partial_file.take();
         let (receive_result, interrupted) = on_transfer_thread(Box::pin(async move {
             let Some(streams) = Streams::request_over_tcp(&link, &request).await else {
                 return (None, interrupted);
@@ -254,7 +256,7 @@ impl<'a> Download<'a> {
                 root,
                 path,
                 remaining: &batch,
-                interrupted,
+                partial_file: interrupted,
             };
             let receive_result = download.receive_batch(&mut response, &batch).await;
             if let (Err(TransferFailure::Connection(error)), FileResponse::Stream(streams)) =
@@ -262,10 +264,10 @@ impl<'a> Download<'a> {
             {
                 streams.fall_back_after(*error);
             }
-            (Some(receive_result), download.interrupted)
+            (Some(receive_result), download.partial_file)
         }))
         .await;
-        self.interrupted = interrupted;
+        self.partial_file = interrupted;
         receive_result
     }
 
@@ -307,7 +309,7 @@ impl<'a> Download<'a> {
                 .then_some(file)
                 .ok_or_else(|| TransferError::Refused(RefusalReason::WrongContents).into())
         };
-        let mut file = if let Some(file) = self.interrupted.take() {
+        let mut file = if let Some(file) = self.partial_file.take() {
             file
         } else {
             let first_chunk = response.read(target, target.bytes()).await?;
@@ -331,7 +333,7 @@ impl<'a> Download<'a> {
                         .map_err(file_error(&path))?
                 }
                 Err(failure) => {
-                    self.interrupted = Some(file);
+                    self.partial_file = Some(file);
                     return Err(failure);
                 }
             }

@@ -221,7 +221,7 @@ impl Session {
         mut frames: FrameReader,
     ) -> Result<ConnectionEnd, ClientError> {
         let mut bytes = Vec::new();
-        let mut awaits_numbering = self.has_incarnations();
+        let mut awaits_numbering = self.reports_numbering();
         if awaits_numbering {
             Frame::from(DescribeQueue {}).encode(&mut bytes);
         }
@@ -283,7 +283,7 @@ impl Session {
     }
 
     /// Whether the peer is a master that reports its task numbers and states.
-    fn has_incarnations(&self) -> bool {
+    fn reports_numbering(&self) -> bool {
         self.options.role == Role::Master && self.version > LAST_VERSION
     }
 
@@ -326,13 +326,13 @@ impl Session {
             {
                 sender.send(Err(DataUnavailable::NoSite)).ok();
             }
-            SessionRequest::Frame(_, ReplySender::Queue(sender)) if !self.has_incarnations() => {
+            SessionRequest::Frame(_, ReplySender::Queue(sender)) if !self.reports_numbering() => {
                 sender.send(None).ok();
             }
-            SessionRequest::Frame(_, ReplySender::States(sender)) if !self.has_incarnations() => {
+            SessionRequest::Frame(_, ReplySender::States(sender)) if !self.reports_numbering() => {
                 sender.send(None).ok();
             }
-            SessionRequest::Frame(_, ReplySender::Submit(sender)) if !self.has_incarnations() => {
+            SessionRequest::Frame(_, ReplySender::Submit(sender)) if !self.reports_numbering() => {
                 sender.send(None).ok();
             }
             SessionRequest::Frame(_, ReplySender::Inspected(_, sender))

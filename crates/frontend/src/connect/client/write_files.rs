@@ -665,13 +665,17 @@ mod tests {
             };
             let mut file = root.create_file(&file).expect("a temporary file");
             file.write(text.as_bytes()).expect("written");
-            file.finish(digest(text.as_bytes())).expect("the file is written");
+            file.finish(digest(text.as_bytes()))
+                .expect("the file is written");
         };
         place(1, "log", "one");
         place(2, "log", "two");
         place(3, "log", "one");
         assert_eq!((read("log"), read("log.t2")), ("one".into(), "two".into()));
-        assert!(!dir.path().join("log.t3").exists(), "an identical result gets no separate file");
+        assert!(
+            !dir.path().join("log.t3").exists(),
+            "an identical result gets no separate file"
+        );
         // Write until the timestamp advances, because the file system's clock only ticks every few
         // milliseconds.
         let edit = || {

@@ -45,7 +45,7 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
     let mut loop_variable = None;
     let literal = |index: Option<usize>| script.words.get(index?)?.literal();
     for (index, word) in script.words.iter().enumerate() {
-        let expansions = variables.fill(word, &[]);
+        let expansions = variables.expand_word(word, &[]);
         let is_file_test_operand = matches!(
             literal(index.checked_sub(1)).as_deref(),
             Some("-f" | "-e" | "-s" | "-r")
@@ -112,7 +112,7 @@ impl KnownVariables<'_> {
     /// `*/a.fq`. Returns `None` if the result does not look like a path.
     fn pattern_of(&mut self, word: &Word) -> Option<String> {
         let text = if word.parts.contains(&DOLLAR) {
-            text_of(self.fill(word, &[vec![STAR]]).first()?)
+            text_of(self.expand_word(word, &[vec![STAR]]).first()?)
         } else {
             // The word follows a command substitution, as in `$(dirname x)/*.fq`.
             format!(
@@ -126,7 +126,7 @@ impl KnownVariables<'_> {
 
     /// Returns all expansions of `word`, substituting `fallback` for variables whose value is not
     /// known.
-    fn fill(&mut self, word: &Word, fallback: &[Value]) -> Vec<Value> {
+    fn expand_word(&mut self, word: &Word, fallback: &[Value]) -> Vec<Value> {
         if word.is_computed && !word.parts.contains(&DOLLAR) {
             // The word contains a command substitution, which cannot be evaluated.
             return Vec::new();

@@ -29,7 +29,7 @@ impl RowOrder {
     }
 
     /// Returns the old position of the row at `index`; `None` past the end.
-    pub fn place_before(&self, index: u64) -> Option<u64> {
+    pub fn old_position(&self, index: u64) -> Option<u64> {
         (index < self.len()).then(|| match self {
             RowOrder::Listed(positions) => positions[index as usize],
             RowOrder::Skipping { kept, appended, .. } if index >= *kept => {
@@ -54,7 +54,7 @@ impl RowOrder {
     }
 
     /// Returns the new position of the row that was at `index`; `None` if the row is left out.
-    pub fn place_after(&self, index: u64) -> Option<u64> {
+    pub fn new_position(&self, index: u64) -> Option<u64> {
         let position = |positions: &[u64]| {
             Some(positions.iter().position(|candidate| *candidate == index)? as u64)
         };
@@ -113,7 +113,7 @@ mod tests {
             appended: vec![3, 0],
         };
         assert_eq!(old_positions(&order), [1, 4, 5, 3, 0]);
-        assert_eq!(order.place_after(2), None);
+        assert_eq!(order.new_position(2), None);
     }
 
     #[test]
@@ -128,9 +128,9 @@ mod tests {
 
     /// Returns the old positions in their new order, and checks the inverse mapping.
     fn old_positions(order: &RowOrder) -> Vec<u64> {
-        let positions: Vec<u64> = (0..).map_while(|index| order.place_before(index)).collect();
+        let positions: Vec<u64> = (0..).map_while(|index| order.old_position(index)).collect();
         for (index, old_position) in (0..).zip(&positions) {
-            assert_eq!(order.place_after(*old_position), Some(index));
+            assert_eq!(order.new_position(*old_position), Some(index));
         }
         positions
     }

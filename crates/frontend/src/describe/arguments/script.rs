@@ -104,7 +104,7 @@ enum Construct {
 
 /// A here document that begins with the next line.
 struct HereDocument {
-    end: String,
+    delimiter: String,
     is_literal: bool,
     strips_tabs: bool,
 }
@@ -358,7 +358,7 @@ impl Parser<'_> {
             self.position += 1;
         }
         self.pending_documents.push(HereDocument {
-            end,
+            delimiter: end,
             is_literal,
             strips_tabs,
         });
@@ -405,7 +405,7 @@ impl Parser<'_> {
             }
             let finished_line = line.replace(String::new()).unwrap_or_default();
             let tabs: &[char] = if document.strips_tabs { &['\t'] } else { &[] };
-            if finished_line.trim_start_matches(tabs) == document.end {
+            if finished_line.trim_start_matches(tabs) == document.delimiter {
                 return;
             }
         }

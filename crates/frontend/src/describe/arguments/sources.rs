@@ -398,7 +398,7 @@ impl ArgumentSources {
             .filter(|index| *index < self.unselected_len())?;
         self.orders
             .iter()
-            .try_fold(index, |index, order| order.place_after(index))
+            .try_fold(index, |index, order| order.new_position(index))
     }
 
     /// Returns the number of arguments per task.
@@ -414,7 +414,7 @@ impl ArgumentSources {
         let index = self
             .orders
             .iter()
-            .try_rfold(index, |index, order| order.place_before(index))?;
+            .try_rfold(index, |index, order| order.old_position(index))?;
         self.row_of(index + 1)
     }
 

@@ -383,8 +383,8 @@ fn table(text: &str) -> ArgumentSources {
 #[test]
 fn arrays_are_generated_lazily() {
     let parse_array = |text: &str| -> Vec<String> {
-        let sources =
-            ArgumentSources::new(vec![Column::parse_array(text).expect(text).into()]).expect("the array length fits in a u64");
+        let sources = ArgumentSources::new(vec![Column::parse_array(text).expect(text).into()])
+            .expect("the array length fits in a u64");
         (0..sources.len())
             .filter_map(|index| sources.row(index))
             .map(|row| row.values.concat())

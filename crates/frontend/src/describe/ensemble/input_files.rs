@@ -24,7 +24,7 @@ use crate::records::dirs;
 /// because the master may delete it once the tasks of earlier batches have ended.
 #[derive(Debug, Default)]
 pub struct InputFiles {
-    digests: DiskHashCache,
+    hash_cache: DiskHashCache,
     /// Digests that were just computed for change detection, reused to avoid hashing twice.
     pub(crate) just_hashed: crate::records::fingerprint::HashedFiles,
     hashed: BTreeMap<PathBuf, HashedFile>,
@@ -33,11 +33,11 @@ pub struct InputFiles {
     /// The number of files listed in `directories`.
     listed_count: usize,
     queued_digests: BTreeSet<Digest>,
-    files: Vec<(Digest, PathBuf)>,
+    pending_uploads: Vec<(Digest, PathBuf)>,
     /// Files fetched from URLs, stored in a subdirectory of `generated`.
     url_inputs: Option<UrlInputs>,
     /// Snapshots of files that were still being written, keyed by the original path.
-    copies: BTreeMap<PathBuf, PathBuf>,
+    snapshots: BTreeMap<PathBuf, PathBuf>,
     /// Looks up files in site storage.
     finder: Option<DataFinder>,
     /// Cache of the files found in site storage.
@@ -67,7 +67,7 @@ impl InputFiles {
     /// Creates a collector that uses the user's on-disk hash cache.
     pub fn with_hash_cache() -> InputFiles {
         InputFiles {
-            digests: dirs::digests(),
+            hash_cache: dirs::digests(),
             ..InputFiles::default()
         }
     }
@@ -104,7 +104,7 @@ impl InputFiles {
         let to_error = |source| EnsembleError::file(path, source);
         let metadata = fs::metadata(path).map_err(to_error)?;
         let attributes = attributes_of(&metadata);
-        if let Some(copy) = self.copies.get(path).cloned() {
+        if let Some(copy) = self.snapshots.get(path).cloned() {
             let snapshot = self.add_generated(&copy).map_err(to_error)?;
             return Ok((snapshot, attributes));
         }
@@ -130,7 +130,7 @@ impl InputFiles {
 
     fn take_snapshot(&mut self, path: &Path, bytes: u64) -> io::Result<PathBuf> {
         let copy = self.generated.copy_start(path, bytes)?;
-        self.copies.insert(path.to_owned(), copy.clone());
+        self.snapshots.insert(path.to_owned(), copy.clone());
         Ok(copy)
     }
 
@@ -146,7 +146,7 @@ impl InputFiles {
         }
         let (digest, bytes) = match self.just_hashed.get(path) {
             Some((hashed, digest)) if *hashed == stamp => (*digest, stamp.size),
-            Some(_) | None => self.digests.hash(path)?,
+            Some(_) | None => self.hash_cache.hash(path)?,
         };
         let file = self.queue_upload(FileRef { digest, bytes }, path);
         if self.hashed.len() >= HASHED_FILES_MAX {
@@ -207,7 +207,7 @@ impl InputFiles {
     /// Queues a file for upload with the current batch, unless it is already queued.
     fn queue_upload(&mut self, file: FileRef, path: &Path) -> FileRef {
         if self.queued_digests.insert(file.digest) {
-            self.files.push((file.digest, path.to_owned()));
+            self.pending_uploads.push((file.digest, path.to_owned()));
         }
         file
     }
@@ -225,7 +225,7 @@ impl InputFiles {
     /// Returns the files added since the last call.
     pub(super) fn take_files(&mut self) -> Vec<(Digest, PathBuf)> {
         self.queued_digests.clear();
-        std::mem::take(&mut self.files)
+        std::mem::take(&mut self.pending_uploads)
     }
 
     /// Returns the URLs of files fetched since the last call, if other sites may use them.

@@ -123,20 +123,20 @@ impl Ensemble {
         // Warn only if tasks have uploaded inputs, because otherwise they cannot read a stale file.
         let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
         if let Some((first, _)) = unrecorded_tasks.ranges().next().filter(|_| has_files) {
-            self.files.warn(format!(
+            self.file_finder.warn(format!(
                 "this computer has no record of the outputs of {first}, so the local files are \
                  sent as they are; use --input-from {}:NAME to take a file from that task",
                 first.0
             ));
         }
         if let Some(task) = in_place_task.filter(|_| has_files) {
-            self.files.warn(format!(
+            self.file_finder.warn(format!(
                 "{task} runs in place, and the local files are sent as they are now: if the new \
                  tasks read what {task} writes, wait for it first, or let both steps run in place"
             ));
         }
         if self.in_place().is_some() && self.steps.has_pending_directory() {
-            self.files.warn("an earlier step has --output ., and in-place tasks see its files only after their download: wait for that step first, or let both steps run in place".to_owned());
+            self.file_finder.warn("an earlier step has --output ., and in-place tasks see its files only after their download: wait for that step first, or let both steps run in place".to_owned());
         }
     }
 
@@ -269,7 +269,7 @@ impl Ensemble {
                 .iter()
                 .find_map(|index| index.by_destination.get(&normalize(&path)))
             {
-                self.files.warn(format!(
+                self.file_finder.warn(format!(
                     "the local {} is sent as it is now, although {} will write a new one: wait \
                      for that task first, or use --input-from",
                     printable(&path),
@@ -357,7 +357,7 @@ impl Ensemble {
         }
         let is_certain = tasks.len() == 1 && matching.all(|other| other.1 == tasks);
         if !is_certain || is_pattern(path) || self.declared_outputs().covers(path) {
-            self.files.warn(format!(
+            self.file_finder.warn(format!(
                 "{} is not taken from {}, which declares only a pattern for it: name the file in \
                  that task's --output, or use --input-from",
                 printable(path),

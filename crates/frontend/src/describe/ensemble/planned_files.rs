@@ -37,7 +37,7 @@ impl Ensemble {
     pub fn take_warnings(&self) -> Vec<String> {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         let mut warnings = std::mem::take(&mut *warnings);
-        warnings.extend(self.files.take_warnings());
+        warnings.extend(self.file_finder.take_warnings());
         warnings
     }
 
@@ -139,7 +139,9 @@ impl Ensemble {
                 .flat_map(|row| row.values)
                 .take(PREFETCHED_ARGUMENTS_MAX),
         );
-        parallel_files::map(&arguments, |argument| self.files.entries().find(argument));
+        parallel_files::map(&arguments, |argument| {
+            self.file_finder.entries().find(argument)
+        });
     }
 
     /// Returns the files that all tasks share: those that the command names without placeholders.
@@ -149,7 +151,7 @@ impl Ensemble {
             outputs: &|| self.declared_outputs(),
             inputs: &|| self.declared_inputs(&first),
         };
-        self.files.shared(command, &declarations)
+        self.file_finder.shared(command, &declarations)
     }
 
     /// Returns the files that the command names through placeholders, for one row.
@@ -158,7 +160,7 @@ impl Ensemble {
             outputs: &|| self.declared_outputs(),
             inputs: &|| self.declared_inputs(row),
         };
-        self.files
+        self.file_finder
             .own(&self.command_pattern, row, sandbox_row, &declarations)
     }
 
@@ -180,7 +182,8 @@ impl Ensemble {
     }
 
     pub(super) fn row_plan(&self, row: &Row) -> Vec<PlannedInput> {
-        let Ok((sandbox_row, mut named_files)) = name_arguments(row, self.files.entries()) else {
+        let Ok((sandbox_row, mut named_files)) = name_arguments(row, self.file_finder.entries())
+        else {
             return Vec::new();
         };
         named_files.extend(self.find_row_files(row, &sandbox_row));
@@ -232,7 +235,7 @@ impl Ensemble {
     }
 
     pub(super) fn output_names(&self, row: &Row) -> Vec<String> {
-        let renamed = name_arguments(row, self.files.entries());
+        let renamed = name_arguments(row, self.file_finder.entries());
         let row = renamed.as_ref().map_or(row, |(row, _)| row);
         Vec::from_iter(
             self.outputs

@@ -79,7 +79,7 @@ impl Ensemble {
                 .any(|explicit| name.below(explicit).is_some())
             {
                 sandbox_files.remove(&name);
-                self.files.warn(format!(
+                self.file_finder.warn(format!(
                     "{} is not sent: it comes from an unsuccessful task of run {}, whose other \
                      files have changed since. Add --input to send it anyway",
                     printable(name.as_str()),

@@ -232,7 +232,7 @@ impl Ensemble {
             return Ok(overlays);
         }
         if needs_overlays {
-            self.files.warn("the master runs an earlier release, so the local files are sent as they are now, without the outputs of earlier steps; wait for those steps first, or upgrade the master".to_owned());
+            self.file_finder.warn("the master runs an earlier release, so the local files are sent as they are now, without the outputs of earlier steps; wait for those steps first, or upgrade the master".to_owned());
         }
         for dependency in self
             .dependencies_of(row.number)

@@ -83,7 +83,8 @@ impl TaskIdentities {
         let has_files = !(ensemble.inputs.is_empty()
             && ensemble.outputs.is_empty()
             && self.result_paths.is_empty());
-        let renamed_row = has_files.then(|| name_arguments(&row, ensemble.files.entries()).ok());
+        let renamed_row =
+            has_files.then(|| name_arguments(&row, ensemble.file_finder.entries()).ok());
         let renamed_row = renamed_row.flatten();
         let sandbox_row = renamed_row.as_ref().map_or(&row, |(row, _)| row);
         let variables = self

@@ -138,7 +138,7 @@ impl TaskVersions {
         {
             if !local_path(&word).exists() {
                 set.named.push(self.start.recorded_text(&word));
-            } else if !self.contains_run(&word) {
+            } else if !self.encloses_work_dirs(&word) {
                 add(word.clone(), &word, true, false);
             }
         }
@@ -233,7 +233,7 @@ impl TaskVersions {
 
     /// Returns whether `word` is a directory that contains the working, temporary or home
     /// directory.
-    fn contains_run(&self, word: &str) -> bool {
+    fn encloses_work_dirs(&self, word: &str) -> bool {
         let path = local_path(word);
         let run_dirs = [
             local_path(&self.start.directory),

@@ -184,7 +184,9 @@ fn files_with_the_same_base_name_do_not_collide() {
     let line = ["--input", "@/p/x=one", "--input", "@/q/x=one", "--", "true"];
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
     let error = ensemble.template(&mut InputFiles::default());
-    let error = error.expect_err("two inputs cannot have the same name").to_string();
+    let error = error
+        .expect_err("two inputs cannot have the same name")
+        .to_string();
     assert!(error.contains("as one"), "{error}");
 }
 
@@ -242,7 +244,8 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
             let matching_input = inputs.iter().find(|input| input.file.digest == *digest);
             match matching_input.expect("an input").kind {
                 InputKind::Archive => {
-                    let mut archive = tar::Archive::new(fs::File::open(path).expect("the archive opens"));
+                    let mut archive =
+                        tar::Archive::new(fs::File::open(path).expect("the archive opens"));
                     (*digest, archive.entries().expect("an archive").count())
                 }
                 InputKind::Data | InputKind::Program | InputKind::File(_) => (*digest, 0),
@@ -354,7 +357,10 @@ fn plain_command_is_one_task_with_program_name_as_category() {
     assert_eq!(template.category, "true");
     assert_eq!((ensemble.task_count(), template.inputs.len()), (1, 0));
     let tasks = ensemble.tasks(&mut files, 0..1).expect("one task").value;
-    assert!(tasks[0].argv.is_empty(), "the task uses the template's command");
+    assert!(
+        tasks[0].argv.is_empty(),
+        "the task uses the template's command"
+    );
 }
 
 #[test]

@@ -69,9 +69,9 @@ impl RelatedFiles {
                     (INDEX_EXTENSIONS.contains(&suffix), prefix == word);
                 let is_likely = is_index || adds_extension && stat.is_some() && is_shared;
                 let is_wanted = is_likely || adds_extension && stat.is_none() && is_prefix(word);
-                let is_source =
+                let is_irrelevant =
                     is_program && SOURCE_EXTENSIONS.contains(&suffix) || is_leftover(suffix);
-                if is_wanted && !is_source && !is_declared(&path) && seen.insert(path.clone()) {
+                if is_wanted && !is_irrelevant && !is_declared(&path) && seen.insert(path.clone()) {
                     let files = if is_likely && is_shared {
                         &mut related.always_reported
                     } else {

@@ -119,7 +119,7 @@ impl Attempts {
         for task in tasks {
             leases
                 .reserves
-                .mark(journal.state(), &mut leases.sched, *task);
+                .set_placement_hint(journal.state(), &mut leases.sched, *task);
         }
     }
 }
@@ -138,7 +138,8 @@ impl Leases {
         }
         for site in self.reserves.sites.values_mut() {
             let withdrawn = std::mem::take(&mut site.withdrawn);
-            let needs_empty_frame = std::mem::take(&mut site.has_loss) && withdrawn.is_empty();
+            let needs_empty_frame =
+                std::mem::take(&mut site.has_unconfirmed_loss) && withdrawn.is_empty();
             if let Some((_, link)) = site.connection.filter(|_| site.sent_enabled == Some(true)) {
                 let counts = &journal.state().failure_counts.failed;
                 if site.sent_failures != *counts {

@@ -25,7 +25,7 @@ pub(super) struct Plan {
     /// Each foreman with the tasks to add to its reserve.
     pub sites: Vec<(Peer, SiteSummary, Vec<TaskId>)>,
     /// The number of tasks that the planner examined.
-    steps: usize,
+    examined_count: usize,
     /// Whether planning stopped at the growth limit, so that another plan must follow.
     is_partial: bool,
 }
@@ -53,7 +53,7 @@ struct SitePlan<'a> {
     link: LinkId,
     offer: &'a ReserveOffer,
     /// The planned work in two lanes, CPU-only tasks and GPU tasks, which run side by side.
-    filled: [Span; 2],
+    planned_work: [Span; 2],
     /// The planned work for each submitter.
     by_person: BTreeMap<Option<&'a str>, Span>,
     tasks: u64,
@@ -93,7 +93,7 @@ impl<'a> Planner<'a> {
                 child,
                 link,
                 offer: site.offer.as_ref()?,
-                filled: [Span::ZERO; 2],
+                planned_work: [Span::ZERO; 2],
                 by_person: BTreeMap::new(),
                 tasks: 0,
                 has_unmeasured: false,
@@ -125,7 +125,7 @@ impl<'a> Planner<'a> {
         let (mut plan, mut kept, mut added) = (Plan::default(), HashSet::new(), 0);
         let mut fits_by_class = BTreeMap::new();
         let mut walk = QueueWalk::new(&self.leases.sched);
-        while plan.steps < STEPS_MAX
+        while plan.examined_count < EXAMINED_MAX
             && held_by_absent + kept.len() + added < RESERVED_TASKS_MAX
             && let Some((key, class)) = walk.next()
         {
@@ -135,7 +135,7 @@ impl<'a> Planner<'a> {
                 plan.is_partial = true;
                 break;
             }
-            plan.steps += 1;
+            plan.examined_count += 1;
             let holder = match table
                 .get(key.task)
                 .map(|entry| self.index_of(&entry.holder))
@@ -248,12 +248,12 @@ impl<'a> Planner<'a> {
             let site = &mut self.sites[fit.site];
 
             let may_keep = Some(fit.site) == holder
-                && site.filled[fit.lane].0 < site.offer.span.0 * keep_limit_percent / 100;
+                && site.planned_work[fit.lane].0 < site.offer.span.0 * keep_limit_percent / 100;
             if (may_keep || !site.is_full(fit))
                 && !reads_other_site(self.state, open_task, site.foreman)
                 && site.has_space(template, open_task)
             {
-                candidates.push((site.filled[fit.lane], fit));
+                candidates.push((site.planned_work[fit.lane], fit));
             }
         }
         let min_filled = candidates.iter().map(|(filled, _)| filled.0).min()?;
@@ -285,7 +285,8 @@ impl<'a> Planner<'a> {
 
 impl<'a> SitePlan<'a> {
     fn is_full(&self, fit: &Fit) -> bool {
-        self.filled[fit.lane] >= self.offer.span || self.description_bytes >= RESERVE_BYTES_MAX
+        self.planned_work[fit.lane] >= self.offer.span
+            || self.description_bytes >= RESERVE_BYTES_MAX
     }
 
     fn has_space(&mut self, template: &Template, open_task: &OpenTask) -> bool {
@@ -327,7 +328,7 @@ impl<'a> SitePlan<'a> {
         self.description_bytes +=
             open_task.body.weight() + new_template.map_or(0, Template::weight);
         let time = Span(fit.run_time.0.div_ceil(fit.slots).max(1));
-        self.filled[fit.lane] += time;
+        self.planned_work[fit.lane] += time;
         *self
             .by_person
             .entry(template.submitter.as_deref())
@@ -337,7 +338,7 @@ impl<'a> SitePlan<'a> {
     }
 
     fn summary(&self, leases: &Leases) -> SiteSummary {
-        let time = self.filled[0].max(self.filled[1]);
+        let time = self.planned_work[0].max(self.planned_work[1]);
         SiteSummary {
             time_per_task: if self.has_unmeasured {
                 None
@@ -423,7 +424,7 @@ impl PlanTimer {
     pub fn note_plan(&mut self, now: Time, plan: &Plan) {
         (self.changes, self.is_requested) = (0, plan.is_partial);
         self.has_grown = false;
-        self.not_before = now + PLAN_DELAY + Span(PAUSE_PER_STEP.0 * plan.steps as u64);
+        self.not_before = now + PLAN_DELAY + Span(PAUSE_PER_TASK.0 * plan.examined_count as u64);
         self.due = plan.is_partial.then_some(self.not_before);
     }
 }
@@ -431,11 +432,11 @@ impl PlanTimer {
 /// A plan may add this many tasks, or as many as are already reserved if that is more.
 const ADDED_MIN: usize = 512;
 /// The maximum number of tasks that a plan examines, which bounds how long it blocks the master.
-const STEPS_MAX: usize = 2 * RESERVED_TASKS_MAX;
+const EXAMINED_MAX: usize = 2 * RESERVED_TASKS_MAX;
 /// The time from a change to the next plan. Changes within this time share one plan.
 const PLAN_DELAY: Span = Span::millis(500);
 /// The time to the next plan if fewer than one in [`REFILL_PARTS`] reserved tasks have changed.
 const PLAN_DELAY_MAX: Span = Span::secs(5 * 60);
 const REFILL_PARTS: u64 = 32;
 /// The pause after a plan, per task examined.
-const PAUSE_PER_STEP: Span = Span(50);
+const PAUSE_PER_TASK: Span = Span(50);

@@ -7,9 +7,9 @@ use muster_frontend::describe::task_options::OptionValue;
 
 use crate::args::{AfterArgs, TaskArgs};
 
-const RUST: &str = include_str!("../../../../client/src/library/task.rs");
-const PYTHON: &str = include_str!("../../../../python/python/muster/_task.py");
-const C: &str = include_str!("../../../../capi/include/muster.h");
+const RUST_SOURCE: &str = include_str!("../../../../client/src/library/task.rs");
+const PYTHON_SOURCE: &str = include_str!("../../../../python/python/muster/_task.py");
+const C_HEADER: &str = include_str!("../../../../capi/include/muster.h");
 
 const MULTI_TASK_REASON: &str =
     "it makes many tasks of one command, for which a program has a loop";
@@ -35,8 +35,12 @@ const EXEMPT: [(&str, &str); 12] = [
 
 #[test]
 fn each_option_exists_in_each_language() {
-    let signature = between(PYTHON, "def __init__(", ") -> None:");
-    let c_header_options = between(C, "Sets the option that", "int muster_task_set_option");
+    let signature = between(PYTHON_SOURCE, "def __init__(", ") -> None:");
+    let c_header_options = between(
+        C_HEADER,
+        "Sets the option that",
+        "int muster_task_set_option",
+    );
     let mut missing = Vec::new();
     for option in options() {
         if EXEMPT.iter().any(|(exempt, _)| *exempt == option) {
@@ -54,7 +58,7 @@ fn each_option_exists_in_each_language() {
         let is_known_to_c =
             !set_result.is_err_and(|error| error.to_string().contains("has no option"));
         let languages = [
-            ("Rust", RUST.contains(&format!("pub fn {method}("))),
+            ("Rust", RUST_SOURCE.contains(&format!("pub fn {method}("))),
             ("Python", signature.contains(&format!(" {name}: "))),
             ("C", is_known_to_c),
             (

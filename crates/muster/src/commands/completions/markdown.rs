@@ -19,7 +19,8 @@ pub fn pages(command: Command) -> BTreeMap<String, String> {
         write!(index, "\n## {group}\n\n| command | purpose |\n|---|---|\n")
             .expect("writing to a `String` cannot fail");
         for (name, summary) in commands.iter().filter(|(name, _)| *name != "help") {
-            writeln!(index, "| [{name}]({name}.md) | {summary} |").expect("writing to a `String` cannot fail");
+            writeln!(index, "| [{name}]({name}.md) | {summary} |")
+                .expect("writing to a `String` cannot fail");
             let page = command
                 .find_subcommand(name)
                 .map(|subcommand| section(subcommand, "#"));
@@ -58,7 +59,9 @@ mod tests {
         let pages = super::pages(crate::command_line());
 
         let advice = "run `cargo run -- man --markdown docs/commands`";
-        let stored = fs::read_dir(&directory).expect("docs/commands is readable").count();
+        let stored = fs::read_dir(&directory)
+            .expect("docs/commands is readable")
+            .count();
         assert_eq!(stored, pages.len(), "{advice}, and delete other pages");
         for (name, page) in pages {
             let stored = fs::read_to_string(directory.join(&name)).unwrap_or_default();

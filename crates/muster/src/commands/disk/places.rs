@@ -66,30 +66,30 @@ impl DiskPurpose {
 /// Finds Muster's directories below the state directory, the scratch and temporary directories, and
 /// every directory that was passed to `--state-dir`.
 pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
-    let (state, mut places) = (dirs::state()?, Places::default());
+    let (state_dir, mut places) = (dirs::state()?, Places::default());
     let custom_dirs = Vec::from_iter(
-        entries(&state.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),
+        entries(&state_dir.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),
     );
     let is_scratch = |dir: &&PathBuf| {
         dir.parent()
             .is_some_and(|base| dirs::own_below(base) == **dir)
     };
-    let mut bases = Vec::from_iter(
+    let mut scratch_dirs = Vec::from_iter(
         custom_dirs
             .iter()
             .filter(is_scratch)
             .filter_map(|dir| Some(dir.parent()?.to_owned())),
     );
-    bases.extend(dirs::named_scratch());
+    scratch_dirs.extend(dirs::named_scratch());
     custom_dirs.iter().for_each(|dir| places.add_daemon(dir));
-    places.add_root(&state);
-    bases
+    places.add_root(&state_dir);
+    scratch_dirs
         .iter()
         .for_each(|base| places.add_root(&dirs::own_below(base)));
-    for base in bases
+    for base in scratch_dirs
         .into_iter()
         .chain(host::temporary_dirs())
-        .chain([state])
+        .chain([state_dir])
     {
         let jobs = jobs_below(&base);
         // Check that the directory is private to this user, because other users may be able to

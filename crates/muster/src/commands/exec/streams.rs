@@ -35,7 +35,7 @@ impl StreamPaths {
     /// Exposes this process's streams to another process of the same user on this host. Terminal
     /// input is relayed, because only the foreground job may read a terminal.
     pub fn of_this_process(scratch: &Path) -> Result<StreamPaths, CommandError> {
-        let fd_path = |number| format!("/proc/{}/fd/{number}", std::process::id());
+        let fd_path = |fd| format!("/proc/{}/fd/{fd}", std::process::id());
         let (stdin, pipe) = if io::stdin().is_terminal() || is_socket(io::stdin()) {
             let (path, pipe) = forward_stdin(scratch)?;
             (path, Some(pipe))
@@ -46,17 +46,17 @@ impl StreamPaths {
         let mut relays = Vec::new();
         let (stdout, stderr) = (io::stdout(), io::stderr());
         let outputs = [stdout.as_fd(), stderr.as_fd()];
-        for (stream, number) in outputs.into_iter().zip([1, 2]) {
+        for (stream, fd) in outputs.into_iter().zip([1, 2]) {
             let kind = rustix::fs::fstat(stream).map_or(0, |stat| stat.st_mode);
             let kind = FileType::from_raw_mode(kind);
             // Relay regular files and sockets through a FIFO. Reopening a file by its path would
             // overwrite it from the beginning, and a socket cannot be reopened at all.
             let path = if !matches!(kind, FileType::RegularFile | FileType::Socket) {
-                fd_path(number)
-            } else if number == 2 && is_same_file(outputs) {
+                fd_path(fd)
+            } else if fd == 2 && is_same_file(outputs) {
                 paths[1].clone()
             } else {
-                let path = scratch.join(format!("output{number}"));
+                let path = scratch.join(format!("output{fd}"));
                 relays.push(Relay::start(&path, stream)?);
                 os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
             };
@@ -72,13 +72,9 @@ impl StreamPaths {
 
     /// Waits until the relays have copied all output.
     pub async fn finish(self) -> io::Result<()> {
-        for Relay {
-            pipe,
-            copy_task: copying,
-        } in self.relays
-        {
+        for Relay { pipe, copy_task } in self.relays {
             drop(pipe);
-            copying.await.map_err(io::Error::other)??;
+            copy_task.await.map_err(io::Error::other)??;
         }
         Ok(())
     }
@@ -86,9 +82,9 @@ impl StreamPaths {
     /// Copies standard input to a file for a task on another host. Does nothing if standard input
     /// is a terminal.
     ///
-    /// The file goes into `shared`, a directory that the other host can access. Without `shared`,
+    /// The file goes into `shared_dir`, a directory that the other host can access. Without `shared_dir`,
     /// the file is uploaded.
-    pub fn spool(scratch: &Path, shared: Option<String>) -> Result<StreamPaths, CommandError> {
+    pub fn spool(scratch: &Path, shared_dir: Option<String>) -> Result<StreamPaths, CommandError> {
         let no_streams = StreamPaths {
             paths: Vec::new(),
             input: None,
@@ -98,13 +94,13 @@ impl StreamPaths {
         if io::stdin().is_terminal() {
             return Ok(no_streams);
         }
-        let shared =
-            shared.map(|shared| muster_frontend::describe::sandbox_path::local_path(&shared));
-        let path = shared.as_deref().unwrap_or(scratch).join("stdin");
+        let shared_dir = shared_dir
+            .map(|shared_dir| muster_frontend::describe::sandbox_path::local_path(&shared_dir));
+        let path = shared_dir.as_deref().unwrap_or(scratch).join("stdin");
         let copied = File::create(&path).and_then(|mut file| io::copy(&mut io::stdin(), &mut file));
         let bytes = copied.map_err(|source| FileError::new(&path, source))?;
         let text = os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned();
-        Ok(match shared {
+        Ok(match shared_dir {
             _ if bytes == 0 => no_streams,
             Some(_) => StreamPaths {
                 paths: vec![text],
@@ -124,11 +120,8 @@ impl Relay {
         let to_file_error = |source| FileError::new(path, source);
         let (mut reader, pipe) = make_pipe(path).map_err(to_file_error)?;
         let mut stream = File::from(stream.try_clone_to_owned().map_err(to_file_error)?);
-        let copying = spawn_blocking(move || io::copy(&mut reader, &mut stream));
-        Ok(Relay {
-            pipe,
-            copy_task: copying,
-        })
+        let copy_task = spawn_blocking(move || io::copy(&mut reader, &mut stream));
+        Ok(Relay { pipe, copy_task })
     }
 }
 

@@ -78,7 +78,7 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
         targets.extend(matching);
     }
     authority.revoke(&targets, &args.reason)?;
-    let code = print(
+    let exit_code = print(
         &targets
             .iter()
             .map(|member| format!("revoked {}\n", member.peer))
@@ -90,7 +90,7 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
         .collect();
     runtime()?.block_on(async {
         let propagation = Spread::run(&authority, &args.master.location()).await?;
-        let mut code = code;
+        let mut exit_code = exit_code;
         for host in propagation
             .unknown_masters
             .iter()
@@ -100,10 +100,10 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
                 "muster: cannot list the revoked person's tasks on the host {host}: give \
                  --catalog or --master"
             );
-            code = if args.cancel_tasks {
+            exit_code = if args.cancel_tasks {
                 ExitCode::Failed
             } else {
-                code
+                exit_code
             };
         }
         for (project, address) in propagation.masters().filter(|_| !people.is_empty()) {
@@ -111,14 +111,14 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
                 eprintln!(
                     "muster: cannot list the revoked person's tasks in project {project}: {error}"
                 );
-                code = if args.cancel_tasks {
+                exit_code = if args.cancel_tasks {
                     ExitCode::Failed
                 } else {
-                    code
+                    exit_code
                 };
             }
         }
-        Ok(code)
+        Ok(exit_code)
     })
 }
 

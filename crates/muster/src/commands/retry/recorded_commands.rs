@@ -20,7 +20,7 @@ use crate::output::print_warnings;
 /// Rebuilds task plans from recorded command lines, for a retry at one master.
 pub(super) struct RecordedCommands<'a> {
     address: &'a MasterAddressArgs,
-    name: &'a str,
+    master_name: &'a str,
     parse_run: fn(&[String]) -> Result<SubmitArgs, FileError>,
 }
 
@@ -32,7 +32,7 @@ impl<'a> RecordedCommands<'a> {
     ) -> Self {
         RecordedCommands {
             address,
-            name,
+            master_name: name,
             parse_run: |arguments| parse_arguments::<Run>(arguments).map(Into::into),
         }
     }
@@ -54,10 +54,11 @@ impl<'a> RecordedCommands<'a> {
             }),
             // Releases before wire version 9 did not record the context. Recompute it, but use it
             // only if it cannot have changed since the submit.
-            (None, Reading::Tasks { .. }) => Some(args.context(spec, self.address, self.name)?)
-                .filter(|context| {
+            (None, Reading::Tasks { .. }) => {
+                Some(args.context(spec, self.address, self.master_name)?).filter(|context| {
                     !spec.options.reads_environment() && !has_newer_predecessor(context, task)
-                }),
+                })
+            }
         })
     }
 }
@@ -90,7 +91,7 @@ impl RetryCommand for RecordedCommands<'_> {
             spec.row_options
                 .retain(|(option, _)| !option.is_replaced_by(&changes));
         }
-        let mut plan = args.plan(&spec, self.name)?;
+        let mut plan = args.plan(&spec, self.master_name)?;
         if let Some(limit) = args.max_fails {
             HaltCondition::now(limit).add_to(&mut plan);
         }

@@ -24,7 +24,7 @@ use crate::task_list::TaskFilter;
 pub struct RetrySelection {
     pub tasks: Records,
     /// The entries of `tasks` that were not selected, but failed because of a selected task.
-    pub followers: TaskSet,
+    pub failed_dependents: TaskSet,
     /// Whether the user selected the tasks by number.
     pub is_by_number: bool,
     /// Whether the selection may be incomplete. A task is left out if the master no longer has its
@@ -45,21 +45,21 @@ impl RetrySelection {
         client: &Client,
         text: &str,
         filter: &TaskFilter,
-        name: &str,
+        master_name: &str,
         submitted_again: &BTreeSet<TaskId>,
         records: &mut RecordedTasks,
     ) -> Result<RetrySelection, CommandError> {
         let numbering = client.numbering().await?;
         let selector = TaskSelector::parse(text).ok();
         let scope = match &selector {
-            Some(_) => existing_tasks(text, name, &numbering)?,
+            Some(_) => existing_tasks(text, master_name, &numbering)?,
             None => TaskSet::from_iter([(TaskId(1), numbering.last_used)]),
         };
         let mut selection = RetrySelection {
             is_by_number: matches!(selector, Some(TaskSelector::Ranges(_))),
             ..RetrySelection::default()
         };
-        selection.list(client, filter, &scope).await?;
+        selection.fetch_records(client, filter, &scope).await?;
         if filter.state() == Some(TaskState::Failed)
             && client
                 .status()
@@ -84,7 +84,7 @@ impl RetrySelection {
             |record: &&TaskRecord| matches!(record.state, TaskState::Waiting | TaskState::Running);
         let open = Vec::from_iter(tasks.values().filter(is_open).map(|record| record.task));
         tasks.retain(|_, record| !is_open(&&*record));
-        note(open, "not retried, because still waiting or running");
+        print_task_note(open, "not retried, because still waiting or running");
         if !selection.is_by_number {
             remove_superseded(client, tasks, records).await?;
         }
@@ -96,7 +96,7 @@ impl RetrySelection {
 
     /// Fetches the records of the selected tasks in `scope`. Reports tasks that the journal lists,
     /// but whose records are gone.
-    async fn list(
+    async fn fetch_records(
         &mut self,
         client: &Client,
         filter: &TaskFilter,
@@ -104,7 +104,8 @@ impl RetrySelection {
     ) -> Result<(), CommandError> {
         // The project's owner may retry other people's tasks, but must select them by number.
         let includes_other_people = self.is_by_number && client.user().role == Role::User;
-        let (mut foreign_tasks, mut expected) = (TaskSet::default(), TaskSet::default());
+        let (mut foreign_tasks, mut tasks_without_record) =
+            (TaskSet::default(), TaskSet::default());
         for entry in client.durable_states(scope).await?.unwrap_or_default() {
             let may_be_selected = match (filter.state(), entry.state) {
                 (_, KnownState::Open) => false,
@@ -121,7 +122,7 @@ impl RetrySelection {
             if !entry.is_own && !includes_other_people {
                 foreign_tasks.insert_range(entry.range);
             } else if may_be_selected {
-                expected.insert_range(entry.range);
+                tasks_without_record.insert_range(entry.range);
             }
         }
         let mut skipped_foreign = Vec::new();
@@ -129,7 +130,7 @@ impl RetrySelection {
             // When filtering by category, treat a partial record as missing, because its category
             // is unknown.
             if !record.is_partial || filter.category().is_none() {
-                expected.remove(record.task);
+                tasks_without_record.remove(record.task);
             }
             if filter.holds(record) && foreign_tasks.contains(record.task) {
                 skipped_foreign.push(record.task);
@@ -139,13 +140,14 @@ impl RetrySelection {
             Ok(())
         };
         filter.unfiltered().for_each(client, add).await?;
-        self.has_gaps = !expected.is_empty() || self.is_by_number && !skipped_foreign.is_empty();
-        note(
+        self.has_gaps =
+            !tasks_without_record.is_empty() || self.is_by_number && !skipped_foreign.is_empty();
+        print_task_note(
             skipped_foreign,
             "submitted by another person, so not retried",
         );
-        if !expected.is_empty() {
-            let tasks = describe_tasks(&Vec::from_iter(expected.ranges()));
+        if !tasks_without_record.is_empty() {
+            let tasks = describe_tasks(&Vec::from_iter(tasks_without_record.ranges()));
             eprintln!(
                 " {tasks}: not retried, because the master no longer has the records; submit them \
                  again, or select others by their numbers"
@@ -163,7 +165,7 @@ impl RetrySelection {
                     .is_some_and(|predecessor| self.tasks.contains_key(&predecessor))
                 && self.tasks.insert(record.task, record.clone()).is_none()
             {
-                self.followers.insert(record.task);
+                self.failed_dependents.insert(record.task);
             }
             Ok(())
         };
@@ -173,7 +175,7 @@ impl RetrySelection {
     }
 }
 
-fn note(tasks: impl IntoIterator<Item = TaskId>, message: &str) {
+fn print_task_note(tasks: impl IntoIterator<Item = TaskId>, message: &str) {
     let tasks = to_ranges(tasks);
     if !tasks.is_empty() {
         eprintln!(" {}: {message}", describe_tasks(&tasks));
@@ -197,7 +199,7 @@ async fn remove_superseded(
     let superseded = Superseded::find(client, &unsuccessful, records).await?;
     let resumed = find_resumed(client, &unsuccessful, records)?;
     tasks.retain(|task, _| !superseded.contains(*task) && !resumed.contains(*task));
-    note(
+    print_task_note(
         resumed.ranges().flat_map(tasks_of),
         "not retried, because a later run has already submitted the same work",
     );
@@ -210,7 +212,7 @@ async fn remove_superseded(
         dependents.extend(is_dependent.then_some((*task, *task)));
         !is_dependent
     });
-    note(
+    print_task_note(
         dependents.ranges().flat_map(tasks_of),
         "skipped, because a predecessor is skipped",
     );
@@ -230,7 +232,7 @@ async fn remove_superseded(
     ] {
         report_skipped(client, skipped, reason, records)?;
     }
-    note(
+    print_task_note(
         tasks
             .keys()
             .copied()
@@ -261,7 +263,7 @@ fn report_skipped(
     }
     for (run, (directory, tasks)) in by_run {
         let numbers = format_ranges(&to_ranges(tasks.iter().copied()));
-        note(
+        print_task_note(
             tasks,
             &format!(
                 "skipped, because {reason} (run {run}, in {directory}); to retry anyway: muster retry {numbers}"

@@ -97,7 +97,7 @@ impl JobLogPath {
         let mut file = options.open(&path).map_err(to_file_error)?;
         if file.metadata().map_err(to_file_error)?.len() == 0 {
             file.write_all(HEADER.as_bytes()).map_err(to_file_error)?;
-        } else if has_torn_line(&path).map_err(to_file_error)? {
+        } else if ends_with_partial_line(&path).map_err(to_file_error)? {
             file.write_all(b"\n").map_err(to_file_error)?;
         }
         Ok(Some(JobLog {
@@ -124,7 +124,7 @@ impl JobLog {
             "{}\t{worker}\t{:.3}\t{seconds:10.3}\t0\t{stdout_bytes}\t{code}\t{signal}\t{}",
             row.ensemble.number_of(row.at),
             wall_ms() as f64 / 1e3 - seconds,
-            one_line(&row.ensemble.given_command_of(row.at)),
+            quote_command(&row.ensemble.given_command_of(row.at)),
         );
     }
 
@@ -140,7 +140,7 @@ impl JobLog {
     }
 }
 
-fn one_line(command: &[String]) -> String {
+fn quote_command(command: &[String]) -> String {
     shell_quote(command)
 }
 
@@ -221,7 +221,7 @@ fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, 
 }
 
 /// Returns whether the run that wrote a log was killed in the middle of a line.
-fn has_torn_line(path: &Path) -> io::Result<bool> {
+fn ends_with_partial_line(path: &Path) -> io::Result<bool> {
     let log = File::open(path)?;
     let mut last = *b"\n";
     log.read_at(&mut last, log.metadata()?.len().saturating_sub(1))?;
@@ -238,10 +238,11 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
     // Accept two spellings of each command, because earlier releases logged the file names used in
     // the sandbox.
     let command_spellings = |at| {
-        [ensemble.given_command_of(at), ensemble.command_of(at)].map(|command| one_line(&command))
+        [ensemble.given_command_of(at), ensemble.command_of(at)]
+            .map(|command| quote_command(&command))
     };
     // Logged tasks whose position in the ensemble has changed, by command and logged number.
-    let mut moved: HashMap<String, BTreeMap<u64, (usize, bool)>> = HashMap::new();
+    let mut renumbered: HashMap<String, BTreeMap<u64, (usize, bool)>> = HashMap::new();
     let mut lines = log.split(b'\n').zip(1..).peekable();
     while let Some((line, at)) = lines.next() {
         let line = line?;
@@ -255,7 +256,10 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
         let outcome = (at, has_succeeded);
         match ensemble.place_of(number).filter(is_same) {
             Some(at) => outcomes.insert(at, outcome),
-            None => moved.entry(command).or_default().insert(number, outcome),
+            None => renumbered
+                .entry(command)
+                .or_default()
+                .insert(number, outcome),
         };
     }
     let sorted = |(command, outcomes): (String, BTreeMap<u64, _>)| {
@@ -263,8 +267,9 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
         outcomes.sort_unstable();
         (command, outcomes)
     };
-    let mut moved: HashMap<String, Vec<(usize, bool)>> = moved.into_iter().map(sorted).collect();
-    let mut unmatched: usize = moved.values().map(Vec::len).sum();
+    let mut renumbered: HashMap<String, Vec<(usize, bool)>> =
+        renumbered.into_iter().map(sorted).collect();
+    let mut unmatched: usize = renumbered.values().map(Vec::len).sum();
     for at in 0..ensemble.task_count().min(SEARCHED_TASKS_MAX) {
         if unmatched == 0 {
             break;
@@ -273,7 +278,7 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
         let changes_outcome = |outcome: &mut (usize, bool)| {
             known.is_none_or(|earlier| outcome.0 > earlier.0 && outcome.1 != earlier.1)
         };
-        let take = |line: &String| moved.get_mut(line)?.pop_if(changes_outcome);
+        let take = |line: &String| renumbered.get_mut(line)?.pop_if(changes_outcome);
         if let Some(outcome) = command_spellings(at).iter().find_map(take) {
             outcomes.insert(at, outcome);
             unmatched -= 1;

@@ -79,8 +79,8 @@ fn write_stream(
 /// truncated, and the task `number` is appended.
 fn escape_component(text: &str, number: u64) -> String {
     match text {
-        _ if text.len() > LENGTH_MAX => {
-            let prefix: String = text.chars().take(LENGTH_MAX / 8).collect();
+        _ if text.len() > ARGUMENT_BYTES_MAX => {
+            let prefix: String = text.chars().take(ARGUMENT_BYTES_MAX / 8).collect();
             escape_component(&format!("{prefix}...{number}"), number)
         }
         // Unescaped, these names would refer to the directory itself or to its parent.
@@ -93,7 +93,7 @@ fn escape_component(text: &str, number: u64) -> String {
 }
 
 /// Longer arguments are truncated, so that an escaped and encoded file name fits in 255 bytes.
-const LENGTH_MAX: usize = 120;
+const ARGUMENT_BYTES_MAX: usize = 120;
 
 #[cfg(test)]
 mod tests {

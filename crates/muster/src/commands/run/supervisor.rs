@@ -102,7 +102,7 @@ impl<'a> Supervisor<'a> {
         let completion = tokio::select! {
             biased;
             () = interrupt.received() => Ok(Completion::Interrupted),
-            completion = self.collect(plan) => completion,
+            completion = self.collect_outcomes(plan) => completion,
         };
         self.output.printer.progress.clear();
         let is_shared = self.master_use == MasterUse::Shared;
@@ -124,7 +124,7 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Receives outcomes until every task has one, or too many have failed.
-    async fn collect(&mut self, plan: RunPlan) -> Result<Completion, CommandError> {
+    async fn collect_outcomes(&mut self, plan: RunPlan) -> Result<Completion, CommandError> {
         let earlier_failures = match self.halt {
             Some(_) => plan.count_earlier_failures(self.client).await?,
             None => 0,
@@ -141,7 +141,7 @@ impl<'a> Supervisor<'a> {
             let needs_slots = is_shared && self.run.is_held_back();
             tokio::select! {
                 arrival = self.run.next() => self.run.handle(arrival?, &mut self.output).await?,
-                _ = tick.tick() => self.show().await,
+                _ = tick.tick() => self.show_progress().await,
                 never = &mut pool_notes, if is_shared => match never {},
                 _ = slots_tick.tick(), if needs_slots => self.update_status().await,
             }
@@ -209,7 +209,7 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Updates the progress display.
-    async fn show(&mut self) {
+    async fn show_progress(&mut self) {
         self.report_absent_master();
         if self.output.printer.progress.needs_status() {
             self.update_status().await;

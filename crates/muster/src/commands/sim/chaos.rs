@@ -23,7 +23,7 @@ pub struct ChaosArgs {
     #[arg(long, default_value_t = 0)]
     first: u64,
     /// Kind of federations and faults: default, pairs, crashes, network, disks, large, fair, sites, away, updates, catalog or standby
-    #[arg(long, value_name = "NAME", default_value = "default", value_parser = profile)]
+    #[arg(long, value_name = "NAME", default_value = "default", value_parser = parse_profile)]
     profile: Profile,
     /// Print the parameters of each seed before it runs
     #[arg(long, short)]
@@ -33,7 +33,7 @@ pub struct ChaosArgs {
     json: bool,
 }
 
-fn profile(name: &str) -> Result<Profile, String> {
+fn parse_profile(name: &str) -> Result<Profile, String> {
     Profile::named(name).map_err(|error| error.to_string())
 }
 

@@ -77,7 +77,7 @@ pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
 
 /// The input for one side of the comparison.
 #[derive(Debug)]
-enum Entry {
+enum SideSource {
     /// Saved reports, one for each seed.
     Saved { name: String, runs: Vec<Value> },
     /// A scenario to simulate.
@@ -85,12 +85,12 @@ enum Entry {
 }
 
 /// Converts entries to sides, running the simulations that have no saved report.
-fn build_sides(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
+fn build_sides(entries: Vec<SideSource>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
     let (mut sides, mut simulations) = (Vec::new(), Vec::new());
     for entry in entries {
         match entry {
-            Entry::Saved { name, runs } => sides.push(Side { name, runs }),
-            Entry::Scenario(simulation) => {
+            SideSource::Saved { name, runs } => sides.push(Side { name, runs }),
+            SideSource::Scenario(simulation) => {
                 sides.push(Side {
                     name: simulation.name.clone(),
                     runs: Vec::new(),
@@ -118,7 +118,10 @@ fn build_sides(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, 
 /// Returns a simulation for each combination of a scenario's variant with a set of `--set` values.
 /// A variant is a named set of overrides in the scenario file. A scenario without variants is used
 /// as it is.
-fn scenarios(source: &ScenarioSource, settings: &[Vec<Override>]) -> Result<Vec<Entry>, SimError> {
+fn scenarios(
+    source: &ScenarioSource,
+    settings: &[Vec<Override>],
+) -> Result<Vec<SideSource>, SimError> {
     let variants = source.variants()?;
     let variants = match variants.as_slice() {
         [] => vec![(source.name.clone(), Vec::new())],
@@ -133,7 +136,7 @@ fn scenarios(source: &ScenarioSource, settings: &[Vec<Override>]) -> Result<Vec<
                 1 => name.clone(),
                 _ => format!("{name} {}", format_overrides(setting)),
             };
-            entries.push(Entry::Scenario(Box::new(Simulation {
+            entries.push(SideSource::Scenario(Box::new(Simulation {
                 scenario: source.scenario(&set)?,
                 name,
                 set,
@@ -166,7 +169,7 @@ fn read_saved(path: &Path) -> Result<Option<String>, SimError> {
 
 /// Parses a file with one report per line. Reports that differ only in their seed form one side of
 /// the comparison.
-fn parse_reports(path: &str, text: &str) -> Result<Vec<Entry>, SimError> {
+fn parse_reports(path: &str, text: &str) -> Result<Vec<SideSource>, SimError> {
     let stem = Path::new(path).file_stem().unwrap_or_default();
     let stem = stem.to_string_lossy();
     let mut sides: Vec<(Vec<String>, Vec<Value>)> = Vec::new();
@@ -203,7 +206,7 @@ fn parse_reports(path: &str, text: &str) -> Result<Vec<Entry>, SimError> {
             (_, []) => format!("{stem} {}", n + 1),
             (_, set) => format!("{stem} {}", set.join(" ")),
         };
-        Entry::Saved { name, runs }
+        SideSource::Saved { name, runs }
     });
     Ok(entries.collect())
 }
@@ -229,7 +232,9 @@ mod tests {
         let line = serde_json::to_string(&fixture::report()).expect("a report is JSON");
         let names = |text: &str| -> Vec<String> {
             let entries = parse_reports("dir/may.json", text).expect("the saved reports parse");
-            let sides = build_sides(entries, 0, 1).expect("saved reports convert to sides").into_iter();
+            let sides = build_sides(entries, 0, 1)
+                .expect("saved reports convert to sides")
+                .into_iter();
             sides.map(|side| side.name).collect()
         };
         assert_eq!(names(&line), ["may"]);

@@ -113,9 +113,12 @@ mod tests {
         };
         files.prepare().expect("directories are made");
         fs::write(dir.join("mine.txt"), "mine").expect("the unrelated file is written");
-        fs::write(dir.join("a.csv"), "a longer text of last week").expect("the outdated report is written");
+        fs::write(dir.join("a.csv"), "a longer text of last week")
+            .expect("the outdated report is written");
         let write = || vec![("a.csv", "x\r\n".to_owned())];
-        files.write(String::new, write, Vec::new).expect("the report is written");
+        files
+            .write(String::new, write, Vec::new)
+            .expect("the report is written");
         let read = |name: &str| fs::read_to_string(dir.join(name)).expect("the file exists");
         assert_eq!(
             (read("a.csv").as_str(), read("mine.txt").as_str()),
@@ -133,7 +136,9 @@ mod tests {
             ..ReportFiles::default()
         };
         for files in [csv, ReportFiles::page(Some(home.path().to_owned()))] {
-            let error = files.prepare().expect_err("the unwritable path is rejected");
+            let error = files
+                .prepare()
+                .expect_err("the unwritable path is rejected");
             assert_eq!(
                 (error.code(), error.exit_code()),
                 ("MU0102", ExitCode::Failed)

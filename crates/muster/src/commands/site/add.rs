@@ -106,7 +106,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     } else {
         Ssh::plain(&host)
     };
-    let site_spec = describe_site(args, &project, &authority, has_tunnel)?;
+    let site_spec = build_site_spec(args, &project, &authority, has_tunnel)?;
     let mut session = Session::open(&ssh, site)?;
     refuse_unreachable(
         &host,
@@ -143,7 +143,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     ))
 }
 
-fn describe_site(
+fn build_site_spec(
     args: &AddArgs,
     project: &str,
     authority: &Authority,
@@ -293,7 +293,7 @@ fn invitations(args: &AddArgs) -> Vec<Invitation> {
         role,
         site: args.site.clone(),
         name: None,
-        expires_ms: wall_ms() + VALID_MS,
+        expires_ms: wall_ms() + INVITATION_VALID_MS,
     };
     let standby = Invitation {
         site: "home".to_owned(),
@@ -312,4 +312,4 @@ fn invitations(args: &AddArgs) -> Vec<Invitation> {
 }
 
 /// How long an invitation is valid. It is withdrawn as soon as the site has answered.
-const VALID_MS: u64 = 3_600_000;
+const INVITATION_VALID_MS: u64 = 3_600_000;

@@ -238,13 +238,13 @@ fn describe_losses(status: &StatusReply) -> Vec<String> {
 fn describe_workers(sites: &[SiteActivity]) -> String {
     let sum =
         |field: fn(&SiteActivity) -> u64| sites.iter().map(field).fold(0, u64::saturating_add);
-    let cores = |milli: u64| milli as f64 / 1e3;
+    let from_milli = |milli: u64| milli as f64 / 1e3;
     let gpus = match sum(|site| site.gpus_milli) {
         0 => String::new(),
         total => format!(
             ", and {} of {}",
-            cores(sum(|site| site.used_gpus_milli)),
-            counted(cores(total), "GPU")
+            from_milli(sum(|site| site.used_gpus_milli)),
+            counted(from_milli(total), "GPU")
         ),
     };
     match sum(|site| site.workers) {
@@ -252,8 +252,8 @@ fn describe_workers(sites: &[SiteActivity]) -> String {
         workers => format!(
             "{} connected, {} of {} in use{gpus}",
             count(workers),
-            cores(sum(|site| site.used_cores_milli)),
-            counted(cores(sum(|site| site.cores_milli)), "core")
+            from_milli(sum(|site| site.used_cores_milli)),
+            counted(from_milli(sum(|site| site.cores_milli)), "core")
         ),
     }
 }

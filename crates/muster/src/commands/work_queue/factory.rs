@@ -255,7 +255,7 @@ async fn run_control_loop(
             eprintln!("muster: {}", escape_control(problem));
         }
         reported_problems = problems;
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     eprintln!("muster: the factory exits, because there were no tasks within --factory-timeout");
     Ok(())
@@ -301,4 +301,4 @@ async fn wait_for_stdin_eof() -> Result<(), CommandError> {
 }
 
 /// Interval between checks of how many workers are needed.
-const INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -28,7 +28,7 @@ pub(super) fn apply_file(
         .ok_or_else(|| format!("{} must have one object in braces", path.display()))?;
     let mut args = args.clone();
     for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
-        set(&mut args, name, value).map_err(|expected| {
+        set_option(&mut args, name, value).map_err(|expected| {
             format!("{}: {name} must be {expected}, not {value}", path.display())
         })?;
     }
@@ -37,7 +37,11 @@ pub(super) fn apply_file(
 
 /// Sets one option, or returns a description of the expected value. As in Work Queue, unknown names
 /// are ignored and -1 means unset.
-fn set(args: &mut WorkQueueFactoryArgs, name: &str, value: &Value) -> Result<(), &'static str> {
+fn set_option(
+    args: &mut WorkQueueFactoryArgs,
+    name: &str,
+    value: &Value,
+) -> Result<(), &'static str> {
     let number = value
         .as_f64()
         .filter(|number| *number >= 0.0)

@@ -44,12 +44,12 @@ impl FactoryPool {
         Ok(checked.map_err(|refusal| SystemError(std::io::Error::other(refusal)))?)
     }
 
-    /// Starts a pool for a manager that has `tasks` unfinished tasks.
+    /// Starts a pool for a manager that has `task_count` unfinished tasks.
     pub async fn start(
         args: &WorkQueueFactoryArgs,
         system: &BatchSystem,
         manager: SocketAddr,
-        tasks: u64,
+        task_count: u64,
     ) -> Result<FactoryPool, CommandError> {
         let is_local = *system == BatchSystem::Local;
         let base = match &args.scratch_dir {
@@ -67,7 +67,7 @@ impl FactoryPool {
             .and_then(|base| Scratch::create(&base, Cleanup::Remove))
             .map_err(to_file_error)?;
         let lock = is_local.then(|| {
-            File::create(scratch.path().join(LOCK)).and_then(|file| file.lock().map(|()| file))
+            File::create(scratch.path().join(LOCK_FILE)).and_then(|file| file.lock().map(|()| file))
         });
         let keys = args
             .manager
@@ -93,14 +93,14 @@ impl FactoryPool {
             definition(args, system.clone(), &id),
             args,
             scratch.path(),
-            tasks,
+            task_count,
         );
         let dir = PoolDir::new(&parent.pools, &definition.name);
         dir.define(&definition)?;
-        let is_over = Arc::new(AtomicBool::new(false));
+        let should_stop = Arc::new(AtomicBool::new(false));
         let (lock, stop_flag) = (
             lock.transpose().map_err(to_file_error)?,
-            Arc::clone(&is_over),
+            Arc::clone(&should_stop),
         );
         spawn_thread(move || {
             keep_pools(&parent, ClientLink::default(), || {
@@ -109,7 +109,7 @@ impl FactoryPool {
         });
         Ok(FactoryPool {
             lock,
-            should_stop: is_over,
+            should_stop,
             manager,
             definition,
             dir,
@@ -121,10 +121,11 @@ impl FactoryPool {
     pub fn update(
         &mut self,
         args: &WorkQueueFactoryArgs,
-        tasks: u64,
+        task_count: u64,
     ) -> Result<Option<String>, CommandError> {
         let new_definition = definition(args, self.definition.system.clone(), &self.definition.id);
-        let new_definition = add_local_settings(new_definition, args, self.scratch.path(), tasks);
+        let new_definition =
+            add_local_settings(new_definition, args, self.scratch.path(), task_count);
         if new_definition != self.definition {
             self.dir.define(&new_definition)?;
             self.definition = new_definition;
@@ -157,7 +158,7 @@ impl FactoryPool {
             .try_for_each(File::unlock)
             .map_err(SystemError)?;
         while self.dir.exists() {
-            thread::sleep(INTERVAL);
+            thread::sleep(POLL_INTERVAL);
         }
         self.should_stop.store(true, Ordering::Relaxed);
         Ok(self
@@ -173,7 +174,7 @@ fn add_local_settings(
     mut pool: Definition,
     args: &WorkQueueFactoryArgs,
     scratch: &Path,
-    tasks: u64,
+    task_count: u64,
 ) -> Definition {
     if pool.system != BatchSystem::Local {
         return pool;
@@ -186,7 +187,8 @@ fn add_local_settings(
         .tasks_per_worker
         .filter(|tasks_per_worker| *tasks_per_worker > 0)
     {
-        let needed_workers = u32::try_from(tasks.div_ceil(tasks_per_worker)).unwrap_or(u32::MAX);
+        let needed_workers =
+            u32::try_from(task_count.div_ceil(tasks_per_worker)).unwrap_or(u32::MAX);
         pool.max_workers = needed_workers.clamp(pool.min_workers, pool.max_workers);
     }
     // Start workers in the current directory, because the wrapper and log paths may be relative.
@@ -205,7 +207,7 @@ fn add_local_settings(
         pool.wrap.unwrap_or_default()
     ));
     pool.worker_options = vec![
-        format!("--while-locked={}", scratch.join(LOCK).display()),
+        format!("--while-locked={}", scratch.join(LOCK_FILE).display()),
         format!("--state-below={}", scratch.display()),
     ];
     pool.environment = args.env.iter().cloned().collect();
@@ -280,8 +282,8 @@ async fn address_for_nodes(address: SocketAddr, keys: &Path) -> SocketAddr {
     }
 }
 
-const INTERVAL: Duration = Duration::from_millis(100);
-const LOCK: &str = "running";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const LOCK_FILE: &str = "running";
 /// Idle timeout of local workers. It is short because they restart quickly.
 const LOCAL_IDLE_MS: u64 = 10_000;
 /// Default idle timeout, the same as in Work Queue.

@@ -17,17 +17,17 @@ pub fn exit_after(
     spawn_thread(move || {
         let mut idle = Duration::ZERO;
         while idle < Duration::from_micros(timeout().0) {
-            thread::sleep(INTERVAL);
+            thread::sleep(POLL_INTERVAL);
             idle = if is_needed() {
                 // Poll less often while the worker is needed. This delays the exit by at most 5% of
                 // the timeout.
-                thread::sleep(Duration::from_micros(timeout().0 / 20).min(20 * INTERVAL));
+                thread::sleep(Duration::from_micros(timeout().0 / 20).min(20 * POLL_INTERVAL));
                 Duration::ZERO
             } else {
-                idle + INTERVAL
+                idle + POLL_INTERVAL
             };
         }
-        exit();
+        send_sigterm_to_self();
     });
 }
 
@@ -37,7 +37,7 @@ pub fn exit_at(clock: Clock, deadline: Time) {
         while clock.now() < deadline {
             thread::sleep(clock.until(deadline));
         }
-        exit();
+        send_sigterm_to_self();
     });
 }
 
@@ -54,11 +54,11 @@ pub fn exit_when_unlocked(path: std::path::PathBuf) {
             {}
             std::mem::forget(file);
         }
-        exit();
+        send_sigterm_to_self();
     });
 }
 
-fn exit() {
+fn send_sigterm_to_self() {
     // Ignore a failure, because there is no fallback.
     kill_process(getpid(), Signal::TERM).ok();
 }
@@ -87,4 +87,4 @@ fn children_of(pid: Pid) -> Vec<Pid> {
 }
 
 /// Polling interval of the timers.
-const INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -28,11 +28,11 @@ pub(super) struct MirrorDir {
 impl MirrorDir {
     pub fn open(dir: &Path) -> Result<MirrorDir, DaemonError> {
         let (writer, state) = StateWriter::open(dir)?;
-        let held = (state.epoch > Epoch(0)).then_some((state.master, state.epoch));
+        let journal_identity = (state.epoch > Epoch(0)).then_some((state.master, state.epoch));
         Ok(MirrorDir {
             writer,
             role: RoleFile::load(dir)?,
-            journal_identity: held,
+            journal_identity,
             is_verified: false,
         })
     }

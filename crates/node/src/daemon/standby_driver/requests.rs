@@ -321,7 +321,7 @@ impl Connection {
     /// Checks that the peer's host may run a standby of this project.
     async fn check_standby(&self, host: &str, master: Option<MasterId>) -> Result<(), CopyRefusal> {
         let key = self.link.member_key().ok_or(CopyRefusal::NotOwner)?;
-        if !self.is_listed() && !self.has_authority_key(key).await {
+        if !self.is_allowed_standby() && !self.has_authority_key(key).await {
             let now = self.context.clock.now();
             let previous_refusal =
                 self.context
@@ -347,7 +347,7 @@ impl Connection {
     }
 
     /// Returns whether the peer's host is an allowed standby host or has the same key as this host.
-    fn is_listed(&self) -> bool {
+    fn is_allowed_standby(&self) -> bool {
         let key = self.link.member_key();
         key == self.context.own_key
             || key.is_some_and(|key| self.context.settings().standby_hosts.contains(&key))
@@ -428,8 +428,8 @@ impl Connection {
     ) -> Result<(), TransferError> {
         // Raise the priority, so that signals do not queue behind a large file.
         send_stream.set_priority(1).ok();
-        let was_listed = self.is_listed();
-        while self.is_listed() || !was_listed {
+        let was_allowed = self.is_allowed_standby();
+        while self.is_allowed_standby() || !was_allowed {
             let signal = match timeout(HEARTBEAT_INTERVAL, orders.recv()).await {
                 Ok(None) => break,
                 Ok(Some(LinkCommand::AskToTakeOver)) => Signal::TakeOver,
@@ -439,7 +439,7 @@ impl Connection {
             };
             write_message(send_stream, &signal).await?;
         }
-        if was_listed && !self.is_listed() {
+        if was_allowed && !self.is_allowed_standby() {
             self.context.feed.lock().is_standby_denied = true;
         }
         Ok(())

@@ -23,9 +23,9 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     let corners = place_sites(federation, top);
     let mut elements = vec![replica_row(replicas), heading((MARGIN_PX, top), "projects")];
     elements.push(heading((MARGIN_PX + COLUMN_PX, top), "sites"));
-    let mut values = Table::new("Links", ["from", "to site", "running there"]);
+    let mut link_table = Table::new("Links", ["from", "to site", "running there"]);
     for ((from, to), (start, class, running)) in edges(federation, &corners, project_corner) {
-        values.push([from.to_owned(), to.to_owned(), count(running)]);
+        link_table.push([from.to_owned(), to.to_owned(), count(running)]);
         let is_silent = federation.sites[to].summary.is_silent;
         elements.push(edge(start, corners[to], &class, running, is_silent));
     }
@@ -50,21 +50,23 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
             standby.unwrap_or_else(|| "no standby".to_owned()),
         ];
         let corner = project_corner(row);
-        let warned = has_warning(Subject::Project(project.name.clone()));
-        elements.push(node(corner, &lines, warned));
+        let is_warned = has_warning(Subject::Project(project.name.clone()));
+        elements.push(node(corner, &lines, is_warned));
         elements.push(rectangle(&color_classes(row), corner, 6.0, BOX_HEIGHT_PX));
     }
     for (name, corner) in &corners {
-        let (site, warned) = (
+        let (site, is_warned) = (
             &federation.sites[name],
             has_warning(Subject::Site((*name).to_owned())),
         );
-        elements.push(site_node(*corner, site, warned));
+        elements.push(site_node(*corner, site, is_warned));
     }
     let rows = federation.projects.len().clamp(1, BOXES_MAX);
     let bottom = corners
         .values()
-        .fold(project_corner(rows - 1).1, |low, corner| low.max(corner.1));
+        .fold(project_corner(rows - 1).1, |lowest_y, corner| {
+            lowest_y.max(corner.1)
+        });
     let is_truncated =
         federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
     let truncation_note = if is_truncated {
@@ -81,7 +83,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         width: 2.0 * MARGIN_PX + 2.0 * COLUMN_PX + BOX_WIDTH_PX,
         height: bottom + BOX_HEIGHT_PX + MARGIN_PX,
         elements,
-        values,
+        values: link_table,
     }
 }
 
@@ -174,13 +176,13 @@ fn site_node(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
     let size = if summary.is_silent {
         "silent".to_owned()
     } else {
-        let (used, all) = (cores(summary.used_cores_milli), cores(summary.cores_milli));
+        let (used, total) = (cores(summary.used_cores_milli), cores(summary.cores_milli));
         let noun = if summary.workers == 1 {
             "worker"
         } else {
             "workers"
         };
-        format!("{} {noun}, {used} of {all} cores", count(summary.workers))
+        format!("{} {noun}, {used} of {total} cores", count(summary.workers))
     };
     let (width, mut left, top) = (BOX_WIDTH_PX - 32.0, corner.0 + 16.0, corner.1 + 53.0);
     let track = rectangle("track", (left, top), width, 10.0);

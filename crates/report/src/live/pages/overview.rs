@@ -27,7 +27,7 @@ pub fn overview(project: &LiveProject, query: &str) -> Markup {
         tag("div").holding(project.warnings().map(|note| alert(&note.with_remedy()))),
         submits(project),
         all(tables::people(&project.overview.status).map(|table| section("People", [table.html()]))),
-        over_time(project, &value_of(query, "window").unwrap_or_default()),
+        history_section(project, &value_of(query, "window").unwrap_or_default()),
         failures(project),
         wait_reasons_section(project),
         section("Sites", sites.chain([links(project, LINKS_SHOWN_MAX)])),
@@ -95,7 +95,7 @@ fn key_numbers(project: &LiveProject) -> Markup {
         ]))
 }
 
-fn over_time(project: &LiveProject, window: &str) -> Markup {
+fn history_section(project: &LiveProject, window: &str) -> Markup {
     let selected = WINDOWS.iter().find(|(name, ..)| *name == window);
     let (window, _, window_ms) = selected.unwrap_or(&WINDOWS[0]);
     let Some(figure) = stream::figure(project, *window_ms) else {

@@ -13,7 +13,7 @@ use super::log_mean::{DOUBLING, LogMean, log_of};
 #[derive(Debug, Default)]
 pub(in crate::scheduler) struct CpuSpeed {
     /// The log ratio of run times here to concurrent run times at another site.
-    pub(super) relative: LogMean,
+    pub(super) run_time_ratio: LogMean,
     /// The logarithm of the factor by which the site is slower, or 0 if the difference is not
     /// statistically significant.
     slowdown: i64,
@@ -30,7 +30,7 @@ impl CpuSpeed {
     /// Returns the slowdown for a task category with `compared_runs` samples at this site, or 0 if
     /// the evidence is too thin.
     pub(super) fn slowdown(&self, compared_runs: u8) -> i64 {
-        if compared_runs > 1 || self.relative.count >= GENERAL_SAMPLES_MIN {
+        if compared_runs > 1 || self.run_time_ratio.count >= GENERAL_SAMPLES_MIN {
             self.slowdown
         } else {
             0
@@ -40,8 +40,8 @@ impl CpuSpeed {
     /// Adds a run of length `wall`, compared with the `reference` run times at another site.
     /// `other_mean` is that site's own `relative` mean.
     pub(super) fn add(&mut self, wall: Span, reference: LogMean, other_mean: i64) {
-        self.relative.add(log_of(wall.0) - reference.mean);
-        let relative = self.relative;
+        self.run_time_ratio.add(log_of(wall.0) - reference.mean);
+        let relative = self.run_time_ratio;
         // Subtract the other site's apparent slowdown, because every site seems slow while tasks
         // are getting longer.
         let slowdown = relative.mean - other_mean.max(0);
@@ -59,13 +59,13 @@ impl CpuSpeed {
     /// Once the site has been skipped for one to four turnarounds (more samples mean a longer
     /// wait), the measurements are reset so that the site is tried again. The reset waits for a new
     /// batch of tasks, because a slow task does most harm at the end of a batch.
-    pub fn hold(&mut self, now: Time, until: Time, turnaround: Span, queued: u64) {
+    pub fn record_skip(&mut self, now: Time, until: Time, turnaround: Span, queued: u64) {
         let (total, counted_until) = self.skipped_for;
         self.skipped_for = (
             total + until.since(now.max(counted_until)),
             until.max(counted_until),
         );
-        let turnarounds = (self.relative.count as u64 / 2).clamp(1, HELD_TURNAROUNDS_MAX);
+        let turnarounds = (self.run_time_ratio.count as u64 / 2).clamp(1, SKIPPED_TURNAROUNDS_MAX);
         let is_new_batch = queued >= 2 * std::mem::replace(&mut self.queued, queued).max(1)
             || now > counted_until + turnaround;
         if is_new_batch && self.slowdown > 0 && total.0 / turnarounds > turnaround.0 {
@@ -83,7 +83,7 @@ impl CpuSpeed {
     }
 
     fn reset_measurements(&mut self) {
-        (self.relative, self.slowdown) = (LogMean::default(), 0);
+        (self.run_time_ratio, self.slowdown) = (LogMean::default(), 0);
     }
 }
 
@@ -91,7 +91,7 @@ impl CpuSpeed {
 const GENERAL_SAMPLES_MIN: i64 = 4;
 /// The maximum time for which a site is skipped, in turnarounds. Trying the site again may waste
 /// one turnaround for every four that were skipped.
-const HELD_TURNAROUNDS_MAX: u64 = 4;
+const SKIPPED_TURNAROUNDS_MAX: u64 = 4;
 
 #[cfg(test)]
 mod tests {
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!((speed.slowdown(0), speed.slowdown(2)), (0, 3 * DOUBLING));
         let at = |second| Time(0) + Span::secs(second);
         let expiry = (0..60).find(|second| {
-            speed.hold(at(*second), at(second + 1), Span::secs(8), 6 - second % 6);
+            speed.record_skip(at(*second), at(second + 1), Span::secs(8), 6 - second % 6);
             speed.slowdown(2) == 0
         });
         assert_eq!(expiry, Some(12));

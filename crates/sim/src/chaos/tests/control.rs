@@ -30,7 +30,7 @@ fn updates_holds_and_budgets_change_no_result_under_faults() {
 #[test]
 fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
     for seed in 0..SEEDS {
-        let mut generated = generate_campaign(seed, |template| {
+        let mut generated = generate_workload(seed, |template| {
             template.policy.wall_max = Some(Span::secs(100))
         });
         let (hold_s, release_s) = (50 + seed, 90 + 9 * seed);
@@ -83,7 +83,7 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
 fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
     let mut lost_runs = 0;
     for seed in 0..SEEDS {
-        let (generated, mut rng) = (generate_campaign(seed, |_| {}), Rng::new(seed));
+        let (generated, mut rng) = (generate_workload(seed, |_| {}), Rng::new(seed));
         let (mut world, roles) = (start(seed, &generated), &generated.actors_by_role);
         let (master, _) = roles.masters[0];
         for step in 1..12 {
@@ -124,9 +124,9 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
 }
 
 #[test]
-fn no_attempt_starts_beyond_a_budget_without_the_master_or_after_a_restart() {
+fn budget_holds_during_master_outage_and_after_foreman_restart() {
     for seed in 0..SEEDS {
-        let mut generated = generate_campaign(seed, |_| {});
+        let mut generated = generate_workload(seed, |_| {});
         let (roles, limit) = (generated.actors_by_role.clone(), 150 + 5 * seed);
         let foreman = *roles.foremen.last().unwrap();
         let RoleConfig::Foreman { rules, .. } = &mut generated.actors[foreman.0].config else {
@@ -166,7 +166,7 @@ fn no_attempt_starts_beyond_a_budget_without_the_master_or_after_a_restart() {
 fn sites_apply_the_failure_limit_while_the_master_is_away() {
     let mut later_starts = 0;
     for seed in 0..SEEDS {
-        let generated = generate_campaign(seed, |template| {
+        let generated = generate_workload(seed, |template| {
             template.policy.wall_max = Some(Span::secs(19));
             template.failure_limit = Some(FailureLimit {
                 command: 1,
@@ -202,7 +202,10 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
             "seed {seed}"
         );
     }
-    assert!(later_starts > 0, "no site started a task while the master was down");
+    assert!(
+        later_starts > 0,
+        "no site started a task while the master was down"
+    );
 }
 
 const SEEDS: u64 = 20;
@@ -244,7 +247,7 @@ impl Observer for Runs {
 
 /// Generates a world in which one user submits `TASKS` single-core tasks of a few minutes each, at
 /// 30 s. Each site keeps a reserve of tasks that it may start without the master.
-fn generate_campaign(seed: u64, edit_template: impl Fn(&mut Template)) -> GeneratedWorld {
+fn generate_workload(seed: u64, edit_template: impl Fn(&mut Template)) -> GeneratedWorld {
     let mut generated = generate_world(
         seed,
         &Profile {

@@ -107,14 +107,14 @@ pub(super) struct AttemptMetrics {
     /// The runs in progress, including runs whose attempt has since been replaced.
     running: BTreeMap<(AttemptId, ActorId), ActiveRun>,
     /// The tasks that failed because a dependency was not met.
-    prevented: BTreeSet<TaskKey>,
+    failed_by_dependency: BTreeSet<TaskKey>,
     /// Unfinished tasks that were sent to a site's reserve, from which the site may start them
     /// without a lease.
     pub reserved: BTreeSet<TaskKey>,
     pub groups: Groups,
     pub submit_times: SubmitTimes,
     /// The distribution of the time from the first submit until an outcome reached its user.
-    pub done: Quantiles,
+    pub completion_times: Quantiles,
     /// A row for each task with an outcome, if per-task rows are enabled.
     pub tasks: Option<TaskRows>,
     /// The number of times that each worker has died, and the latest cause.
@@ -143,7 +143,7 @@ impl AttemptMetrics {
             running: BTreeMap::new(),
             groups: Groups::new(scenario),
             submit_times: SubmitTimes::default(),
-            done: Quantiles::new(),
+            completion_times: Quantiles::new(),
             tasks: None,
             worker_deaths: Vec::new(),
             assigned: 0,
@@ -154,7 +154,7 @@ impl AttemptMetrics {
             run_core_us: 0,
             slot_core_us: 0,
             longest_run: Span::ZERO,
-            prevented: BTreeSet::new(),
+            failed_by_dependency: BTreeSet::new(),
             reserved: BTreeSet::new(),
             run_time_sums: (0.0, 0.0),
             run_times: Quantiles::new(),
@@ -367,12 +367,12 @@ impl AttemptMetrics {
             self.reserved.remove(&key);
             let tasks = self.open.get_mut(&master);
             let is_prevented = matches!(outcome.kind, OutcomeKind::GivenUp(Failure::Dependency(_)))
-                && self.prevented.insert(key);
+                && self.failed_by_dependency.insert(key);
             // Count each outcome once. A redelivered outcome has no open attempt.
             if let Some(open) = tasks.and_then(|tasks| tasks.remove(&outcome.task)) {
                 self.latest_outcome = now;
                 let began = self.first_submit.unwrap_or_default();
-                self.done.add(now.since(began));
+                self.completion_times.add(now.since(began));
                 self.list_task(now, master, Some(&open), outcome);
                 self.count_outcome(now, &open, outcome);
             } else if is_prevented {

@@ -64,8 +64,8 @@ impl Groups {
         for pool in &scenario.pools {
             let site = pool.site.as_ref().unwrap_or(&pool.name);
             let pool_and_site = [
-                groups.number(GroupKind::Pool, &pool.name),
-                groups.number(GroupKind::Site, site),
+                groups.index_or_insert(GroupKind::Pool, &pool.name),
+                groups.index_or_insert(GroupKind::Site, site),
             ];
             groups.pool_groups.push(pool_and_site);
         }
@@ -74,7 +74,7 @@ impl Groups {
 
     /// Returns the index of a group, adding the group if it is new. Beyond [`GROUPS_MAX`], all new
     /// groups of a kind are merged into one named `others`.
-    pub fn number(&mut self, kind: GroupKind, name: &str) -> u16 {
+    pub fn index_or_insert(&mut self, kind: GroupKind, name: &str) -> u16 {
         let key = (kind, name.to_owned());
         if let Some(index) = self.index_by_name.get(&key) {
             return *index;

@@ -99,16 +99,16 @@ fn is_limiting(resource: &ResourceLoad) -> bool {
 /// with its reason.
 fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
     let attempts = &metrics.attempts;
-    let (mut last_submit, mut limited_s) = (Span::ZERO, 0.0_f64);
-    let (mut linked, mut stages) = (Vec::new(), BTreeMap::<&String, f64>::new());
+    let (mut last_submit, mut jobs_limit_bound_s) = (Span::ZERO, 0.0_f64);
+    let (mut graph_jobs, mut category_end_s) = (Vec::new(), BTreeMap::<&String, f64>::new());
     for work in &scenario.work {
         let mean_s = |category: &str| attempts.groups.mean_run_time_s(category).unwrap_or(0.0);
         last_submit = last_submit.max(work.last_submit().0);
         let before_s = work
             .after
             .as_ref()
-            .and_then(|name| stages.get(name).copied());
-        stages.insert(
+            .and_then(|name| category_end_s.get(name).copied());
+        category_end_s.insert(
             &work.category,
             before_s.unwrap_or(0.0) + mean_s(&work.category),
         );
@@ -121,16 +121,16 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
                 job.run_time.as_secs_f64()
             };
             total_s += run_s;
-            linked.extend(job.links.as_ref().map(|links| (work.table, links, run_s)));
+            graph_jobs.extend(job.links.as_ref().map(|links| (work.table, links, run_s)));
         }
-        limited_s = limited_s.max(
+        jobs_limit_bound_s = jobs_limit_bound_s.max(
             work.running_max
                 .map_or(0.0, |limit| total_s / f64::from(limit)),
         );
     }
-    linked.sort_by_key(|(_, links, _)| links.order);
+    graph_jobs.sort_by_key(|(_, links, _)| links.order);
     let mut ends = BTreeMap::new();
-    for (table, links, run_s) in linked {
+    for (table, links, run_s) in graph_jobs {
         let start_s = links
             .after
             .iter()
@@ -142,7 +142,7 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
         (
             CHAIN,
             ends.into_values()
-                .chain(stages.into_values())
+                .chain(category_end_s.into_values())
                 .fold(attempts.longest_run.as_secs_f64(), f64::max),
         ),
         (
@@ -151,7 +151,7 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
                 .since(attempts.first_submit.unwrap_or_default())
                 .as_secs_f64(),
         ),
-        ("limit of `jobs`", limited_s),
+        ("limit of `jobs`", jobs_limit_bound_s),
     ]
 }
 

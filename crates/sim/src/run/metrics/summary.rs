@@ -182,7 +182,7 @@ fn done_times(metrics: &RunMetrics) -> DoneTimes {
         .latest_outcome
         .since(attempts.first_submit.unwrap_or_default())
         .as_secs_f64();
-    let done = &attempts.done;
+    let done = &attempts.completion_times;
     DoneTimes {
         p50_s: done.permille(500).min(last_s),
         p95_s: done.permille(950).min(last_s),

@@ -45,14 +45,14 @@ fn f8_seeded_absences_cost_few_slots_and_little_duplicate_work() {
 }
 
 #[test]
-fn f8_site_with_queued_jobs_runs_its_reserve_then_releases_them() {
+fn f8_site_runs_its_reserve_then_releases_its_batch_jobs() {
     let campaign = Campaign {
         workers: vec![2],
         run_minutes: 10,
         work_keys: "own_input = '1MB'",
         ..Campaign::default()
     };
-    let report = campaign.play(
+    let report = campaign.simulate_day(
         12,
         "[[event]],at = '2min',do = 'suspend',name = 'm',lasts = '1437min'",
     );
@@ -87,9 +87,13 @@ impl Campaign {
         } else {
             "[[event]],at = '3h',do = 'suspend',name = 'm',lasts = '8h'"
         };
-        let reference = self.play(0, "");
-        let finished = |report: &RunReport| report.received as f64 / reference.received as f64;
-        assert!(finished(&self.play(0, outage)) < 0.8, "{self:?}");
+        let reference = self.simulate_day(0, "");
+        let finished_share =
+            |report: &RunReport| report.received as f64 / reference.received as f64;
+        assert!(
+            finished_share(&self.simulate_day(0, outage)) < 0.8,
+            "{self:?}"
+        );
 
         for (events, min_finished) in [
             ("", 0.98),
@@ -99,18 +103,21 @@ impl Campaign {
                 0.95,
             ),
         ] {
-            let report = self.play(12, events);
-            let days = &report.core_days;
-            let wasted = (days.lost - reference.core_days.lost) / days.busy;
-            let idle = (days.idle - reference.core_days.idle) / days.busy;
+            let report = self.simulate_day(12, events);
+            let core_days = &report.core_days;
+            let wasted = (core_days.lost - reference.core_days.lost) / core_days.busy;
+            let idle = (core_days.idle - reference.core_days.idle) / core_days.busy;
             let bytes = sent_bytes(&report) / sent_bytes(&reference);
             let summary = format!(
                 "finished {:.3}, wasted {wasted:.3}, idle {idle:.3}, bytes {bytes:.3}",
-                finished(&report)
+                finished_share(&report)
             );
             println!("{summary} with {events:?}");
             assert!(
-                finished(&report) >= min_finished && wasted <= 0.05 && idle <= 0.05 && bytes <= 1.2,
+                finished_share(&report) >= min_finished
+                    && wasted <= 0.05
+                    && idle <= 0.05
+                    && bytes <= 1.2,
                 "{summary} with {events:?} in {self:?}"
             );
             assert_eq!(report.failed, 0);
@@ -118,7 +125,7 @@ impl Campaign {
     }
 
     /// Runs the campaign for 24 hours. Commas separate the lines of the scenario.
-    fn play(&self, reserve_hours: u32, events: &str) -> RunReport {
+    fn simulate_day(&self, reserve_hours: u32, events: &str) -> RunReport {
         let mut text = "span = '24h',[[master]],name = 'm',".to_owned();
         for (site, workers) in self.workers.iter().enumerate() {
             write!(

@@ -27,7 +27,7 @@ machines = 4
 at_once = 4
 "#;
 
-fn link(report: &RunReport, upper: &str, lower: &str) -> LinkReport {
+fn link_report(report: &RunReport, upper: &str, lower: &str) -> LinkReport {
     let mut links = report.links.iter();
     let found = links.find(|link| (&*link.upper, &*link.lower) == (upper, lower));
     found.cloned().unwrap_or_default()
@@ -38,18 +38,18 @@ fn a_shared_file_crosses_to_each_site_once() {
     let report = simulate(SITES, 3);
     assert!(report.is_complete);
     let output_bytes = 80 * 2_000_000;
-    let campus = link(&report, "m", "campus");
+    let campus = link_report(&report, "m", "campus");
     // Each of the 80 tasks has its own 1 MB input. Allow a few extra transfers: some of the last
     // tasks move to the other site, which then fetches their inputs again.
     let inputs = (campus.files_down - 2 * 100_000_000) / 1_000_000;
     assert!((80..=84).contains(&inputs), "{inputs}");
     assert_eq!(campus.files_up, output_bytes);
-    let workers = link(&report, "campus", "p");
+    let workers = link_report(&report, "campus", "p");
     // Two workers of each site fetch the shared file from the foreman, and the others from their
     // peers.
     assert_eq!(workers.files_down, 4 * 100_000_000 + 80 * 1_000_000);
     assert_eq!(workers.files_up, output_bytes);
-    assert_eq!(link(&report, "p", "p").files_down, 4 * 100_000_000);
+    assert_eq!(link_report(&report, "p", "p").files_down, 4 * 100_000_000);
     let copy_counts = |file: &FileReport| (file.to_masters, file.to_foremen, file.to_workers);
     let files: Vec<_> = report.files.iter().map(copy_counts).collect();
     assert_eq!(
@@ -117,7 +117,10 @@ fn broadcast_time_barely_grows_with_worker_count() {
             );
         let report = simulate(&text, 3);
         assert!(report.is_complete);
-        assert_eq!(link(&report, "campus", "p").files_down, 2 * 100_000_000);
+        assert_eq!(
+            link_report(&report, "campus", "p").files_down,
+            2 * 100_000_000
+        );
         assert_attempts_add_up(&report);
         report.makespan_s
     };
@@ -161,7 +164,7 @@ fn direct_workers_share_files_and_are_slowed_by_packet_loss() {
             + &pool("here")
             + &pool("there");
         let report = simulate(&text, 1);
-        let sent = ["here", "there"].map(|pool| link(&report, "m", pool).files_down);
+        let sent = ["here", "there"].map(|pool| link_report(&report, "m", pool).files_down);
         // Two workers of each campus fetch the shared file from the master, and the others from
         // their peers.
         assert_eq!(sent, [2 * 100_000_000; 2]);

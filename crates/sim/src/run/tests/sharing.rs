@@ -22,10 +22,10 @@ use crate::scenario::Scenario;
 fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     let reference = schedule(workload, Order::Shared);
     let mut delays = Vec::new();
-    let mut compare = |metric: String, percent: u64, measure: &dyn Fn(&[Vec<u64>]) -> u64| {
+    let mut compare = |metric: String, limit_percent: u64, measure: &dyn Fn(&[Vec<u64>]) -> u64| {
         let (actual, expected) = (measure(ends), measure(&reference));
         // Allow one extra task duration, which any scheduler can lose through unlucky timing.
-        if actual > expected * percent / 100 + RUN_MAX_S {
+        if actual > expected * limit_percent / 100 + RUN_MAX_S {
             delays.push(format!("{metric}: {actual} s instead of {expected} s"));
         }
     };
@@ -56,7 +56,7 @@ fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
         .filter(|submit| submit.priority > 0)
         .map(|submit| submit.run_s.len())
         .sum();
-    let returned_steps = (dependent * (2 + urgent / 4)) as u64;
+    let extra_assignments = (dependent * (2 + urgent / 4)) as u64;
     let links = report
         .links
         .iter()
@@ -68,7 +68,7 @@ fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
         (
             "assignments",
             report.assigned,
-            report.submitted * 5 / 4 + returned_steps,
+            report.submitted * 5 / 4 + extra_assignments,
         ),
         (
             "MB of inputs",

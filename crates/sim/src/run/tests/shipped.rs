@@ -14,7 +14,7 @@ fn stated_result(text: &str, unit: &str) -> f64 {
 
 #[test]
 fn campuses_matches_description() {
-    let text = shipped("campuses_matches_description").unwrap();
+    let text = shipped("campuses").unwrap();
     let report = simulate_with_overrides(text, "");
     assert_near(
         report.makespan_s,

@@ -16,7 +16,7 @@ pub(super) fn simulate_with_files(text: &str, files: &[(&str, &str)]) -> RunRepo
     run(&scenario, &options)
 }
 
-const LISTED: &str = r#"
+const JOB_LIST_SCENARIO: &str = r#"
 about = "Jobs and hosts from files."
 [[master]]
 name = "m"
@@ -31,7 +31,7 @@ cores = 4
 #[test]
 fn each_job_of_a_list_runs_once_at_its_time() {
     let jobs = "submit,run_time,cores,category,input,output\n0,60,1,a,,\n100,30,4,b,5MB,1MB\n100,90,1,a,,\n";
-    let text = format!("{LISTED}machines = 1\nat_once = 1\n");
+    let text = format!("{JOB_LIST_SCENARIO}machines = 1\nat_once = 1\n");
     let report = simulate_with_files(&text, &[("jobs.csv", jobs)]);
     assert!(report.is_complete);
     let rows = report.tasks.iter().map(|task| {
@@ -65,7 +65,8 @@ fn each_job_of_a_list_runs_once_at_its_time() {
 fn workers_run_only_while_their_host_is_available() {
     let jobs = "run\n100\n100\n100\n";
     let hosts = "host,from,to\na,0,150\na,300,1000\nb,50,170\n";
-    let text = format!("{LISTED}hosts = \"hosts.csv\"\n").replace("cores = 4", "cores = 1");
+    let text =
+        format!("{JOB_LIST_SCENARIO}hosts = \"hosts.csv\"\n").replace("cores = 4", "cores = 1");
     let report = simulate_with_files(&text, &[("jobs.csv", jobs), ("hosts.csv", hosts)]);
     assert!(report.is_complete);
     // One task runs on `a` until 100 s, and one on `b` until 150 s. The third starts on `a` at 100
@@ -81,7 +82,7 @@ fn workers_run_only_while_their_host_is_available() {
 
 #[test]
 fn invalid_job_list_error_names_the_file_and_the_problem() {
-    let text = format!("{LISTED}machines = 1\nat_once = 1\n");
+    let text = format!("{JOB_LIST_SCENARIO}machines = 1\nat_once = 1\n");
     let mut read = |_: &str| Ok("id\n1\n".to_owned());
     let error = Scenario::load(&text, &[], &mut read).expect_err("no run times");
     let message = error.to_string();
@@ -97,7 +98,10 @@ fn a_pool_sizes_its_jobs_only_if_the_scenario_asks_for_it() {
     let run_pool = |size_jobs: bool| {
         let keys =
             format!("machines = 2\nmax_workers = 2\nmemory = '16GB'\nsize_jobs = {size_jobs}");
-        simulate_with_files(&format!("{LISTED}{keys}"), &[("jobs.csv", &jobs)])
+        simulate_with_files(
+            &format!("{JOB_LIST_SCENARIO}{keys}"),
+            &[("jobs.csv", &jobs)],
+        )
     };
 
     let (whole, sized) = (run_pool(false), run_pool(true));
@@ -110,7 +114,7 @@ fn a_pool_sizes_its_jobs_only_if_the_scenario_asks_for_it() {
 #[test]
 fn a_suspended_master_gets_no_results_and_continues_when_it_wakes_up() {
     let text = format!(
-        "{LISTED}site = 's'\ntotal_workers = 1\n[[site]]\nname = 's'\n\
+        "{JOB_LIST_SCENARIO}site = 's'\ntotal_workers = 1\n[[site]]\nname = 's'\n\
          [[event]]\nat = '90min'\ndo = 'suspend'\nname = 'm'\nlasts = '8h'\n"
     );
 

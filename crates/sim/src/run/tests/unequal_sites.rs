@@ -7,79 +7,85 @@ use crate::run::RunReport;
 #[test]
 fn s4_a_slow_site_delays_neither_a_later_batch_nor_a_speculative_batch() {
     for (slow, keys) in [
-        (site("far", "1Gbit/s", "at_once = 1,speed.mean = 0.1"), ""),
-        (site("far", "5Mbit/s", "at_once = 1"), "output = '500MB'"),
+        (
+            site_toml("far", "1Gbit/s", "at_once = 1,speed.mean = 0.1"),
+            "",
+        ),
+        (
+            site_toml("far", "5Mbit/s", "at_once = 1"),
+            "output = '500MB'",
+        ),
     ] {
         let batch = format!("tasks = 64,run = '10min',{keys}");
-        let sites = site("near", "1Gbit/s", "at_once = 2") + &slow;
+        let sites = site_toml("near", "1Gbit/s", "at_once = 2") + &slow;
         let report = simulate_submits(&sites, &[&batch, &format!("{batch},at = '10h'")]);
         // The near site alone would need four rounds of 10 minutes per batch.
         assert!(
-            minutes(&report, "c0") > 90,
+            makespan_minutes(&report, "c0") > 90,
             "the slow site delays the first batch"
         );
-        assert!(minutes(&report, "c1") < 50, "{keys}");
+        assert!(makespan_minutes(&report, "c1") < 50, "{keys}");
         let report = simulate_submits(&sites, &[&format!("{batch},speculate = 2")]);
-        assert!(minutes(&report, "c0") < 56, "{keys}");
+        assert!(makespan_minutes(&report, "c0") < 56, "{keys}");
     }
 }
 
 #[test]
 fn site_that_ran_long_tasks_is_not_mistaken_for_slow() {
     let sites = ["a", "b"]
-        .map(|name| site(name, "1Gbit/s", "at_once = 1"))
+        .map(|name| site_toml(name, "1Gbit/s", "at_once = 1"))
         .concat();
     let uneven = "cores = 4,at = '1min',list = ''',run_time,60,60,720,720,60,60,60,60,'''";
     let report = simulate_submits(
         &sites,
         &[uneven, "cores = 4,tasks = 16,run = '3min',at = '1h'"],
     );
-    assert_eq!(minutes(&report, "c1"), 12);
+    assert_eq!(makespan_minutes(&report, "c1"), 12);
 }
 
 #[test]
 fn s4_an_empty_pool_starts_workers_for_tasks_behind_a_slow_link() {
-    let sites = site("near", "1Gbit/s", "max_workers = 4,queue = '1min'")
-        + &site("far", "1Mbit/s", "at_once = 4");
+    let sites = site_toml("near", "1Gbit/s", "max_workers = 4,queue = '1min'")
+        + &site_toml("far", "1Mbit/s", "at_once = 4");
     let report = simulate_submits(
         &sites,
         &["tasks = 32,run = '10min',shared_inputs = ['10GB']"],
     );
-    assert!(minutes(&report, "c0") < 20);
+    assert!(makespan_minutes(&report, "c0") < 20);
     assert_eq!(report.assigned, 2 * 32);
 }
 
 #[test]
 fn s3_uncontended_gpus_do_not_reduce_core_share() {
     let report = simulate_submits(
-        &site("s", "1Gbit/s", "at_once = 2,gpus = 1"),
+        &site_toml("s", "1Gbit/s", "at_once = 2,gpus = 1"),
         &[
             "tasks = 2,run = '10h',gpus = 1,submitter = 'second'",
             "tasks = 200,run = '10min',at = '1min'",
             "tasks = 12,run = '10min',at = '30min',submitter = 'second'",
         ],
     );
-    assert!(minutes(&report, "c2") < 35);
+    assert!(makespan_minutes(&report, "c2") < 35);
 }
 
 #[test]
 fn s3_share_is_project_wide_even_if_tasks_fit_one_site() {
-    let narrow = site("narrow", "1Gbit/s", "at_once = 8").replace("cores = 8", "cores = 2");
+    let narrow = site_toml("narrow", "1Gbit/s", "at_once = 8").replace("cores = 8", "cores = 2");
     let report = simulate_submits(
-        &(site("wide", "1Gbit/s", "at_once = 1") + &narrow),
+        &(site_toml("wide", "1Gbit/s", "at_once = 1") + &narrow),
         &[
             "tasks = 500,run = '10min'",
             "tasks = 10,run = '10min',cores = 8,at = '15min',submitter = 'second'",
         ],
     );
-    assert!(minutes(&report, "c1") < 120);
+    assert!(makespan_minutes(&report, "c1") < 120);
 }
 
 #[test]
 fn a_table_with_rising_memory_needs_few_batch_jobs() {
     let rows = String::from_iter((20..52).map(|row| format!("60;{row}0MiB\n")));
     let report = simulate_submits(
-        &site(
+        &site_toml(
             "s",
             "1Gbit/s",
             "max_workers = 4,queue = '1min',size_jobs = true",
@@ -92,20 +98,23 @@ fn a_table_with_rising_memory_needs_few_batch_jobs() {
 #[test]
 fn a_later_batch_waits_in_the_batch_queue_only_once() {
     let report = simulate_submits(
-        &site("s", "1Gbit/s", "max_workers = 8,queue = '20min'"),
+        &site_toml("s", "1Gbit/s", "max_workers = 8,queue = '20min'"),
         &[
             "tasks = 64,run = '30min'",
             "tasks = 64,run = '30min',at = '4h'",
         ],
     );
     assert_eq!(
-        (minutes(&report, "c0") / 10, minutes(&report, "c1") / 10),
+        (
+            makespan_minutes(&report, "c0") / 10,
+            makespan_minutes(&report, "c1") / 10
+        ),
         (7, 5)
     );
 }
 
 /// Returns a site with a pool of eight-core workers.
-fn site(name: &str, bandwidth: &str, pool_keys: &str) -> String {
+fn site_toml(name: &str, bandwidth: &str, pool_keys: &str) -> String {
     format!(
         "[[site]],name = '{name}',link.bandwidth = '{bandwidth}',\
          [[pool]],name = '{name}',site = '{name}',machines = 8,cores = 8,memory = '32GB',disk = '1TB',{pool_keys},"
@@ -125,7 +134,7 @@ fn simulate_submits(sites: &str, submits: &[&str]) -> RunReport {
 }
 
 /// Returns the minutes from a category's submit to its last result.
-fn minutes(report: &RunReport, category: &str) -> u64 {
+fn makespan_minutes(report: &RunReport, category: &str) -> u64 {
     let tasks = report.tasks.iter().filter(|task| task.category == category);
     let minutes = tasks.map(|task| (task.ended_s - task.submitted_s) as u64 / 60);
     minutes.max().unwrap()

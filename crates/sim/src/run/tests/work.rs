@@ -26,10 +26,10 @@ at = "10s"
 "#;
 
 /// A task's run time in seconds, and its predecessors.
-type Step = (u64, Vec<u64>);
+type GraphTask = (u64, Vec<u64>);
 
-fn as_table(steps: &[Step], column: &str) -> String {
-    let rows = steps
+fn as_table(graph: &[GraphTask], column: &str) -> String {
+    let rows = graph
         .iter()
         .enumerate()
         .map(|(n, (seconds, predecessors))| {
@@ -40,9 +40,9 @@ fn as_table(steps: &[Step], column: &str) -> String {
     format!("id,run_time,{column},outputs\n") + &rows.rev().collect::<String>()
 }
 
-fn as_wfformat(steps: &[Step]) -> String {
+fn as_wfformat(graph: &[GraphTask]) -> String {
     let (mut tasks, mut runs) = (Vec::new(), Vec::new());
-    for (n, (seconds, predecessors)) in steps.iter().enumerate() {
+    for (n, (seconds, predecessors)) in graph.iter().enumerate() {
         let (id, parents) = (
             n.to_string(),
             Vec::from_iter(predecessors.iter().map(u64::to_string)),
@@ -57,7 +57,7 @@ fn as_wfformat(steps: &[Step]) -> String {
 #[test]
 fn graph_makespan_is_critical_path_or_serial_time() {
     for seed in 0..12 {
-        let (mut rng, mut steps, mut ends) = (Rng::new(seed), Vec::new(), Vec::<u64>::new());
+        let (mut rng, mut graph, mut ends) = (Rng::new(seed), Vec::new(), Vec::<u64>::new());
         for n in 0..20 {
             let predecessors = Vec::from_iter((0..n).filter(|_| rng.below(6) == 0));
             let seconds = rng.between(300, 3_000);
@@ -69,19 +69,19 @@ fn graph_makespan_is_critical_path_or_serial_time() {
                         .max()
                         .unwrap_or(0),
             );
-            steps.push((seconds, predecessors));
+            graph.push((seconds, predecessors));
         }
-        let (chain, sum) = (
+        let (critical_path, serial_s) = (
             ends.into_iter().max().unwrap(),
-            steps.iter().map(|step| step.0).sum(),
+            graph.iter().map(|step| step.0).sum(),
         );
         let text = format!("{SITES}from = 'graph'\nsite_outputs = {}", seed % 2 == 0);
         for list in [
-            as_table(&steps, "after"),
-            as_table(&steps, "inputs"),
-            as_wfformat(&steps),
+            as_table(&graph, "after"),
+            as_table(&graph, "inputs"),
+            as_wfformat(&graph),
         ] {
-            for (workers, expected_s) in [("40", chain), ("1", sum)] {
+            for (workers, expected_s) in [("40", critical_path), ("1", serial_s)] {
                 let report =
                     traces::simulate_with_files(&text.replace("40", workers), &[("graph", &list)]);
                 assert_eq!(report.received, 20, "{list}");
@@ -112,8 +112,12 @@ fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
         )
     };
     assert_near(run_rows("0,100,,f=10\n500,100,f,").makespan_s, 600.0, 0.01);
-    let chain = String::from_iter((0..300).map(|n| format!("0,0.001,f0 f{n},f{}=10\n", n + 1)));
-    assert_eq!(run_rows(&format!("0,0.001,,f0=10\n{chain}")).received, 301);
+    let critical_path =
+        String::from_iter((0..300).map(|n| format!("0,0.001,f0 f{n},f{}=10\n", n + 1)));
+    assert_eq!(
+        run_rows(&format!("0,0.001,,f0=10\n{critical_path}")).received,
+        301
+    );
 }
 
 #[test]
@@ -128,10 +132,10 @@ fn after_key_waits_for_named_category() {
 
 #[test]
 fn only_checkpoints_finish_tasks_that_outlast_their_workers() {
-    let long = "tasks=4 run=5h total_workers=4 walltime=2h stays=9d span=1d";
-    assert_eq!(simulate_with_overrides(SITES, long).received, 0);
+    let long_tasks = "tasks=4 run=5h total_workers=4 walltime=2h stays=9d span=1d";
+    assert_eq!(simulate_with_overrides(SITES, long_tasks).received, 0);
     for checkpoint_keys in ["checkpoint_every=7min", "checkpoint=1MB notice=5min"] {
-        let report = simulate_with_overrides(SITES, &format!("{long} {checkpoint_keys}"));
+        let report = simulate_with_overrides(SITES, &format!("{long_tasks} {checkpoint_keys}"));
         assert_eq!(report.received, 4, "{checkpoint_keys}");
         assert_near(report.done.p99_s, 5.2 * 3_600.0, 0.05);
         assert_attempts_add_up(&report);
@@ -145,7 +149,7 @@ fn speculation_replaces_runs_that_hang() {
     assert!(simulate_with_overrides(SITES, &format!("{hanging} speculate=3")).is_complete);
 }
 
-fn received_at(report: &RunReport, site: &str) -> u64 {
+fn results_from_site(report: &RunReport, site: &str) -> u64 {
     report
         .groups
         .iter()
@@ -155,9 +159,9 @@ fn received_at(report: &RunReport, site: &str) -> u64 {
 }
 
 #[derive(Debug)]
-struct AtSite(&'static str);
+struct PreferSite(&'static str);
 
-impl PlacementPolicy for AtSite {
+impl PlacementPolicy for PreferSite {
     fn cost(&self, candidate: &Candidate<'_>) -> f64 {
         f64::from(candidate.site != self.0)
     }
@@ -168,18 +172,18 @@ fn a_preference_or_a_policy_chooses_the_site() {
     let text = format!("{SITES}tasks = 15\nrun = '1min'\n[[site]]\nname = 't'\n[[pool]]\nname = 'q'\nsite = 't'\ntotal_workers = 20").replace("count = 2", "");
     for site in ["s", "t"] {
         assert_eq!(
-            received_at(
+            results_from_site(
                 &simulate_with_overrides(&text, &format!("prefer=['{site}']")),
                 site
             ),
             15
         );
         let options = RunOptions {
-            placement: Some(Arc::new(AtSite(site))),
+            placement: Some(Arc::new(PreferSite(site))),
             ..RunOptions::default()
         };
         assert_eq!(
-            received_at(&run(&Scenario::parse(&text).unwrap(), &options), site),
+            results_from_site(&run(&Scenario::parse(&text).unwrap(), &options), site),
             15
         );
     }

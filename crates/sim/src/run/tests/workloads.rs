@@ -9,7 +9,7 @@ use super::*;
 #[test]
 fn simulated_tasks_match_the_job_list() {
     for (seed, count) in (0..).zip([1, 7, 40, 40, 40, 40, 90, 300]) {
-        let rows = draw_rows(seed, count);
+        let rows = random_rows(seed, count);
 
         let report = simulate_with_files(SCENARIO, &[("jobs.csv", &to_table(&rows))]);
 
@@ -48,7 +48,7 @@ fn simulated_tasks_match_the_job_list() {
 }
 
 #[test]
-fn a_row_that_waits_for_a_later_row_is_submitted_right_after_it() {
+fn row_is_submitted_right_after_a_predecessor_listed_later() {
     let table = "id,run_time,after,fails\na,1,c,\nb,1,,\nc,1,,1\nd,1,,\n";
 
     let mut tasks = simulate_with_files(SCENARIO, &[("jobs.csv", table)]).tasks;
@@ -96,7 +96,7 @@ struct Row {
     after: String,
 }
 
-fn draw_rows(seed: u64, count: u64) -> Vec<Row> {
+fn random_rows(seed: u64, count: u64) -> Vec<Row> {
     let mut rng = Rng::new(seed);
     let mut rows: Vec<Row> = Vec::new();
     for number in 0..count {

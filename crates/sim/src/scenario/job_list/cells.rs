@@ -10,7 +10,7 @@ pub(super) fn parse_span(text: &str) -> Option<Span> {
     match quantity::parse_span(text) {
         Ok(span) => Some(span),
         Err(InvalidValue::ZeroTime) => Some(Span::ZERO),
-        Err(_) => span_of(text.parse().ok()?),
+        Err(_) => seconds_to_span(text.parse().ok()?),
     }
 }
 
@@ -30,14 +30,14 @@ pub(super) fn parse_bytes(text: &str) -> Option<u64> {
 }
 
 /// Converts seconds to a span, if they are within a century.
-pub(super) fn span_of(seconds: f64) -> Option<Span> {
+pub(super) fn seconds_to_span(seconds: f64) -> Option<Span> {
     let is_valid = (0.0..=SPAN_MAX.as_secs_f64()).contains(&seconds);
     is_valid.then(|| Span((seconds * 1e6).round() as u64))
 }
 
 /// Returns the offset to subtract from all times in a list whose earliest time is `first`. A value
 /// above one year is taken to be an absolute date, and becomes time zero.
-pub(in crate::scenario) fn offset_of(first: Span) -> Span {
+pub(in crate::scenario) fn time_origin(first: Span) -> Span {
     if first > Span::secs(365 * 86_400) {
         first
     } else {
@@ -63,7 +63,7 @@ fn parse_date(text: &str) -> Option<Span> {
     if let Some(Offset::Custom { minutes }) = offset {
         seconds -= f64::from(minutes) * 60.0;
     }
-    span_of(seconds)
+    seconds_to_span(seconds)
 }
 
 /// The day number of 1 January 1970, counting 1 March of year 0 as day 1.

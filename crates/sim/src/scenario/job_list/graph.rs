@@ -105,15 +105,15 @@ pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
 
 fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
     let files = collect_files(tasks)?;
-    let mut numbers: BTreeMap<&str, Option<usize>> = BTreeMap::new();
+    let mut positions_by_id: BTreeMap<&str, Option<usize>> = BTreeMap::new();
     for (number, task) in tasks.iter().enumerate() {
-        numbers
+        positions_by_id
             .entry(&task.id)
             .and_modify(|duplicate| *duplicate = None)
             .or_insert(Some(number));
     }
     let number_of = |id: &String| {
-        numbers
+        positions_by_id
             .get(&**id)
             .copied()
             .flatten()

@@ -6,7 +6,7 @@
 use muster_proto::Span;
 use muster_proto::text::quantity::parse_memory;
 
-use super::cells::{parse_instant, parse_span, span_of};
+use super::cells::{parse_instant, parse_span, seconds_to_span};
 use super::columns::{Column, Header, Row};
 use super::table::{Columns, RUN_TIME_MEANING, parse_cores, parse_gpus};
 use super::{FoundJob, FoundJobs, InvalidJobs, JobKind};
@@ -215,7 +215,7 @@ impl SlurmColumns {
         }
         row.value(column, "a time limit", |text| match self.time_limit {
             Some(_) => parse_span(text),
-            None => span_of(60.0 * text.parse::<f64>().ok()?),
+            None => seconds_to_span(60.0 * text.parse::<f64>().ok()?),
         })
     }
 }

@@ -4,7 +4,7 @@
 use muster_proto::Span;
 
 use super::columns::Header;
-use super::{FoundJob, FoundJobs, InvalidJobs, JobKind, ListedTask, span_of};
+use super::{FoundJob, FoundJobs, InvalidJobs, JobKind, ListedTask, seconds_to_span};
 
 /// Returns whether `text` looks like SWF.
 pub(super) fn is_swf(text: &str) -> bool {
@@ -36,9 +36,9 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<FoundJobs, InvalidJ
         };
         let fields = fields.map_err(|_| invalid())?;
         let fields: [f64; FIELDS] = fields.try_into().map_err(|_| invalid())?;
-        match job(&fields, defaults) {
+        match parse_job(&fields, defaults) {
             Some(job) if defaults.time_limit.is_some() => parsed.jobs.push(job),
-            Some(job) => parsed.push_recorded(job, span_of(fields[8])),
+            Some(job) => parsed.push_recorded(job, seconds_to_span(fields[8])),
             None => parsed.count(FoundJobs::NEVER_RAN),
         }
     }
@@ -72,9 +72,9 @@ fn describe_fields(defaults: &JobKind) -> Vec<String> {
 
 /// Parses the job on one line, or returns `None` if it did not run. `positive_field` takes 1-based
 /// field numbers, in the order of `FIELD_NAMES`.
-fn job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<FoundJob> {
+fn parse_job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<FoundJob> {
     let positive_field = |field: usize| Some(fields[field - 1]).filter(|value| *value > 0.0);
-    let run_time = span_of(positive_field(4)?)?;
+    let run_time = seconds_to_span(positive_field(4)?)?;
     let cores = positive_field(8).or(positive_field(5));
     let cores = cores.map_or(defaults.cores, |cores| cores as u32);
     // Requested or else used memory, in KiB per core.
@@ -92,7 +92,7 @@ fn job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<FoundJob> {
         },
         job: ListedTask {
             id: fields[0].to_string(),
-            at: span_of(fields[1]).unwrap_or(Span::ZERO),
+            at: seconds_to_span(fields[1]).unwrap_or(Span::ZERO),
             run_time,
             ..ListedTask::default()
         },

@@ -3,7 +3,7 @@
 use csv::StringRecord;
 use muster_proto::served_people::OWNER;
 
-use super::cells::{offset_of, parse_bytes, parse_instant, parse_span};
+use super::cells::{parse_bytes, parse_instant, parse_span, time_origin};
 use super::columns::{Column, Header, Row, split_unquoted};
 use super::{
     FoundJob, FoundJobs, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name,
@@ -160,7 +160,7 @@ fn read_plain(
     }
     // Rows without a submit time are submitted when the simulation starts. If the other rows have
     // absolute dates, the start is the earliest of those dates.
-    let start = offset_of(dates.into_iter().min().unwrap_or_default());
+    let start = time_origin(dates.into_iter().min().unwrap_or_default());
     for position in undated {
         parsed.jobs[position].job.at = start;
     }

@@ -13,7 +13,7 @@ fn default_kind() -> JobKind {
 
 /// Parses a job list and formats each job as `ID CATEGORY CORES MEMORY: SUBMIT+RUN`, followed by
 /// its other settings.
-fn list(text: &str) -> Vec<String> {
+fn describe_jobs(text: &str) -> Vec<String> {
     let list = read("t", text, &default_kind()).expect("the job list is valid");
     let describe = |job: &ListedTask| {
         let kind = &list.kinds[job.kind];
@@ -38,7 +38,7 @@ fn list(text: &str) -> Vec<String> {
 #[test]
 fn columns_are_matched_by_header_name() {
     assert_eq!(
-        list("run\n60\n1.5\n"),
+        describe_jobs("run\n60\n1.5\n"),
         ["1 jobs 1 0: 0+60", "2 jobs 1 0: 0+1.5"]
     );
     let text = "\
@@ -50,7 +50,7 @@ b, 160, 90, , , dock it, ,
 c, 40, 30, 8, 2000000000, dock it, ,
 ";
     assert_eq!(
-        list(text),
+        describe_jobs(text),
         [
             "a dock_it 8 2000000000: 100+3600 in=5000000 out=10",
             "b dock_it 1 0: 160+90",
@@ -88,7 +88,7 @@ fn logs_of_the_parallel_workloads_archive_are_read() {
 3 30 0 60 -1 -1 1000 2 600 -1 1 3 1 -1 1 1 -1 -1
 ";
     assert_eq!(
-        list(text),
+        describe_jobs(text),
         [
             "1 program7 4 0: 10+3600 limit=7200 by user3",
             "3 jobs 2 2048000: 30+60 limit=600 by user3"
@@ -110,7 +110,7 @@ fn transactions_logs_of_work_queue_are_read() {
 9600000 77 TASK 1 DONE SUCCESS 0  {} {}
 ";
     assert_eq!(
-        list(text),
+        describe_jobs(text),
         ["1 dock 2 100000000: 2+6 in=3000000 out=1000000"]
     );
 }
@@ -132,9 +132,9 @@ JobID|JobName|User|Submit|Start|Elapsed|AllocCPUS|ReqMem|Timelimit|AllocTRES|Sta
         "2_1 wrap 2 2048: 86460+71 limit=71 by second",
         "4 wrap 1 3072: 86460+0 by second",
     ];
-    assert_eq!(list(text), expected);
+    assert_eq!(describe_jobs(text), expected);
     assert_eq!(
-        list(&format!("\u{feff}{}", text.replace('\n', "|\r\n"))),
+        describe_jobs(&format!("\u{feff}{}", text.replace('\n', "|\r\n"))),
         expected
     );
     let description = read("t", text, &default_kind()).unwrap().description;
@@ -154,7 +154,7 @@ fn accounting_records_may_have_other_columns() {
         "JobIDRaw,ElapsedRaw,ReqCPUS,TimelimitRaw\n1,90,4,2\n1.extern,90,4,\n",
         "Start|End|NCPUS|Timelimit\n2026-12-31T23:59:00|2027-01-01T00:00:30|4|02:00\n5|9|4|\n",
     ] {
-        assert_eq!(list(text), ["1 jobs 4 0: 0+90 limit=120"]);
+        assert_eq!(describe_jobs(text), ["1 jobs 4 0: 0+90 limit=120"]);
     }
     let error = |text| read("t", text, &default_kind()).unwrap_err();
     assert_eq!(error("JobID|AllocCPUS\n1|4\n"), InvalidJobs::NoElapsed);
@@ -163,7 +163,7 @@ fn accounting_records_may_have_other_columns() {
         InvalidJobs::UnknownSteps
     );
     assert_eq!(
-        list("JobID,run_time,User\n7.0,5,first\n"),
+        describe_jobs("JobID,run_time,User\n7.0,5,first\n"),
         ["1 jobs 1 0: 0+5"]
     );
 }
@@ -175,7 +175,10 @@ fn a_job_log_gives_the_last_run_of_each_task_in_the_order_of_submission() {
         9\tw\t1790000000.0\t     2.000\t0\t7\t0\t0\tfit 9\n\
         11\tw\t17900\n\
         10\tw\t1790000100.0\t     3.000\t0\t0\t0\t0\t\"fit\t10\n";
-    assert_eq!(list(text), ["9 jobs 1 0: 0+2 out=7", "10 jobs 1 0: 0+3"]);
+    assert_eq!(
+        describe_jobs(text),
+        ["9 jobs 1 0: 0+2 out=7", "10 jobs 1 0: 0+3"]
+    );
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn the_first_date_is_time_zero() {
         Some(Span::secs(1_000_000_000))
     );
     assert_eq!(
-        list("submit,run\n2026-05-02 00:00:01,1e1\n,1:30\n2026-05-01,0\n"),
+        describe_jobs("submit,run\n2026-05-02 00:00:01,1e1\n,1:30\n2026-05-01,0\n"),
         [
             "1 jobs 1 0: 86401+10",
             "2 jobs 1 0: 0+90",
@@ -197,7 +200,7 @@ fn the_first_date_is_time_zero() {
 #[test]
 fn counts_may_have_the_decimal_point_that_pandas_writes() {
     assert_eq!(
-        list("run,cores,task_gpus\n60,4.0,2.0\n"),
+        describe_jobs("run,cores,task_gpus\n60,4.0,2.0\n"),
         ["1 jobs 4 0: 0+60 gpus=2"]
     );
     assert!(read("t", "run,cores\n60,4.5\n", &default_kind()).is_err());

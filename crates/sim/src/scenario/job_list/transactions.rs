@@ -49,7 +49,10 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<FoundJob> {
             continue;
         };
         let rest = line.split_once(state).map_or("", |(_, rest)| rest.trim());
-        tasks.entry(task).or_default().advance(time, state, rest);
+        tasks
+            .entry(task)
+            .or_default()
+            .apply_state_change(time, state, rest);
     }
     let jobs = tasks.into_iter().filter(|(_, task)| task.is_done);
     jobs.filter_map(|(number, task)| task.job(number, defaults))
@@ -57,7 +60,7 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<FoundJob> {
 }
 
 impl LoggedTask {
-    fn advance(&mut self, time: u64, state: &str, rest: &str) {
+    fn apply_state_change(&mut self, time: u64, state: &str, rest: &str) {
         match state {
             "WAITING" => {
                 self.submitted.get_or_insert(time);

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::{
-    FoundJob, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name, span_of,
+    FoundJob, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name,
+    seconds_to_span,
 };
 
 #[derive(Deserialize)]
@@ -73,9 +74,15 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<Vec<FoundJob>, Inva
             .iter()
             .map(|file| (&file.id, file.size_in_bytes)),
     );
-    let runs = BTreeMap::from_iter(workflow.execution.tasks.iter().map(|run| (&run.id, run)));
+    let measurements = BTreeMap::from_iter(
+        workflow
+            .execution
+            .tasks
+            .iter()
+            .map(|measured| (&measured.id, measured)),
+    );
     let job = |task: &Task, id: &String| {
-        let run = runs.get(id).copied().unwrap_or(task);
+        let measured = measurements.get(id).copied().unwrap_or(task);
         let files = |ids: &[String], link: &str| {
             let listed = ids.iter().map(|id| (id, sizes.get(id).copied()));
             let inline = task
@@ -91,14 +98,14 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<Vec<FoundJob>, Inva
                 })
                 .collect()
         };
-        let run_time = run.runtime_in_seconds.and_then(span_of);
+        let run_time = measured.runtime_in_seconds.and_then(seconds_to_span);
         FoundJob {
             kind: JobKind {
                 category: category_of(task).unwrap_or_else(|| defaults.category.clone()),
-                cores: run.core_count.map_or(defaults.cores, |cores| {
+                cores: measured.core_count.map_or(defaults.cores, |cores| {
                     cores.ceil().clamp(1.0, 10_000.0) as u32
                 }),
-                memory_bytes: run
+                memory_bytes: measured
                     .memory_in_bytes
                     .map_or(defaults.memory_bytes, |bytes| bytes as u64),
                 ..defaults.clone()

@@ -31,7 +31,7 @@ impl<'d> TableReader<'_, 'd> {
             );
             return Err(self.error(found.location, key, &problem));
         };
-        let location = self.reader.locate(found.location, kind.span());
+        let location = self.context.locate(found.location, kind.span());
         let Some(kind) = DISTRIBUTIONS
             .into_iter()
             .find(|name| name == kind.get_ref())
@@ -73,7 +73,7 @@ impl<'d> TableReader<'_, 'd> {
         Ok(TableReader {
             title: format!("the {kind} `{key}` of {}", self.title),
             path: join_path(&join_path(&self.path, key), kind),
-            reader: self.reader,
+            context: self.context,
             table: Some(table),
             location: found.location,
             reach: OverrideReach::Dotted,
@@ -130,7 +130,7 @@ impl<'d> TableReader<'_, 'd> {
         file: &str,
         column: Option<String>,
     ) -> Result<Dist, InvalidScenario> {
-        let contents = self.reader.read_file(file);
+        let contents = self.context.read_file(file);
         let trace = match &contents {
             Ok(text) => {
                 MeasuredTimes::read(text, column.as_deref()).map_err(|cause| cause.to_string())

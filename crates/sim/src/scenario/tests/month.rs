@@ -37,9 +37,9 @@ enum ModelEvent {
 
 #[derive(Debug)]
 struct Pilot {
-    until: Time,
+    restarts_until: Time,
     /// Incremented on each assignment and eviction, so that stale `Done` events are ignored.
-    runs: u32,
+    generation: u32,
     /// The running task and its start time.
     task: Option<(u64, Time)>,
 }
@@ -58,7 +58,7 @@ struct Month<'s> {
     last_new_task: u64,
     assigned: u64,
     machines_used: BTreeSet<u64>,
-    minutes: Vec<f64>,
+    run_minutes: Vec<f64>,
 }
 
 impl<'s> Month<'s> {
@@ -77,11 +77,11 @@ impl<'s> Month<'s> {
             last_new_task: 0,
             assigned: 0,
             machines_used: BTreeSet::new(),
-            minutes: Vec::new(),
+            run_minutes: Vec::new(),
         };
         let is_free = |_: &u32| !month.rng.permille((pool.unused_share * 1e3) as u64);
         month.machines = (0..pool.machines).filter(is_free).count() as u64;
-        (0..pool.initial_workers).for_each(|_| month.request());
+        (0..pool.initial_workers).for_each(|_| month.request_pilot());
         month.schedule_in(Span::ZERO, ModelEvent::Request);
         let end = Time(0) + scenario.span.unwrap().0;
         while let Some(Reverse((at, event))) = month.event_queue.pop() {
@@ -95,10 +95,10 @@ impl<'s> Month<'s> {
     }
 
     fn figures(&self) -> [(&'static str, f64); 6] {
-        let count = self.minutes.len() as f64;
-        let mean = self.minutes.iter().sum::<f64>() / count;
-        let squares = self.minutes.iter().map(|time| (time - mean).powi(2));
-        let workers = self.pilots.iter().filter(|pilot| pilot.runs > 0);
+        let count = self.run_minutes.len() as f64;
+        let mean = self.run_minutes.iter().sum::<f64>() / count;
+        let squares = self.run_minutes.iter().map(|time| (time - mean).powi(2));
+        let workers = self.pilots.iter().filter(|pilot| pilot.generation > 0);
         [
             ("assigned", self.assigned as f64),
             ("received", count),
@@ -113,7 +113,7 @@ impl<'s> Month<'s> {
         match event {
             ModelEvent::Request => {
                 if self.now > Time(0) {
-                    self.request();
+                    self.request_pilot();
                 }
                 let interval = self
                     .pool
@@ -130,15 +130,15 @@ impl<'s> Month<'s> {
                 self.assign(pilot);
             }
             ModelEvent::Evict { pilot } => {
-                self.pilots[pilot].runs += 1;
+                self.pilots[pilot].generation += 1;
                 if let Some((task, _)) = self.pilots[pilot].task.take() {
                     self.schedule_in(LOSS_DETECTION_TIME, ModelEvent::Missed { task });
                 }
-                if self.pilots[pilot].until > self.now {
-                    self.wait(pilot);
+                if self.pilots[pilot].restarts_until > self.now {
+                    self.enqueue_pilot(pilot);
                 }
             }
-            ModelEvent::Done { pilot, run } if self.pilots[pilot].runs == run => {
+            ModelEvent::Done { pilot, run } if self.pilots[pilot].generation == run => {
                 let (task, since) = self.pilots[pilot].task.take().unwrap();
                 if self
                     .rng
@@ -146,7 +146,7 @@ impl<'s> Month<'s> {
                 {
                     self.retry_stack.push(task)
                 } else {
-                    self.minutes
+                    self.run_minutes
                         .push(self.now.since(since).as_secs_f64() / 60.0)
                 }
                 self.assign(pilot);
@@ -156,17 +156,17 @@ impl<'s> Month<'s> {
         }
     }
 
-    fn request(&mut self) {
+    fn request_pilot(&mut self) {
         let lifetime = self.pool.returns_for.as_ref().unwrap().draw(&mut self.rng);
         self.pilots.push(Pilot {
-            until: self.now + lifetime,
-            runs: 0,
+            restarts_until: self.now + lifetime,
+            generation: 0,
             task: None,
         });
-        self.wait(self.pilots.len() - 1);
+        self.enqueue_pilot(self.pilots.len() - 1);
     }
 
-    fn wait(&mut self, pilot: usize) {
+    fn enqueue_pilot(&mut self, pilot: usize) {
         let queue = self.pool.queue_wait.as_ref().unwrap().draw(&mut self.rng);
         self.schedule_in(queue, ModelEvent::Begin { pilot });
     }
@@ -176,12 +176,15 @@ impl<'s> Month<'s> {
             self.last_new_task += 1;
             self.last_new_task
         });
-        assert!(task <= self.work.tasks, "the scenario has enough tasks for the whole month");
+        assert!(
+            task <= self.work.tasks,
+            "the scenario has enough tasks for the whole month"
+        );
         self.assigned += 1;
-        self.pilots[pilot].runs += 1;
+        self.pilots[pilot].generation += 1;
         self.pilots[pilot].task = Some((task, self.now));
         let mut rng = Rng::new(mix(mix(task) ^ self.seed));
-        let run = self.pilots[pilot].runs;
+        let run = self.pilots[pilot].generation;
         self.schedule_in(
             self.work.run_time.draw(&mut rng),
             ModelEvent::Done { pilot, run },

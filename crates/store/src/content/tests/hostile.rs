@@ -17,7 +17,7 @@ use super::*;
 
 /// A case's name, and a function that plants a malicious entry, uses the store and checks the
 /// result. The function also gets the protected tree's path.
-type Case = (&'static str, fn(&World, &Path));
+type Case = (&'static str, fn(&TestStore, &Path));
 
 #[test]
 fn a_store_changes_nothing_but_its_own_files() {
@@ -35,9 +35,9 @@ fn a_store_changes_nothing_but_its_own_files() {
         if case.ends_with("device") && !require_root(case) {
             continue;
         }
-        let world = World::new();
-        let protected = ProtectedTree::create(&world.dir.path().join("protected"));
-        run_case(&world, protected.path());
+        let fixture = TestStore::new();
+        let protected = ProtectedTree::create(&fixture.dir.path().join("protected"));
+        run_case(&fixture, protected.path());
         protected.assert_untouched(case);
     }
     assert_listed("store", cases.iter().map(|(case, _)| *case));
@@ -111,7 +111,10 @@ fn checkout_cases() -> Vec<Case> {
                     .checkout(digest, &target, CheckoutMode::HardLink, FileUse::Program);
             assert!(matches!(refused, Err(ContentError::Absent { .. })));
             assert!(target.symlink_metadata().is_err(), "no target file remains");
-            assert!(!world.store.verify(digest).unwrap(), "the object is corrupt");
+            assert!(
+                !world.store.verify(digest).unwrap(),
+                "the object is corrupt"
+            );
         }),
         ("store/placed-upon-a-link", |world, protected| {
             let (digest, _) = world.put(CONTENTS);
@@ -152,7 +155,7 @@ fn partial_file_cases() -> Vec<Case> {
             assert_partial_is_replaced(world, create_device)
         }),
         ("store/partial-is-a-directory", |world, protected| {
-            let tree = tree();
+            let tree = large_file_tree();
             let path = world.store.partial_dir().join(tree.digest.to_string());
             fs::create_dir(&path).unwrap();
             symlink(protected, path.join("link")).unwrap();
@@ -189,12 +192,15 @@ fn partial_file_cases() -> Vec<Case> {
         ),
         ("store/length-that-no-disk-has", |world, _| {
             for bytes in [1 << 62, 1 << 63, u64::MAX] {
-                let refused = world.store.open_partial(HashTree { bytes, ..tree() });
+                let refused = world.store.open_partial(HashTree {
+                    bytes,
+                    ..large_file_tree()
+                });
                 assert!(
                     matches!(refused, Err(ContentError::Disk(_))),
                     "{bytes}: {refused:?}"
                 );
-                assert_eq!(world.store.contains(tree().digest), None);
+                assert_eq!(world.store.contains(large_file_tree().digest), None);
             }
         }),
     ]
@@ -222,7 +228,7 @@ fn proof_cases() -> Vec<Case> {
             let path = world.store.proof_path(tree.digest);
             fs::remove_file(&path).unwrap();
             fs::write(&path, vec![7; tree.pairs_bytes() as usize]).unwrap();
-            let other = World::new();
+            let other = TestStore::new();
             let refused = transfer(world, &other, tree);
             assert!(matches!(refused, Err(ContentError::NotProved { .. })));
             assert_eq!(other.store.contains(tree.digest), None);
@@ -276,10 +282,15 @@ fn directory_cases() -> Vec<Case> {
         ("store/partials-become-a-link", |world, protected| {
             replace_by_link(&world.store.partial_dir(), &protected.join("partial"));
             assert!(matches!(
-                world.store.open_partial(tree()),
+                world.store.open_partial(large_file_tree()),
                 Err(ContentError::Disk(_))
             ));
-            assert!(world.store.remove_partial(tree().digest).is_err());
+            assert!(
+                world
+                    .store
+                    .remove_partial(large_file_tree().digest)
+                    .is_err()
+            );
             assert!(world.store.remove_old_partials(Duration::ZERO).is_err());
         }),
         ("store/objects-become-a-link", |world, protected| {
@@ -365,32 +376,34 @@ fn adopt_cases() -> Vec<Case> {
 
 /// Plants something other than a regular file at an object's path. Checks that the object counts as
 /// absent and can be stored again.
-fn assert_planted_object_is_ignored(world: &World, plant: impl Fn(&Path)) {
-    let (digest, path) = prepare_object_path(world);
+fn assert_planted_object_is_ignored(fixture: &TestStore, plant: impl Fn(&Path)) {
+    let (digest, path) = prepare_object_path(fixture);
     plant(&path);
-    assert_absent(world, digest);
+    assert_absent(fixture, digest);
     assert!(
-        !world.store.verify(digest).unwrap(),
+        !fixture.store.verify(digest).unwrap(),
         "the planted entry fails verification"
     );
     assert!(path.symlink_metadata().is_err());
     plant(&path);
-    world.put(CONTENTS);
-    assert!(world.store.verify(digest).unwrap());
+    fixture.put(CONTENTS);
+    assert!(fixture.store.verify(digest).unwrap());
 }
 
-fn assert_absent(world: &World, digest: Digest) {
-    assert_eq!(world.store.contains(digest), None);
-    assert_eq!(world.list_objects(), []);
+fn assert_absent(fixture: &TestStore, digest: Digest) {
+    assert_eq!(fixture.store.contains(digest), None);
+    assert_eq!(fixture.list_objects(), []);
     let absent = |error| matches!(error, ContentError::Absent { .. });
-    assert!(absent(world.store.open_object(digest).unwrap_err()));
-    assert!(absent(world.store.open_parts(digest, &[0..1]).unwrap_err()));
-    let target = world.dir.path().join("placed");
-    let copied = world
+    assert!(absent(fixture.store.open_object(digest).unwrap_err()));
+    assert!(absent(
+        fixture.store.open_parts(digest, &[0..1]).unwrap_err()
+    ));
+    let target = fixture.dir.path().join("placed");
+    let copied = fixture
         .store
         .checkout(digest, &target, CheckoutMode::Copy, FileUse::Data);
     assert!(absent(copied.unwrap_err()));
-    let linked = world
+    let linked = fixture
         .store
         .checkout(digest, &target, CheckoutMode::HardLink, FileUse::Data);
     assert!(linked.is_err());
@@ -398,18 +411,18 @@ fn assert_absent(world: &World, digest: Digest) {
 }
 
 /// Plants entries at a partial file's paths. Checks that the transfer replaces them and succeeds.
-fn assert_partial_is_replaced(world: &World, plant: impl Fn(&Path)) {
-    let source = World::new();
+fn assert_partial_is_replaced(fixture: &TestStore, plant: impl Fn(&Path)) {
+    let source = TestStore::new();
     let tree = store_large_file(&source);
-    let path = world.store.partial_dir().join(tree.digest.to_string());
+    let path = fixture.store.partial_dir().join(tree.digest.to_string());
     plant(&path);
     plant(&path.with_extension("pairs"));
-    transfer(&source, world, tree).unwrap();
-    assert!(world.store.verify(tree.digest).unwrap());
+    transfer(&source, fixture, tree).unwrap();
+    assert!(fixture.store.verify(tree.digest).unwrap());
 }
 
 /// Copies an object from one store to another through a verified partial transfer.
-fn transfer(source: &World, target: &World, tree: HashTree) -> Result<(), ContentError> {
+fn transfer(source: &TestStore, target: &TestStore, tree: HashTree) -> Result<(), ContentError> {
     let partial = Arc::new(target.store.open_partial(tree)?);
     let all_groups = [0..tree.groups()];
     let mut reader = source.store.open_parts(tree.digest, &all_groups)?;
@@ -418,44 +431,47 @@ fn transfer(source: &World, target: &World, tree: HashTree) -> Result<(), Conten
 }
 
 /// Plants an entry at the path of an object's proof file. Checks that the proof is recomputed.
-fn assert_proof_is_recomputed(world: &World, plant: impl Fn(&Path)) {
-    let tree = store_large_file(world);
-    let path = world.store.proof_path(tree.digest);
+fn assert_proof_is_recomputed(fixture: &TestStore, plant: impl Fn(&Path)) {
+    let tree = store_large_file(fixture);
+    let path = fixture.store.proof_path(tree.digest);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     plant(&path);
-    let other = World::new();
-    transfer(world, &other, tree).unwrap();
+    let other = TestStore::new();
+    transfer(fixture, &other, tree).unwrap();
     assert!(path.symlink_metadata().unwrap().is_file());
 }
 
-fn assert_not_adopted(world: &World, plant: impl Fn(&Path)) {
-    let path = world.dir.path().join("output");
+fn assert_not_adopted(fixture: &TestStore, plant: impl Fn(&Path)) {
+    let path = fixture.dir.path().join("output");
     plant(&path);
-    let result = world.store.adopt(&path);
+    let result = fixture.store.adopt(&path);
     assert!(
         matches!(result, Err(ContentError::NotAFile { .. })),
         "{result:?}"
     );
-    assert!(path.symlink_metadata().is_ok(), "a rejected path is not removed");
-    assert_eq!(world.list_objects(), []);
+    assert!(
+        path.symlink_metadata().is_ok(),
+        "a rejected path is not removed"
+    );
+    assert_eq!(fixture.list_objects(), []);
 }
 
 /// Returns the digest and path that `CONTENTS` would have in the store, and creates the parent
 /// directory.
-fn prepare_object_path(world: &World) -> (Digest, PathBuf) {
+fn prepare_object_path(fixture: &TestStore) -> (Digest, PathBuf) {
     let digest = digest_of(CONTENTS);
-    let path = world.store.path(digest);
+    let path = fixture.store.path(digest);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     (digest, path)
 }
 
 /// Stores a file that is large enough to be transferred in several parts.
-fn store_large_file(world: &World) -> HashTree {
-    let (digest, bytes) = world.put(&vec![7; 100_000]);
+fn store_large_file(fixture: &TestStore) -> HashTree {
+    let (digest, bytes) = fixture.put(&vec![7; 100_000]);
     HashTree { digest, bytes }
 }
 
-fn tree() -> HashTree {
+fn large_file_tree() -> HashTree {
     HashTree {
         digest: digest_of(&[7; 100_000]),
         bytes: 100_000,

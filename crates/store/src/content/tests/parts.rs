@@ -29,12 +29,16 @@ const LENGTHS: [usize; 9] = [
 #[test]
 fn out_of_order_parts_complete_files_of_any_length() {
     for length in LENGTHS {
-        let (source, target) = (World::new(), World::new());
+        let (source, target) = (TestStore::new(), TestStore::new());
         let bytes = pattern(length);
         let tree = source.store_bytes(&bytes);
         let partial = Arc::new(target.store.open_partial(tree).unwrap());
         let reserved_bytes = || target.store.reserved_bytes.load(Ordering::Relaxed);
-        assert_eq!(reserved_bytes(), tree.bytes, "space is reserved for the whole file");
+        assert_eq!(
+            reserved_bytes(),
+            tree.bytes,
+            "space is reserved for the whole file"
+        );
         let groups = tree.groups();
         let boundaries = [groups, groups * 2 / 3, groups / 3, 0];
         for bounds in boundaries.windows(2).filter(|bounds| bounds[1] < bounds[0]) {
@@ -61,7 +65,7 @@ fn out_of_order_parts_complete_files_of_any_length() {
 #[test]
 fn separately_received_data_and_proofs_complete_the_file() {
     for length in LENGTHS {
-        let (source, target) = (World::new(), World::new());
+        let (source, target) = (TestStore::new(), TestStore::new());
         let bytes = pattern(length);
         let tree = source.store_bytes(&bytes);
         let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -93,7 +97,7 @@ fn separately_received_data_and_proofs_complete_the_file() {
 
 #[test]
 fn contents_whose_proofs_are_missing_are_refused() {
-    let (source, target) = (World::new(), World::new());
+    let (source, target) = (TestStore::new(), TestStore::new());
     let bytes = pattern(3 * GROUP_BYTES as usize);
     let tree = source.store_bytes(&bytes);
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -104,7 +108,7 @@ fn contents_whose_proofs_are_missing_are_refused() {
 
 #[test]
 fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
-    let (source, target) = (World::new(), World::new());
+    let (source, target) = (TestStore::new(), TestStore::new());
     let tree = source.store_bytes(&pattern(40 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let mut encoded = source.encode_parts(tree, &[0..40]);
@@ -121,8 +125,8 @@ fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
     assert_eq!(target.store.contains(tree.digest), None);
 
     for invalid_stream in [vec![], vec![0; 5_000], encoded[..700].to_vec()] {
-        let world = World::new();
-        let partial = Arc::new(world.store.open_partial(tree).unwrap());
+        let fixture = TestStore::new();
+        let partial = Arc::new(fixture.store.open_partial(tree).unwrap());
         receive(&partial, &[0..40], &invalid_stream).unwrap_err();
         assert_eq!(partial.missing(), [0..40]);
     }
@@ -130,7 +134,7 @@ fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
 
 #[test]
 fn interrupted_transfer_resumes_with_the_missing_groups() {
-    let (source, target) = (World::new(), World::new());
+    let (source, target) = (TestStore::new(), TestStore::new());
     let bytes = pattern(100 * GROUP_BYTES as usize + 9);
     let tree = source.store_bytes(&bytes);
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -169,7 +173,7 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
 
 #[test]
 fn partial_file_is_replaced_on_length_mismatch_and_removed_when_old() {
-    let (source, target) = (World::new(), World::new());
+    let (source, target) = (TestStore::new(), TestStore::new());
     let tree = source.store_bytes(&pattern(10 * GROUP_BYTES as usize));
     let wrong_length = HashTree { bytes: 5, ..tree };
     drop(target.store.open_partial(wrong_length).unwrap());
@@ -193,11 +197,15 @@ fn partial_file_is_replaced_on_length_mismatch_and_removed_when_old() {
 
 #[test]
 fn partial_contents_are_served_before_the_rest_arrives() {
-    let (source, target) = (World::new(), World::new());
+    let (source, target) = (TestStore::new(), TestStore::new());
     let tree = source.store_bytes(&pattern(64 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let mut reader = PartsReader::partial(Arc::clone(&partial), &[0..64]);
-    assert_eq!(reader.read(1 << 20).unwrap(), [], "no group has arrived yet");
+    assert_eq!(
+        reader.read(1 << 20).unwrap(),
+        [],
+        "no group has arrived yet"
+    );
     let mut served = Vec::new();
     for range in [0..30, 40..64, 30..40] {
         let ranges = [range];
@@ -211,17 +219,17 @@ fn partial_contents_are_served_before_the_rest_arrives() {
 
 #[test]
 fn corrupt_contents_are_found_at_the_first_request_for_parts() {
-    let world = World::new();
-    let tree = world.store_bytes(&pattern(5 * GROUP_BYTES as usize));
-    let path = world.store.path(tree.digest);
+    let fixture = TestStore::new();
+    let tree = fixture.store_bytes(&pattern(5 * GROUP_BYTES as usize));
+    let path = fixture.store.path(tree.digest);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
     let mut file = OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all(b"rot").unwrap();
-    let error = world.store.open_parts(tree.digest, &[0..5]).unwrap_err();
+    let error = fixture.store.open_parts(tree.digest, &[0..5]).unwrap_err();
     assert!(matches!(error, ContentError::WrongDigest { .. }));
-    assert_eq!(world.store.corrupt_found(), 1);
-    assert_eq!(world.store.contains(tree.digest), None);
-    let second_error = world.store.open_parts(tree.digest, &[0..5]).unwrap_err();
+    assert_eq!(fixture.store.corrupt_found(), 1);
+    assert_eq!(fixture.store.contains(tree.digest), None);
+    let second_error = fixture.store.open_parts(tree.digest, &[0..5]).unwrap_err();
     assert!(matches!(second_error, ContentError::Absent { .. }));
 }
 
@@ -250,7 +258,7 @@ fn pattern(length: usize) -> Vec<u8> {
     (0..length).map(byte).collect()
 }
 
-impl World {
+impl TestStore {
     fn store_bytes(&self, bytes: &[u8]) -> HashTree {
         let mut writer = self.store.writer(u64::MAX).unwrap();
         writer.write_all(bytes).unwrap();

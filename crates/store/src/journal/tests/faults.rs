@@ -30,7 +30,10 @@ fn failed_commit_can_be_retried_without_loss_or_duplicates() {
             let error = result.unwrap_err();
             assert_eq!(matches!(error, JournalError::Full(_)), is_full, "{error}");
             assert_eq!(journal.durable(), Lsn(2), "nothing was acknowledged");
-            assert!(journal.batch.len() > 200, "the failed batch stays in memory");
+            assert!(
+                journal.batch.len() > 200,
+                "the failed batch stays in memory"
+            );
             assert_eq!(journal.append(b"f"), Lsn(7));
             assert_eq!(journal.commit().unwrap(), Lsn(7));
             assert_eq!(journal.append(b"g"), Lsn(8));

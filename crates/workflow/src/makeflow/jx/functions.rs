@@ -64,7 +64,7 @@ impl Evaluator<'_> {
     fn for_each(
         &mut self,
         offset: usize,
-        keeps_values: bool,
+        is_projection: bool,
         list: &Expression,
         body: &Expression,
     ) -> Result<Value, SyntaxError> {
@@ -86,7 +86,7 @@ impl Evaluator<'_> {
             for (name, value) in shadowed {
                 self.bind(&name, value);
             }
-            match (keeps_values, value) {
+            match (is_projection, value) {
                 (true, value) => results.push(value),
                 (false, Value::Bool(true)) => results.push(item.clone()),
                 (false, _) => {}
@@ -364,8 +364,8 @@ fn format_conversion(
             .parse::<usize>()
             .map_err(|_| format!("unknown conversion %{options}{letter}")),
     };
-    let is_left = width.starts_with('-');
-    let (is_padded, width) = (
+    let is_left_aligned = width.starts_with('-');
+    let (is_zero_padded, width) = (
         width.starts_with('0'),
         number(width.trim_start_matches('-'))?,
     );
@@ -396,7 +396,7 @@ fn format_conversion(
         _ => return Err(format!("unknown conversion %{letter}").into()),
     };
     let padding = width.saturating_sub(text.chars().count());
-    Ok(match (is_left, is_padded) {
+    Ok(match (is_left_aligned, is_zero_padded) {
         (true, _) => text + &" ".repeat(padding),
         (false, true) => match text.strip_prefix('-') {
             Some(digits) => format!("-{}{digits}", "0".repeat(padding)),

@@ -137,7 +137,10 @@ mod tests {
             load.link_inputs(&work).unwrap();
             measure(&load, &folder, tool).unwrap();
             load.check(&work).unwrap();
-            assert!(folder.join("site.1/out.2").exists(), "the output passes through the task's site");
+            assert!(
+                folder.join("site.1/out.2").exists(),
+                "the output passes through the task's site"
+            );
         }
         fs::remove_dir_all(&load.scratch).unwrap();
     }

@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn table_shows_time_relative_to_cp_and_bytes_sent() {
-        let turns = |seconds: [f64; 3], sent: Option<f64>| {
+        let rounds_of = |seconds: [f64; 3], sent: Option<f64>| {
             let measurement = |seconds| Measurement {
                 seconds,
                 sent_ratio: sent,
@@ -102,12 +102,12 @@ mod tests {
         let entries = [
             Entry {
                 contender: Contender::Cp,
-                rounds: turns([2.0, 9.0, 1.0], None),
+                rounds: rounds_of([2.0, 9.0, 1.0], None),
                 failed: false,
             },
             Entry {
                 contender: Contender::Muster,
-                rounds: turns([2.5, 2.4, 2.6], Some(1.01)),
+                rounds: rounds_of([2.5, 2.4, 2.6], Some(1.01)),
                 failed: false,
             },
         ];

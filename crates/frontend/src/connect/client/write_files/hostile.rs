@@ -38,12 +38,12 @@ fn hostile_entries_cannot_redirect_a_result_into_protected_files() {
         let results = dir.path().join("results");
         fs::create_dir(&results).expect("a directory");
         set_up(&results, protected.path());
-        let paths_before = names(&results);
+        let paths_before = list_paths(&results);
         let target = results.join(name);
         match write_result_file(&results, name) {
             Ok(result) if expected == Expected::Followed => {
                 assert_eq!(result, WriteResult::Written, "{case}");
-                assert_eq!(names(&results), paths_before, "{case}: the link stays");
+                assert_eq!(list_paths(&results), paths_before, "{case}: the link stays");
                 assert_eq!(
                     fs::read(&target).expect("a file"),
                     RESULT_CONTENTS,
@@ -71,7 +71,11 @@ fn hostile_entries_cannot_redirect_a_result_into_protected_files() {
             }
             Err(error) => {
                 assert_eq!(expected, Expected::Refused, "{case}: {error}");
-                assert_eq!(names(&results), paths_before, "{case}: no temporary file is left");
+                assert_eq!(
+                    list_paths(&results),
+                    paths_before,
+                    "{case}: no temporary file is left"
+                );
             }
         }
         protected.assert_untouched(case);
@@ -302,13 +306,13 @@ fn digest(bytes: &[u8]) -> Digest {
 }
 
 /// Lists all paths below `dir`, sorted.
-fn names(dir: &Path) -> Vec<String> {
+fn list_paths(dir: &Path) -> Vec<String> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).expect("a directory") {
         let entry = entry.expect("an entry");
         names.push(entry.path().to_string_lossy().into_owned());
         if entry.file_type().expect("a kind").is_dir() {
-            names.extend(self::names(&entry.path()));
+            names.extend(list_paths(&entry.path()));
         }
     }
     names.sort();

@@ -88,7 +88,7 @@ fn only_master_journals_with_outcomes_are_replayable() {
     let dir = tempfile::tempdir().expect("a directory");
     let read = |name: &str, events: &[MasterEvent]| {
         let path = dir.path().join(name);
-        write(&path, events);
+        write_journal(&path, events);
         read_journal(&path, &LoggedRun::default())
     };
     let run = read("whole", &events()).expect("the complete journal is replayable");
@@ -120,10 +120,17 @@ fn all_algorithms_are_simulated_by_default() {
     };
     // Each count includes the baseline simulation, which has no overrides.
     let count = |args| settings(&args).map(|settings| settings.len());
-    assert_eq!(count(args(&[], &[])).expect("the default options are valid"), 7);
-    assert_eq!(count(args(&["time"], &[])).expect("one algorithm is valid"), 2);
     assert_eq!(
-        count(args(&["time", "files"], &["fast_abort=2,3"])).expect("two algorithms with two overrides are valid"),
+        count(args(&[], &[])).expect("the default options are valid"),
+        7
+    );
+    assert_eq!(
+        count(args(&["time"], &[])).expect("one algorithm is valid"),
+        2
+    );
+    assert_eq!(
+        count(args(&["time", "files"], &["fast_abort=2,3"]))
+            .expect("two algorithms with two overrides are valid"),
         5
     );
     assert!(count(args(&[], &["nonsense"])).is_err());
@@ -213,7 +220,7 @@ fn events() -> Vec<MasterEvent> {
     ]
 }
 
-fn write(path: &Path, events: &[MasterEvent]) {
+fn write_journal(path: &Path, events: &[MasterEvent]) {
     let (mut journal, _) = Journal::open(path, Limits::default(), |_, _| {}).expect("a journal");
     for event in events {
         let mut bytes = Vec::new();

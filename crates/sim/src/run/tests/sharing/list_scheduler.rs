@@ -20,7 +20,7 @@ pub(super) enum Order {
     FirstCome,
 }
 
-struct Run {
+struct RunningTask {
     submit: usize,
     size: Size,
     worker: usize,
@@ -38,11 +38,11 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
     );
     let mut ends = Vec::from_iter(submits.iter().map(|submit| vec![NEVER; submit.run_s.len()]));
     let mut events = BTreeSet::from_iter(submits.iter().map(|submit| submit.at_s));
-    let mut runs: Vec<Run> = Vec::new();
+    let mut running: Vec<RunningTask> = Vec::new();
     while let Some(now) = events.pop_first() {
-        runs.retain(|run| run.end_s > now);
+        running.retain(|run| run.end_s > now);
         let (mut free, mut cores) = (workers.clone(), vec![[0; PEOPLE]; workload.weights.len()]);
-        for run in &runs {
+        for run in &running {
             let submit = &submits[run.submit];
             occupy(&mut free[run.worker], run.size);
             cores[submit.project][submit.person] += submit.size[0];
@@ -73,7 +73,7 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
             if let Some(worker) = suitable.clone().find(|worker| fits(size, free[*worker])) {
                 let end_s = now + submit.run_s[task];
                 occupy(&mut free[worker], size);
-                runs.push(Run {
+                running.push(RunningTask {
                     submit: submit_index,
                     size,
                     worker,
@@ -100,15 +100,15 @@ fn service_order_key(
     cores: &[[u64; PEOPLE]],
 ) -> impl Ord + use<> {
     let fits_standard_worker = fits(submit.size, workload.clusters[0].size);
-    let people = cores[submit.project];
+    let cores_by_person = cores[submit.project];
     // The weights are 1, 2 or 3, so the factor 6 keeps the division exact.
-    let weighted = 6 * people.iter().sum::<u64>() / workload.weights[submit.project];
+    let weighted_cores = 6 * cores_by_person.iter().sum::<u64>() / workload.weights[submit.project];
     (
         fits_standard_worker,
-        weighted,
+        weighted_cores,
         submit.project,
         Reverse(submit.priority),
-        people[submit.person],
+        cores_by_person[submit.person],
     )
 }
 

@@ -42,7 +42,7 @@ pub(super) struct Workload {
     pub submits: Vec<Submit>,
     pub clusters: Vec<Cluster>,
     /// TOML for extra sites that contribute little, and that the reference scheduler ignores.
-    useless_sites: String,
+    extra_sites_toml: String,
     has_foremen: bool,
     has_wall_times: bool,
 }
@@ -73,7 +73,7 @@ impl Workload {
             Submit::generate(&mut rng, weights.len(), at_s, number == 0)
         }));
         Workload {
-            useless_sites: [SLOW_SITE, BUSY_SITE]
+            extra_sites_toml: [SLOW_SITE, BUSY_SITE]
                 .into_iter()
                 .filter(|_| rng.below(3) == 0)
                 .collect(),
@@ -93,7 +93,7 @@ impl Workload {
             [SLOW_SITE, SLOW_WORKER, SLOW_UPLOADS, SLOW_CPUS, SIZED_POOL][seed as usize % 5];
         // `SLOW_WORKER` needs a single project, because a worker without a foreman serves only one.
         let is_possible = extra_site != SLOW_WORKER || workload.weights.len() == 1;
-        workload.useless_sites = if is_possible { extra_site } else { SLOW_SITE }.to_owned();
+        workload.extra_sites_toml = if is_possible { extra_site } else { SLOW_SITE }.to_owned();
         workload.has_wall_times = rng.below(2) == 0;
         for submit in &mut workload.submits {
             submit.run_s.truncate(400);
@@ -146,7 +146,7 @@ impl Workload {
                 format!("at_once = {workers}\n")
             };
         }
-        text += &self.useless_sites;
+        text += &self.extra_sites_toml;
         text.extend(
             self.submits
                 .iter()

@@ -1,0 +1,47 @@
+//! Classifies an attempt by what it reveals about the host that ran it.
+
+use muster_proto::outcome::Failure;
+
+/// What an attempt's result suggests about its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Symptom {
+    /// The task succeeded, or ran for a long time.
+    Works,
+    /// The program, or a program, module or library that it needs, is missing or cannot be executed.
+    CannotStart,
+    /// Like `CannotStart`, but after the task had run for a long time.
+    LacksProgramLate,
+    /// The task failed immediately for another reason.
+    AtOnce,
+    /// The task exceeded a limit, lacked an input or was stopped.
+    Unrelated,
+}
+
+pub(super) fn symptom_of_failure(failure: &Failure) -> Symptom {
+    match failure {
+        Failure::NotFound
+        | Failure::NotExecutable
+        | Failure::CannotStart(_)
+        | Failure::NoInterpreter(_)
+        | Failure::Exit(126 | 127) => Symptom::CannotStart,
+        // An illegal instruction is handled separately: the master retries the task on a newer CPU.
+        Failure::Signal(4) | Failure::Exit(132) => Symptom::Unrelated,
+        Failure::Exit(_) | Failure::Signal(_) | Failure::OutputMissing(_) => Symptom::AtOnce,
+        Failure::TimeLimit
+        | Failure::InputMissing(_)
+        | Failure::TooMuchOutput
+        | Failure::LostTooOften
+        | Failure::Exhausted { .. }
+        | Failure::BadArchive { .. }
+        | Failure::OutputUnchanged(_)
+        | Failure::Cancelled
+        | Failure::Dependency(_)
+        | Failure::NoCheckpoint(_)
+        | Failure::OutputGone(..)
+        | Failure::NoRoom(_)
+        | Failure::DirectoryFull
+        | Failure::Overlapped
+        | Failure::NotStored(..)
+        | Failure::OutlastsJobs(_) => Symptom::Unrelated,
+    }
+}
