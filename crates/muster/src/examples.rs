@@ -13,7 +13,9 @@ pub fn add_examples(command: Command) -> Command {
 /// Adds a text to the help of the subcommand at `path`, such as `sim run`.
 fn add_help_text(command: Command, path: &str, text: &str) -> Command {
     match path.split_once(' ') {
-        Some((first, rest)) => command.mut_subcommand(first, |command| add_help_text(command, rest, text)),
+        Some((first, rest)) => {
+            command.mut_subcommand(first, |command| add_help_text(command, rest, text))
+        }
         None => command.mut_subcommand(path, |command| command.after_help(text.to_owned())),
     }
 }

@@ -134,7 +134,7 @@ impl ChildRegistry {
         let state = LinkState::Connected {
             link,
             templates: BTreeSet::new(),
-            latest: None,
+            last_template: None,
         };
         self.children.insert(
             child,
@@ -196,7 +196,10 @@ impl ChildRegistry {
         if sched.lease_count(child) == 0 && entry.slotless_tasks.is_empty() {
             until = now;
         }
-        entry.link = LinkState::Disconnected { until, long };
+        entry.link = LinkState::Disconnected {
+            until,
+            extended_graces: long,
+        };
         self.disconnected.insert((until, child));
         sched.pause(child);
         sched.end_speculative_runs_at(child);

@@ -6,9 +6,9 @@
     reason = "only some frames matter here"
 )]
 
+mod faulty_workers;
 mod golden;
 mod harness;
-mod hurt_workers;
 mod identifiers;
 mod leases_ahead;
 mod long_runs;

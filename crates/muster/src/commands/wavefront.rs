@@ -36,7 +36,7 @@ pub struct WavefrontArgs {
     block_size: Option<usize>,
     #[command(flatten)]
     place: PlaceArgs,
-    /// The number of the first column and row.
+    /// The index at which columns and rows start.
     #[arg(long, hide = true, default_value = "1,1", value_parser = parse_start)]
     start: [usize; 2],
     /// Options of the original Wavefront tool that Muster rejects.

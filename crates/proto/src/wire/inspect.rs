@@ -38,8 +38,8 @@ pub enum Question {
     Overview,
     /// The workers at any depth. The query is forwarded to foremen.
     Workers {
-        /// The master whose tasks are listed. `None` in a user's request, which goes to that master
-        /// directly.
+        /// Each worker's entry lists only the tasks of this master. `None` in a user's request,
+        /// which goes to that master directly.
         master: Option<MasterId>,
         /// The last worker of the previous page.
         after: Option<WorkerKey>,

@@ -137,7 +137,6 @@ struct FailureReport {
     failure: HostFailure,
 }
 
-
 /// How promising a child is for a moved task, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Prospect {
@@ -716,7 +715,6 @@ impl Scheduler {
         self.host_faults.moved_tasks.entry(key).or_default()
     }
 }
-
 
 fn prospect_of(class: u32, child: &Child, moved: &MovedTask) -> Prospect {
     let record = child.host_records.get(class).copied().unwrap_or_default();

@@ -30,7 +30,7 @@ pub(super) struct SlowSites {
     review_at: Option<Time>,
     /// Whether this is a foreman's scheduler, which sees only the tasks that were leased to it.
     has_partial_queue: bool,
-    /// The last result of `other_sites` in this pass, with its class and site.
+    /// The last result of `other_sites`, keyed by `(class, site)`. It is valid for one scheduling pass.
     cached: Option<((u32, u32), Option<OtherSites>)>,
 }
 

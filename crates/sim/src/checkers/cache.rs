@@ -1,5 +1,5 @@
 //! Checks that foremen and workers keep every file that a lease or result needs. Also finds the
-//! files that nothing needs, which must fit within the cache limit.
+//! unneeded files, because their total size must stay within the cache limit.
 //!
 //! A lease is a task that was assigned to a foreman or worker. A task is "leased ahead" if it is
 //! assigned before its predecessors have ended. An actor is a simulated process.

@@ -55,10 +55,8 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         elements.push(rectangle(&color_classes(row), corner, 6.0, BOX_HEIGHT_PX));
     }
     for (name, corner) in &corners {
-        let (site, is_warned) = (
-            &federation.sites[name],
-            has_warning(Subject::Site((*name).to_owned())),
-        );
+        let site = &federation.sites[name];
+        let is_warned = has_warning(Subject::Site((*name).to_owned()));
         elements.push(site_node(*corner, site, is_warned));
     }
     let rows = federation.projects.len().clamp(1, BOXES_MAX);
