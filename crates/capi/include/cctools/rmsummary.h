@@ -68,7 +68,7 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Creates a summary with this amount of each resource.
+ * Creates a summary in which every resource is set to `amount`.
  */
 struct rmsummary *muster_rmsummary_create(double amount);
 
@@ -88,7 +88,7 @@ struct rmsummary *muster_rmsummary_copy(const struct rmsummary *summary, int dee
 double muster_rmsummary_get(const struct rmsummary *summary, const char *name);
 
 /**
- * Sets the amount of a resource. Returns 0 if there is none of this name.
+ * Sets the amount of a resource. Returns 0 if the name is unknown.
  */
 int muster_rmsummary_set(struct rmsummary *summary, const char *name, double amount);
 
@@ -103,7 +103,8 @@ void muster_rmsummary_merge_override(struct rmsummary *into, const struct rmsumm
 void muster_rmsummary_merge_max(struct rmsummary *into, const struct rmsummary *from);
 
 /**
- * Reads JSON such as `{"category": "a", "cores": 2, "memory": [500, "MB"]}`. Returns NULL if it is invalid or has another unit.
+ * Parses JSON such as `{"category": "a", "cores": 2, "memory": [500, "MB"]}`. Returns NULL if the
+ * JSON is invalid or an amount is not in its resource's standard unit.
  */
 struct rmsummary *muster_rmsummary_parse_string(const char *json);
 

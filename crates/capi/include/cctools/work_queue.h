@@ -171,7 +171,7 @@ DTTOOLS_CALL struct list *work_queue_cancel_all_tasks(struct work_queue *queue);
 #define WORK_QUEUE_DEFAULT_KEEPALIVE_TIMEOUT 30
 
 /**
- * A list of `list.h`.
+ * The opaque list type from `list.h`.
  */
 struct list;
 
@@ -266,8 +266,8 @@ typedef int work_queue_task_state_t;
 typedef int work_queue_category_mode_t;
 
 /**
- * Statistics. Times are in microseconds. Times of transfers, and the memory, disk and GPUs of workers are 0. Most fields from
- * `total_workers_connected` on are older names.
+ * Queue statistics. Times are in microseconds. Transfer times and the workers' memory, disk and
+ * GPUs are always 0. Most fields from `total_workers_connected` on are legacy aliases.
  */
 struct work_queue_stats {
   int workers_connected;
@@ -664,7 +664,7 @@ void work_queue_specify_catalog_servers(struct work_queue *queue, const char *ad
 int work_queue_specify_log(struct work_queue *queue, const char *path);
 
 /**
- * Writes the events of tasks to a file. Returns 1, or 0 on an error.
+ * Logs task events to a file. Returns 1, or 0 on an error.
  */
 int work_queue_specify_transactions_log(struct work_queue *queue, const char *path);
 
@@ -740,22 +740,23 @@ void work_queue_block_host(struct work_queue *queue, const char *host);
 void work_queue_block_host_with_timeout(struct work_queue *queue, const char *host, int64_t seconds);
 
 /**
- * Starts tasks at a host again.
+ * Allows tasks to start on a blocked host again.
  */
 void work_queue_unblock_host(struct work_queue *queue, const char *host);
 
 /**
- * Starts tasks at all hosts again.
+ * Unblocks all hosts.
  */
 void work_queue_unblock_all(struct work_queue *queue);
 
 /**
- * Blocks or unblocks a host, and returns the number of workers with this name. They stay connected.
+ * Blocks or unblocks a host, and returns the number of workers with this name. The workers stay
+ * connected.
  */
 int work_queue_specify_draining_by_hostname(struct work_queue *queue, const char *host, int drain);
 
 /**
- * Sets a parameter. Returns 0, or -1 if there is none of this name.
+ * Sets a tuning parameter. Returns 0, or -1 if the name is unknown.
  */
 int work_queue_tune(struct work_queue *queue, const char *name, double value);
 
@@ -775,7 +776,8 @@ void work_queue_get_stats_hierarchy(struct work_queue *queue, struct work_queue_
 void work_queue_get_stats_category(struct work_queue *queue, const char *category, struct work_queue_stats *stats);
 
 /**
- * Returns a list in JSON about the "queue", or its "tasks", "workers" or "categories". The caller frees it.
+ * Returns a JSON list, which the caller must free. `request` is "queue", "tasks", "workers" or
+ * "categories".
  */
 char *work_queue_status(struct work_queue *queue, const char *request);
 
@@ -801,7 +803,8 @@ void work_queue_specify_manager_mode(struct work_queue *_queue, int _mode);
 void work_queue_specify_estimate_capacity_on(struct work_queue *_queue, int _on);
 
 /**
- * Returns 1: tasks are always measured. With a directory it warns that no files are written.
+ * Returns 1, because tasks are always measured. If a directory is given, warns that no files are
+ * written to it.
  */
 int work_queue_enable_monitoring(struct work_queue *_queue, const char *directory, int _watchdog);
 
