@@ -85,7 +85,16 @@ pub fn test_suites(
     let mut summaries = Vec::new();
     for (suite, tests) in selected {
         let arguments = [&["--numprocesses", suite.processes], &tests[..]].concat();
-        let summary = run_pytest(steps, suite.name, &environment, runner, &arguments);
+        // The long system tests start a real Slurm, so bypass the runner, which would drop root
+        // privileges.
+        let python = if selection == TestSelection::Long && suite.name == "system" {
+            let mut python = environment.python();
+            runner.set_variables(&mut python);
+            python
+        } else {
+            runner.command(&environment.interpreter())
+        };
+        let summary = run_pytest(steps, suite.name, &environment, python, &arguments);
         summaries.extend(steps.continue_after(summary));
     }
     Ok(summaries.join("\n"))
@@ -99,7 +108,8 @@ pub fn test_selection(
 ) -> Result<String, EarlyEnd> {
     let environment = install_dependencies("test", selection)?;
     install_muster(steps, runner, &environment)?;
-    run_pytest(steps, "pytest", &environment, runner, selection)
+    let python = runner.command(&environment.interpreter());
+    run_pytest(steps, "pytest", &environment, python, selection)
 }
 
 /// Runs the Folding@Work example workload on real batch systems.
@@ -128,7 +138,8 @@ pub fn test_integrations(
         "pip: workflow systems",
         environment.pip_install().args(requirements),
     )?;
-    run_pytest(steps, "integrations", &environment, runner, &arguments)
+    let python = runner.command(&environment.interpreter());
+    run_pytest(steps, "integrations", &environment, python, &arguments)
 }
 
 /// Opens the virtual environment `name`, and installs the PyPI packages that `tests` need.
@@ -157,15 +168,16 @@ fn install_muster(
     steps.run("pip: muster", &mut pip)
 }
 
+/// Runs pytest. `pytest` is a command that starts the Python interpreter as the right user.
 fn run_pytest(
     steps: &mut StepRunner,
     name: &'static str,
     environment: &Environment,
-    runner: &Runner,
+    mut pytest: Command,
     arguments: &[&str],
 ) -> Result<String, EarlyEnd> {
     let plugins = cargo::root().join("tests/pytest");
-    let mut pytest = runner.command(&environment.interpreter());
+
     pytest
         .args(["-m", "pytest", "-q", "--rootdir=.", "--color=no"])
         .arg("--continue-on-collection-errors")

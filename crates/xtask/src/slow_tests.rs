@@ -2,7 +2,7 @@
 
 /// The slow tests: substrings of Rust test names, and pytest paths or node ids.
 const SLOW_TESTS: &str = include_str!("../../../.config/slow-tests.txt");
-/// The slow Rust tests that only `--long` runs.
+/// The slow tests that only `--long` runs.
 const LONG_TESTS: &str = include_str!("../../../.config/long-tests.txt");
 
 /// The tests that a command runs.
@@ -20,6 +20,7 @@ impl TestSelection {
     /// Returns the filter arguments to append to `cargo test` or nextest.
     pub fn rust_arguments(self) -> Vec<&'static str> {
         let slow = entries(SLOW_TESTS).filter(|entry| !entry.contains(".py"));
+        let long = entries(LONG_TESTS).filter(|entry| !entry.contains(".py"));
         match self {
             TestSelection::All => Vec::new(),
             TestSelection::Quick => ["--"]
@@ -29,25 +30,28 @@ impl TestSelection {
             TestSelection::Slow => ["--"]
                 .into_iter()
                 .chain(slow)
-                .chain(entries(LONG_TESTS).flat_map(|name| ["--skip", name]))
+                .chain(long.flat_map(|name| ["--skip", name]))
                 .collect(),
-            TestSelection::Long => ["--"].into_iter().chain(entries(LONG_TESTS)).collect(),
+            TestSelection::Long => ["--"].into_iter().chain(long).collect(),
         }
     }
 
     /// Returns pytest's arguments for the selected tests under `path`, or `None` if there are none.
     pub fn python_arguments(self, path: &str) -> Option<Vec<&str>> {
-        let slow =
-            entries(SLOW_TESTS).filter(|entry| entry.contains(".py") && entry.starts_with(path));
+        let [slow, long] = [SLOW_TESTS, LONG_TESTS].map(|list| {
+            entries(list).filter(|entry| entry.contains(".py") && entry.starts_with(path))
+        });
         let arguments: Vec<&str> = match self {
             TestSelection::All => vec![path],
-            TestSelection::Long => Vec::new(),
+            TestSelection::Long => long.collect(),
             TestSelection::Quick if entries(SLOW_TESTS).any(|entry| entry == path) => Vec::new(),
             TestSelection::Quick => slow
                 .flat_map(|name| [exclusion_option(name), name])
                 .chain([path])
                 .collect(),
-            TestSelection::Slow => slow.collect(),
+            TestSelection::Slow => slow
+                .chain(long.flat_map(|name| ["--deselect", name]))
+                .collect(),
         };
         (!arguments.is_empty()).then_some(arguments)
     }

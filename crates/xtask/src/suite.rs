@@ -172,10 +172,8 @@ fn run_slow_tests(steps: &mut StepRunner, runner: &Runner) -> Result<String, Ear
 pub fn run_long_tests(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
     let simulations = test_simulator(steps, runner, TestSelection::Long);
     let simulations = steps.continue_after(simulations).unwrap_or_default();
-    build_binary(steps)?;
-    let mut arguments = vec!["--workspace", "--exclude", SIMULATOR];
-    arguments.extend(TestSelection::Long.rust_arguments());
-    let summary = run_tests(steps, &arguments, runner, Faults::Short)?;
+    let options = ["--exclude", SIMULATOR];
+    let summary = test_workspace(steps, runner, &options, TestSelection::Long)?;
     Ok([summary, simulations].join("\n"))
 }
 
