@@ -21,20 +21,22 @@ ROUNDS = 3
 def measure(call_all: Callable[[Any, list[Any]], list[Any]], put: Callable[[Any], Any]) -> list[float]:
     """Times many small calls, round trips of arrays, and calls that share one array, in seconds."""
     numbers, arrays, large = list(range(5_000)), [numpy.random.rand(125_000) for _ in range(200)], numpy.random.rand(6_250_000)
-    call_all(lambda it: it, arrays[:10])
+    call_all(lambda value: value, arrays[:10])
     times = [time.perf_counter()]
-    assert call_all(lambda it: it, numbers) == numbers
+    assert call_all(lambda value: value, numbers) == numbers
     times.append(time.perf_counter())
-    assert [it[-1] for it in call_all(lambda it: it, arrays)] == [it[-1] for it in arrays]
+    assert [array[-1] for array in call_all(lambda array: array, arrays)] == [array[-1] for array in arrays]
     times.append(time.perf_counter())
-    assert call_all(lambda it: len(it), [put(large)] * 40) == [len(large)] * 40
+    assert call_all(lambda array: len(array), [put(large)] * 40) == [len(large)] * 40
     times.append(time.perf_counter())
     return [end - start for start, end in zip(times, times[1:])]
 
 
 def with_muster() -> list[float]:
     with muster.Federation.local(workers=2) as federation, federation.executor() as executor:
-        return measure(lambda function, values: [it.result() for it in [executor.submit(function, it) for it in values]], executor.put)
+        return measure(
+            lambda function, values: [call.result() for call in [executor.submit(function, value) for value in values]], executor.put
+        )
 
 
 def with_ray() -> list[float]:
@@ -45,14 +47,16 @@ def with_ray() -> list[float]:
 
 def with_dask() -> list[float]:
     with distributed.Client(n_workers=2, threads_per_worker=1, dashboard_address=None) as client:
-        return measure(lambda function, values: client.gather([client.submit(function, it, pure=False) for it in values]), client.scatter)
+        return measure(
+            lambda function, values: client.gather([client.submit(function, value, pure=False) for value in values]), client.scatter
+        )
 
 
 def main() -> None:
     systems = {"Muster": with_muster, "Ray": with_ray, "Dask": with_dask}
     rounds = [{name: run() for name, run in systems.items()} for _ in range(ROUNDS)]
     for name in systems:
-        small, arrays, shared = map(statistics.median, zip(*(it[name] for it in rounds)))
+        small, arrays, shared = map(statistics.median, zip(*(times[name] for times in rounds)))
         print(f"{name}: {5_000 / small:.0f} small calls a second; 200 arrays {arrays:.2f} s; one shared array {shared:.2f} s")
 
 

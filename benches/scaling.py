@@ -64,13 +64,13 @@ class Study:
     def simulated(self, work: Work, foremen: int, workers: int) -> Any:
         run = f'{{ uniform = {{ low = "{0.9 * work.seconds:g}s", high = "{1.1 * work.seconds:g}s" }} }}'
         changes = {"run": run, "output": work.output, "site.campus.count": foremen, "total_workers": workers}
-        words = ["sim", "run", str(ROOT / "examples/planning/scaling.toml"), *(f"--set={key}={it}" for key, it in changes.items())]
+        words = ["sim", "run", str(ROOT / "examples/planning/scaling.toml"), *(f"--set={key}={value}" for key, value in changes.items())]
         return self.result(f"sim-{work.seconds}-{work.output}-{foremen}-{workers}", *words)
 
     def curve(self, work: Work, foremen: int) -> dict[int, Any]:
         """Returns a report per worker count, stopping once more than 80% of the slots are idle."""
         reports = {}
-        for workers in (it for it in WORKERS if it <= min(work.workers_max, FLAT_MAX * max(foremen, 1))):
+        for workers in (count for count in WORKERS if count <= min(work.workers_max, FLAT_MAX * max(foremen, 1))):
             reports[workers] = self.simulated(work, foremen, workers)
             if reports[workers]["efficiency"] < 0.2:
                 break
@@ -106,9 +106,9 @@ def draw(study: Study, field: str, title: str, name: str) -> None:
     for panel, work in zip(panels, KINDS):
         for (foremen, label), style, marker in zip(SHAPES.items(), ["C0-", "C1--", "C2:"], ["C0o", "C1x", None]):
             curve = study.curve(work, foremen)
-            panel.loglog(list(curve), [it[field] for it in curve.values()], style, linewidth=2, label=f"{label}, simulated")
+            panel.loglog(list(curve), [report[field] for report in curve.values()], style, linewidth=2, label=f"{label}, simulated")
             if marker:
-                real = [study.real(work, foremen, it)[field] for it in work.real_workers]
+                real = [study.real(work, foremen, count)[field] for count in work.real_workers]
                 panel.loglog(work.real_workers, real, marker, fillstyle="none", markersize=9, label=f"{label}, real")
         panel.set(title=work.title, xlabel="workers")
         panel.grid(alpha=0.3)
@@ -128,7 +128,9 @@ def tables(study: Study) -> list[list[list[str]]]:
             bottleneck = curve[max(curve)]["bottleneck"].replace("processor", "CPU")
             limits.append([work.title, label, f"{rate:.0f}", str(workers), bottleneck])
     campus = [["foremen", *map(str, CAMPUS_FOREMEN)]]
-    campus += [[work.title, *(f"{study.simulated(work, it, 10_000)['efficiency']:.2f}" for it in CAMPUS_FOREMEN)] for work in KINDS[:2]]
+    campus += [
+        [work.title, *(f"{study.simulated(work, count, 10_000)['efficiency']:.2f}" for count in CAMPUS_FOREMEN)] for work in KINDS[:2]
+    ]
     return [limits, campus]
 
 

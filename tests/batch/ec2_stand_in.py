@@ -96,7 +96,9 @@ class Cloud:
     def instances(self) -> list[dict[str, Any]]:
         """Returns those that are not terminated."""
         reservations = self.ec2.describe_instances()["Reservations"]
-        return [it for reservation in reservations for it in reservation["Instances"] if it["State"]["Name"] != "terminated"]
+        return [
+            instance for reservation in reservations for instance in reservation["Instances"] if instance["State"]["Name"] != "terminated"
+        ]
 
     def attribute(self, id: str, name: str) -> str:
         return self.ec2.describe_instance_attribute(InstanceId=id, Attribute=name)[name[0].upper() + name[1:]]["Value"]
@@ -107,7 +109,7 @@ class Cloud:
     def keep(self) -> None:
         running: set[str] = set()
         while not self.closing.wait(0.5):
-            before, running = running, {it["InstanceId"] for it in self.instances() if it["State"]["Name"] == "running"}
+            before, running = running, {instance["InstanceId"] for instance in self.instances() if instance["State"]["Name"] == "running"}
             for id in running - before:
                 self.boot(id, id)
             for id in before - running:

@@ -168,7 +168,9 @@ class Campaign:
         while not done.wait(1):
             after_s = rng.uniform(3, 15)
             workers = self.federation.owner.ask("workers").get("workers", [])
-            busy = [it for it in workers if it["worker"] not in evicted and any((task["seconds"] or 0) > after_s for task in it["tasks"])]
+            busy = [
+                row for row in workers if row["worker"] not in evicted and any((task["seconds"] or 0) > after_s for task in row["tasks"])
+            ]
             if busy and self.evictions <= self.finished() + 1:
                 worker = rng.choice(busy)
                 evicted.add(worker["worker"])

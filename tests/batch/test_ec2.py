@@ -48,7 +48,7 @@ def test_the_notice_of_a_spot_instance_lets_its_task_save_and_go_on_at_another(s
 
     assert site.wait(1)[0]["stdout"] == "saved\n"
     assert "EC2 interrupts this spot instance" in cloud.console(first)
-    assert first not in [it["InstanceId"] for it in cloud.instances()]
+    assert first not in [instance["InstanceId"] for instance in cloud.instances()]
 
 
 def test_an_expiring_url_is_refused_and_an_object_in_s3_is_signed_for_each_instance(site, cloud):
@@ -81,9 +81,9 @@ def test_an_instance_that_gets_another_program_ends_and_others_stay(site, cloud)
     site.muster("pool add " + cloud.pool(site.foreman_address, f"--min-workers 1 --max-workers 1 --program-sha256 {'0' * 64}"))
 
     def has_failed():
-        ended = set(cloud.booted) - {it["InstanceId"] for it in cloud.instances()}
+        ended = set(cloud.booted) - {instance["InstanceId"] for instance in cloud.instances()}
         return any("does not have the expected hash" in cloud.console(id) for id in ended)
 
     until("it has terminated itself", has_failed)
     site.muster("pool remove ec2")
-    assert [it["InstanceId"] for it in cloud.instances()] == [other]
+    assert [instance["InstanceId"] for instance in cloud.instances()] == [other]

@@ -144,9 +144,9 @@ def check(pages: dict[str, str], directory: Path) -> list[str]:
 def check_updates(driver, link: str) -> list[str]:
     """Opens the table of the overview's figure, and waits for an update. It must stay open."""
     driver.get(link)
-    driver.execute_script("const it = document.querySelector('details'); it.open = true; it.isOld = true")
+    driver.execute_script("const details = document.querySelector('details'); details.open = true; details.isOld = true")
     for _ in range(300):
-        is_old, is_open = driver.execute_script("const it = document.querySelector('details'); return [it.isOld, it.open]")
+        is_old, is_open = driver.execute_script("const details = document.querySelector('details'); return [details.isOld, details.open]")
         if not is_old:
             return [] if is_open else ["an update has closed a table"]
         time.sleep(0.1)

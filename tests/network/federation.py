@@ -113,7 +113,7 @@ class Federation:
         ran = self.hosts["desk"].run("muster net check --all --json")
         self.last_check = ran.stdout.replace("},", "},\n") + ran.stderr
         steps = json.loads(ran.stdout)["steps"] if ran.stdout else []
-        right, others = ([f"{it['step']}: {it['text']}" for it in steps if it["ok"] == wanted] for wanted in (True, False))
+        right, others = ([f"{step['step']}: {step['text']}" for step in steps if step["ok"] == wanted] for wanted in (True, False))
         return right, others
 
     def is_whole(self) -> bool:

@@ -106,7 +106,7 @@ functions = unknown, known, generic, wrapped, cached, aliased, Shape.scale, Shap
 functions += Tree.__init__, Priced.__init__
 for thing in (*functions, Tree, Priced, Branch, Shape, Row, Record, Sized, Box, *make_local()):
     for format in annotationlib.Format.STRING, annotationlib.Format.FORWARDREF, annotationlib.Format.VALUE:
-        compare(lambda *args: {name: typing._type_repr(it).split(", owner=")[0] for name, it in annotations(*args).items()}, thing, format)
+        compare(lambda *args: {name: typing._type_repr(hint).split(", owner=")[0] for name, hint in annotations(*args).items()}, thing, format)
     compare(hints, thing)
 compare(hints, edited)
 compare(lambda: (unknown(1, 2), wrapped(1), cached(1), dispatched(1), Shape.make(1).area, Colour.RED.mix(1), Row(None), Record(later=1)))

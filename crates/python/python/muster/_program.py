@@ -340,8 +340,8 @@ class Definitions:
             return
         if key[1] == RELOAD:
             # Reloading resets the module's globals in the processes.
-            self._globals = {other: it for other, it in self._globals.items() if other[0] != key[0] or other == key}
-            self._unused = {other: it for other, it in self._unused.items() if other[0] != key[0]}
+            self._globals = {other: value for other, value in self._globals.items() if other[0] != key[0] or other == key}
+            self._unused = {other: value for other, value in self._unused.items() if other[0] != key[0]}
         self._take_attributes(key, value)
         # Later entries may refer to a function or class.
         self._add_entry(key, known.definition, is_replaceable=not isinstance(value, CODE_TYPES) and key[1] != RELOAD)

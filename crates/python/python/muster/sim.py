@@ -60,7 +60,7 @@ def run(
         ran = subprocess.run([*words, "--", source], capture_output=True, encoding="utf-8", errors="replace", check=False)
     if ran.returncode != 0:
         raise MusterError(ran.stderr.strip() or f"the simulator ended with status {ran.returncode}")
-    reports = [it for it in map(json.loads, ran.stdout.rstrip().split("\n")) if it["schema"] == "muster.sim.run/1"]
+    reports = [report for report in map(json.loads, ran.stdout.rstrip().split("\n")) if report["schema"] == "muster.sim.run/1"]
     for line in dict.fromkeys(line for report in reports for line in report.get("job_lists", ())):
         print("muster:", line if line.isprintable() else ascii(line), file=sys.stderr)
     for note in dict.fromkeys(note for report in reports for note in report["notes"]):
