@@ -132,6 +132,7 @@ impl Template {
             .map(String::as_str)
             .chain(self.command.argv().map(|argv| argv.as_str()));
         settings
+            // A function call needs an extra capability to use any of the settings above.
             | Capabilities::CALL_SETTINGS.when(is_call && settings != Capabilities::NONE)
             | Capabilities::SOFTWARE.when(self.software.is_some())
             | Capabilities::CHECKPOINT_INTERVAL.when(self.checkpoint_interval.is_some())

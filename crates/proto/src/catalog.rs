@@ -47,7 +47,8 @@ pub enum KeyKind {
     Weight,
     /// A setting: bytes under a name.
     Setting,
-    /// A replica of the catalog, by its [`NodeId`] in hexadecimal. Only membership changes write it.
+    /// A replica of the catalog, named by its [`NodeId`] in hexadecimal. Only membership changes
+    /// write these items.
     Member,
     /// Records which master and owner a project name belongs to. Only [`CatalogCommand::Claim`]
     /// writes it.
@@ -291,8 +292,8 @@ pub enum CatalogCommand {
     },
     /// Removes a setting, weight or revocation.
     Delete { key: Key, expect: Precondition },
-    /// Raises the catalog's command version by one, which enables the commands introduced in that
-    /// version. Every replica must support the new version.
+    /// Raises the catalog's command version by one. The command version determines which commands
+    /// are enabled, and every replica must support the new version.
     #[serde(rename = "Fence")]
     SetCommandVersion {
         #[serde(rename = "meaning")]
@@ -504,7 +505,7 @@ pub struct ReplicaStatus {
     /// The hash of the replica's directory.
     pub hash: u64,
     pub voters: Vec<NodeId>,
-    /// The voters before the current joint change, if there is one.
+    /// The old voters, while a membership change is in Raft's joint consensus phase.
     pub outgoing: Vec<NodeId>,
     /// The learners: members without a vote.
     pub learners: Vec<NodeId>,

@@ -36,8 +36,8 @@ pub const SHARED_WORKER: &str = "shared";
 pub const DAY_MS: u64 = 86_400_000;
 /// The lifetime of a certificate. Certificates are renewed daily.
 pub const CERTIFICATE_LIFE_MS: u64 = 30 * DAY_MS;
-/// The lifetime of a worker certificate that the worker's site requests. With daily renewal, it is
-/// always valid for at least three more weeks.
+/// The lifetime of a worker certificate that the worker's site requests. With daily renewal, the
+/// certificate always has at least three weeks left.
 pub const WORKER_LIFE_MS: u64 = 22 * DAY_MS;
 /// How long after its expiry a certificate may still be renewed.
 pub const RENEWABLE_MS: u64 = 365 * DAY_MS;
@@ -73,8 +73,8 @@ pub struct WantedCertificate {
 pub enum CertificateReply {
     /// The new certificate and the federation's trust list.
     Issued(Vec<u8>, Trust),
-    /// A previously issued spare certificate and its key, both in PEM. A foreman hands it out when
-    /// it cannot reach the authority.
+    /// A previously issued spare certificate and its key, both in PEM, and the trust list if
+    /// available. A foreman hands out this spare while the authority is unreachable.
     Reserve(String, Option<Trust>),
     Refused(CertificateRefusal),
 }
@@ -336,8 +336,9 @@ pub fn person_of(member: &Peer) -> Option<&str> {
     matches!(member.role, Role::User | Role::Submitter | Role::Master).then_some(&member.name)
 }
 
-/// Gives a submitter the `User` role, which has an owner's rights, within the submitter's own
-/// project. `owner` is the name of the project's owner. Returns `None` for all other peers.
+/// Returns the identity with which the owner of a project acts in that project. If `peer` is the
+/// submitter named `owner`, the result has the `User` role, which grants an owner's rights. Returns
+/// `None` for all other peers.
 pub fn as_project_owner(peer: &Peer, owner: Option<&str>) -> Option<Peer> {
     // Exclude the reserved name `OWNER`, because earlier releases let anyone join under it.
     let is_owner = peer.role == Role::Submitter

@@ -1,6 +1,6 @@
-//! Decides whether an earlier task's outcome can be reused. The command line uses this to resume a
-//! `muster run` (guarantee U2). Masters use it so that tasks submitted with the same idempotency
-//! key have one result (guarantee U3).
+//! Decides whether an earlier task's outcome can be reused. The command line uses this decision to
+//! resume a `muster run` (guarantee U2). Masters use it so that tasks submitted with the same
+//! idempotency key share one result (guarantee U3).
 //!
 //! The caller describes the previous submission of the same task as an [`EarlierTask`], and passes
 //! that to [`runs_again`]. The command line takes the facts from its local record and from the

@@ -27,7 +27,8 @@ pub fn within_offer<'a>(
         .into_iter()
         .take(SHAPES_MAX)
         .take_while(move |worker| {
-            // The 3 and 7 bytes allow for the encoding of each name's length and amount.
+            // Allow 3 bytes for the encoded length of each name, and 4 more for a counted
+            // resource's amount.
             bytes += worker
                 .features
                 .iter()

@@ -2,7 +2,9 @@
 //! batch jobs or over ssh, use these functions. A pool therefore never starts a worker that the
 //! scheduler would leave idle.
 //!
-//! An in-place task runs in the submitter's directory on a shared filesystem instead of a sandbox.
+//! A worker's shape is its cores, memory, disk and GPUs. Counted resources are named quantities,
+//! such as licences. An in-place task runs in the submitter's directory on a shared filesystem
+//! instead of a sandbox.
 
 use std::collections::BTreeSet;
 
@@ -152,7 +154,8 @@ impl WaitingTasks {
         }
     }
 
-    /// Returns the time limit of these tasks, if any.
+    /// Returns the time limit of these tasks, if any. `span` is a time limit unless `is_estimate`
+    /// marks it as a typical run time.
     pub fn time_limit(&self) -> Option<Span> {
         (!self.is_estimate && self.span > Span::ZERO).then_some(self.span)
     }

@@ -4,8 +4,9 @@
 //! released. Version 9 introduced tagged fields, so it needs only the conversions in `v9` and
 //! `sentences`.
 //!
-//! Versions 1 and 8 share one set of legacy types, which also read journal schemas up to 7. One set
-//! is enough, because each schema only appended enum variants.
+//! Versions 1 and 8 share one set of legacy types. These types also read journal records up to
+//! schema 7, where a schema is the version of one record's format. One set is enough, because each
+//! schema only appended enum variants.
 //!
 //! The legacy types must not change. They reuse current types only where the encoding is unchanged,
 //! for example for paths, resources and failures. Golden-file tests check those encodings.
@@ -36,6 +37,7 @@ pub fn spoken_version(newest: u16) -> u16 {
     if newest < LAST_VERSION {
         FIRST_VERSION
     } else {
+        // `VERSIONS.1` is the newest version that this release speaks.
         newest.min(VERSIONS.1)
     }
 }

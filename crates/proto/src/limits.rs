@@ -47,7 +47,7 @@ pub const FILES_PER_TASK_MAX: usize = 4_096;
 /// packed into archives.
 pub const SEPARATE_FILES_MAX: usize = 256;
 /// Maximum number of large inputs that a task lists by name. The same limit applies to outputs.
-/// Further files are packed into archives, which may use the remaining entries up to
+/// Further files are packed into archives. Listed files and archives together must stay within
 /// [`FILES_PER_TASK_MAX`].
 pub const LISTED_FILES_MAX: usize = 3_072;
 /// Maximum total bytes in the names of listed files. The names and digests stay below
@@ -93,8 +93,8 @@ pub const LARGER_DISK_GRACE: Span = Span::secs(15);
 /// is spilled to its store.
 pub const UNSENT_STREAM_BYTES_MAX: usize = 512 << 10;
 
-/// How long a master must be disconnected before a foreman with a full disk deletes the outputs
-/// that it keeps for that master.
+/// How long a master must be disconnected before a foreman with a full disk deletes that master's
+/// outputs.
 pub const ABSENT_MASTER_GRACE: Span = Span::secs(7 * 24 * 3_600);
 
 // Frames and links.
@@ -213,7 +213,8 @@ pub const PLACEMENTS_PER_CALL_MAX: usize = 1_024;
 /// thousands of tasks a second this saves most frames, packets and commits. The delay leaves no
 /// slot idle, because the sender has prefetched its next tasks.
 pub const LINGER: Span = Span::millis(5);
-/// The number of reports within [`LINGER`] at which the delay grows to `LINGER_MAX`: 800 a second.
+/// If this many results arrive within [`LINGER`], which is 800 a second, the batching delay grows
+/// to `LINGER_MAX`.
 pub const LINGER_BATCH_MIN: usize = 4;
 /// The batching delay at high report rates. Each hop then needs a quarter of the commits and
 /// packets that [`LINGER`] would cost; decision 0004 has the benchmarks.
@@ -278,7 +279,8 @@ pub const FAILED_BYTES_MAX: u64 = 1 << 30;
 /// earlier releases rely on this minimum.
 pub const FAILED_TASKS_MIN: usize = 100_000;
 /// How long a task's idempotency key stays valid after the outcome was delivered, unless the client
-/// releases the key. The period starts again if the submitter is connected at its end.
+/// releases the key. If the submitter is still connected when this period ends, the period starts
+/// again.
 pub const KEY_AGE_MAX: Span = Span::secs(7 * 24 * 60 * 60);
 /// How long a master keeps failed tasks. The timer restarts with the master.
 pub const FAILED_TASK_AGE_MAX: Span = Span::secs(7 * 24 * 60 * 60);
@@ -302,7 +304,8 @@ pub const OPEN_BYTES_MAX: u64 = 8 << 30;
 pub const OPEN_TASK_OVERHEAD_BYTES: u64 = 128;
 /// The largest task number. It must fit the `int` that the Work Queue API uses.
 pub const TASK_NUMBER_MAX: u64 = i32::MAX as u64;
-/// Maximum number of ranges of task numbers for which a master remembers the issuing incarnation.
+/// Maximum number of ranges of task numbers for which a master remembers which of its starts
+/// (incarnations) issued the numbers.
 pub const ISSUED_RANGES_MAX: usize = 4_096;
 /// How much a standby raises the epoch when it takes over. The replaced master gains one epoch per
 /// restart, so it will not catch up.
@@ -349,8 +352,8 @@ pub const EXPLAINED_BYTES_MAX: usize = 1 << 10;
 /// Maximum bytes in the structured value that accompanies a status or `muster explain` message. If
 /// the value is larger, only the message's text is sent.
 pub const KIND_BYTES_MAX: usize = 4 << 10;
-/// Maximum bytes in the typed values of one list of sentences, so that values and texts together
-/// fit a frame.
+/// Maximum total bytes in the structured values of one list of messages, so that values and texts
+/// together fit a frame.
 pub const KINDS_BYTES_MAX: usize = 128 << 10;
 
 // The catalog.
@@ -426,14 +429,14 @@ const _: () = assert!(
 
 /// Maximum bytes of client data, such as the command line, that a master stores with a submit.
 pub const SUBMIT_NOTE_BYTES_MAX: usize = 128 << 10;
-/// Memory for the submits that a master remembers, not counting submits whose tasks it still holds.
-/// It holds at least 20 000 submits of ordinary command lines.
+/// Memory limit for a master's history of submits, enough for at least 20 000 ordinary command
+/// lines. A submit is not counted while the master still holds its tasks.
 pub const SUBMITS_BYTES_MAX: usize = 32 << 20;
 
 /// Maximum number of hosts and sites that a task can exclude.
 pub const EXCLUDED_MAX: usize = 256;
-/// Maximum total bytes in the names that a task excludes, so that the demand of all shapes fits
-/// into a frame.
+/// Maximum total bytes in the host and site names that a task excludes. Keeps a `Demand` frame,
+/// which lists these names for each shape of waiting task, within the frame size limit.
 pub const EXCLUDED_BYTES_MAX: usize = 2 << 10;
 /// Maximum number of times that a task is moved off a possibly faulty host, so that the host's
 /// fault does not fail the task (guarantee S2).

@@ -37,7 +37,7 @@ pub struct RunStatistics {
     pub failures: BTreeMap<String, u64>,
 }
 
-/// Run times of the tasks of one category.
+/// Run times of the tasks of one category. `runs` counts the attempts whose result was accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Category {
     pub runs: u64,
@@ -47,7 +47,7 @@ pub struct Category {
     pub longest_s: f64,
 }
 
-/// The work of one worker.
+/// The work of one worker: its number of accepted attempts (`runs`), and their core-seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct WorkerShare {
     pub runs: u64,
@@ -61,6 +61,7 @@ impl RunStatistics {
             starts: run.starts,
             ..RunStatistics::default()
         };
+        // For each category, the sum of the run times and the sum of their squares.
         let mut sums: BTreeMap<&str, (f64, f64)> = BTreeMap::new();
         for (_, outcome) in run.tasks() {
             statistics.tasks += 1;

@@ -3,9 +3,10 @@
 //! master's disk.
 //!
 //! Three hosts run the real state machines and replication backlog from `muster-standby`, and the
-//! catalog uses the real directory code. The master is a simplified model: it appends records that
-//! reference and release files, and acknowledges them as far as the primary's state machine allows.
-//! The `host` and `mirror` modules imitate the daemon's IO drivers.
+//! catalog uses the real directory code. The master is a simplified model that appends journal
+//! records, each of which references or releases a file. The primary's state machine decides when a
+//! record may be acknowledged. The `host` and `mirror` modules imitate the daemon's IO drivers. A
+//! mirror is a standby's copy of the primary's journal and files.
 
 mod disk;
 mod faults;
@@ -128,6 +129,7 @@ mod tests {
             all_counts.iter().filter(|counts| count(counts) > 0).count()
         };
 
+        // The seeds must cover each kind of recovery, and most seeds must be recoverable.
         assert!(worlds_with(|counts| counts.take_overs) > 100);
         assert!(worlds_with(|counts| counts.recovered_disks) > 30);
         assert!(worlds_with(|counts| counts.fenced) > 30);

@@ -1,8 +1,8 @@
 //! The simulated behaviour of a scenario's tasks: run time, failures and outputs.
 //!
-//! A run is one execution of a task on a worker. A simulated task has the command line `program
-//! MODEL` or `program MODEL JOB`, where `MODEL` is the index of its task model and `JOB` is its
-//! position in a job list.
+//! A run is one execution of a task on a worker. A job list describes tasks one by one, with their
+//! run times and files. A simulated task has the command line `program MODEL` or `program MODEL
+//! JOB`, where `MODEL` is the index of its task model and `JOB` is its position in a job list.
 
 use std::sync::Arc;
 
@@ -155,6 +155,7 @@ impl TaskModel {
             .chain(self.time_to_limit(run))
             .min()
             .unwrap_or_default();
+        // If `wall` differs from `remaining`, the run hit its time limit or was stopped early.
         let mut ran = match self {
             _ if remaining != Some(wall) && self.time_to_limit(run) == Some(wall) => {
                 RunResult::without_run(String::new(), Err(Failure::TimeLimit))
@@ -212,7 +213,7 @@ impl ReplayedTasks {
     fn run_result(&self, attempt: AttemptId) -> &RunResult {
         let n = attempt.key.task.0.checked_sub(self.first_task.0);
         let ran = n.and_then(|n| self.results.get(usize::try_from(n).ok()?));
-        ran.expect("a task that runs this program is one of those that are known")
+        ran.expect("each replayed task has a recorded result")
     }
 }
 
@@ -280,6 +281,7 @@ impl RandomTasks {
     /// Returns the result of a run that is stopped after `wall`, having done `work_us` of work.
     fn stopped_result(&self, run: &SimulatedRun, wall: Span, work_us: u64) -> RunResult {
         let mut digest = digest_from_seed(self.attempt_seed(run.attempt));
+        // Store the total work in the digest's last 8 bytes, where `saved_work_us` reads it.
         digest.0[24..].copy_from_slice(&(saved_work_us(run) + work_us).to_le_bytes());
         let state = InputFile {
             name: path("checkpoint"),
@@ -323,5 +325,6 @@ impl RandomTasks {
 
 /// Maps a random integer to a number in `0.0..1.0`.
 fn to_unit_interval(random: u64) -> f64 {
+    // Keep the top 53 bits, which is the precision of an `f64`.
     (random >> 11) as f64 / (1_u64 << 53) as f64
 }

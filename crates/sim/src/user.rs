@@ -48,7 +48,7 @@ pub enum UserAction {
     SubmitGenerated(Arc<Template>, GeneratedTasks),
     /// Cancels every known task whose number modulo `divisor` is `remainder`.
     Cancel { divisor: u64, remainder: u64 },
-    /// Retries failed tasks, after correcting the inputs of some of them.
+    /// Corrects the inputs of some failed tasks (`Amend`), and retries failed tasks (`RunAgain`).
     Retry,
     /// Replaces the inputs of these failed tasks.
     Amend(Arc<Template>, Vec<(TaskId, TaskBody)>),
@@ -124,6 +124,7 @@ pub struct User {
     status_interval: Span,
     next_status_at: Time,
     link: Option<LinkId>,
+    /// The sequence number of the latest request in this session.
     sequence: u64,
     /// The request that is repeated until it is answered.
     unanswered: Option<Frame>,
@@ -141,6 +142,7 @@ pub struct User {
     /// because a retried task gets a new number.
     watches_all: bool,
     fetches_site_outputs: bool,
+    /// Whether the script contains a `Retry` action.
     has_retries: bool,
     /// The deliveries that are not confirmed yet, if the user defers them.
     deferred: Option<Vec<TaskId>>,
@@ -312,7 +314,7 @@ impl User {
             assert_eq!(
                 output,
                 task.to_string(),
-                "what is shown is what was asked for"
+                "the live output belongs to the requested task"
             );
         }
     }
@@ -468,6 +470,7 @@ impl Machine for User {
     fn deadline(&self) -> Option<Deadline> {
         let ready = self.link.is_some() && self.unanswered.is_none();
         let action = self.actions.front().filter(|_| ready).map(|(at, _)| *at);
+        // Deferred confirmations are due immediately once no request is pending.
         let confirmation = self
             .deferred
             .as_ref()
@@ -493,6 +496,6 @@ impl Machine for User {
             .pending_downloads
             .keys()
             .find(|task| self.delivered.contains(**task));
-        assert_eq!(duplicate, None, "what a user has does not arrive again");
+        assert_eq!(duplicate, None, "a delivered task has no pending download");
     }
 }

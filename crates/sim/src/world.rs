@@ -63,7 +63,7 @@ pub use processor::HostChannels;
 pub struct World<B: RoleStateMachine, O> {
     now: Time,
     event_queue: EventQueue<ScheduledEvent>,
-    /// Processes to wake after all other events at the current instant.
+    /// Processes to wake after all other events at the current instant, as `(actor, incarnation)`.
     due_now: VecDeque<(ActorId, u32)>,
     actors: Vec<Host<B>>,
     /// The channels of all links, and the transfers that cross them.
@@ -193,7 +193,8 @@ impl Default for WorldConfig {
 struct Host<B: RoleStateMachine> {
     process: Option<Process<B>>,
     clock: HostClock,
-    /// How many times the host's process has started.
+    /// How many times the host's process has started. Events carry this number, so that an event
+    /// for a killed process can be ignored.
     incarnation: u32,
     is_paused: bool,
     role: Role,
@@ -212,6 +213,7 @@ struct Host<B: RoleStateMachine> {
 #[derive(Debug)]
 struct HostDetails<B: RoleStateMachine> {
     spec: ActorSpec<B::Config>,
+    /// The size in bytes of each stored file.
     contents: BTreeMap<Digest, u64>,
     store: stores::StoreState,
     /// The channels to other workers of the site, created on first use.
@@ -235,6 +237,7 @@ struct Process<B> {
     /// Effects that wait for a journal record to become durable, ordered by record and then by
     /// arrival, as in the real driver.
     gated_effects: VecDeque<(Lsn, GatedEffect)>,
+    /// The file downloads in progress, by fetch ID.
     fetches: BTreeMap<u64, Fetch>,
     fetches_started: u64,
     /// Fetches by other processes that wait for a file which this process is still receiving. Keyed
@@ -268,6 +271,7 @@ impl GatedEffect {
 #[derive(Debug)]
 struct ParentDialer {
     parent: ActorId,
+    /// The back-off before the next attempt to connect.
     pause: Span,
 }
 
@@ -605,6 +609,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(deadline) = process.state_machine.deadline() else {
             return;
         };
+        // Convert the deadline to virtual time. A busy CPU first finishes its loop iteration.
         let at = clock.time_of_reading(deadline.at).max(turn_end);
         if at <= now {
             if !std::mem::replace(&mut process.is_due_now, true) {
@@ -644,6 +649,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };
+        // Ignore a stale event: the wake-up has already happened or has been rescheduled.
         if process.wake_at.is_none_or(|planned| planned > now) && !process.is_due_now {
             return;
         }

@@ -1,8 +1,8 @@
 //! The Raft messages that replicas exchange.
 //!
-//! The Raft library has its own message types, but their decoder can crash on malicious input, so
-//! bytes from a peer never reach it. Peers send these types instead, which have only the fields
-//! that each kind of message needs.
+//! The Raft library has its own message types, but the library's decoder can crash on malicious
+//! input, so it never gets bytes from a peer. Peers send the types in this module instead, which
+//! have only the fields that each kind of message needs.
 
 use serde::{Deserialize, Serialize};
 
@@ -175,7 +175,7 @@ pub enum EntryKind {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     pub voters: Vec<NodeId>,
-    /// The voters before the current joint change, if there is one.
+    /// The old voters, while a membership change is in Raft's joint consensus phase.
     pub outgoing: Vec<NodeId>,
     /// The learners: members without a vote.
     pub learners: Vec<NodeId>,

@@ -55,6 +55,7 @@ pub enum Need {
 impl HeldCertificate {
     /// Returns the action that the certificate needs now.
     pub fn need(&self, now_ms: u64) -> Need {
+        // Undo the backdating to get the time of issue.
         let issued_ms = self.begins_ms + CLOCK_SLACK_MS;
         let fresh_ms = DAY_MS.min(self.ends_ms.saturating_sub(issued_ms) / 3);
         let is_valid = (self.begins_ms..self.ends_ms).contains(&now_ms);
@@ -183,6 +184,7 @@ mod tests {
             let mut holder = Holder::new(life_ms);
             let first_outage_ms = mix(seed) % (60 * DAY_MS) + DAY_MS;
             for elapsed_ms in (0..800 * DAY_MS).step_by(3_600_000) {
+                // The authority is down for 20 days out of every 50.
                 let is_down = elapsed_ms >= first_outage_ms
                     && (elapsed_ms - first_outage_ms) % (50 * DAY_MS) < 20 * DAY_MS;
                 let now_ms = START_MS + elapsed_ms;

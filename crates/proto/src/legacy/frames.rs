@@ -26,6 +26,7 @@ fn last_schema(kind: FrameKind) -> u16 {
     last.map_or(1, |(_, schema)| *schema)
 }
 
+/// The schema that version 8 uses for each kind of frame. Unlisted kinds use schema 1.
 const LAST_SCHEMAS: [(FrameKind, u16); 8] = [
     (FrameKind::Offer, 7),
     (FrameKind::Assign, 4),
@@ -37,7 +38,8 @@ const LAST_SCHEMAS: [(FrameKind, u16); 8] = [
     (FrameKind::Explain, 2),
 ];
 
-/// Returns the schema of a frame whose payload format has never changed.
+/// Returns the schema of a frame that needs no conversion. The schema is 1, except for an `Explain`
+/// about several tasks, which schema 2 added.
 pub(crate) fn plain_schema(frame: &Frame) -> u16 {
     let is_list = matches!(
         frame,
@@ -52,7 +54,9 @@ pub(crate) fn plain_schema(frame: &Frame) -> u16 {
 /// header.
 pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (FrameKind, u16) {
     let is_v1 = version < LAST_VERSION;
+    // First replace a frame that version 8 lacks.
     let replacement = substitute(frame).or_else(|| super::v9::substitute(frame));
+    // Version 1 lacks further frames, including `Recall`, which has just replaced any `Revise`.
     let replacement = substitute_for_v1(replacement.as_ref().unwrap_or(frame))
         .filter(|_| is_v1 && (replacement.is_none() || matches!(frame, Frame::Revise(_))))
         .or(replacement);

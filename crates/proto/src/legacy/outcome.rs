@@ -1,6 +1,7 @@
 //! The format of results in wire versions 1 to 8, and in the journals of the same releases.
 //!
-//! From schema 7 on, the payload is followed by a list of extra measurements, one entry per result.
+//! A schema is the version of one payload's format. From schema 7 on, the payload is followed by a
+//! list of extra measurements, one entry per result. `model` is the module with the current types.
 
 use std::sync::Arc;
 
@@ -108,6 +109,7 @@ pub fn read_measurements<'a>(
     for result in results {
         result.more = list.next().ok_or(DecodeError::Malformed)?;
     }
+    // More entries than results are malformed too.
     list.next().map_or(Ok(()), |_| Err(DecodeError::Malformed))
 }
 

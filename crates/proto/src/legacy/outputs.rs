@@ -1,9 +1,11 @@
 //! Encodes and decodes a result's list of outputs. All wire versions and journals use this format.
 //!
-//! The encoded list holds three kinds of item, each represented as a file entry: returned files,
-//! files that were dropped with the sandbox, and resource limits that were lower on the worker than
-//! in the user's shell. `RunResult` keeps them in three separate lists. [`ListLayout`] stores the
-//! original order, so that a decoded list encodes to the same bytes again.
+//! The encoded list holds three kinds of item, and represents each item as a file entry. Returned
+//! files are the task's outputs. Dropped files were deleted with the sandbox instead of being
+//! returned. Limits are process limits that were lower on the worker than in the user's shell.
+//!
+//! `RunResult` keeps each kind in a separate list. [`ListLayout`] stores the original order, so
+//! that a decoded list encodes to the same bytes again.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -141,6 +143,7 @@ pub fn split(entries: Vec<OutputEntry>) -> SplitList {
         });
     list.outputs = files.collect();
     slots.extend(limit_slots);
+    // Store the layout only if it differs from the default.
     let default_slots = (list.outputs.len()..).map(EntrySlot::default_at);
     if !slots.iter().copied().eq(default_slots.take(slots.len())) {
         list.list_layout = ListLayout(slots);
@@ -183,6 +186,7 @@ impl<'a> JoinedList<'a> {
         others.sort_by_key(|(index, _)| *index);
         let mut entries = Vec::with_capacity(self.files.len() + others.len());
         let mut files = self.files.iter().map(OutputEntry::from);
+        // Put dropped files and limits at their indexes, and fill the gaps with returned files.
         for (index, entry) in others {
             entries.extend(files.by_ref().take(index.saturating_sub(entries.len())));
             entries.push(entry);

@@ -1,7 +1,8 @@
 //! The format of tasks in wire versions 1 to 8, and in the journals of the same releases.
 //!
-//! In this format, six settings are encoded as environment variables, dependencies and software are
-//! encoded as input files, and the remaining settings are part of the command.
+//! In this format, six settings are encoded as environment variables (see `set_variable`).
+//! Dependencies and software are encoded as input files. The remaining settings are part of the
+//! command. `model` is the module with the current types.
 
 use std::sync::Arc;
 
@@ -267,6 +268,7 @@ fn set_variable(template: &mut model::Template, name: String, value: String) {
 
 impl From<&model::TaskBody> for TaskBody {
     fn from(body: &model::TaskBody) -> TaskBody {
+        // The old format lists predecessors' outputs and checkpoint files as ordinary inputs.
         let mut files = body.inputs.to_vec();
         let predecessor_outputs = body
             .made_inputs()
@@ -325,6 +327,7 @@ fn to_legacy_inputs(
         .collect()
 }
 
+/// Encodes a dependency as an empty input file.
 fn dependency_to_input(index: usize, dependency: &model::Dependency) -> InputFile {
     let kind = match dependency.kind {
         model::DependencyKind::Succeeded => DependencyKind::Succeeded,

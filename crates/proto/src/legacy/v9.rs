@@ -55,6 +55,7 @@ pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
     } else {
         return substitute_for_data(frame).or_else(|| super::v11::substitute(frame));
     };
+    // An empty `Started` frame is a no-op.
     let attempts = Vec::new();
     Some(Started { master, attempts }.into())
 }

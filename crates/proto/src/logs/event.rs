@@ -32,6 +32,7 @@ pub enum Event {
         cause: String,
         at_ms: Option<u64>,
     },
+    /// The capacity of the worker or foreman `name` has changed.
     SlotsChanged {
         site: String,
         name: String,
@@ -49,6 +50,7 @@ pub enum Event {
         at_ms: Option<u64>,
     },
     TasksRetried {
+        /// Pairs of a failed task and the new task that retries it.
         tasks: Vec<(TaskId, TaskId)>,
         retried_ms: Option<u64>,
     },

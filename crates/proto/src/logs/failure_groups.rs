@@ -12,6 +12,7 @@ use crate::task_set::TaskSet;
 #[derive(Clone, Debug, Default)]
 pub struct FailureGroups {
     groups: BTreeMap<String, Group>,
+    /// Maps a failed task to the task that retries it.
     retries: BTreeMap<TaskId, TaskId>,
     succeeded: TaskSet,
 }
@@ -24,7 +25,8 @@ struct Group {
 }
 
 impl FailureGroups {
-    /// Adds a task that has ended. When there are too many groups, a new one replaces the smallest.
+    /// Adds a task that has ended. If there are already `GROUPS_MAX` groups, a new group replaces
+    /// the smallest group.
     pub fn add_ended(&mut self, record: &TaskRecord) {
         if record.state == TaskState::Done {
             self.add_success(record.task);
@@ -68,6 +70,7 @@ impl FailureGroups {
     /// come first.
     pub fn largest(&self) -> Vec<(u64, TaskRecord)> {
         let mut repaired = TaskSet::default();
+        // Go from newest to oldest, so that a success repairs a whole chain of retries.
         for (failed, retry) in self.retries.iter().rev() {
             if self.succeeded.contains(*retry) || repaired.contains(*retry) {
                 repaired.insert(*failed);

@@ -95,9 +95,10 @@ impl LoadHistory {
         let end_ms = self.samples.last().map_or(0, |last| last.at_ms);
         let mut age_divisor = AGE_DIVISOR;
         while self.samples.len() > SAMPLES_MAX / 4 * 3 {
-            // A merged sample has two length limits. A fraction of the whole history keeps a chart
-            // of the whole history detailed. A fraction of the sample's age does the same for a
-            // chart of the recent past.
+            // A merged sample may span only a fraction of the whole history, so that a chart of the
+            // whole history stays detailed. It may also span only a fraction of its own age, so
+            // that recent samples stay short. Each pass doubles both limits, and a divisor of 0
+            // removes them.
             let longest_ms = (end_ms - begin_ms) / (4 * age_divisor).max(1);
             self.samples.dedup_by(|next, previous| {
                 let span_max_ms = longest_ms.min((end_ms - next.at_ms) / age_divisor.max(1));

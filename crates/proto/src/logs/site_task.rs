@@ -17,7 +17,7 @@ pub struct SiteTask {
     /// The site; empty in logs of earlier releases.
     #[serde(default)]
     pub site: String,
-    /// The invited person who submitted the task, or otherwise `owner`.
+    /// The invited person who submitted the task, or the text `owner` for the project's owner.
     pub person: String,
     /// The name of the master or foreman that leased the task to this site.
     pub project: String,

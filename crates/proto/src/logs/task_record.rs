@@ -98,8 +98,8 @@ pub struct TaskRecord {
     /// The phase of an open task, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_phase: Option<Phase>,
-    /// Identifies the master's scheduling queue in which this task waits, by that queue's first
-    /// task. The project overview gives the reason for waiting under this id.
+    /// The first task of the master's scheduling queue in which this task waits. The project
+    /// overview lists each queue's reason for waiting under the id of the queue's first task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_in_queue: Option<TaskId>,
 }
@@ -262,7 +262,8 @@ impl TaskRecord {
         }
     }
 
-    /// Returns the error message in the task's standard error.
+    /// Returns the task's error message: `printed_error` if set, and otherwise the message in
+    /// standard error.
     pub fn error_message(&self) -> String {
         self.printed_error
             .clone()

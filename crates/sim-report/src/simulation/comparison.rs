@@ -233,6 +233,8 @@ impl Comparison {
         means.fold(0.0, f64::max)
     }
 
+    /// Charts a metric with one bar per side. Values are divided by `unit_size`, such as 1e6 for
+    /// MB.
     fn bars(&self, metric: &Metric, unit_size: f64, unit: &str) -> StackedBarChart {
         let rows = self.sides.iter().map(|side| StackedBar {
             name: side.name.clone(),
@@ -275,6 +277,7 @@ impl Comparison {
         }
     }
 
+    /// Charts the results received over time. Each point is `(time, results so far)`.
     fn progress(&self) -> Panels {
         let number_field =
             |point: &Value, key: &str| point.get(key).and_then(Value::as_f64).unwrap_or(0.0);
@@ -347,13 +350,13 @@ mod tests {
     fn ratios_are_relative_to_the_first_side() {
         let text = comparison().text();
         let makespan = text.lines().find(|line| line.contains("Makespan"));
-        let cells: Vec<&str> = makespan.expect("a row").split_whitespace().collect();
+        let cells: Vec<&str> = makespan.expect("the table has a makespan row").split_whitespace().collect();
         assert_eq!(cells, ["Makespan", "30.0", "d", "15.0", "d", "0.500"]);
         let json: Value = serde_json::from_str(&comparison().json()).expect("JSON");
         assert_eq!(json["schema"], "muster.sim.compare/1");
         let figures = json["figures"].as_array().expect("figures");
         let makespan = figures.iter().find(|figure| figure["name"] == "makespan_s");
-        assert_eq!(makespan.expect("a makespan")["ratios"], json!([1.0, 0.5]));
+        assert_eq!(makespan.expect("the JSON has a makespan")["ratios"], json!([1.0, 0.5]));
     }
 
     #[test]

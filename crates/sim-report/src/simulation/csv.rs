@@ -37,6 +37,7 @@ impl SweepTasks {
             .filter_map(|setting| setting.split_once('='));
         let mut text = String::new();
         if !std::mem::replace(&mut self.has_header, true) {
+            // Serialize a dummy row to obtain the column names.
             let example = records(&[TaskRow::default()]);
             let task_columns = example.lines().take(1).flat_map(|line| line.split(','));
             let mut names = Vec::from_iter(task_columns.chain(["seed"]).map(str::to_owned));
@@ -125,8 +126,9 @@ fn run_times(report: &RunReport) -> String {
     file([header(&["to_s", "count"])].into_iter().chain(rows))
 }
 
-/// Exports simulated results next to their published values. Lists the key results first, and then
-/// any other result that has a published value.
+/// Exports simulated results next to the values published for a real system ("claims"). The column
+/// `emerged` holds the simulated value. Lists the key results first, and then any other result that
+/// has a published value.
 fn table(report: &RunReport) -> String {
     let mut names: Vec<&str> = tables::KEY_FIGURES.iter().map(|(name, _)| *name).collect();
     for claim in &report.claims {

@@ -363,7 +363,7 @@ fn downsample(points: &[TimelinePoint]) -> Vec<&TimelinePoint> {
     kept.map(|(_, point)| point).collect()
 }
 
-/// Converts numbers that are too long for the axis to thousands.
+/// Converts a panel's y values to thousands if they are too long for the axis labels.
 fn in_thousands(mut panel: Panel) -> Panel {
     let points = panel.series.iter().flat_map(|series| &series.points);
     if points.map(|point| point.1).fold(0.0, f64::max) >= 1e6 {
@@ -379,7 +379,7 @@ fn in_thousands(mut panel: Panel) -> Panel {
     panel
 }
 
-/// Returns the unit for an axis up to `max_bytes` bytes.
+/// Returns the size in bytes and the name of the unit for an axis that reaches `max_bytes`.
 fn byte_unit(max_bytes: u64) -> (f64, &'static str) {
     match max_bytes {
         0..10_000 => (1.0, "bytes"),

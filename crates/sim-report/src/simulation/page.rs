@@ -76,6 +76,7 @@ fn headline_numbers(report: &RunReport) -> Markup {
     ])
 }
 
+/// Checks that every task succeeded, and that the counts of attempts in `ledger` add up.
 fn checks(report: &RunReport, ledger: &Ledger) -> Vec<(CheckResult, String)> {
     let complete = match report.is_complete {
         true if report.failed == 0 => CheckResult::Ok,

@@ -1,5 +1,6 @@
 //! Reports a parameter sweep: one scenario simulated under several settings. A setting is one
-//! combination of `--set` overrides.
+//! combination of `--set` overrides, such as `fast_abort=2, latency=20ms`. Each override is a
+//! `(key, value)` pair.
 
 use std::collections::BTreeSet;
 
@@ -147,6 +148,7 @@ impl Sweep {
         };
         let (unit_s, unit) = self.makespan_unit();
         let [throughput, speedup, efficiency, master, foreman, worker] = metrics::scaling_metrics();
+        // Each entry has the plot's name, its metric, its y title, and the size of the y unit.
         let plots = [
             (
                 "sweep",
@@ -250,6 +252,7 @@ impl Sweep {
                 },
             ))
         });
+        // A candidate is `(distinct values, axis)`. The last maximum wins, hence `rev` above.
         axes.max_by_key(|candidate| candidate.0)
             .map(|candidate| candidate.1)
     }
@@ -315,7 +318,7 @@ impl Sweep {
             .collect()
     }
 
-    /// Returns the unit in which makespans are charted, and its length in seconds.
+    /// Returns the length in seconds and the name of the unit in which makespans are charted.
     fn makespan_unit(&self) -> (f64, &'static str) {
         let longest = self.reports.iter().flatten();
         amounts::time_unit(longest.map(|report| report.makespan_s).fold(0.0, f64::max))
@@ -362,7 +365,8 @@ fn varying_keys(settings: &[Vec<Override>]) -> Vec<String> {
     keys
 }
 
-/// Converts values to a common unit. Returns the unit and the numbers.
+/// Converts values to a common unit, and returns the unit and the numbers. Keeps the written unit
+/// if all values share it. Otherwise tries durations, sizes and rates, in that order.
 fn parse_axis(values: &[String]) -> Option<(String, Vec<f64>)> {
     let in_unit = |unit: &str, parse: &dyn Fn(&str) -> Option<f64>| {
         let numbers = values

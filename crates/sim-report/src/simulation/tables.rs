@@ -10,8 +10,9 @@ use muster_report::table::Table;
 
 /// Returns the display label for a loss cause.
 ///
-/// `no_directory` is the cause for any task that a site could not serve. Simulated tasks need no
-/// directories, so here it can only mean that no worker had enough time left.
+/// In a real run, the cause `no_directory` covers every task that a site cannot serve. Simulated
+/// tasks need no directories, so in a simulation this cause always means that no worker had enough
+/// time left.
 pub(super) fn loss_label(cause: &str) -> String {
     cause
         .replace("no_directory", "no_time_left")

@@ -40,7 +40,9 @@ pub(super) enum ReferenceKind {
     OneProcess,
 }
 
-/// Validates a scenario; an error contains the location.
+/// Validates a scenario. `entries` gives the kind and the location of each table, in order. The
+/// kind of a `[[site]]` table is `"site"`, for example. An error points to the offending table or
+/// reference.
 pub(super) fn validate(
     scenario: &Scenario,
     entries: &[(&'static str, SourceLocation<'_>)],
@@ -65,6 +67,7 @@ pub(super) fn validate(
 
 struct Validator<'s, 'd> {
     scenario: &'s Scenario,
+    /// The locations of the tables, by kind of table, such as `"site"`.
     locations: BTreeMap<&'s str, Vec<SourceLocation<'d>>>,
 }
 
@@ -98,6 +101,7 @@ impl Validator<'_, '_> {
             .iter()
             .map(|pool| ("pool", (pool.name.as_str(), 1)))
             .collect();
+        // Masters and sites share a namespace; pools have their own. A group is `(name, count)`.
         for all in [processes, pools] {
             let mut seen: Vec<(&str, u32)> = Vec::new();
             let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
@@ -220,6 +224,7 @@ impl Validator<'_, '_> {
     fn root_masters<'a>(&'a self, site: &'a SiteSpec) -> Option<RootMasters<'a>> {
         let sites = &self.scenario.sites;
         let mut site = site;
+        // A chain with more steps than there are sites must contain a cycle.
         for _ in 0..=sites.len() {
             let Some(parent_name) = &site.parent else {
                 return Some(RootMasters::All);
@@ -289,7 +294,8 @@ impl Validator<'_, '_> {
         Ok(())
     }
 
-    /// Checks the names in `after` and `prefer`.
+    /// Checks the keys `after` and `prefer` of a `[[work]]` table. `after` names the category of
+    /// earlier work to wait for. `prefer` names sites, pools or machines.
     fn check_work_references(&self, index: usize) -> Result<(), String> {
         let Scenario {
             work: all,
@@ -316,6 +322,7 @@ impl Validator<'_, '_> {
         }
         let is_known = |name: &&String| {
             let is_host = |pool: &PoolSpec| {
+                // Machine names are always numbered, as in `lab-m1`, so pass a count of at least 2.
                 is_member_name(name, &format!("{}-m", pool.name), pool.machines.max(2))
             };
             sites
@@ -406,6 +413,7 @@ impl Validator<'_, '_> {
     }
 }
 
+/// The masters that a site works for: all masters, or the members of one named group.
 #[derive(Debug)]
 enum RootMasters<'a> {
     All,

@@ -1,4 +1,8 @@
 //! Parses a scenario's `[[work]]` table. Its keys are named after the options of `muster submit`.
+//!
+//! A table describes either a number of similar tasks, or a job list (keys `from` and `list`). Each
+//! job of a list becomes one task. A `JobKind` holds the category and the resource needs that
+//! several jobs share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +19,7 @@ use super::{Bytes, Dist, Duration, JobKind, JobList, PoolSpec, WorkSpec, categor
 /// Remarks for the user about keys that have no effect, and about assumptions.
 type Notes = Vec<&'static str>;
 
-/// Reads the work of one table.
+/// Parses one `[[work]]` table.
 pub(super) fn read(
     mut keys: TableReader<'_, '_>,
     pools: &[PoolSpec],
@@ -69,6 +73,7 @@ pub(super) fn has_resources_for(pool: &PoolSpec, kind: &JobKind) -> bool {
     pool.cores >= kind.cores && pool.gpus >= kind.gpus && pool.memory.0 >= kind.memory_bytes
 }
 
+/// Whether a job's time limit is too long for every pool that has the resources for the job.
 fn exceeds_every_walltime(pools: &[PoolSpec], kind: &JobKind) -> bool {
     let mut suitable = pools.iter().filter(|pool| has_resources_for(pool, kind));
     suitable.all(|pool| {
@@ -177,7 +182,7 @@ fn read_run_times(
     ))
 }
 
-/// Returns notes that explain which sizes a job list's named files get.
+/// Returns notes that tell the user how the sizes of a job list's files are chosen.
 fn notes_on_files(work: &WorkSpec) -> Notes {
     let mut notes = Notes::new();
     let links = work.listed().iter().flat_map(|job| &job.links);
@@ -195,5 +200,6 @@ fn notes_on_files(work: &WorkSpec) -> Notes {
     notes
 }
 
-/// Maximum straggler factor: far above any useful value, and small enough to store as a percentage.
+/// Maximum value of the straggler factors `fast_abort` and `speculate`. The limit is far above any
+/// useful value, and small enough to store as a percentage.
 const FAST_ABORT_MAX: f64 = 10_000.0;

@@ -16,13 +16,14 @@ pub(super) struct Record {
 pub(super) enum RecordKind {
     /// A master has started with this epoch.
     Opened(Epoch),
-    /// References this file, as a submit or a result does.
+    /// References the file with this number, like a real record of a submit or a task result.
     Names(u8),
-    /// Releases this file, as a delivery does.
+    /// Releases the file with this number, like a real record of an output's delivery to the user.
     Releases(u8),
 }
 
 impl Record {
+    /// Packs the record into 128 bits: the ID (64), a tag for the kind (32) and its value (32).
     pub fn encode(self) -> Vec<u8> {
         let (kind, value) = match self.fact {
             RecordKind::Opened(epoch) => (0, epoch.0),
@@ -36,7 +37,7 @@ impl Record {
 
     pub fn decode(bytes: &[u8]) -> Record {
         let packed =
-            u128::from_le_bytes(bytes.try_into().expect("the backlog returns what it got"));
+            u128::from_le_bytes(bytes.try_into().expect("an encoded record has 16 bytes"));
         let fact = match (packed >> 32) as u32 {
             0 => RecordKind::Opened(Epoch(packed as u32)),
             1 => RecordKind::Names(packed as u8),
@@ -83,6 +84,7 @@ impl Disk {
         }
     }
 
+    /// Returns the log sequence number of the journal's last record, counting from 1.
     pub fn last(&self) -> Lsn {
         Lsn(self.journal.len() as u64)
     }

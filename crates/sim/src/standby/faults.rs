@@ -22,14 +22,16 @@ pub(super) enum Fault {
     /// Like `Crash`, but the host restarts with an empty disk.
     LoseDisk(Target, Span),
     Pause(Target, Span),
-    /// Partitions the primary, standby and catalog. Each bit selects one entry of `DIRECTIONS`.
+    /// Partitions the network between the primary, the standby and the catalog. Each bit of the
+    /// mask blocks one entry of `DIRECTIONS`.
     Cut(u8, Span),
     /// No host reaches the catalog.
     CatalogDown(Span),
-    /// Commits take seconds.
+    /// The target's disk commits no records for this time.
     SlowDisk(Target, Span),
     /// All links between the hosts are closed.
     ResetLinks,
+    /// The primary is asked to hand over to its standby.
     HandOver,
 }
 

@@ -15,8 +15,8 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Records the start of a primary, and checks that it has every acknowledged record and its
-    /// files.
+    /// Records the start of a primary. Checks that the primary's disk has every acknowledged
+    /// record, and every file that the journal references.
     pub fn start_primary(&mut self, process: u64, disk: &Disk) -> Result<(), Finding> {
         self.check_disk("nothing_lost", disk)?;
         self.latest_primary = (process, disk.journal.clone());
@@ -51,8 +51,9 @@ impl History {
         Ok(())
     }
 
-    /// Checks that a disk has every acknowledged record and its files. Applies to the primary, and
-    /// to the mirror that the catalog lists as in sync.
+    /// Checks that a disk has every acknowledged record, and every file that its journal
+    /// references. This must hold for the primary, and for the standby that the catalog lists as in
+    /// sync. A missing record is reported under the name `checker`.
     pub fn check_disk(&self, checker: &'static str, disk: &Disk) -> Result<(), Finding> {
         if !disk.journal.starts_with(&self.acknowledged) {
             let (on_disk, acknowledged) = (disk.journal.len(), self.acknowledged.len());

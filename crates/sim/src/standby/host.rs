@@ -1,5 +1,9 @@
 //! Hosts in the standby chaos tests: process starts and crashes, and a model of the primary's event
 //! loop.
+//!
+//! The primary is the active master. It appends random journal records that reference or release
+//! files, and replicates them to a standby. A mutant is a deliberate bug that the tests must
+//! detect.
 
 use std::collections::BTreeSet;
 
@@ -45,6 +49,7 @@ pub(super) struct PrimaryProcess {
     pub unwritten: Vec<Record>,
     /// The number of acknowledged records.
     acknowledged: usize,
+    /// The changes that the standby has not confirmed yet.
     pub backlog: Option<Backlog>,
     pub sender: Option<Sender>,
     /// The files held by the standby that connected last.
@@ -127,6 +132,7 @@ impl World {
         host.disk.journal.extend(&unwritten[..kept]);
     }
 
+    /// Advances a host's process by one step, or restarts the process when its downtime is over.
     pub fn tick(&mut self, host: usize) -> Result<(), Finding> {
         let disk = &self.hosts[host].disk;
         let skips_catalog_check =
@@ -233,6 +239,7 @@ impl World {
         else {
             return Ok(());
         };
+        // The position of the last appended record, which may not be on disk yet.
         let last = Lsn(disk.last().0 + primary.unwritten.len() as u64);
         let mut outputs = Vec::new();
         primary
@@ -298,6 +305,7 @@ impl World {
         }
     }
 
+    /// Acknowledges the records that are on disk and within the limit set by the state machine.
     fn acknowledge(&mut self, host: usize) -> Result<(), Finding> {
         let Host {
             disk,
@@ -314,6 +322,7 @@ impl World {
             backlog.release(confirmed);
         }
         let is_blocked = primary.machine.standby_state() == Some(StandbyState::Blocking);
+        // Two mutants acknowledge records without waiting for the standby.
         let is_unlimited = self.mutant == Some(StandbyMutant::AcknowledgeBeforeMirror)
             || is_blocked && self.mutant == Some(StandbyMutant::AloneWithoutCatalog);
         let limit = if is_unlimited {

@@ -1,5 +1,9 @@
 //! Simulates replication for the standby chaos tests: the primary's sender, and the standby process
 //! that mirrors the primary's journal and files.
+//!
+//! The standby connects and says what it already has. The primary answers with `Start`, then sends
+//! a snapshot if necessary, and then each change as a `Step`. The standby's copy is called a
+//! mirror. A mutant is a deliberate bug that the tests must detect.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +33,8 @@ enum Stage {
     /// Waiting for the journal to reach this position before taking a snapshot. The set holds the
     /// files that the standby already has.
     AwaitingJournal(Lsn, BTreeSet<Digest>),
-    /// The snapshot's records have been read. The missing files and the records are sent next.
+    /// Holds the snapshot's records, and the files that the standby already has. The missing files
+    /// and the records are sent next.
     SendingSnapshot(Vec<Record>, BTreeSet<Digest>),
     SendingChanges(Cursor),
 }
@@ -59,6 +64,7 @@ pub(super) struct StandbyProcess {
     /// The mirror and the epoch that the primary has announced on this link.
     pub start: Option<(MirrorId, Epoch)>,
     pub unwritten: Vec<Record>,
+    /// The number of messages received on this link, not counting signals such as heartbeats.
     items_received: u64,
 }
 
@@ -240,6 +246,7 @@ impl World {
         }
         standby.items_received += u64::from(!matches!(message, Message::Signal(_)));
         match message {
+            // An older epoch means that the sender has been replaced as the primary.
             Message::Start(_, epoch) if epoch < disk.epoch() => self.disconnect_from_primary(host),
             Message::Start(mirror, epoch) => standby.start = Some((mirror, epoch)),
             Message::Signal(Signal::Heartbeat) => {
@@ -260,10 +267,10 @@ impl World {
                 );
             }
             Message::Snapshot(journal) => {
-                let (mirror, _) = standby.start.expect("the start comes first");
+                let (mirror, _) = standby.start.expect("`Start` precedes the snapshot");
                 (disk.id, disk.role, disk.journal) =
                     (CopyId(self.rng.next()), Role::Mirror(mirror), journal);
-                let copy = local_copy(disk).expect("a snapshot has the primary's start");
+                let copy = local_copy(disk).expect("a snapshot has at least one record");
                 return self.step_standby(host, StandbyInput::Installed(copy));
             }
             Message::Closed => self.disconnect_from_primary(host),
@@ -272,6 +279,7 @@ impl World {
         Ok(())
     }
 
+    /// Passes a catalog answer to a standby. The mutant falsely lists the standby as in sync.
     pub fn answer_standby(
         &mut self,
         host: usize,

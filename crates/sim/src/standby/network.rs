@@ -15,10 +15,13 @@ pub(super) const CATALOG: usize = HOSTS;
 
 #[derive(Clone, Debug)]
 pub(super) enum Message {
+    /// A standby asks for replication, giving its journal position and the files that it has.
     Request(Option<MirrorPosition>, BTreeSet<Digest>),
     Progress(Progress),
+    /// The primary accepts the request, giving the ID of the standby's copy and the current epoch.
     Start(MirrorId, Epoch),
     Signal(Signal),
+    /// One replicated change: a journal record, a new file or a file deletion.
     Step(Step),
     Snapshot(Vec<Record>),
     /// The other end has closed the link.
@@ -29,7 +32,9 @@ pub(super) enum Message {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stream {
     ToPrimary,
+    /// Heartbeats and other control messages to the standby.
     Signals,
+    /// Replicated data to the standby.
     Items,
 }
 

@@ -1,5 +1,8 @@
 //! The event loop of a standby chaos test. It advances time, delivers messages, runs the catalog
 //! and injects faults.
+//!
+//! The test checks failover from a primary master to a standby, which keeps a copy of the journal
+//! called a mirror. The catalog records which disk is the primary's, and which mirror is in sync.
 
 use muster_catalog::{Directory, Proposal};
 use muster_proto::catalog::{CatalogCommand, CommandId, CommandReply, Key, Value};
@@ -69,6 +72,7 @@ impl World {
             catalog: Directory::default(),
             applied_commands: 0,
         };
+        // Upgrade the new catalog to the current command version, one version at a time.
         for version in 2..=muster_catalog::COMMAND_VERSION {
             world.apply(
                 PeerRole::User,
@@ -90,6 +94,7 @@ impl World {
         })
     }
 
+    /// Injects all faults, waits for recovery, and checks that records are acknowledged again.
     fn run_to_end(&mut self) -> Result<(), Finding> {
         self.start_primary(0, None)?;
         self.run_until(FAULTS_END + WARM_UP + FAULT_TIME_MAX)?;
@@ -124,6 +129,7 @@ impl World {
             };
             self.now = now;
             self.counts.events += 1;
+            // If the event is for a paused host, postpone the event until the pause ends.
             let host = match &event {
                 Event::Tick(host) | Event::Answer((host, _), _) => Some(*host),
                 Event::Deliver(link, stream) => Some(self.network.ends(*link, *stream).1),
@@ -162,7 +168,7 @@ impl World {
                     .network
                     .queue(link, stream)
                     .pop_front()
-                    .expect("each message has its event");
+                    .expect("each `Deliver` event has a queued message");
                 if stream == Stream::ToPrimary {
                     self.receive_at_primary(to, link, message)
                 } else {
@@ -211,6 +217,7 @@ impl World {
                 Event::Answer(caller, CatalogAnswer::Failed),
             );
         }
+        // Half of the calls that time out are lost, and the other half arrive late.
         if is_awaited || self.rng.permille(500) {
             self.events
                 .schedule(at, Event::Call(caller, call, is_awaited));
@@ -251,6 +258,7 @@ impl World {
         CatalogAnswer::Found(self.catalog_entry())
     }
 
+    /// Applies a command to the catalog in a new session. Opening the session is a command too.
     fn apply(&mut self, role: PeerRole, command: CatalogCommand) -> CommandReply {
         let requester = Peer {
             role,
@@ -333,9 +341,9 @@ impl World {
                 let is_only_copy =
                     !(0..HOSTS).any(|other| other != host && self.may_be_primary(other));
                 self.crash(host, duration);
-                // If this disk has the only complete journal, erase it in only 5 % of cases, so
-                // that most tests can recover. The other tests verify that a stale standby never
-                // takes over.
+                // If this disk has the only complete journal, erase the disk in only 5 % of cases,
+                // so that most tests can recover. Those 5 % verify that a stale standby never takes
+                // over.
                 if !is_only_copy || self.rng.permille(50) {
                     self.hosts[host].disk = Disk::empty(CopyId(self.rng.next()));
                 }
@@ -345,6 +353,8 @@ impl World {
                 self.hosts[host].paused_until = now + duration;
             }
             Fault::Cut(bits, duration) => {
+                // Maps the indexes in `DIRECTIONS` to hosts. Index 2 is unused, because `CATALOG`
+                // is 3.
                 let ends = [
                     self.host_of(Target::Primary),
                     self.host_of(Target::Standby),

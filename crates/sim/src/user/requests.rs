@@ -18,10 +18,12 @@ use crate::chaos_task::{CORRECTION, digest_from_seed, path};
 const RETRY_DELAY: Span = Span::secs(1);
 
 /// The maximum number of task ranges that a user watches individually. With more ranges, the user
-/// watches all tasks. Chaos tests stay below this limit, because a master that is restored from a
-/// backup can lose individual submits.
+/// watches all tasks.
+///
+/// Chaos tests stay below this limit. Their users need separate ranges, because restoring a master
+/// from a backup can lose individual submits.
 pub(super) const SEPARATE_RANGES_MAX: usize = 256;
-/// A cancellation also targets this many task numbers after the last task of each submit.
+/// A cancellation also targets this many task IDs after the last task of each submit.
 const NEIGHBOURS: u64 = 8;
 
 impl User {
@@ -52,6 +54,7 @@ impl User {
                     .filter(|task| task % divisor == remainder)
                     .map(TaskId);
                 let ranges: Vec<_> = chosen.map(|task| (task, task)).collect();
+                // Vary the kind of request, so that tests cover all three ways to cancel.
                 match remainder % 4 {
                     0 => self.send(CancelTasks { ranges }, out),
                     2 => self.send(CancelWaiting { ranges }, out),
@@ -90,6 +93,7 @@ impl User {
             self.resubmit_at = Some(now + RETRY_DELAY);
             return;
         };
+        // The request is answered. If it created no tasks, there is nothing to track.
         let (Some(Frame::Submit(submit)), 1..) = (self.unanswered.take(), count) else {
             return;
         };
@@ -228,13 +232,13 @@ impl User {
         self.repeat_request(out);
     }
 
-    /// Returns the number of the user's `n`-th task.
+    /// Returns the ID of the user's `n`-th task, counting from 1 across all submits.
     fn nth_task(&self, n: u64) -> TaskId {
         let submit_index = self.task_counts.partition_point(|count| *count < n);
         let (_, last) = self
             .submits
             .get(submit_index)
-            .expect("a script refers to earlier submits");
+            .expect("a dependency refers to an already submitted task");
         TaskId(last.0 - (self.task_counts[submit_index] - n))
     }
 }
@@ -252,8 +256,9 @@ fn corrected_body(body: &TaskBody) -> TaskBody {
     body
 }
 
-/// Adds a shared input to a template whose `submit` field identifies its submit. Any other template
-/// stays unchanged, because only its contents identify the submit.
+/// Returns a copy of a template with an extra shared input, which simulates a correction by the
+/// user. A template without a submit ID stays unchanged. Its submit is recognised only by the
+/// template's contents, so the contents must not change.
 fn corrected_template(template: &Template) -> Arc<Template> {
     let mut template = template.clone();
     template

@@ -101,7 +101,8 @@ impl LimitCase {
     }
 
     /// Generates the workload's tasks in layers. Each task of a later layer reads outputs of the
-    /// previous layer.
+    /// previous layer. `tasks` overrides the total number of tasks. A `FoundJob` is one task in the
+    /// format of a job list.
     pub fn layers(self, tasks: Option<u32>, seed: u64) -> Vec<Vec<FoundJob>> {
         let (default_count, depth, mean_ms, bytes) = match self {
             LimitCase::Flat | LimitCase::Foremen => (6_000, 1, 500, 0),
@@ -118,6 +119,7 @@ impl LimitCase {
             bytes: Some(bytes),
         };
         let jobs = Vec::from_iter((0..count).map(|number| {
+            // Read from two tasks of the previous layer: the same position, and a random one.
             let mut inputs = match (number / width).checked_sub(1) {
                 Some(layer) => [number - width, layer * width + rng.below(width)]
                     .map(|task| file(format!("out{task}")))

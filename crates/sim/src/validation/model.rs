@@ -1,4 +1,6 @@
 //! Builds the simulator scenario for a validation workload, from parameters measured on the host.
+//! Validation runs the same sleeping tasks on real processes and in the simulator, and compares the
+//! results.
 
 use muster_proto::outcome::{ResourceUsage, ReturnedFile, RunResult};
 use muster_proto::task::{FileRef, OutputLocation};
@@ -92,7 +94,7 @@ impl Model {
         let wall = length + self.task_overhead;
         let output = |own_bytes| {
             ReturnedFile::new(
-                RelPath::new(OUTPUT).expect("a word is a path"),
+                RelPath::new(OUTPUT).expect("the output name is a valid path"),
                 FileRef {
                     digest: Digest(*blake3::hash(format!("output {n}").as_bytes()).as_bytes()),
                     bytes: output_bytes(own_bytes, length),
@@ -161,6 +163,7 @@ fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String
 fn eviction_keys(workload: &Workload, worker: usize, restart_delay: Span) -> String {
     let kill = workload.kills.iter().find(|(killed, _)| *killed == worker);
     kill.map_or_else(String::new, |(_, at)| {
+        // The worker first starts after a queue wait of `restart_delay`.
         let lifetime = SUBMIT_AT + *at - restart_delay;
         format!(
             "queue = \"{}us\"\neviction = \"{}us\"\nstays = \"1d\"\n",
@@ -196,7 +199,7 @@ mod tests {
             let workload = Workload::new(kind, None, 0);
             let Ok(tasks) = WorkloadTasks::new(&workload, |_, _| Ok::<_, Infallible>(()));
             let model = Model::new(&workload, &HOST, |n| format!("site-{n}"));
-            let report = model.run(&tasks, 0).expect("a scenario");
+            let report = model.run(&tasks, 0).expect("the scenario is valid");
             let losses: u64 = report.losses.values().sum();
             let total_sleep_s: f64 = workload
                 .lengths
@@ -228,7 +231,7 @@ mod tests {
                     Err(format!("no trace is called {file}"))
                 }
             };
-            let scenario = Scenario::load(toml, &[], &mut read).expect("a scenario");
+            let scenario = Scenario::load(toml, &[], &mut read).expect("the scenario is valid");
             assert_eq!(scenario.pools.len(), WORKERS as usize);
         }
     }

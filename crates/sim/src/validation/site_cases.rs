@@ -28,6 +28,7 @@ pub struct SiteCase {
 struct Submit {
     /// Additional TOML keys for the submit's `[[work]]` table.
     keys: &'static str,
+    /// The delay after the workload's start, in seconds.
     after_s: u64,
     tasks: u32,
     /// The values from which each task's core count is drawn.
@@ -187,6 +188,7 @@ impl Submit {
         }
         let row = |mib: u64| {
             let run_ms = if self.is_sorted {
+                // Quadratic growth, from 50 ms at 100 MiB to 20 s at 2,000 MiB.
                 mib * mib / 200
             } else {
                 rng.between(2_000, 4_000)

@@ -81,7 +81,8 @@ pub fn template(category: String) -> Template {
     }
 }
 
-/// Returns the size of a task's output, which is a copy of its input followed by its sleep time.
+/// Returns the size of a task's output. The output is a copy of the task's own input, followed by
+/// the sleep time as text and a newline.
 pub fn output_bytes(own_bytes: u64, length: Span) -> u64 {
     own_bytes + seconds(length).len() as u64 + 1
 }
@@ -94,7 +95,7 @@ fn command(seconds: &str, has_files: bool) -> Argv {
     } else {
         Argv::new(&["/bin/sleep", seconds])
     };
-    argv.expect("a few short words without NUL")
+    argv.expect("the arguments are short and contain no NUL byte")
 }
 
 /// Formats a duration as the argument of `sleep`.

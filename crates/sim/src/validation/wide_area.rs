@@ -47,6 +47,7 @@ struct Step {
     /// Each task's dependency on its counterpart in the previous step.
     dependency_kind: Option<DependencyKind>,
     input_bytes: Option<u64>,
+    /// The size in bytes of each task's output, and where the output is stored.
     output: Option<(u64, OutputLocation)>,
 }
 
@@ -281,7 +282,7 @@ mod tests {
         for shape in WorkShape::ALL {
             let Ok(work) = shape.work(&host, |_, _| Ok::<_, Infallible>(()));
 
-            let seconds = predict_seconds(&work, &host, link).expect("a scenario");
+            let seconds = predict_seconds(&work, &host, link).expect("the scenario is valid");
 
             let ratio = seconds / shape.least_time(link).as_secs_f64();
             assert!((1.0..1.35).contains(&ratio), "{shape:?}: {ratio}");

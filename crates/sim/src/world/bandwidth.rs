@@ -1,8 +1,9 @@
-//! Shares bandwidth among transfers, with max-min fairness over all links on their paths.
+//! Shares bandwidth among transfers with max-min fairness. A channel is one direction of a network
+//! link, and a path is the set of channels that a transfer crosses.
 //!
-//! All rates rise together until a link is saturated. The transfers on that link then keep their
-//! rates, and the other rates continue to rise. No transfer can become faster without slowing down
-//! an equally slow or slower transfer.
+//! All rates rise together until a channel is saturated. The transfers on that channel then keep
+//! their rates, and the other rates continue to rise. No transfer can become faster without slowing
+//! down an equally slow or slower transfer.
 //!
 //! Transfers with the same path have the same rate. Each path therefore counts *virtual bytes*: how
 //! much a single transfer on it would have received so far. A transfer of `n` bytes that starts at
@@ -56,14 +57,14 @@ pub struct Bandwidth {
     path_indices: BTreeMap<Path, usize>,
     /// Free indices in `paths`.
     free_indices: Vec<usize>,
-    /// The next completion of each path.
+    /// When each path's next transfer completes, with the index of the path.
     completions: BTreeSet<(Time, usize)>,
     /// Channels whose transfers have changed since the rates were last computed.
     changed: Vec<ChannelId>,
     /// When the files queued by `start_in_order` will have been sent, assuming no other traffic.
     /// Keyed by path and by the order of magnitude of the file size.
     order_ends: BTreeMap<(Path, u32), Time>,
-    /// The number of rate computations so far.
+    /// The number of rate computations ("rounds") so far.
     round: u64,
 }
 
@@ -282,7 +283,8 @@ impl Bandwidth {
         limited.sort_unstable_by(|a, b| b.cmp(a));
         // Process channels in order of increasing fair share. Assigning a rate can raise the share
         // of other channels, but never lowers it. An outdated heap entry is therefore reinserted
-        // with its new share.
+        // with its new share. The heap holds the bits of each share, which sort like the
+        // non-negative floats themselves.
         let mut shares: BinaryHeap<Reverse<(u64, ChannelId)>> = channels
             .iter()
             .map(|channel| Reverse((self.share_of(*channel).to_bits(), *channel)))
@@ -296,6 +298,7 @@ impl Bandwidth {
                 shares.push(Reverse((current_share.to_bits(), channel)));
                 continue;
             }
+            // A path whose rate limit is below the fair share gets exactly its limit.
             if let Some((max, path)) = limited.last().copied()
                 && (max as f64) < current_share
             {

@@ -15,6 +15,7 @@ use crate::actor::{ActorId, LocalEffect, Observation, Observer, RoleStateMachine
 pub(super) struct DiskStall {
     /// When the current stall ends, or `None` if the disk is healthy.
     until: Option<Time>,
+    /// Whether the process has noticed the stall.
     is_noticed: bool,
     delayed: Vec<ScheduledEvent>,
 }

@@ -1,5 +1,8 @@
-//! Performs the outputs of state machines in order. A gated output waits until its journal record
-//! is durable.
+//! Performs the outputs of simulated state machines in order.
+//!
+//! An output can have a gate: a journal position (`Lsn`) that must be durable before the output is
+//! performed. For example, a master acknowledges a submit only after the submit's record is on
+//! disk.
 
 use muster_proto::machine::{Gate, Output};
 use muster_proto::wire::Frame;
@@ -52,6 +55,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     fn append_record(&mut self, actor: ActorId, record: Vec<u8>) {
+        // There is one copy, unless an injected bug drops or duplicates the record.
         let copies = self.record_copies(actor);
         let journal = &mut self.actors[actor.0].journal;
         for _ in 1..copies {
@@ -77,6 +81,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
+    /// Completes an fsync, starts the next one, and performs the outputs that no longer must wait.
     pub(super) fn fsync_done(&mut self, actor: ActorId, incarnation: u32) {
         if self.process(actor, incarnation).is_none() {
             return;

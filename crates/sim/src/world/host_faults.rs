@@ -73,8 +73,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Returns whether `listener` accepts the new connection from `dialler`.
     ///
-    /// Another process may already be connected under the dialler's name. If its connection is
-    /// alive, the dialler is rejected and renamed. Otherwise that old connection is closed.
+    /// Another process may already be connected under the dialler's name. If that older connection
+    /// is alive, the dialler is rejected and renamed. Otherwise the older connection is closed.
     pub(super) fn admit_name(&mut self, conn: ConnId, dialler: ActorId, listener: ActorId) -> bool {
         if !self.has_shared_names {
             return true;
@@ -82,6 +82,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let name = self.actors[dialler.0].details.spec.peer.clone();
         for older in self.connections_with_same_name(&name, dialler, listener) {
             let endpoint = self.network.get(older);
+            // Endpoint 1 is the listener's end. It is silent while it receives no packets.
             let is_alive = endpoint.is_some_and(|older| !older.endpoints[1].is_silent);
             if is_alive && !self.has_mutant(Mutant::PushOffNamesake) {
                 self.close_endpoint(conn, ConnectionSide::Listener, CloseMode::Notify);
@@ -108,6 +109,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let (network, actors) = (&mut self.network, &self.actors);
         let has_same_name = |conn: &ConnId| {
             network.get(*conn).is_some_and(|connection| {
+                // Endpoint 0 is the dialler's end, and endpoint 1 is the listener's end.
                 let other = connection.endpoints[0].actor;
                 let is_open = matches!(connection.endpoints[1].state, EndpointState::Open(_));
                 is_open && other != dialler && actors[other.0].details.spec.peer == *name

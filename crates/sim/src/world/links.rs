@@ -1,7 +1,10 @@
 //! Opens and closes connections between simulated processes, and delivers their frames.
 //!
+//! A connection has two endpoints: the dialer (index 0) and the listener (index 1). A link is one
+//! process's handle for a connection.
+//!
 //! A direction of a connection is "cut" while a network partition blocks it. An endpoint is
-//! "silent" while it receives no packets, and closes if that lasts for `IDLE_TIMEOUT`.
+//! "silent" while it receives no packets, and closes after `IDLE_TIMEOUT` of silence.
 
 use muster_proto::machine::{FetchResult, Input, Relation};
 use muster_proto::peer::Role;
@@ -407,6 +410,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let end = &mut connection.endpoints[side as usize];
         end.is_silent = is_now_silent;
+        // A new number invalidates the idle timer of any earlier silence.
         end.silence_no += 1;
         let silence_no = end.silence_no;
         if is_now_silent {

@@ -33,7 +33,7 @@ pub enum Mutant {
     KeepTorn,
     /// Stale frames from an old epoch are accepted as if they had the current epoch.
     IgnoreEpoch,
-    /// Reports that a child repeats on a new link are lost.
+    /// Reports that a child resends after reconnecting are lost.
     LoseInventoryReports,
     /// Some reports of workers are lost although the link is up.
     DropReport,
@@ -160,6 +160,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     ) -> Option<Frame> {
         match (self.config.mutant, &mut frame) {
             (Some(Mutant::LoseRedelivery), Frame::Outcomes(_)) => {
+                // Link 1 is a user's first connection. Drop outcomes on all later links.
                 (self.role_of(to) != Role::User || link == LinkId(1)).then_some(frame)
             }
             (Some(Mutant::IgnoreCancel), Frame::Cancel(_)) => {
@@ -215,6 +216,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     if let AttemptEnd::Ran(ran) = &mut report.end
                         && ran.result == Err(Failure::Exit(EXIT_NOT_FOUND))
                     {
+                        // Pretend that the task has used up its moves to other hosts.
                         Arc::make_mut(ran).moves = MOVES_MAX;
                     }
                 }
@@ -235,6 +237,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             }
             (Mutant::SizeByAnyWorker, Role::Master, Frame::Offer(offer)) => {
                 for worker in &mut offer.featured {
+                    // Pretend that every worker has the licence that some tasks need.
                     worker.features.insert(LICENCE.to_owned());
                 }
             }
@@ -263,7 +266,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Changes a journal before a process starts on it.
+    /// Applies `ForgetRetries` before a master starts, by replacing each journal record of a failed
+    /// attempt with a record that has no effect.
     pub(super) fn mutate_journal(&mut self, actor: ActorId) {
         if !self.has_mutant(Mutant::ForgetRetries)
             || self.role_of(actor) != Role::Master
@@ -294,7 +298,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.has_mutant(Mutant::PinInputs) && self.parents(source).contains(&actor)
     }
 
-    /// Called after contents were stored and reported.
+    /// Applies `ForgetPinned`. Called after a file was stored and reported to the state machine.
     pub(super) fn content_stored(&mut self, actor: ActorId, digest: Digest) {
         if self.has_mutant(Mutant::ForgetPinned)
             && self.role_of(actor) == Role::Worker
@@ -304,7 +308,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Called before an actor learns that a link is lost.
+    /// Applies `SkipGrace` by advancing the clock. Called before an actor learns that a link is
+    /// lost.
     pub(super) fn link_about_to_drop(&mut self, actor: ActorId) {
         if self.has_mutant(Mutant::SkipGrace) {
             self.actors[actor.0].clock.offset += BEYOND_EVERY_GRACE;
@@ -313,7 +318,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 }
 
 /// Removes part of an assigned task's saved progress. The checkpoint's files are still staged, but
-/// under names that the program does not read.
+/// where the program does not read them: under the name `unused`, or in the `stderr` field.
 fn mutate_body(mutant: Mutant, body: &mut TaskBody) {
     let Some(progress) = &mut body.progress else {
         return;

@@ -1,4 +1,7 @@
 //! Simulates transfers of large files between the workers of a site.
+//!
+//! The workers' parent arranges all workers that want a file in a broadcast tree. A worker first
+//! tries its upstream peers in that tree, and fetches from the parent as a last resort.
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -52,6 +55,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Some(channels) = details.peer_channel {
             return Some(channels);
         }
+        // A worker has parent links only if bandwidth is modelled.
         details.spec.parent_links.first()?;
         let channels = self.add_channels(details.spec.peer_bytes_per_s);
         self.actors[worker.0].details.peer_channel = Some(channels);

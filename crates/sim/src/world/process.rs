@@ -1,4 +1,5 @@
-//! Starts, kills, pauses and resumes processes, and cuts and heals links.
+//! Injects faults and operator actions into the simulated world. Starts, kills, pauses and resumes
+//! processes, cuts and heals links, and backs up, restores or damages disks.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,11 +19,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn start_process(&mut self, actor: ActorId) {
         let now = self.local_time(actor);
         self.mutate_journal(actor);
+        // This injected bug replays a partly written record as if it were complete.
         let keeps_torn = self.has_mutant(Mutant::KeepTorn);
         let host = &mut self.actors[actor.0];
         if host.process.is_some() {
             return;
         }
+        // Records that survived the crash without an fsync are durable from now on.
         for record in host.journal.unsynced_survivors() {
             self.observer
                 .observe(self.now, &Observation::RecordDurable { actor, record });
@@ -180,7 +183,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Removes contents from a host's store. Its process does not notice.
+    /// Removes files from a host's store without notifying the host's process.
     pub fn lose_contents(&mut self, actor: ActorId, digests: &[Digest]) {
         self.actors[actor.0]
             .details

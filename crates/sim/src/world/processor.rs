@@ -63,6 +63,7 @@ impl Processor {
     /// Returns when the event loop's current turn ends, or `Time(0)` if the CPU is at most 1 ms
     /// behind. Such short turns are not simulated, because they would not make batches larger.
     pub fn turn_end(&self, now: Time) -> Time {
+        // `channels` is set only if the world simulates CPU costs.
         let is_behind = self.channels.is_some() && self.busy_until > now + Span::millis(1);
         if is_behind { self.busy_until } else { Time(0) }
     }
@@ -149,6 +150,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let (is_idle, task_cost_override) =
             (processor.busy_until < self.now, host.details.spec.task_cost);
         processor.add_work(self.now, (task_cost_override.0 * tasks / 2) as f64);
+        // The host's own cost per task, charged above, replaces the configured cost per task.
         let tasks = if task_cost_override == Span::ZERO {
             tasks
         } else {

@@ -1,4 +1,8 @@
 //! Starts, queues, kills and finishes runs: the simulated executions of attempts on workers.
+//!
+//! A worker can queue a run behind another run, to start as soon as that run's slot is free.
+//! Recalling a run withdraws it from this queue. Tasks from a scenario behave as their `TaskModel`
+//! says, and the tasks of chaos tests behave as `chaos_task` says.
 
 use std::collections::VecDeque;
 
@@ -15,7 +19,7 @@ use crate::world::{ScheduledEvent, World};
 
 /// Maximum delay of a kill, in microseconds.
 const KILL_US_MAX: u64 = 300_000;
-/// Maximum delay of withdrawing a queued run, in microseconds.
+/// Maximum delay of recalling a queued run, in microseconds.
 const RECALL_US_MAX: u64 = 1_000;
 /// Maximum delay of reading a run's live output, in microseconds.
 const READ_OUTPUT_US_MAX: u64 = 100_000;
@@ -104,7 +108,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Removes a running run.
+    /// Removes a run that has started.
     fn remove_run(
         &mut self,
         actor: ActorId,
@@ -127,6 +131,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.execute_run(actor, first);
     }
 
+    /// Finishes a run, unless a raised time limit has moved the run's end to a later time.
     pub(super) fn run_done(&mut self, actor: ActorId, incarnation: u32, run: u64) {
         if self
             .extended_ends
@@ -227,8 +232,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 .stop_after
                 .map_or(elapsed, |existing| existing.min(elapsed)),
         );
-        // Schedule a new `RunDone` event. The original event does not fire earlier, and is ignored
-        // because the run has been removed by then.
+        // Schedule a new `RunDone` event, which removes the run. The run's original `RunDone` event
+        // then has no effect.
         let end = if is_scenario_task {
             now
         } else {

@@ -1,4 +1,5 @@
-//! The events in the simulator's queue.
+//! The events in the simulator's queue. An actor is a simulated host, a fetch is a file download,
+//! and a run is one execution of a task on a worker.
 
 use muster_proto::AttemptId;
 use muster_proto::outcome::Loss;
@@ -18,6 +19,7 @@ pub(super) enum ScheduledEvent {
     Dial {
         actor: ActorId,
         incarnation: u32,
+        /// The index of the parent to connect to.
         dial: usize,
     },
     PacketArrived {
@@ -27,6 +29,7 @@ pub(super) enum ScheduledEvent {
     IdleTimeout {
         conn: ConnId,
         side: ConnectionSide,
+        /// Identifies the period without packets that started this timer.
         silence_no: u32,
     },
     FsyncDone {
@@ -60,16 +63,19 @@ pub(super) enum ScheduledEvent {
         incarnation: u32,
         run: u64,
     },
+    /// A request to withdraw a queued run takes effect.
     RecallDone {
         actor: ActorId,
         incarnation: u32,
         run: u64,
     },
+    /// A worker has read a run's live output.
     OutputRead {
         actor: ActorId,
         incarnation: u32,
         request: Box<OutputRead>,
     },
+    /// A foreman has read a file from its site's storage.
     DataRead {
         actor: ActorId,
         incarnation: u32,
@@ -86,6 +92,7 @@ pub(super) enum ScheduledEvent {
         incarnation: u32,
         event: Box<muster_proto::machine::StoreEvent>,
     },
+    /// A disk stall is noticed, or ends.
     CheckDisk {
         actor: ActorId,
     },
@@ -95,6 +102,7 @@ pub(super) enum ScheduledEvent {
     Resume {
         actor: ActorId,
     },
+    /// A one-way network partition ends.
     Heal {
         from: ActorId,
         to: ActorId,

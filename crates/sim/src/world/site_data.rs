@@ -33,6 +33,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// after the write of a later attempt.
     pub(super) fn write_data(&mut self, actor: ActorId, request: Box<WriteRequest>) {
         let incarnation = self.actors[actor.0].incarnation;
+        // One write in twenty can be very slow.
         let delay_max_us = if self.rng.permille(50) {
             20 * READ_US_MAX
         } else {
@@ -64,6 +65,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
+    /// Stores the requested version of a file, unless the stored version takes precedence.
     fn write_file(&mut self, actor: ActorId, request: &WriteData) -> Result<(), WriteFailure> {
         let Some(write) = &request.write else {
             return Ok(());
@@ -74,6 +76,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         {
             return Ok(());
         }
+        // Fail if the contents are missing. The injected bug `SkipRelay` reports success instead.
         if !write.sender_has_file
             || !self.actors[actor.0]
                 .details
@@ -101,6 +104,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 request.path.clone(),
             );
             let written = self.storage.get(&storage_key(&DataPlace { site, path }));
+            // A file that no task has written is generated from its path.
             let file = written.map_or_else(|| site_data(&request.path), |version| version.file);
             self.put_content(actor, file.digest, file.bytes);
             self.actors[actor.0]

@@ -25,12 +25,14 @@ use crate::chaos_task::digest_from_seed;
 pub(super) struct StoreState {
     /// The files that would be lost in a power cut.
     pub unsynced: BTreeSet<Digest>,
-    /// No transfer starts before this time. The real driver also pauses after the disk was full.
+    /// No transfer starts before this time. Like the real driver, a store pauses its transfers
+    /// after a disk-full error.
     pub paused_until: Time,
     /// The total file size of the largest task so far.
     task_bytes_max: u64,
     /// The files read from the site's data directories. They use no space in the store.
     pub site_data: BTreeSet<Digest>,
+    /// The templates received so far, for computing the total file size of a task.
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
     /// The contents of the files that the state machine has saved.
     saved: BTreeMap<Digest, Vec<u8>>,

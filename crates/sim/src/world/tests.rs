@@ -1,7 +1,8 @@
 //! Tests of the simulated world with a minimal state machine.
 //!
 //! The tests search a log with lines such as `0 link down`, in which actor 0 is the master and
-//! actor 1 is the worker. A cut is a network partition in one direction.
+//! actor 1 is the worker. The line `1 left` means that the worker sent a frame. A cut is a network
+//! partition in one direction. A gated frame waits until its journal record is durable.
 
 use muster_proto::machine::{Deadline, FetchResult, Gate, Machine, Urgency};
 use muster_proto::peer::Role;
@@ -310,6 +311,7 @@ impl Machine for TestMachine {
                     epoch: Epoch(1),
                     n: 1,
                 };
+                // Send the number as the task ID of a `Started` frame.
                 let attempts = vec![(TaskId(self.last_number), attempt_no)];
                 let frame = Frame::Started(Started {
                     master: MasterId(1),
@@ -379,6 +381,7 @@ impl Observer for EventRecorder {
                 frame: Frame::Started(started),
                 ..
             } => {
+                // The first task ID is the number that `TestMachine` sent.
                 format!("{} came {}", to.0, started.attempts[0].0.0)
             }
             Observation::RecordDurable { actor, .. } => format!("{} durable", actor.0),

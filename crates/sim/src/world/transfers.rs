@@ -1,5 +1,11 @@
-//! Simulates file transfers between content stores. A transfer either shares bandwidth-limited
-//! channels with other transfers, or runs at a fixed rate if the simulation has no channels.
+//! Simulates file transfers between content stores.
+//!
+//! A fetch is one process's download of a file. In this module, `actor` downloads, and `source` or
+//! `peer` sends. A worker may try other workers as sources before its parent. A large file is
+//! streamed: a process forwards the file while still receiving it.
+//!
+//! A channel is one direction of a network link. A transfer either shares its channels with other
+//! transfers, or runs at a fixed rate if the simulation has no channels.
 
 use muster_proto::limits::PUSHED_BYTES_MAX;
 use muster_proto::limits::{DISTANT_RTT_MIN, WINDOW_BYTES_MAX};
@@ -12,7 +18,7 @@ use crate::network::Route;
 use crate::world::bandwidth::{ChannelId, Path};
 use crate::world::{Fetch, Host, LinkChannels, ScheduledEvent, World};
 
-/// The interval at which a fetch checks whether its source has the contents.
+/// The interval at which a fetch checks whether its source has the file.
 const SOURCE_RETRY: Span = Span::millis(20);
 /// Round trips before a peer worker starts sending: one each for the list of sources, the handshake
 /// and the request.
@@ -56,6 +62,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .gated_effects
             .retain(|(_, effect)| !effect.deletes(digest));
         let mut in_progress = process.fetches.values();
+        // Skip the search for a duplicate if invariant checks are turned off.
         let is_checked = self.config.check_interval < u64::MAX;
         let is_duplicate =
             is_checked && in_progress.any(|fetch| (fetch.link, fetch.digest) == (link, digest));
@@ -213,6 +220,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let (lower, upper) = (&self.actors[lower.0], &self.actors[upper.0]);
         upper.processor.as_ref()?;
+        // A master's own latency is the minimum for its foremen and workers, but not for users.
         let has_latency_floor = upper.role == Role::Master && lower.role != Role::User;
         Some(lower.details.spec.latency_us.max(if has_latency_floor {
             upper.details.spec.latency_us
@@ -461,6 +469,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
+    /// Handles the end of a transfer: finishes the fetch, waits, or tries the next source.
     pub(super) fn fetch_done(&mut self, actor: ActorId, incarnation: u32, fetch: u64) {
         let Some(pending) = self
             .process(actor, incarnation)
@@ -623,14 +632,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 }
 
 impl<B: RoleStateMachine> Host<B> {
-    /// Returns whether contents are being fetched.
+    /// Returns whether this host is fetching the file.
     fn is_fetching(&self, digest: Digest) -> bool {
         let process = self.process.iter();
         let mut fetches = process.flat_map(|process| process.fetches.values());
         fetches.any(|fetch| fetch.digest == digest)
     }
 
-    /// Returns whether contents are being fetched and forwarded.
+    /// Returns whether this host is fetching the file and can already forward its first part.
     fn is_streaming(&self, digest: Digest) -> bool {
         let process = self.process.iter();
         let mut fetches = process.flat_map(|process| process.fetches.values());

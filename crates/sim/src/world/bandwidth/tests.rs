@@ -1,4 +1,5 @@
-//! Tests for how simulated transfers share bandwidth.
+//! Tests for how simulated transfers share bandwidth. A channel is one direction of a network link,
+//! with a bandwidth in bytes per second. A path is the set of channels that a transfer crosses.
 
 use muster_proto::rng::Rng;
 
@@ -40,6 +41,7 @@ fn ends(bandwidth: &mut Bandwidth, planned: &[PlannedTransfer]) -> Vec<u64> {
 
 #[test]
 fn a_channel_is_shared_evenly_by_its_transfers() {
+    // Each transfer is `(start time in microseconds, bytes)`.
     let ends = |transfers: &[(u64, u64)]| {
         let mut bandwidth = Bandwidth::default();
         let channel = bandwidth.add_channel(1_000_000);
@@ -87,6 +89,7 @@ fn unused_bandwidth_goes_to_other_transfers() {
         (0, 2_000, lossy),
         (0, 7_000, path(&[master])),
     ];
+    // The rates are 100, 200 and the remaining 700 bytes/s, so each transfer takes 10 s.
     assert_eq!(ends(&mut bandwidth, &planned), [10_000_000; 3]);
 }
 
