@@ -209,8 +209,11 @@ impl ActivityTable {
         sites.into_values().take(SITES_LISTED_MAX).collect()
     }
 
-    /// Returns a page of directly connected workers, starting after the key `after`. Lists only
-    /// `master`'s tasks.
+    /// Returns a page of the directly connected workers, starting after the worker `after`. Each
+    /// worker's task list includes only the tasks of `master`.
+    ///
+    /// Also returns the links of the foremen that can list further workers. On the first page, each
+    /// link comes with the tasks that `master` has leased to that foreman.
     pub fn workers(
         &self,
         now: Time,

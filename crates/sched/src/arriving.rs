@@ -174,7 +174,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
         }
     }
 
-    /// Returns whether every fetch has repeatedly found the disk full, even after idle files were
+    /// Returns whether every fetch has repeatedly found the disk full, even after unused files were
     /// deleted.
     pub fn is_stuck(&self) -> bool {
         !self.fetches.is_empty()
@@ -187,8 +187,8 @@ impl<K: Ord + Copy> ResultFetches<K> {
     /// Defers all results except the one with the fewest missing bytes, and returns the deferred
     /// results.
     ///
-    /// A result may be stuck even though it is the only one being fetched. That result may never
-    /// fit, so it is deferred too if other results are waiting for their turn.
+    /// If only one result was being fetched, that result may never fit. It is then deferred too,
+    /// provided that an earlier deferred result can take its place.
     pub fn defer(&mut self) -> Vec<K> {
         let mut missing_bytes: BTreeMap<K, u64> = BTreeMap::new();
         for fetch in self.fetches.values() {

@@ -29,8 +29,8 @@ pub struct Assignment {
 }
 
 impl ChildRegistry {
-    /// Returns `child`'s identity if the journal must still record the child as a lessee, that is,
-    /// as a child that may hold leases. `is_recorded` looks a peer up in the journal.
+    /// Returns `child`'s identity if the journal does not list the child as a lessee yet. A lessee
+    /// is a child that may hold leases. `is_recorded` looks a peer up in the journal.
     ///
     /// The caller must journal the lessee before sending the task, so that after a restart the
     /// parent waits for that child to report which tasks it holds.

@@ -41,7 +41,8 @@ impl AttemptCounts {
         *self.other_losses.entry(MOVED).or_default() += 1;
     }
 
-    /// Reclassifies one attempt from `loss` to the `cause` that its batch system reported.
+    /// Corrects the cause of one lost attempt. The attempt was counted under `loss`, and the batch
+    /// system has since reported the actual `cause`.
     pub fn explain_loss(&mut self, loss: Loss, cause: JobEndCause) {
         if let Some(count @ 1..) = self.losses.get_mut(&loss) {
             *count -= 1;

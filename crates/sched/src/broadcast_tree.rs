@@ -39,6 +39,7 @@ pub struct BroadcastTrees {
 #[derive(Debug, Default)]
 struct Tree {
     workers: Vec<SitePeer>,
+    /// Each worker's index in `workers`, keyed by worker name.
     numbers: BTreeMap<String, usize>,
     last_used: u64,
 }
@@ -104,6 +105,7 @@ impl Tree {
         }
         let last = self.workers.len();
         let ancestors = std::iter::successors(parent_of(last), |number| parent_of(*number));
+        // Replace the departed ancestor that is closest to the source, or else append the worker.
         let is_free = |number: &usize| !is_connected(&self.workers[*number]);
         let number = ancestors.filter(is_free).last().unwrap_or(last);
         let name = name.to_owned();
@@ -217,6 +219,7 @@ mod tests {
             let peers = trees.join(FILE_DIGEST, &worker(number), address, is_connected);
             names(&peers).join(" ")
         };
+        // Worker 99 does not exist, so passing 99 means that no worker has departed.
         assert_eq!(peers_for(13, address(13), 99), "w5 w1");
         assert_eq!(peers_for(13, address(13), 5), "w1");
         assert_eq!(peers_for(6, address(6), 99), "w0", "w2 has port 0");

@@ -49,7 +49,8 @@ const OBSOLETE: u64 = 0;
 #[derive(Debug)]
 pub struct Cache {
     files: BTreeMap<Digest, CachedFile>,
-    /// Stored files that are neither pinned nor retained, least recently used first.
+    /// The stored files that are neither pinned nor retained, as `(last_used, digest)`. The least
+    /// recently used file comes first.
     idle: BTreeSet<(u64, Digest)>,
     /// The number of masters that retain each file, and the file's size. An entry is kept even
     /// while the file is missing.
@@ -61,6 +62,7 @@ pub struct Cache {
     /// The total size of the pinned files, whether or not they are stored yet.
     bytes_needed: u64,
     limit: limit::CacheLimit,
+    /// A logical clock that provides the `last_used` values.
     clock: u64,
     /// Event counters. The statistics of stored files are computed on request.
     counts: CacheStatus,
@@ -239,6 +241,7 @@ impl Cache {
                 ..
             }) => {
                 waiting.insert(task);
+                // `joined` counts the requests that share a fetch with an earlier request.
                 self.counts.joined += u64::from(!is_first || source.is_some());
                 if source.is_none() && link.is_some() {
                     *source = link;
@@ -540,6 +543,8 @@ impl Cache {
     fn evict_beyond(&mut self, bytes_max: u64) -> Vec<Digest> {
         self.limit.note_size(self.stored.disk_bytes);
         let mut evicted = Vec::new();
+        // Evict while there are too many bytes, idle files or large files, or while an obsolete
+        // file is left. The `min` is an upper bound on the number of large files that are idle.
         while self.stored.disk_bytes > bytes_max
             || self.idle.len() > CACHE_FILES_MAX
             || self.idle.len().min(self.stored.large_files) > CACHE_LARGE_FILES_MAX

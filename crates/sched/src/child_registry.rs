@@ -15,8 +15,8 @@
 //! placed on the child until the inventory arrives. The [`Scheduler`] tracks the leases, and this
 //! registry tracks the links.
 //!
-//! A child's offer describes its workers. A task is leased ahead if the child receives it before
-//! its predecessors have finished.
+//! A child's offer describes its workers. A task is "leased ahead" if it is sent to a child before
+//! the tasks that it depends on have finished.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -50,7 +50,7 @@ struct KnownChild {
     /// The child's site. An `Arc`, so that all outcomes from this child share one string.
     site: Arc<str>,
     link: LinkState,
-    /// The child's highest CPU level, or 0 if unknown.
+    /// The highest instruction set level among the child's CPUs, or 0 if unknown.
     processor_level: u8,
     /// The child's workers that advertise features, which tasks can require.
     workers_with_features: Vec<FeaturedWorker>,
@@ -167,7 +167,7 @@ impl ChildRegistry {
     }
 
     /// Removes a lost link. If the link led to a child, starts the child's grace period and returns
-    /// the child. `at_stake` returns the run time that a running task would lose.
+    /// the child. `at_stake` returns how much run time is wasted if a given task has to start over.
     pub fn disconnect(
         &mut self,
         now: Time,
@@ -179,8 +179,8 @@ impl ChildRegistry {
         self.inventories.remove(&child);
         let entry = self.children.get_mut(&child)?;
         let (mut until, mut long) = (now + WORKER_GRACE, BTreeMap::new());
-        // A site keeps working without its link, so give each running task a grace period that
-        // grows with the run time it would lose. See `SiteGrace`.
+        // A site keeps working without its link. The more run time a restart would waste, the
+        // longer the task's grace period. See `SiteGrace`.
         if entry.peer.role == Role::Foreman {
             let end = |at_stake| now + self.site_grace.of(&entry.peer.site, at_stake);
             until = end(Span::ZERO);
@@ -236,6 +236,8 @@ impl ChildRegistry {
                 entry.workers_with_features.clone_from(&offer.featured);
                 entry.is_stalled = offer.is_stalled;
                 entry.sites.clone_from(&offer.sites);
+                // The missing capability identifies a worker on an earlier release. Count that
+                // worker as unprotected.
                 let is_legacy_worker = entry.peer.role == Role::Worker
                     && !offer.capabilities.contains(Capabilities::LEASES_AHEAD);
                 entry.protection = if is_legacy_worker {

@@ -11,9 +11,9 @@ use muster_proto::{LinkId, Time};
 #[derive(Debug)]
 pub(crate) struct FanOut<T> {
     open: Vec<OpenRequest<T>>,
-    /// The ids of the requests that each child has not answered, oldest first. Replies carry no id,
-    /// so they are matched by order. A reply to a request that has timed out consumes its entry and
-    /// is ignored.
+    /// The numbers of the requests that each child has not answered, oldest first. Replies carry no
+    /// number, so they are matched by order. A late reply removes the number of its timed-out
+    /// request, and is otherwise ignored.
     unanswered: BTreeMap<LinkId, VecDeque<u64>>,
     last_number: u64,
 }
@@ -133,6 +133,8 @@ impl<T> FanOut<T> {
 }
 
 impl<T> OpenRequest<T> {
+    /// Returns when to answer the requester: immediately if all children have replied, and
+    /// otherwise at the timeout.
     fn due(&self) -> Time {
         if self.replies.missing.is_empty() {
             Time(0)

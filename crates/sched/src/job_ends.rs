@@ -2,9 +2,10 @@
 //! were interrupted. A master needs the reason to recognise a task that is too long or too large
 //! for any batch job (guarantee S2).
 //!
-//! If a worker reaches the time limit that it announced, the reason is already known. Otherwise the
-//! pool that submitted the job asks the batch system, and reports the reason seconds or minutes
-//! later.
+//! A worker announces its job's time limit in advance, so the cause is obvious if the worker leaves
+//! at that time. Otherwise the cause comes from the worker's pool, which is the component that
+//! submitted the batch job. The pool asks the batch system, and reports the cause seconds or
+//! minutes later.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +21,7 @@ use crate::{ChildId, ChildRegistry, Scheduler};
 /// Tracks a parent's connected workers, and the workers that recently left while running tasks.
 #[derive(Debug, Default)]
 pub struct JobEnds {
-    /// The connected workers, with the time of their first offer and their memory.
+    /// For each connected worker: when it first offered resources, and its memory in bytes.
     connected_workers: BTreeMap<ChildId, (Time, u64)>,
     /// Pool workers that have left for a reason that is not known yet, oldest first.
     awaiting_cause: VecDeque<DepartedWorker>,
@@ -46,6 +47,7 @@ struct DepartedWorker {
     departure: Departure,
     job_duration: Span,
     memory_bytes: u64,
+    /// The attempts that the departure interrupted, each with its master.
     attempts: Vec<(MasterId, CutAttempt)>,
 }
 
@@ -70,8 +72,8 @@ impl JobEnds {
             .or_insert((since, shape.memory_bytes));
     }
 
-    /// Records that the child at `link` is leaving. Call this before its leases end. `describe`
-    /// returns the attempt of a task that runs on the child.
+    /// Records that the child at `link` is leaving. Call this before the child's leases end. For
+    /// each running task, `describe` returns the attempt that the departure interrupts.
     pub fn note_departure(
         &mut self,
         now: Time,
@@ -88,6 +90,7 @@ impl JobEnds {
             return;
         };
         let is_at_limit = (sched.end_of(child)).is_some_and(|ends| ends <= now + END_SLACK);
+        // Without a pool, nothing can ask the batch system why the worker left early.
         if !is_at_limit && pool_of_worker(name).is_none() {
             return;
         }
@@ -145,6 +148,7 @@ impl JobEnds {
             .growable
             .iter()
             .find(|growable| Some(&*growable.name) == pool);
+        // Whether the pool's next job may request more of the resource that ran out.
         let may_grow = pool.is_some_and(|pool| match cause {
             JobEndCause::TimeLimit => pool.time,
             JobEndCause::Memory => pool.memory,

@@ -57,9 +57,11 @@ impl Ledger {
         self.add(due, self.account_of(entry), entry.usage());
     }
 
-    /// Records the `total` usage of a pool's batch jobs so far. The increase over earlier charges
-    /// is charged once a minute, or as soon as the total stops growing. Returns the increase if
-    /// this call charged it.
+    /// Charges a pool (a group of workers that run as batch jobs) for its jobs. `total` is the
+    /// pool's cumulative usage, so only the increase since the last charge is added.
+    ///
+    /// While the total grows, the pool is charged once a minute. When the total stops growing, the
+    /// rest is charged immediately. Returns the amount that this call charged, if any.
     pub fn add_jobs(
         &mut self,
         now: Time,
@@ -94,7 +96,8 @@ impl Ledger {
             .map(|(account, usage)| (account, *usage))
     }
 
-    /// Removes the pending charges and returns them as rows to journal, if they are due by `time`.
+    /// Removes the pending charges if they are due by `time`, and returns the rows to journal. Each
+    /// row is an account's new total for the hour that contains the wall-clock time `now_ms`.
     pub fn take_rows(&mut self, time: Time, now_ms: u64, table: &UsageTable) -> Vec<UsageRow> {
         if self.due.take_if(|due| *due <= time).is_none() {
             return Vec::new();

@@ -23,14 +23,17 @@ pub struct Meter {
     /// The time that it takes to notice that a worker has died.
     link_timeout: Span,
     workers: BTreeMap<Peer, BTreeMap<TaskKey, MeteredRun>>,
-    /// Recently charged results and their run times. Prevents double charging when a worker resends
-    /// an unacknowledged result.
+    /// The recently charged results, as `(attempt, run time)`. Prevents double charging when a
+    /// worker resends an unacknowledged result.
     charged_results: BTreeSet<(AttemptId, Span)>,
+    /// The entries of `charged_results`, oldest first.
     charged_order: VecDeque<(AttemptId, Span)>,
 }
 
+/// The measurements of one attempt on one worker.
 #[derive(Debug)]
 struct MeteredRun {
+    /// The cores and GPUs that the attempt occupies, and the person to charge.
     cost: RunCost,
     state: RunState,
     /// The run time at `reported_at`.
@@ -86,6 +89,8 @@ impl Meter {
                     },
                 )
             };
+            // The report continues the previous attempt, unless that attempt has ended or the run
+            // time went backwards. Carry over the time that is already charged.
             if let Some(previous) = previous_runs.get(&task.key)
                 && previous.state != RunState::Ended
                 && previous.run_time <= run_time
@@ -98,6 +103,8 @@ impl Meter {
         let mut entries = Vec::new();
         for (key, mut run) in previous_runs {
             entries.extend(run.interrupt(now, ACTIVITY_DELAY, key, worker));
+            // An ended attempt's result may still arrive. Keep the attempt until the next report,
+            // and for as long as the worker lists its cost.
             if std::mem::replace(&mut run.state, RunState::Ended) != RunState::Ended
                 || costs.contains_key(&key)
             {
@@ -121,6 +128,7 @@ impl Meter {
         end: &AttemptEnd,
         lease_cost: Option<RunCost>,
     ) -> Option<SiteTask> {
+        // Ignore a resent result, which was charged when it first arrived.
         if let AttemptEnd::Ran(ran) = end
             && self.check_and_record_duplicate(attempt, ran.measured.wall)
             && lease_cost.is_none()
@@ -158,6 +166,7 @@ impl Meter {
             entries.extend(run.interrupt(now, self.link_timeout, *key, worker));
             (run.state, run.reported_at) = (RunState::Disconnected, now);
         }
+        // Forget the workers that have had no running attempt for `RESERVE_LIFETIME`.
         let may_report = |run: &MeteredRun| {
             run.state == RunState::Running || now.since(run.reported_at) < RESERVE_LIFETIME
         };
@@ -181,6 +190,8 @@ impl Meter {
         })
     }
 
+    /// Remembers a result, and returns whether it was seen before. Very short attempts are not
+    /// remembered.
     fn check_and_record_duplicate(&mut self, attempt: AttemptId, wall: Span) -> bool {
         if wall < METERED_RUN_MIN {
             return false;

@@ -1,4 +1,7 @@
 //! Batches the outgoing messages of one turn (an event loop iteration) into a few frames per link.
+//!
+//! `cut` splits a list into frame-sized batches. Its closure gives an item's size, so `|_| 0`
+//! limits only the number of items.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Tracks the spare capacity of the pools that are reachable over each link.
 //!
-//! A pool starts workers as batch jobs or over ssh. A pool's "room" is the number of workers that
-//! it can still start. A "note" is a pool's explanation of why it starts no workers, either at all
-//! or for certain tasks.
+//! A pool starts workers as batch jobs or over ssh. Its spare capacity is the number of workers
+//! that it can still start. A "note" explains why a pool starts no workers, either at all or for
+//! certain tasks.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use muster_proto::LinkId;
 use muster_proto::limits::POOL_NOTES_MAX;
 use muster_proto::wire::{PoolNote, WaitingTasks};
 
-/// The room and the notes that were last reported over each link.
+/// The spare capacity and the notes that were last reported over each link.
 #[derive(Debug, Default)]
 pub struct PoolCapacities {
     rooms: BTreeMap<LinkId, u32>,

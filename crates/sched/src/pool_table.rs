@@ -15,6 +15,7 @@ use crate::ChildRegistry;
 pub struct PoolTable {
     workers: BTreeMap<LinkId, Worker>,
     pools: BTreeMap<PoolKey, PoolWorkers>,
+    /// The latest pool report from each link.
     reported: BTreeMap<LinkId, Vec<PoolSummary>>,
     has_changed: bool,
 }
@@ -33,6 +34,7 @@ struct Worker {
 struct PoolWorkers {
     count: u32,
     slots: u64,
+    /// The number of workers on each host.
     by_host: BTreeMap<String, u32>,
 }
 
@@ -97,6 +99,7 @@ impl PoolTable {
             .expect("every known worker's pool is in the table");
         pool.count -= 1;
         pool.slots -= u64::from(worker.slots);
+        // Keep the host's entry only if another worker remains on the host.
         if let Some(count @ 2..) = pool.by_host.remove(&worker.host) {
             pool.by_host.insert(worker.host, count - 1);
         }

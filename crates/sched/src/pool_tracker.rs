@@ -1,9 +1,9 @@
 //! Tracks the pools below a master or foreman, and tells them which tasks need workers (the
 //! demand).
 //!
-//! A pool starts workers as batch jobs or over ssh. Its "room" is the number of workers that it can
-//! still start, and its "notes" explain why it starts none. A pool retires a worker in order to
-//! cancel the worker's batch job: a retired worker gets no new tasks.
+//! A pool starts workers as batch jobs or over ssh. Its spare capacity is the number of workers
+//! that it can still start, and its "notes" explain why it starts none. Before a pool cancels a
+//! batch job, it "retires" the job's workers, so that they get no new tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +43,7 @@ impl PoolTracker {
         self.table = Some(Box::default());
     }
 
-    /// Notes how many workers the pools behind a link can still start.
+    /// Records how many workers the pools behind a link can still start.
     pub fn set_room(&mut self, link: LinkId, workers: u32) {
         self.capacities.set_room(link, workers);
         self.update_notes();
@@ -101,7 +101,8 @@ impl PoolTracker {
             tasks = sched.sort_demand(tasks);
         }
         let mut drained = sched.drained_names();
-        // Report hosts that every waiting task excludes as drained, so that no job starts on them.
+        // Pools start no jobs on drained hosts. Add the hosts that every waiting task excludes to
+        // that list.
         let excluded = tasks.first().into_iter().flat_map(|first| &first.excluded);
         let excluded_by_all =
             excluded.filter(|name| tasks.iter().all(|entry| entry.excluded.contains(name)));
@@ -146,12 +147,12 @@ impl PoolTracker {
         }
     }
 
-    /// Notes that the pools at a link belong to the site's operator, who may retire workers.
+    /// Records that the pools at a link belong to the site's operator, who may retire workers.
     pub fn add_operator(&mut self, link: LinkId) {
         self.operator_links.insert(link);
     }
 
-    /// Notes what a peer reports about its pools.
+    /// Records what a peer reports about its pools.
     pub fn set_reported(
         &mut self,
         link: LinkId,

@@ -94,7 +94,8 @@ impl RecallTimer {
         to_recall
     }
 
-    /// Whether a child has returned an unstarted task in response to a recall.
+    /// Returns whether `child` gave a task back unstarted because the task was recalled. Also
+    /// forgets the recall.
     pub fn is_returned(
         &mut self,
         child: ChildId,

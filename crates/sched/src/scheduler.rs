@@ -1,8 +1,11 @@
 //! The scheduler, which decides which ready task goes to which child (a worker or foreman).
 //!
-//! Tasks with equal requirements form a **class** and wait in one queue. The scheduler knows a task
-//! from [`Scheduler::enqueue`] (or [`Scheduler::adopt`]) until its lease ends
-//! ([`Scheduler::complete`], [`Scheduler::remove`]) or it is forgotten.
+//! Tasks with equal requirements form a **class** and wait in one queue. A **category** is the name
+//! under which run times are recorded, and several classes may share one. A bare `u32` for a task,
+//! class or child is an index into the corresponding table.
+//!
+//! The scheduler knows a task from [`Scheduler::enqueue`] (or [`Scheduler::adopt`]) until its lease
+//! ends ([`Scheduler::complete`], [`Scheduler::remove`]) or it is forgotten.
 //!
 //! ```text
 //! enqueue ──> ready ──place──> leased ──mark_started──> running ──complete──> unknown
@@ -134,7 +137,9 @@ pub struct Scheduler {
     census: WorkerCensus,
     estimates: Estimates,
     slow_sites: SlowSites,
+    /// Paces the search for tasks whose inputs are overdue.
     download_search: SearchTimer,
+    /// Paces the search for tasks whose results are overdue.
     result_search: SearchTimer,
     recalled: BTreeMap<TaskKey, Recalled>,
     drains: Drains,
@@ -157,7 +162,7 @@ pub struct Scheduler {
     watched_classes: BTreeSet<u32>,
     /// The most recent time that the caller passed in.
     now: Time,
-    /// Quarantined children, ordered by the end of their quarantine.
+    /// The quarantined children, as `(end of the quarantine, child index)`.
     quarantined: BTreeSet<(Time, u32)>,
     /// The total resources of all children.
     total: ResourceSum,
@@ -288,6 +293,7 @@ impl Scheduler {
         {
             self.dequeue(task);
             self.file_groups.forget(task);
+            // A bare task number sorts before every default position.
             let position = key.task.0;
             self.tasks.get_mut(task).state = SchedulingState::Ready { position, avoid };
             self.enter_queue(task);
@@ -441,8 +447,8 @@ impl Scheduler {
         self.classes.projects.set_weight(master, weight);
     }
 
-    /// Returns each master's actual and fair share of the total usage, in percent. Returns nothing
-    /// if there is only one master.
+    /// Returns `(master, actual share, fair share)` for each master, in percent of the total usage.
+    /// Returns nothing if there is only one master.
     pub fn shares(&self) -> Vec<(MasterId, u64, u64)> {
         self.classes.projects.parts(&self.total)
     }
@@ -513,6 +519,8 @@ impl Scheduler {
         if let Some(site) = &mut holder.report {
             site.begin_lease(number, &class.spec.request);
         }
+        // The lease either gets a slot or is prefetched. `1, 0` means one task added and none
+        // removed.
         if holder.add_lease(number, &class.spec.request, mean) {
             self.classes.change_running(number, 1, 0);
         } else {

@@ -30,7 +30,8 @@ const NAMED_MAX: usize = 4;
 pub struct UserQueries {
     status: FanOut<StatusRow>,
     files: FanOut<Sentence<Explanation>>,
-    /// Queries about workers. The first row of each query holds the user's request number.
+    /// Queries about workers. Each row pairs a request id (`ask` in the frames) with a list of
+    /// workers. The first row has the id that the user sent.
     workers: FanOut<(u64, KnownWorkers)>,
     output_reads: ForwardedRequests,
 }

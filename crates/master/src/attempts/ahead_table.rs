@@ -1,8 +1,11 @@
 //! Tracks leases ahead, and limits their depth, number and size.
 //!
-//! A *lease ahead* gives a task to a site while the task's predecessors are still unfinished there.
-//! The site can then continue a chain of dependent tasks without the master (guarantee F8). The
-//! *depth* is the number of consecutive leases ahead in a chain.
+//! A *lease ahead* gives a task to a site while the task's predecessors (the tasks that it depends
+//! on) are still unfinished there. The site can then continue a chain of dependent tasks without
+//! the master (guarantee F8).
+//!
+//! The *depth* is the number of consecutive leases ahead in a chain. For example, in the chain A,
+//! B, C with A running, B has depth 1 and C has depth 2.
 //!
 //! `chains::leases_ahead` chooses the tasks, and `successor_attempts` manages their attempts.
 
@@ -45,10 +48,11 @@ struct HeldLease {
 /// The leases ahead of one site.
 #[derive(Debug, Default)]
 struct SiteLeases {
-    /// The leases that have not been recalled, by priority.
+    /// The leases that have not been recalled, as `(priority, task)`.
     active: BTreeSet<(i32, TaskId)>,
     bytes: usize,
-    /// Tasks that are not leased ahead because higher-priority tasks are waiting for the site.
+    /// The tasks that are not leased ahead because higher-priority tasks are waiting for the site,
+    /// as `(priority, task)`.
     outranked: BTreeSet<(i32, TaskId)>,
 }
 

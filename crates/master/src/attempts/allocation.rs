@@ -85,8 +85,11 @@ impl Histogram {
         self.counts.last_key_value().map(|(amount, _)| *amount)
     }
 
-    /// Returns the allocation for first attempts that minimizes the total cost. The cost includes
-    /// rerunning each task that exceeds the allocation with the largest measured amount.
+    /// Returns the allocation for first attempts that minimizes the total cost.
+    ///
+    /// Each bucket's bound is a candidate. Every task pays for the candidate amount, and each task
+    /// that needs more also pays for a rerun with the largest measured amount. `mode` decides
+    /// whether tasks are weighted equally or by run time.
     fn first_attempt_allocation(&self, mode: AllocationMode) -> Option<u64> {
         let greatest = self.greatest()?;
         let weight = |(tasks, wall): (u64, u64)| match mode {

@@ -13,6 +13,7 @@ pub(super) struct CacheLimit {
     pub other_file_bytes: u64,
     /// The last measurement of the disk.
     pub space: DiskSpace,
+    /// The limit derived from the free disk space.
     disk_limit: u64,
     /// The limit inferred from an exceeded quota, and its expiry time.
     quota_limit: Option<(u64, Time)>,

@@ -37,6 +37,7 @@ impl Cache {
         if let Some(entry) = self.files.get_mut(&digest)
             && self.idle.remove(&(entry.last_used, digest))
         {
+            // `OBSOLETE + 1` is the oldest timestamp that does not cause immediate eviction.
             entry.last_used = entry.last_used.min(OBSOLETE + 1);
             self.idle.insert((entry.last_used, digest));
         }

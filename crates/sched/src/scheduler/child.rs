@@ -1,8 +1,9 @@
 //! The scheduler's model of one child (worker or foreman): its slots, and which of its leases are
 //! running.
 //!
-//! A shape is one worker's cores, memory, disk and GPUs. A class is a group of tasks with equal
-//! requirements. A lease is a task that has been handed to the child.
+//! A shape is one worker's cores, memory, disk and GPUs. Counted resources are named quantities,
+//! such as licences. A class is a group of tasks with equal requirements, identified by a `u32`. A
+//! lease is a task that has been handed to the child.
 //!
 //! Every lease is either **running** or **prefetched**. As many leases count as running as fit the
 //! child's shapes at the same time. The other leases are prefetched: they wait at the child, which
@@ -79,7 +80,8 @@ pub(super) struct ClassLeases {
     /// The time that a task spends at a foreman in addition to its run time: round trip, staging
     /// and storing.
     overhead: Span,
-    /// The lease that is being used to measure `overhead`, and when it got its free slot.
+    /// The probe, which is the lease that currently measures `overhead`: its task index, and the
+    /// time at which it got a free slot.
     probe: Option<(u32, Time)>,
 }
 
@@ -119,6 +121,7 @@ impl ClassLeases {
         let overhead = self.overhead.min(mean.max(PREFETCH_MAX)).0;
         let work = u64::from(self.slots).saturating_mul(overhead);
         let mean = mean.max(RUN_TIME_MIN).0;
+        // Round down if the overhead is negligible, and up otherwise.
         if overhead < mean / NOTABLE_OVERHEAD_DIVISOR {
             work / mean
         } else {
@@ -153,8 +156,9 @@ pub(super) struct Child {
     pub sites_below: Vec<String>,
     /// The child's position in join order. Positions are never reused.
     pub join_order: NonZeroU32,
-    /// A sequence number like `joined`. It is renewed whenever the child starts to offer resources
-    /// again. A task that avoids this child stops doing so when the number changes.
+    /// Identifies the child's current period of offering resources. A new number is drawn whenever
+    /// the child resumes offering. A task that avoids this child stops doing so when the number
+    /// changes.
     pub offering_since: NonZeroU32,
     /// The index in the child table, which is reused after the child leaves.
     pub number: u32,
@@ -162,6 +166,7 @@ pub(super) struct Child {
     pub is_paused: bool,
     /// Whether the worker's pool will cancel its batch job once the worker is idle.
     pub is_retiring: bool,
+    /// The offered shapes, each with its number of workers.
     pub shapes: Vec<(Resources, u32)>,
     /// The number of one-core tasks that fit the shapes.
     pub core_slots: u32,
@@ -169,7 +174,7 @@ pub(super) struct Child {
     total: ResourceSum,
     /// The resources that the running leases occupy.
     used: Occupancy,
-    /// The workers among `shapes` that have counted resources.
+    /// The kinds of workers that have counted resources, each with its number of workers.
     pub counted_workers: Vec<(CountedWorker, u32)>,
     /// The total counted resources of `counted_workers`.
     counted_total: Counted,
@@ -326,13 +331,13 @@ impl Child {
         }
     }
 
-    /// Whether the child may prefetch a task of `class`, given the mean run time `mean` and its
-    /// `share` of the queued tasks.
+    /// Whether the child may prefetch a task of `class`. `mean` is the class's mean run time, and
+    /// `queue_share` is the child's even share of the queued tasks.
     ///
     /// A worker with several masters prefetches little, because prefetched tasks would delay the
     /// tasks of a master that is below its fair share.
     ///
-    /// A child may always prefetch a few round trips of work regardless of `share`, because
+    /// A child may always prefetch a few round trips of work regardless of `queue_share`, because
     /// dividing so little work among children would cost more than it gains. A large prefetch is
     /// refilled when half of it is used up, not one task at a time, so that short tasks are sent in
     /// batches.
@@ -362,6 +367,8 @@ impl Child {
         } else {
             PREFETCH_MAX
         };
+        // Fill the part of the time window that other classes leave, and add tasks to cover the
+        // overhead. Then apply the per-slot cap and the child's share of the queue.
         let limit = tasks_in(window - other_classes_time, mean)
             .saturating_add(overhead_tasks.min(slots))
             .min(slots * u64::from(PREFETCH_PER_SLOT_MAX))
@@ -446,6 +453,8 @@ impl Child {
         self.used = Occupancy::default();
         self.by_class
             .retain(|_, leases| leases.running + leases.prefetched > 0);
+        // Count every lease as prefetched. `start_prefetched` then promotes the leases that fit the
+        // new shapes.
         let mut by_class = std::mem::take(&mut self.by_class);
         for (class, leases) in by_class.iter_mut() {
             leases.slots = self.slots(&classes.get(class).spec.request);

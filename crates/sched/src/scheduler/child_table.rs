@@ -83,7 +83,7 @@ impl ChildTable {
         self.free_numbers.push(number);
     }
 
-    /// Modifies a child, logs the change, and updates the count of placeable children.
+    /// Modifies a child, logs the change, and updates the count of children that can be given work.
     pub fn change(&mut self, number: u32, change: impl FnOnce(&mut Child)) {
         let child = self.get_mut(number);
         let was_placeable = child.is_placeable();

@@ -38,11 +38,11 @@ pub struct ClassSpec {
     pub request: Request,
     /// The project-wide counted resources that each task occupies.
     pub of_project: Counted,
-    /// The invited person who submitted the tasks. Empty for the owner.
+    /// The name of the person who submitted the tasks. Empty for the project's owner.
     pub submitter: String,
     /// The scheduling options, such as priority and time limit.
     pub policy: Policy,
-    /// The category under which run times are recorded.
+    /// The name under which run times are recorded. Several classes may share a category.
     pub category: String,
     /// Identifies the user's directory for `--in-place` tasks, which not every child can access.
     /// Empty for tasks that run in sandboxes.
@@ -108,6 +108,7 @@ impl ClassSpec {
             features: template.features.join(" "),
             server: match &template.command {
                 Command::Call(server) => {
+                    // Set a bit, because 0 means "no server".
                     FxBuildHasher.hash_one((server.as_str(), &template.environment)) | 1
                 }
                 Command::Exec(_) | Command::Noop => 0,
@@ -140,6 +141,7 @@ pub(super) struct Class {
     pub spec: Arc<ClassSpec>,
     /// The capabilities that a child's release needs to run the tasks.
     pub needs: Capabilities,
+    /// The index of `spec.category` in the scheduler's run time table.
     pub category: u32,
     /// The id of the group of similarly sized classes that this class belongs to (see `ladder`).
     pub step: u32,

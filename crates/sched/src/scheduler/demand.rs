@@ -1,8 +1,9 @@
 //! Summarises the waiting tasks (the demand) for the pools, which start suitable workers as batch
 //! jobs or over ssh.
 //!
-//! A class is a queue of tasks with equal requirements. A step is a group of classes that differ
-//! only slightly in size.
+//! A class is a queue of tasks with equal requirements. A "step" is a group of classes that differ
+//! only slightly in size, for example in the memory that they request. The demand has at most
+//! `SHAPES_MAX` entries, so if there are many classes, several classes of a step share one entry.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -59,6 +60,7 @@ impl Scheduler {
                 .collect();
         };
         let steps = Vec::from_iter(steps);
+        // Divide a quarter of the available entries among the steps.
         let parts = (SHAPES_MAX / 4 / steps.len().max(1)).clamp(1, PARTS_PER_STEP_MAX);
         let described = steps
             .iter()
@@ -66,9 +68,11 @@ impl Scheduler {
         BTreeMap::from_iter(described).into_values().collect()
     }
 
-    /// Summarises a step's classes as `parts` groups of similar size, each reported with its
-    /// largest size. The smallest classes are listed exactly, because a pool's workers may be too
-    /// small for the others.
+    /// Summarises a step's classes in a few entries.
+    ///
+    /// The smallest class in each dimension gets its own entry, because a pool's workers may be too
+    /// small for the other classes. The other classes are sorted by size and split into `parts`
+    /// groups. Each group is reported with the largest size in the group.
     fn describe_step(&self, step: &Step, parts: usize) -> Vec<(Rank, WaitingTasks)> {
         let dimensions: [fn(&Size) -> u64; 4] = [
             |size| size.resources.cores_milli.into(),
@@ -131,7 +135,8 @@ impl Scheduler {
     pub fn sort_demand(&self, mut waiting: Vec<WaitingTasks>) -> Vec<WaitingTasks> {
         waiting.sort_by_key(|tasks| (Reverse(tasks.priority), tasks.first));
         let mut entries_left = waiting.len();
-        // For each person, the cores that are already listed and the remaining entries.
+        // Maps `(project, submitter)` to the millicores already in `sorted` and the entries still
+        // to sort.
         let mut people: BTreeMap<(MasterId, String), (u64, VecDeque<WaitingTasks>)> =
             BTreeMap::new();
         for tasks in waiting {
@@ -167,7 +172,8 @@ impl Scheduler {
             let mut piece = queue[0].clone();
             let cores_per_task = u64::from(piece.resources.cores_milli.max(1));
             if has_rivals && sorted.len() + entries_left < SHAPES_MAX {
-                // Tasks that share a GPU stay together, because they go into one job.
+                // A piece is a quarter of the person's cores listed so far. It has at least enough
+                // tasks to fill a GPU, because tasks that share a GPU go into one job.
                 let tasks_per_gpu = WHOLE_GPU / piece.request().milli_of_each_gpu();
                 piece.count = piece
                     .count
@@ -225,6 +231,8 @@ impl Scheduler {
         for &number in &child.excluded {
             let class = self.classes.get(number);
             let mut features = class.spec.features.split_ascii_whitespace();
+            // The reason for an exclusion is not stored. Blame a missing directory only if nothing
+            // else explains the exclusion.
             let has_other_reason = !child.capabilities.contains(class.needs)
                 || child.has_name_among(&class.spec.excluded)
                 || Self::failing_until(number, child).is_some()

@@ -2,7 +2,9 @@
 //! handles workers with a limited lifetime, such as those that a pool starts as batch jobs.
 //!
 //! Before a drain, a task starts only if it is expected to finish in time. The estimate is the
-//! task's time limit or, if it has none, twice the recent run time of its category.
+//! task's time limit or, if it has none, twice the recent run time of similar tasks.
+//!
+//! A child is a worker or foreman, and a class is a queue of tasks with equal requirements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -161,10 +163,11 @@ impl Scheduler {
     }
 
     /// Returns whether tasks of `class` should wait at this site for a new worker, because `worker`
-    /// has too little time left.
+    /// has too little time left. This requires a pool that can start the new worker, and tasks that
+    /// fit within a worker's whole lifetime.
     ///
-    /// The alternative is to return the tasks to their master. But then other tasks would fill the
-    /// new worker before the returned tasks came back.
+    /// The alternative is to return the tasks to their master. But then tasks of other classes
+    /// would fill the new worker before the returned tasks came back.
     pub(super) fn awaits_fresh_worker(&self, class: u32, worker: &Child) -> bool {
         let entry = self.classes.get(class);
         let fits_new_worker = |(_, lifetime): (Time, Span)| {

@@ -6,10 +6,13 @@
 //!        site's link, inward       site's CPUs      site's link, outward
 //! ```
 //!
-//! The children at one site share its link, so they also share their measurements. `slow_sites`
-//! uses the estimate to decide where a task goes, and `overdue` to decide when it moves. A class is
-//! a queue of tasks with equal requirements, and a category groups the tasks that share run-time
-//! statistics.
+//! The children (workers and foremen) at one site share the site's link, so they also share their
+//! measurements. `slow_sites` uses the estimate to decide where a task goes, and `overdue` to
+//! decide when the task moves.
+//!
+//! A class is a queue of tasks with equal requirements. Run times are recorded per category, which
+//! may cover several classes. A fetch is the download of one lease's inputs. A slowdown is the
+//! logarithm of the factor by which a site is slower, so 0 means "not slower".
 
 mod cpu_speed;
 mod link_rate;
@@ -53,7 +56,7 @@ pub(super) struct Site {
     pub upload: LinkRate,
     /// The large files that the site has received.
     files: AssumedFiles,
-    /// The number of leases that wait for each large file.
+    /// The number of leases that wait for each large file, keyed by digest prefix.
     awaited: FxHashMap<u64, u32>,
     cpus: CpuSpeed,
 }
@@ -118,6 +121,7 @@ pub(super) struct TypicalTask {
 /// The time from a lease to its delivered result.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turnaround {
+    /// The turnaround of a task with the typical run time.
     pub usual: Span,
     /// The turnaround of an unusually long task. It matters because the longest tasks determine
     /// when a batch finishes.
@@ -284,6 +288,7 @@ impl Estimates {
             work.measured_at = now;
             work.compared_runs = work.compared_runs.saturating_add(is_compared.into());
             slowdown = self.site(site).cpus.slowdown(work.compared_runs);
+            // Use the variance from the site with the most samples.
             category.typical.variance = category
                 .by_site
                 .values()
@@ -293,6 +298,7 @@ impl Estimates {
         }
         let typical = &mut category.typical;
         typical.samples = (typical.samples + 1).min(SAMPLES_MAX);
+        // Divide out this site's slowdown, so that samples from all sites are comparable.
         let on_fast_cpus = scale(wall.0, 100, percent_of(slowdown));
         typical.run_time = Span(moving_mean(
             typical.run_time.0,
@@ -356,6 +362,7 @@ impl Scheduler {
                 + upload_time(task.output_bytes)
         };
         let slowdown = site.cpus.slowdown(work.compared_runs);
+        // A long task is two standard deviations above the mean, but at most four times as long.
         let two_deviations = 2 * task.variance.max(0).isqrt().min(DOUBLING);
         Turnaround {
             usual: with_upload(slowdown),
@@ -484,6 +491,7 @@ impl Scheduler {
             .get_mut(self.classes.get(class).category)
             .estimate
             .typical;
+        // Average over roughly the last eight results.
         typical.output_bytes = moving_mean(typical.output_bytes, bytes, typical.samples.min(7) + 1);
         if bytes > 0 {
             self.abandon_upload(key);
@@ -540,6 +548,7 @@ pub(super) fn sum_bytes(files: impl Iterator<Item = FileRef>) -> u64 {
     files.fold(0, |sum, file| sum.saturating_add(file.bytes))
 }
 
+/// Returns `mean` updated with `sample`, which gets the weight `1 / samples`.
 fn moving_mean(mean: u64, sample: u64, samples: u64) -> u64 {
     mean - mean.div_ceil(samples) + sample / samples
 }

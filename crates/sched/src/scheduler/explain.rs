@@ -215,8 +215,10 @@ impl Scheduler {
         let placeable = || self.children.iter().filter(|child| child.is_placeable());
         let mut closest_miss = None;
         for child in placeable() {
+            // `?` returns `None` as soon as one child is eligible.
             closest_miss = closest_miss.max(Some(self.eligibility(class, None, child).err()?));
         }
+        // No available child is large enough, but a quarantined child may be.
         if closest_miss <= Some(Ineligible::TooSmall)
             && let Some(until) = self.first_quarantine_end(request)
         {
@@ -239,8 +241,8 @@ impl Scheduler {
         })
     }
 
-    /// Counts the queued tasks in the same project that are ahead of `task`, or that take turns
-    /// with it.
+    /// Counts the queued tasks of the same project that compete with `task`: tasks with a higher
+    /// priority, the submitter's earlier tasks, and other people's tasks with the same priority.
     fn tasks_ahead(&self, task: u32) -> TasksAhead {
         let task_class = self.classes.get(self.tasks.get(task).class);
         let mut ahead = TasksAhead::default();

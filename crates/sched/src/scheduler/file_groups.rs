@@ -9,7 +9,8 @@ use rustc_hash::FxHashMap;
 
 use super::child::file_prefix;
 
-/// Identifies a group by submitter, priority, and the digest prefix of the shared file.
+/// Identifies a group by the person who submitted its tasks, their priority, and the digest prefix
+/// of the shared file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct GroupKey {
     pub person: u32,
@@ -23,7 +24,7 @@ pub(super) struct Group {
     pub bytes: u64,
     /// The number of tasks in the group.
     tasks: u32,
-    /// The waiting tasks, ordered by queue position.
+    /// The waiting tasks, as `(queue position, task index)`.
     waiting: BTreeSet<(u64, u32)>,
     /// The number of leased tasks.
     pub leased: u32,
@@ -124,6 +125,7 @@ impl FileGroups {
         let GroupKey {
             person, priority, ..
         } = reference;
+        // The smallest possible rank for this person and priority.
         let range_start = GroupRank {
             person,
             priority,

@@ -5,9 +5,9 @@
 //! ten workers with 4 GB free each cannot run an 8 GB task. A foreman therefore reports its **free
 //! shapes**, the free and unreserved resources of individual workers.
 //!
-//! The two kinds of information have different uses. A site's total resources limit how many tasks
-//! are leased to the site, even when it is busy, so that its foreman has tasks from each project to
-//! choose from. The free shapes decide to which site a waiting task is moved.
+//! A parent uses both a site's total resources and its free shapes. The total limits how many tasks
+//! are leased to the site. Even a busy site gets tasks, so that its foreman can choose among the
+//! projects. The free shapes decide to which site a waiting task is moved.
 //!
 //! A class is a queue of tasks with equal requirements. A step is a group of classes that differ
 //! only slightly in size.
@@ -101,7 +101,8 @@ impl FreeShapes {
 pub(super) struct SiteReport {
     /// The tasks that wait for a slot at the site.
     pub waiting: BTreeMap<MasterId, Vec<TaskKey>>,
-    /// For each person, the project and the total resources of their tasks in `waiting`.
+    /// Maps a submitter's index to their project and the total resources of their tasks in
+    /// `waiting`.
     pub waiting_by_person: BTreeMap<u32, (MasterId, ResourceSum)>,
     /// False if the foreman runs an earlier release that reports only its number of free cores.
     /// These cores are then treated as one shape with unlimited memory.
@@ -112,7 +113,8 @@ pub(super) struct SiteReport {
     free: FreeShapes,
     /// The number of leases of each class that have begun since the report.
     leased_since_report: SmallMap<u32, u32>,
-    /// The steps whose tasks cannot use the free shapes, for example because they need a feature.
+    /// The `(master, step id)` pairs whose tasks cannot use the free shapes, for example because
+    /// the tasks need a feature that the free workers lack.
     unfit_steps: BTreeSet<(MasterId, u32)>,
 }
 
@@ -165,6 +167,7 @@ impl Scheduler {
             let (_, sum) = entry.or_insert((master, ResourceSum::default()));
             sum.add(&class.spec.request, 1);
         }
+        // A task that waits although it fits a free shape evidently cannot use that shape.
         let unfit = waiting
             .filter(|class| free.holds(&class.spec.request))
             .chain(unfit.iter().map(|class| self.classes.get(class.0)));
@@ -198,9 +201,9 @@ impl Scheduler {
     ) -> (FreeShapes, BTreeSet<ClassId>) {
         let mut open = self.open_children_with_shapes();
         open.sort_unstable_by_key(|(child, free)| (Reverse(free.0.keys().last()), *child));
-        // Do not report workers that a blocked class (one that found no slot) is waiting for. The
-        // class gets the emptiest workers. They are not reserved yet, but would be as soon as a
-        // parent sent another task for them.
+        // Leave out the workers that a blocked class (a class that found no slot) is waiting for,
+        // emptiest first. These workers are not reserved yet, but they would be reserved as soon as
+        // a parent sent another task to fill them.
         for class in self.pass.blocked.clone() {
             let mut missing = self
                 .startable_count(class)
@@ -229,7 +232,7 @@ impl Scheduler {
         (combined, unfit)
     }
 
-    /// Returns the children that can be given work and have free, unreserved shapes.
+    /// Returns the index and the free shapes of each unreserved child that can be given work.
     pub(super) fn open_children_with_shapes(&self) -> Vec<(u32, FreeShapes)> {
         let with_shapes = |child: &Child| {
             let mut free = FreeShapes::default();
@@ -269,6 +272,8 @@ impl Scheduler {
                         resources: *worker,
                         time,
                     });
+                    // Keep only the sizes that fit in no other listed size. If the list is full,
+                    // merge the new size into the last entry.
                     if !largest.iter().any(|existing| size.fits(existing)) {
                         largest.retain(|existing| !existing.fits(&size));
                         let is_full = largest.len() == FREE_SHAPES_MAX;
@@ -333,6 +338,8 @@ impl Scheduler {
         }
     }
 
+    /// Returns how many tasks of a class fit a foreman's free shapes, or `None` if there is no
+    /// report.
     fn reported_slots(&self, class: u32, child: u32) -> Option<u32> {
         let (site, class) = (
             self.children.get(child).report.as_ref()?,

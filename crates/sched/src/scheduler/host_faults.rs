@@ -1,9 +1,13 @@
 //! Distinguishes a faulty host from tasks that fail everywhere. A task must not fail because of a
 //! faulty host if another host could run it (guarantee S2).
 //!
+//! For example, if one host lacks Python, every Python task fails there within milliseconds, and
+//! that host could fail the whole queue.
+//!
 //! Evidence is kept for each pair of a child (worker or foreman) and a class (tasks with equal
-//! requirements). A master treats a whole site as one host. A host is good for a class if a task of
-//! that class has worked on it.
+//! requirements). A master treats a whole site as one host. A task "works" if it succeeds or at
+//! least runs for a long time. A host is "good" for a class if a task of that class has worked on
+//! the host.
 //!
 //! ```text
 //!             a failure streak, and another host may do better          back-off over
@@ -55,8 +59,8 @@ pub struct HostRun<'a> {
 pub enum MoveScope {
     /// This parent may not start the task again.
     None,
-    /// Within a foreman's site. The foreman leaves the task's last permitted move to the master,
-    /// unless the site has a good host.
+    /// Within a foreman's site. A task may be moved `MOVES_MAX` times. The foreman leaves the last
+    /// move to the master, unless the site has a good host.
     Site,
     /// Anywhere in the project. Used by masters.
     Project,
@@ -76,8 +80,9 @@ pub enum HostVerdict {
 /// The evidence about whether one class works on one child.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct HostRecord {
-    /// `Some` once a task has worked on this child, with that task's submit. The submit matters
-    /// because several submits of one program share a class.
+    /// `None` until a task has worked on this child. Then holds that task's submit (the batch in
+    /// which the task was submitted), if it has one. The submit matters because several submits of
+    /// one program share a class.
     works_for: Option<Option<SubmitKey>>,
     /// The number of failures that the host may have caused since a task last worked.
     failures: u32,
@@ -88,6 +93,7 @@ pub(super) struct HostRecord {
     has_no_good_host: bool,
     /// Whether a task that failed on this child has since succeeded elsewhere.
     is_proven: bool,
+    /// How often the child has been excluded. Determines the length of the next exclusion.
     exclusions: u32,
     excluded_until: Option<Time>,
     /// How often the child has refused the class since the class last ran there. At most one
@@ -96,7 +102,7 @@ pub(super) struct HostRecord {
 }
 
 impl HostRecord {
-    /// Records that the child gets tasks of the class again. Another failure excludes it again.
+    /// Records that the child gets tasks of the class again, until the next failure.
     pub(super) fn end_exclusion(&mut self) {
         self.excluded_until = None;
     }
@@ -362,6 +368,7 @@ impl Scheduler {
         };
         let wall = run.ran.measured.wall;
         let category = self.categories.get(self.classes.get(class).category);
+        // A failure is early if it comes before half of the typical run time.
         let is_early = (category.run_times.recent()).is_none_or(|typical| wall + wall < typical);
         let is_immediate = wall < ALWAYS_IMMEDIATE_BELOW || wall < AT_ONCE_MAX && is_early;
         let mut symptom = symptom_of_failure(failure);
@@ -421,10 +428,13 @@ impl Scheduler {
         let may_move = match run.scope {
             MoveScope::None => false,
             MoveScope::Site if moves == MOVES_MAX - 1 => {
+                // With this symptom, only a good host counts as better.
                 self.has_better_host(now, pair, Symptom::LacksProgramLate)
             }
             MoveScope::Site | MoveScope::Project => moves < MOVES_MAX || must_move,
         };
+        // A move needs a destination: an untried host, or a site that may start workers. A
+        // mandatory move needs neither.
         if !may_move || !must_move && !awaits_site && !self.has_untried_host(key, pair) {
             return false;
         }
@@ -488,6 +498,9 @@ impl Scheduler {
             })
             .peekable();
         if others.peek().is_some() {
+            // If the program cannot start, any other host is worth a try. Otherwise require
+            // evidence: the class has worked on the other host or, after an immediate failure, is
+            // running there.
             return others.any(|other| {
                 symptom == Symptom::CannotStart
                     || record_of(other).works_for.is_some()

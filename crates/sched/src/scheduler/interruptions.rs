@@ -12,11 +12,12 @@ use super::placement::SlotKind;
 use super::task_table::SchedulingState;
 use super::{ChildId, Scheduler};
 
-/// A placement hint that lasts until the task's next lease. It names the child on which the task
-/// was last interrupted, or the child that has its inputs.
+/// A placement hint that lasts until the task's next lease.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Affinity {
+    /// The child has the task's checkpoint or inputs.
     Prefers(ChildId),
+    /// The task was aborted on the child for being too slow.
     Avoids(ChildId),
 }
 
@@ -66,8 +67,9 @@ impl Scheduler {
         matches!(state, Some(SchedulingState::Straggling { .. }))
     }
 
-    /// Returns the leases that a child is assumed to be running: the earliest leases from each
-    /// queue (class).
+    /// Returns the tasks that a child is assumed to be running. The scheduler only counts how many
+    /// tasks of each class (queue) are running, so it assumes that the oldest leases are the
+    /// running ones.
     pub fn running_at(&self, child: ChildId) -> Vec<TaskKey> {
         let child = self
             .children

@@ -51,7 +51,8 @@ impl StepNumbers {
     }
 }
 
-/// Classes with ready tasks, by step.
+/// The classes with ready tasks, keyed by whether their workers are scarce and by step id. A class
+/// is identified by its `Rank`, its sort key in the scheduling order.
 #[derive(Debug, Default)]
 pub(super) struct Ladder(BTreeMap<(Supply, u32), Step>);
 

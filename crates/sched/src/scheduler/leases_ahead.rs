@@ -1,6 +1,6 @@
-//! Queries that help a master decide whether to lease a task ahead, that is, to send it to a site
-//! before its predecessors have finished. The scheduler itself does not track these leases, because
-//! they occupy no slot.
+//! Queries that help a master decide whether to lease a task ahead, that is, to send the task to a
+//! site before its dependencies have finished. The scheduler itself does not track these leases,
+//! because they occupy no slot.
 //!
 //! A child is a worker or foreman. A class is a queue of tasks with equal requirements.
 
@@ -31,6 +31,7 @@ impl Scheduler {
         let spec = &self.classes.get(class.0).spec;
         self.children.find(child).is_some_and(|number| {
             let child = self.children.get(number);
+            // Preference 0 is the user's first choice.
             let prefers_other = spec.policy.algorithm == Algorithm::PreferredHosts
                 && !spec.policy.preferred.is_empty()
                 && child.preference(&spec.policy.preferred) > 0;

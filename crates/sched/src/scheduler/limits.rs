@@ -32,8 +32,9 @@ pub(super) struct Limits {
 struct GroupState {
     classes: BTreeSet<u32>,
     attempt_count: u32,
-    /// Maps each leased task whose start has not been reported yet to its child. There is usually
-    /// at most one, but adopting a reconnected child's tasks may add more.
+    /// The leased tasks whose start has not been reported yet, as a map from task index to child
+    /// index. There is usually at most one entry, but a child that reconnects with tasks may add
+    /// more.
     starting: BTreeMap<u32, u32>,
     interval: Span,
     next_start: Time,
@@ -81,6 +82,7 @@ impl Limits {
         }
     }
 
+    /// Stops counting a task against the group to which `muster update` moved the task.
     fn leave_new_group(&mut self, key: TaskKey) {
         if let Some(state) = self
             .regrouped_tasks
@@ -214,7 +216,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns the time at which the next waiting task of a paced group may start.
+    /// Returns the earliest time at which a task that waits for its group's interval may start.
     pub(super) fn pacing_deadline(&self) -> Option<Deadline> {
         let has_tasks = |class: &u32| self.classes.get(*class).queue.length > 0;
         // Skip groups with a pending start report, because that report wakes the scheduler anyway.

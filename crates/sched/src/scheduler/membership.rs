@@ -68,9 +68,9 @@ impl Scheduler {
         if let Some(number) = self.children.find(child) {
             let site = self.children.get(number).site_number;
             self.estimates.cpus_of(site).note_workers(shapes);
-            // A task that was lost on a child avoids that child, which it identifies by
-            // `offering_since`. If a site lost all its workers and now has new ones, there is no
-            // reason to avoid the site any more, so change the value.
+            // A task avoids the child on which it was lost, for as long as the child's
+            // `offering_since` stays the same. A site that lost all its workers and now has new
+            // workers need not be avoided, so change the value.
             let had_no_workers = self.children.get(number).shapes.is_empty();
             if had_no_workers && !shapes.is_empty() {
                 let since = self.children.next_joined();
@@ -148,6 +148,7 @@ impl Scheduler {
     pub fn resume(&mut self, child: ChildId) {
         if let Some(number) = self.children.find(child) {
             let entry = self.children.get(number);
+            // An outage distorts the measured bandwidth of the site's link, so measure it afresh.
             if entry.is_paused && (entry.kind == ChildKind::Foreman || entry.leases.length > 0) {
                 self.estimates.restart_link(self.now, entry.site_number);
             }

@@ -56,7 +56,8 @@ impl SearchTimer {
 struct MovedDownloads {
     /// The bytes that each site no longer has to download.
     removed_bytes: BTreeMap<u32, u64>,
-    /// The additional files and bytes that each target site has to download.
+    /// For each target site, the additional files to download and their total bytes. The key `None`
+    /// stands for a site with no measurements.
     added: BTreeMap<Option<u32>, (BTreeSet<Digest>, u64)>,
 }
 
@@ -185,6 +186,8 @@ impl Scheduler {
         }
     }
 
+    /// Returns the candidates for a speculative copy: results that are being uploaded, and attempts
+    /// that run on slow CPUs.
     fn late_results(&self) -> Vec<LateResult> {
         let uploads = self
             .estimates
@@ -280,6 +283,9 @@ impl Scheduler {
     fn time_saved_by_move(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
         let (fetch, class) = (&self.estimates.fetches[&task], self.tasks.get(task).class);
         let (holder, unmeasured_site) = (self.estimates.site(fetch.site), Site::default());
+        // Estimate the remaining download time at the current site. An untimed download is assumed
+        // to need as much time again as it has taken. Otherwise use the link's backlog, minus the
+        // downloads that this search has already moved away.
         let download_here = match sum_bytes(holder.missing(&fetch.inputs)) {
             0 => return Span::ZERO,
             _ if fetch.awaited.is_empty() => self.now.since(fetch.since),
@@ -294,6 +300,8 @@ impl Scheduler {
                 ))
             }
         };
+        // The target must first download the inputs of the other tasks that this search has moved
+        // there.
         let extra_bytes = moved.added.get(&target).map_or(0, |(files, bytes)| {
             let task_files = fetch
                 .inputs
@@ -313,7 +321,7 @@ impl Scheduler {
     /// Whether a task may move to `site`, given what is known about the site's link.
     ///
     /// If the link's speed is unknown, only one task is sent, in order to measure the link. A task
-    /// that has already moved once is not used for this.
+    /// that has already moved once is never chosen for the measurement.
     fn may_try_link(&self, task: u32, site: u32, moved: &MovedDownloads) -> bool {
         let (target, fetch) = (self.estimates.site(site), &self.estimates.fetches[&task]);
         let bytes = sum_bytes(target.missing(&fetch.inputs));
@@ -323,6 +331,7 @@ impl Scheduler {
             || is_idle && !self.was_returned(self.tasks.get(task).key)
     }
 
+    /// Records in `moved` that the download `fetch` moves to the `target` site.
     fn add_move(&self, fetch: &Fetch, target: Option<u32>, moved: &mut MovedDownloads) {
         let removed = moved.removed_bytes.entry(fetch.site).or_default();
         *removed = removed.saturating_add(

@@ -1,8 +1,9 @@
 //! The scheduling pass, which visits the classes (queues of tasks with equal requirements) in
 //! scheduling order and places their tasks.
 //!
-//! A class that finds no slot is **blocked**: later classes are kept off the workers that the
-//! blocked class needs.
+//! Each submitter's next class is called a **head**, and the heads take turns by fair share. A
+//! class that finds no slot is **blocked**: later classes are kept off the workers that the blocked
+//! class needs. A **miss** is a visit to a class that cannot place its next task.
 //!
 //! After [`BLOCKED_MAX`] classes have placed nothing, the pass switches to searching by **step** (a
 //! group of similarly sized classes, see `ladder`). It then visits only classes that fit some free
@@ -37,6 +38,7 @@ pub(super) struct Pass {
 struct StepSearch {
     /// The next class of each step that may find a slot.
     next: BTreeSet<Rank>,
+    /// The largest task sizes for which some child may have a slot.
     free: Vec<Size>,
     /// Whether tasks were placed since `free` was collected.
     is_outdated: bool,
@@ -147,6 +149,8 @@ impl Scheduler {
             let is_alone = heads.len() == 1 && replying.is_none();
             let class_out_len_max = if is_alone { out_len_max } else { out.len() + 1 };
             let placed_before = out.len();
+            // Keep the slot free instead of starting a long task, if a master with lower usage is
+            // about to send a task.
             let may_continue = if let Some((usage, until)) = replying
                 && usage < turn.project_usage
                 && self.has_long_tasks(class)
@@ -197,6 +201,8 @@ impl Scheduler {
         Some(search)
     }
 
+    /// Returns the next class to try in the step of the class `missed`, or `None` if the step is
+    /// exhausted or has had too many misses.
     fn next_after_miss(&self, search: &mut StepSearch, missed: Rank) -> Option<Rank> {
         if std::mem::take(&mut search.is_outdated) {
             search.free = self.leasable_sizes();
@@ -229,6 +235,7 @@ impl Scheduler {
         self.pass.blocked.len() < BLOCKED_MAX || free.iter().any(|free| size.fits(free))
     }
 
+    /// Returns a head's fair-share sort key. The head with the lowest key is served next.
     fn turn_of(&self, rank: &Rank) -> Turn<u128> {
         Turn {
             project_usage: self

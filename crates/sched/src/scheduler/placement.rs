@@ -99,6 +99,8 @@ impl Scheduler {
                 is_blocked = true;
                 break;
             };
+            // The child may get a later task instead, for example a task whose inputs it already
+            // has.
             let better_task = self.better_suited(class, first, child, kind);
             let task = match self
                 .own_reserved_task(first, better_task, child, kind)
@@ -143,9 +145,9 @@ impl Scheduler {
         let class = self.tasks.get(task).class;
         let holder = self.children.get_mut(child);
         let spec = &self.classes.get(class).spec;
-        // Do not measure a site's overhead for `CachedFiles` tasks, because a measured overhead
-        // causes extra prefetching. It is better to choose such a task when a slot is free, based
-        // on the files that the worker has then.
+        // A probe measures a site's overhead per task, and a known overhead causes extra
+        // prefetching. Skip the probe for `CachedFiles` tasks. They are best chosen only when a
+        // slot is free, based on the files that the worker has then.
         let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
         if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
             holder
@@ -181,8 +183,8 @@ impl Scheduler {
         }
     }
 
-    /// Finds a queued task and a child for it. Starts at the front of the queue, and skips tasks
-    /// that avoid all children with a slot.
+    /// Finds a queued task and a child for it, and returns `(task index, child index, slot kind)`.
+    /// Starts at the front of the queue, and skips tasks that avoid every child that has a slot.
     fn match_task(
         &mut self,
         class: u32,
@@ -233,9 +235,13 @@ impl Scheduler {
         {
             return Some((child, SlotKind::Running));
         }
+        // Candidates are collected per class. A task that has already failed or been lost somewhere
+        // needs further checks.
         let must_filter_candidates = self.too_small_disks.contains_key(&key)
             || self.has_moved_tasks() && self.moves_of(key) > 0
             || avoid.is_some() && self.foremen > 1;
+        // `FirstCome` needs only one candidate, or a few to compare sites. All other cases need the
+        // full list.
         let candidates_max = if algorithm != Algorithm::FirstCome
             || must_filter_candidates
             || self.custom_policy.is_some()
@@ -333,7 +339,8 @@ impl Scheduler {
         }
     }
 
-    /// Returns the `offering_since` value of the child that a queued task avoids.
+    /// Returns the child that a queued task avoids, for example because the task was lost there.
+    /// The child is identified by its `offering_since` value.
     fn child_to_avoid(&self, class: u32, task: u32) -> Option<NonZeroU32> {
         let task = self.tasks.get(task);
         let SchedulingState::Ready { avoid, .. } = task.state else {

@@ -67,7 +67,7 @@ impl ProjectResources {
         }
     }
 
-    /// Clears the withheld resources at the start of a pass.
+    /// Clears `awaited` at the start of a pass.
     pub fn clear_awaited(&mut self) {
         self.awaited = Counted::NONE;
     }

@@ -1,4 +1,5 @@
-//! Quarantine: exponential back-off for a child (worker or foreman) on which every task fails.
+//! Quarantine: exponential back-off for a child (worker or foreman) on which every task fails. This
+//! module also finds stranded tasks, which no remaining child can run.
 //!
 //! ```text
 //!          host fault, or a failure streak           interval over             success
@@ -77,7 +78,7 @@ pub(super) struct Health {
     streak: FailureStreak,
 }
 
-/// Failures of one category without a success in between.
+/// A child's consecutive failures in one category (a group of similar tasks).
 #[derive(Clone, Copy, Debug, Default)]
 struct FailureStreak {
     category: u32,
@@ -123,7 +124,7 @@ impl Health {
 }
 
 /// Whether a streak of `length` failures is unlikely, given how many other attempts `failed` and
-/// `succeeded`.
+/// `succeeded`. The streak's probability is the failure rate to the power of `length`.
 fn is_unlikely(length: u64, failed: u64, succeeded: u64) -> bool {
     let (failed, succeeded) = (
         failed.min(SAMPLE_COUNT_MAX),
@@ -151,6 +152,7 @@ impl Scheduler {
     /// Like [`Scheduler::note_run`], but for a lost attempt.
     pub fn note_loss(&mut self, now: Time, key: TaskKey, loss: Loss) -> bool {
         self.limit_avoidance_after(key, loss);
+        // Do not blame the child if the task's files were simply too large for its disk.
         let is_too_large = self
             .too_small_disks
             .get(&key)
@@ -238,6 +240,8 @@ impl Scheduler {
         stranded
     }
 
+    /// Returns the loss to report if the tasks of a class (queue) are stranded, or `None` if some
+    /// child may still run them.
     fn stranded_loss(&self, class: u32) -> Option<Loss> {
         let mut loss = Loss::Evicted;
         for child in self.children.iter() {

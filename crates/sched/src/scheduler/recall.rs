@@ -40,8 +40,8 @@ impl Scheduler {
     /// have free slots.
     ///
     /// A foreman is asked for as many tasks as there are free slots elsewhere. A worker is asked
-    /// for all its waiting tasks. It prefetched them based on a run time estimate that has proved
-    /// wrong, so they should all be redistributed.
+    /// for all its waiting tasks, because they were prefetched based on a run time estimate that
+    /// has proved wrong.
     ///
     /// Costs O(children + unstarted tasks), and O(children with free cores) for each of their classes.
     pub fn find_recall_candidates(&mut self, limit: usize) -> Vec<Placement> {
@@ -83,8 +83,8 @@ impl Scheduler {
         to_recall
     }
 
-    /// Finds a child among `targets` that would start a task of `class`, and subtracts the task from
-    /// the child's shapes.
+    /// Finds a child that would start a task of `class`, and subtracts the task from that child's
+    /// free resources. `targets` lists pairs of a child index and the child's free resources.
     pub(super) fn claim_target(
         &mut self,
         class: u32,
@@ -313,6 +313,7 @@ impl Scheduler {
         tasks
     }
 
+    /// Returns a task's index if the task is leased to `child`.
     pub(super) fn task_at(&self, key: TaskKey, child: u32) -> Option<u32> {
         let task = self.tasks.find(key)?;
         (self.tasks.get(task).state.child() == Some(child)).then_some(task)

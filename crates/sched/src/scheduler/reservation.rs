@@ -1,8 +1,9 @@
 //! Reservations and backfill for wide tasks, which need so many resources that several other tasks
 //! must end first.
 //!
-//! Without reservations, narrow tasks would take each core that becomes free, and a wide task would
-//! never start.
+//! For example, an 8-core task waits for a worker that runs eight 1-core tasks. Without a
+//! reservation, further narrow tasks would take each core that becomes free, and the wide task
+//! would never start.
 //!
 //! A class is a queue of tasks with equal requirements, and it is blocked if it found no slot. A
 //! blocked class reserves one worker for each of its tasks that a later task would otherwise
@@ -27,7 +28,7 @@ use super::{ChildKind, Placement, Scheduler, TaskInputs};
 /// The reserved workers.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
-    /// The class for which each worker is reserved.
+    /// Maps each reserved worker's index to the reserving class and the worker's predicted opening.
     by_worker: BTreeMap<u32, (u32, Opening)>,
     by_class: BTreeMap<u32, BTreeSet<Opening>>,
     /// When to try backfill again. The predicted gaps grow when tasks run longer than expected.
@@ -107,8 +108,9 @@ impl Reservations {
         self.released.pop()
     }
 
-    /// Reserves the worker of `opening` if the class needs it, and returns whether it does. The
-    /// class needs the `tasks_ahead` workers with the earliest openings.
+    /// Reserves the worker of `opening` if the class needs that worker, and returns whether the
+    /// worker is needed. The class needs `tasks_ahead` workers, and chooses the workers with the
+    /// earliest openings.
     fn reserve_if_needed(&mut self, class: u32, opening: Opening, tasks_ahead: u32) -> bool {
         let was_reserved = self.class_at(opening.worker) == Some(class);
         if was_reserved {
@@ -172,7 +174,7 @@ impl Reservations {
 
 impl Scheduler {
     /// Returns whether the next task of `class` may take a free slot at `child` without delaying
-    /// the blocked classes ahead of it. Reserves the child if one of those classes needs it.
+    /// the blocked classes that rank higher. Reserves the child if a blocked class needs it.
     pub(super) fn may_take_slot(&mut self, class: u32, child: u32) -> bool {
         for index in 0..self.pass.blocked.len() {
             let blocked = self.pass.blocked[index];
@@ -281,6 +283,8 @@ impl Scheduler {
                 }
                 let child = self.children.get(foreman);
                 let slots = child.class_slots(class, &self.classes.get(class).spec.request);
+                // Hand over while the waiting wide tasks need fewer cores than the waiting narrow
+                // tasks, up to as many wide tasks as the site can run at once.
                 if u64::from(wide_count) * cores_of(class) < narrow_cores
                     && wide_count < slots
                     && self.could_run(class, child)
@@ -294,8 +298,10 @@ impl Scheduler {
         }
     }
 
-    /// Returns how long a gap a task needs for backfill. If the run time is unknown, one task may
-    /// try a long gap, because the class might otherwise stay unmeasured until the gap is over.
+    /// Returns how long a worker must stay free for a task of `class` to be backfilled there.
+    ///
+    /// If the run time is unknown, a single task may try a gap of at least `PROBED_GAP_MIN`.
+    /// Otherwise the run time might stay unknown until the gap is over.
     fn backfill_time(&self, class: u32) -> Option<Span> {
         let may_probe = self.classes.get(class).leased == 0;
         self.run_time_bound(class)
@@ -395,6 +401,8 @@ impl Scheduler {
         let (entry, rival) = (self.classes.get(class), self.classes.get(rival));
         let (request, total) = (&entry.spec.request, &self.total);
         let all_if = |is_ahead: bool| if is_ahead { count_max } else { 0 };
+        // Follow the scheduling order: scarce workers, project share, priority, submitter share,
+        // and finally queue position.
         let tasks_ahead = if entry.supply != rival.supply {
             all_if(entry.supply < rival.supply)
         } else if entry.master != rival.master {

@@ -38,6 +38,7 @@ pub enum ReserveHint {
 /// The waiting tasks that are in a reserve.
 #[derive(Debug, Default)]
 pub(super) struct ReservedTasks {
+    /// Every task in a reserve, by task index. The value is `Some` if a site has the task's inputs.
     by_task: FxHashMap<u32, Option<StagedTask>>,
     staged: BTreeSet<StagedTask>,
     /// Reserve tasks that have left their queue since the last call to `take_unreserved`.
@@ -218,6 +219,8 @@ impl Scheduler {
         {
             return None;
         }
+        // Find this child's first staged task at or after `first`. Give up if `first` is not staged
+        // at any site.
         let from = StagedTask {
             child: self.children.get(child).id,
             ..(*self.reserved.by_task.get(&first)?)?
@@ -272,6 +275,7 @@ impl Scheduler {
     }
 }
 
+/// Returns a position at the back of the queue, in reverse order of task id.
 fn last_position(key: TaskKey) -> u64 {
     u64::MAX - 1 - key.task.0
 }
@@ -281,7 +285,8 @@ fn last_position(key: TaskKey) -> u64 {
 #[derive(Debug)]
 pub struct QueueWalk<'a> {
     sched: &'a Scheduler,
-    /// For each priority and person, the position and number of the next task of each class.
+    /// For each priority and submitter, a heap with the next task of each class, as `(queue
+    /// position, task index)`.
     queues: BTreeMap<PersonTurn, BinaryHeap<Reverse<(u64, u32)>>>,
     skipped: BTreeSet<u32>,
 }

@@ -98,6 +98,7 @@ impl ResourceSum {
     /// utilisation (`used` divided by `total`) is lower than the utilisation of the cores.
     pub fn without_ample(self, used: &ResourceSum, total: &ResourceSum) -> ResourceSum {
         let keep = |amount_of: fn(&ResourceSum) -> u64| {
+            // Compare the two utilisations by cross-multiplying, to avoid division.
             let filled = u128::from(amount_of(used)) * u128::from(total.cores_milli);
             let filled_cores = u128::from(used.cores_milli) * u128::from(amount_of(total));
             if filled < filled_cores {

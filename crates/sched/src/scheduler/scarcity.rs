@@ -49,7 +49,7 @@ impl WorkerCensus {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Recomputes `wanted` from the requests of the waiting `Scarce` classes.
+    /// Recomputes `wanted_shapes` from the requests of the waiting `Scarce` classes.
     pub fn set_waiting(&mut self, requests: impl Iterator<Item = Resources>) {
         let needs = requests.map(|request| Resources {
             cores_milli: 0,
@@ -95,6 +95,8 @@ impl WorkerCensus {
                 .map(|(shape, count)| u128::from(shape.cores_milli) * u128::from(*count))
                 .sum()
         };
+        // `cores_with(0, 0)` counts all cores. The ranges start at 1, so a resource that no worker
+        // has is not scarce.
         request.gpus > 0 && (1..=cores_with(0, 0) * 4 / 5).contains(&cores_with(1, 0))
             || request.memory_bytes > 0
                 && (1..=cores_with(0, 0) / 2).contains(&cores_with(0, request.memory_bytes))

@@ -93,7 +93,8 @@ pub(super) struct ServiceOrder {
     open: BTreeSet<Rank>,
     /// The classes that no worker can run. Passes skip them.
     parked: BTreeSet<u32>,
-    /// An index of the open and parked classes by step, kept only while there are many classes.
+    /// Indexes the open and the parked classes by size, so that a pass can skip classes that are
+    /// too large. Kept only while there are many classes.
     ladders: Option<Ladders>,
 }
 
@@ -235,6 +236,7 @@ impl Contenders<'_> {
             return;
         }
         heads.swap_remove(index);
+        // If that was the project's last head, continue with the project's next lower priority.
         if heads.iter().all(|head| head.master != rank.master)
             && let Some(lower) = self.first_from(Excluded(rank.end_of_priority()))
             && lower <= rank.end_of_project()

@@ -36,7 +36,8 @@ pub(super) struct Shares<K> {
     weights: BTreeMap<K, u32>,
     /// What holders use at other sites. A holder may be listed before its first class exists.
     elsewhere: BTreeMap<K, ResourceSum>,
-    /// The numbers of the holders that compete with each other, such as the people of one project.
+    /// Maps a group id to the holders that compete with each other, such as the submitters of one
+    /// project.
     groups: BTreeMap<u32, Vec<u32>>,
     /// The time up to which `accumulated_usage` is counted.
     charged_until: Time,
@@ -49,8 +50,9 @@ pub(super) struct Shares<K> {
 pub(super) struct Share {
     group: u32,
     weight: u32,
-    /// The number of the holder's classes. `queues` counts only the classes with ready tasks.
+    /// The number of the holder's classes.
     classes: u32,
+    /// The number of the holder's classes that have ready tasks.
     pub queues: u32,
     /// The resources that the holder's running tasks occupy.
     pub used: ResourceSum,
@@ -137,6 +139,7 @@ impl<K: Ord + Clone> Shares<K> {
 
     /// Returns whether any holder competes with another.
     pub fn is_contended(&self) -> bool {
+        // With more holders than groups, some group has at least two members.
         self.by_key.len() > self.groups.len()
     }
 
@@ -328,8 +331,8 @@ impl<K: Ord + Clone> Shares<K> {
         u32::try_from(lead.div_ceil(charge_per_task.max(1))).unwrap_or(u32::MAX)
     }
 
-    /// Returns each active holder's actual and fair share in percent, if there are several active
-    /// holders.
+    /// Returns `(holder, actual share, fair share)` in percent for each active holder. Returns
+    /// nothing unless several holders are active.
     pub fn parts(&self, total: &ResourceSum) -> Vec<(K, u64, u64)> {
         let holders = self
             .by_key

@@ -7,8 +7,8 @@
 //! site's children (workers or foremen) are **held**: their slots stay unused until the decision is
 //! reviewed.
 //!
-//! A class is a queue of tasks with equal requirements. Turnaround is the time from a task's lease
-//! to its delivered result.
+//! A class is a queue of tasks with equal requirements. Run times are recorded per category, which
+//! may cover several classes. Turnaround is the time from a task's lease to its delivered result.
 
 use std::collections::BTreeMap;
 
@@ -122,6 +122,7 @@ impl Scheduler {
             && measured.upload.pending_bytes > 0
             && !measured.upload.is_measured_for(task.output_bytes);
         let turnaround = self.turnaround_with_inputs(class, site);
+        // "Slower" means more than 50 % longer, plus a margin for noise.
         let is_slower_than = |other: Span| turnaround.usual > other + Span(other.0 / 2) + MARGIN;
         if !is_link_unmeasured && !is_slower_than(task.run_time) || self.ignores_speed(class, child)
         {
@@ -195,6 +196,8 @@ impl Scheduler {
                 self.work_at(class, site),
                 self.turnaround_with_inputs(class, site),
             );
+            // The slots that this category can count on: the slots it occupies, plus the free
+            // slots.
             let usable = (u64::from(work.leased).saturating_sub(slots.waiting) + slots.free)
                 .min(slots.total);
             queued += slots.waiting;
@@ -209,6 +212,8 @@ impl Scheduler {
                 active_at = active_at.max(work.active_at);
             }
         }
+        // Divide the tasks without a free slot by the sites' combined throughput. The throughput is
+        // per year, so that integer division stays precise.
         let wait = Span(scale(queued.saturating_sub(free), YEAR.0, tasks_per_year)).min(YEAR);
         let others = fastest.map(|(fastest, long)| OtherSites {
             fastest,

@@ -1,7 +1,10 @@
 //! Finds stragglers: attempts that run much longer than others in their category. A straggler is
 //! either aborted and retried on another child (`--fast-abort`), or gets a speculative copy there.
 //!
-//! A child is a worker or foreman. A class is a queue of tasks with equal requirements.
+//! A child is a worker or foreman. A class is a queue of tasks with equal requirements. Run times
+//! are recorded per category, which may cover several classes.
+//!
+//! This module also combines all of the scheduler's timers in `deadline`.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -49,6 +52,7 @@ impl Scheduler {
                 && straggler.due <= now
             {
                 let aborted = out.len() - before;
+                // Abort only if a free child remains after each task aborted so far has taken one.
                 if self.count_other_free_children(straggler.task, aborted + 1) > aborted {
                     out.extend(self.abort(now, straggler.task));
                 } else if aborted == 0 {
@@ -82,13 +86,15 @@ impl Scheduler {
         }
     }
 
-    /// Returns the number of other children with a free slot for a running task, up to `limit`.
+    /// Counts the other children that have a free slot for a running task, up to `limit`. Leaves
+    /// those children in `self.candidates`.
     pub(super) fn count_other_free_children(&mut self, task: u32, limit: usize) -> usize {
         let entry = self.tasks.get(task);
         let class = entry.class;
         let holder = entry.state.child();
         let holder = holder.map(|child| self.children.get(child).offering_since);
         self.update_candidates(class);
+        // Collect extra candidates, because foremen that report a full site are removed below.
         let wanted = limit + self.foremen as usize;
         self.collect_candidates(class, SlotKind::Running, holder, wanted);
         let mut free = std::mem::take(&mut self.candidates);
@@ -165,6 +171,8 @@ impl Scheduler {
 
     /// Marks a leased task as running, and starts watching it if its class has a straggler limit.
     pub(super) fn watch(&mut self, task: u32, child: u32, now: Time) {
+        // An attempt at a foreman gets a margin and one extra doubling, so that the foreman can act
+        // first.
         let is_at_site = self.children.get(child).kind == ChildKind::Foreman;
         let since = if is_at_site { now + SITE_MARGIN } else { now };
         self.tasks.get_mut(task).state = SchedulingState::Running { child, since };

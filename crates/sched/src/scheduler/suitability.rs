@@ -14,7 +14,8 @@ use super::task_table::SchedulingState;
 use super::{ChildKind, Scheduler, TaskInputs};
 
 impl Scheduler {
-    /// Adds newly queued `CachedFiles` tasks to their file groups.
+    /// Adds newly queued `CachedFiles` tasks to their file groups. A file group contains the tasks
+    /// that have the same largest input.
     pub(super) fn group_new_tasks(&mut self, task_inputs: &dyn TaskInputs) {
         let mut inputs = Vec::new();
         for task in self.file_groups.take_new() {

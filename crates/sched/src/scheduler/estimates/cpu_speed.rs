@@ -38,7 +38,7 @@ impl CpuSpeed {
     }
 
     /// Adds a run of length `wall`, compared with the `reference` run times at another site.
-    /// `other_mean` is that site's own `relative` mean.
+    /// `other_mean` is the mean of that site's own `run_time_ratio`.
     pub(super) fn add(&mut self, wall: Span, reference: LogMean, other_mean: i64) {
         self.run_time_ratio.add(log_of(wall.0) - reference.mean);
         let relative = self.run_time_ratio;
@@ -48,6 +48,8 @@ impl CpuSpeed {
         let standard_error = (relative.variance.max(reference.variance).max(0)
             / relative.count.min(reference.count))
         .isqrt();
+        // The site must be about a third slower (`DOUBLING / 3` in log space), plus three standard
+        // errors.
         let is_significant = relative.count > 1 && slowdown > DOUBLING / 3 + 3 * standard_error;
         self.slowdown = if is_significant { slowdown } else { 0 };
         self.skipped_for.0 = Span::ZERO;
@@ -66,6 +68,8 @@ impl CpuSpeed {
             until.max(counted_until),
         );
         let turnarounds = (self.run_time_ratio.count as u64 / 2).clamp(1, SKIPPED_TURNAROUNDS_MAX);
+        // Assume a new batch if the queue has doubled, or if no task has skipped the site for a
+        // whole turnaround.
         let is_new_batch = queued >= 2 * std::mem::replace(&mut self.queued, queued).max(1)
             || now > counted_until + turnaround;
         if is_new_batch && self.slowdown > 0 && total.0 / turnarounds > turnaround.0 {
@@ -112,6 +116,8 @@ mod tests {
         let mut speed = slow_site();
         assert_eq!((speed.slowdown(0), speed.slowdown(2)), (0, 3 * DOUBLING));
         let at = |second| Time(0) + Span::secs(second);
+        // A batch of six tasks arrives every 6 s. The first batch after the 8 s turnaround arrives
+        // at 12 s.
         let expiry = (0..60).find(|second| {
             speed.record_skip(at(*second), at(second + 1), Span::secs(8), 6 - second % 6);
             speed.slowdown(2) == 0

@@ -11,9 +11,10 @@ pub(in crate::scheduler) struct LinkRate {
     pub pending_bytes: u64,
     /// The later of the time at which the link became busy, and the end of the last transfer.
     busy_since: Time,
-    /// The bytes and the busy time of finished transfers, as decaying sums.
+    /// `(bytes, busy time)` of the finished transfers. Both sums decay, so that recent transfers
+    /// count most.
     finished: (u64, Span),
-    /// The bytes and time of the transfers that were abandoned since the last finished transfer.
+    /// `(bytes, busy time)` of the transfers that were abandoned since a transfer last finished.
     abandoned: (u64, Span),
 }
 
@@ -30,6 +31,8 @@ impl LinkRate {
         // concurrent transfers end together, the first call here gets all the busy time and the
         // other calls get almost none.
         let busy = self.busy_time(now).0;
+        // Shrink a sum by the ratio of the new busy time to the recorded busy time, but by at most
+        // a quarter.
         let decay = |sum: u64| sum - scale(sum, busy, self.finished.1.0).min(sum / 4);
         self.finished = (
             decay(self.finished.0).saturating_add(bytes),
@@ -41,6 +44,7 @@ impl LinkRate {
 
     pub fn abandon(&mut self, now: Time, bytes: u64) {
         self.abandoned.0 = self.abandoned.0.saturating_add(bytes);
+        // The link becomes idle, so save the length of this busy period.
         if bytes >= self.pending_bytes {
             self.abandoned.1 += self.busy_time(now);
         }
@@ -78,14 +82,17 @@ impl LinkRate {
             .0
             .saturating_add(self.pending_bytes)
             .max(file_bytes);
+        // The link has not delivered `unfinished_bytes` within `unfinished_time`, so it cannot be
+        // faster than that rate.
         let lower_bound = Span(scale(unfinished_time.0, bytes, unfinished_bytes));
         self.time_at_measured_rate(bytes, file_bytes)
             .max(lower_bound)
             .min(TIME_MAX)
     }
 
-    /// Estimates the time until all pending transfers have ended. If they are already late, assumes
-    /// that they need as much time again as they have taken so far.
+    /// Estimates the time until all pending transfers have ended, with a 25 % margin. If the
+    /// transfers are already late, assumes that they need as much time again as they have taken so
+    /// far.
     pub fn remaining(&self, now: Time, file_bytes: u64) -> Span {
         let expected = self
             .time_at_measured_rate(self.pending_bytes, file_bytes)

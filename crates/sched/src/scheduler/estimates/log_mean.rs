@@ -33,6 +33,8 @@ pub(super) fn log_of(value: u64) -> i64 {
 /// Converts a logarithm to a ratio in percent, clamped to between 100 and 6400.
 pub(super) fn percent_of(log: i64) -> u64 {
     let log = log.clamp(0, 6 * DOUBLING);
+    // Invert `log_of`: the fraction gives a percentage from 100 to 200, and the integer part says
+    // how often to double it.
     ((100 * (DOUBLING + log % DOUBLING) / DOUBLING) << (log / DOUBLING)) as u64
 }
 

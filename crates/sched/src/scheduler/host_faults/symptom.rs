@@ -17,6 +17,8 @@ pub(super) enum Symptom {
     Unrelated,
 }
 
+/// Classifies a failure, assuming that it happened immediately. A shell exits with status 126 or
+/// 127 if it cannot execute or find a program.
 pub(super) fn symptom_of_failure(failure: &Failure) -> Symptom {
     match failure {
         Failure::NotFound
@@ -24,7 +26,8 @@ pub(super) fn symptom_of_failure(failure: &Failure) -> Symptom {
         | Failure::CannotStart(_)
         | Failure::NoInterpreter(_)
         | Failure::Exit(126 | 127) => Symptom::CannotStart,
-        // An illegal instruction is handled separately: the master retries the task on a newer CPU.
+        // Signal 4 (status 132 from a shell) is an illegal instruction. The master handles it
+        // separately, by retrying the task on a newer CPU.
         Failure::Signal(4) | Failure::Exit(132) => Symptom::Unrelated,
         Failure::Exit(_) | Failure::Signal(_) | Failure::OutputMissing(_) => Symptom::AtOnce,
         Failure::TimeLimit
