@@ -18,6 +18,7 @@ pub struct DemandReader {
     pub limit: Option<muster_proto::wire::PoolLimit>,
     /// The workers that should get no more tasks.
     pub retiring: Vec<String>,
+    /// Whether the previous poll listed retiring workers. If so, an empty list must be sent too.
     had_retiring: bool,
     /// The time between two polls.
     pub interval: Span,

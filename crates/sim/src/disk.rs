@@ -1,7 +1,7 @@
 //! A simulated journal: the appended records, and how many of them an fsync has made durable.
 //!
 //! A crash keeps all durable records and any prefix of the others, because the kernel may have
-//! written more than an fsync demanded. A reader cuts off a torn record.
+//! written more than an fsync demanded. A torn (partially written) record is dropped at restart.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use muster_proto::rng::Rng;
 #[derive(Debug, Default)]
 pub struct SimulatedJournal {
     records: Vec<Vec<u8>>,
+    /// How many records at the start of `records` are durable.
     durable: usize,
     /// The number of records that were discarded before the first of `records`.
     discarded: u64,

@@ -69,6 +69,7 @@ impl EventHash {
         }
     }
 
+    /// Hashes an event as one word. `tag` is an arbitrary number for each kind of observation.
     fn add_pair(&mut self, tag: u64, a: ActorId, b: u64) {
         self.add_word(tag << 56 | (a.0 as u64) << 32 | b);
     }

@@ -84,6 +84,7 @@ impl<E> EventQueue<E> {
         {
             self.minute = minute;
             for entry in bucket {
+                // Unwrap `Reverse`, and take the microseconds of the entry's time.
                 let second = entry.0.due.0.0 >> BUCKET_SECOND_BITS;
                 self.seconds.entry(second).or_default().push(entry);
             }
@@ -103,6 +104,7 @@ impl<E> Default for EventQueue<E> {
 
 #[derive(Debug)]
 struct Entry<E> {
+    /// The event's time, and its insertion number to break ties.
     due: (Time, u64),
     event: E,
 }

@@ -188,6 +188,7 @@ pub struct Network {
     by_actor: Vec<SmallMap<ConnId, ()>>,
     /// The open connections by dialer and listener.
     by_pair: BTreeMap<(ActorId, ActorId), Vec<ConnId>>,
+    /// The directions in which no packets pass, as `(sender, receiver)`.
     cuts: BTreeSet<(ActorId, ActorId)>,
     /// Packets that are lost and sent again, per thousand.
     pub loss_permille: u64,
@@ -320,6 +321,7 @@ impl Network {
         let mut delay = latency_us + rng.below(latency_us * self.jitter_percent / 100 + 1);
         let mut retransmit_us = 3 * latency_us + 1_000;
         let loss_ppm = route.loss_ppm + 1_000 * self.loss_permille;
+        // The timeout doubles after each loss. Stop well before the delay reaches the idle timeout.
         while loss_ppm > 0 && rng.below(1_000_000) < loss_ppm && retransmit_us < IDLE_TIMEOUT.0 / 4
         {
             delay += retransmit_us;

@@ -82,7 +82,7 @@ pub struct OperatorSettings {
     pub site_grace: SiteGrace,
     /// The size limit of the master's cache of delivered outputs.
     pub output_cache_bytes: u64,
-    /// Overrides how many bytes of unsent streams the master holds in memory.
+    /// Overrides how many bytes of undelivered stdout and stderr the master holds in memory.
     pub unsent_stream_bytes: Option<usize>,
     /// The project's counted resources.
     pub resources: Counted,
@@ -94,7 +94,7 @@ pub struct OperatorSettings {
 }
 
 impl RoleConfig {
-    /// Returns how many unneeded bytes the cache may keep.
+    /// Returns how many bytes of files that no task currently needs the cache may keep.
     pub fn cache_bytes_max(&self) -> u64 {
         match self {
             RoleConfig::Foreman {
@@ -166,6 +166,7 @@ impl RoleMachine {
             RoleMachine::Master(master) => {
                 let mut state = muster_master::DurableState::default();
                 decode_records(records).for_each(|event| state.apply(&event));
+                // Discard the pending clean-up lists, which the live master has already processed.
                 state.take_unreferenced();
                 state.take_unused_templates();
                 state.lineage.take_unneeded();

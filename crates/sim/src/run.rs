@@ -76,6 +76,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
     }
     let mut has_begun = false;
     loop {
+        // Measure CPU load from the first submit onwards.
         if !has_begun && world.observer.has_submit() {
             has_begun = true;
             world.reset_processor_times();
@@ -116,6 +117,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
 /// The simulation gives up after this long without a running task or a submit.
 const STALL_TIMEOUT: Span = Span::secs(60 * 24 * 3_600);
 
+/// Converts a span to hours, rounded to two decimal places.
 fn span_in_hours(span: Span) -> f64 {
     (span.as_secs_f64() / 36.0).round() / 100.0
 }

@@ -1,4 +1,11 @@
 //! Detects which features take effect on each task in a chaos test, for the coverage report.
+//!
+//! Enabling a feature does not prove that the test exercised it. For example, `-j 4` takes effect
+//! only when a fourth task starts while three are running. The tracker therefore watches journal
+//! records, frames and runs for evidence of each feature.
+//!
+//! A world is one simulated federation, and a run is one execution of an attempt on a worker.
+//! `facts.book` holds every task that a master has recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +29,8 @@ pub struct FeatureTracker {
     /// The features of each task, by `ChaosTask::task_uid`.
     tasks: BTreeMap<u64, FeatureSet>,
     started: BTreeSet<TaskKey>,
-    /// The last start of each submit with `--delay`, by its category.
+    /// When a task of each submit with `--delay` last started. The key is the category name, which
+    /// is unique to the submit.
     last_starts: BTreeMap<String, Time>,
     epochs: BTreeMap<MasterId, Epoch>,
     /// The tasks that were open when each master's journal was compacted.
@@ -179,6 +187,7 @@ impl FeatureTracker {
                 .running()
                 .filter(|(_, other)| other.template.category == template.category)
         };
+        // Count `--delay` if the previous task started less than two intervals ago.
         let is_paced = template.start_interval.is_some_and(|interval| {
             self.last_starts
                 .insert(template.category.clone(), now)
@@ -194,6 +203,7 @@ impl FeatureTracker {
                 && task.description.body.dependencies.is_empty()
                 && !self.started.contains(&other)
         });
+        // The first parent of the worker. If a foreman is above it, the foremen are nested.
         let parent = facts.actors.parents[worker.0][0];
         let situational = [
             (
@@ -252,6 +262,7 @@ impl FeatureTracker {
         let is_due = run
             .and_then(|(_, run)| run.stop_after)
             .is_some_and(|stop_after| stop_after <= ran.measured.wall);
+        // A task that asks for a restart without having saved any progress causes a back-off.
         let feature = match ran.result {
             Err(Failure::TimeLimit) => Feature::TimeLimit,
             Err(Failure::Exit(EXIT_CODE_RESTART)) if ran.checkpoint().is_none() => Feature::BackOff,
@@ -299,6 +310,7 @@ impl FeatureTracker {
                 && other.attempt.attempt_no < attempt.attempt_no
                 && other.started < run.started
         };
+        // "Overtaking" means that an attempt is cancelled while an older attempt still runs.
         let feature = if site.is_some_and(|site| site.state == SiteState::Stopped) {
             Feature::SiteStop
         } else if is_vacated && is_first && site.is_none() {
@@ -421,6 +433,7 @@ fn features_from_history(
             .results(key)
             .filter_map(|ran| ran.result.as_ref().err())
     };
+    // The smallest resource limit that an earlier run of the task exceeded.
     let exhausted_limit = failures()
         .filter_map(|failure| {
             if let Failure::Exhausted { limit, .. } = failure {
@@ -430,6 +443,7 @@ fn features_from_history(
             }
         })
         .min();
+    // An input has changed if it differs from the output in its producer's outcome.
     let is_changed = run.made_inputs.iter().any(|produced| {
         let outcome = facts
             .book

@@ -19,8 +19,8 @@ use crate::checkers::{Facts, Findings};
 pub(super) struct HostFaultChecker {
     /// When each task failed because its program was missing.
     missing_program_times: BTreeMap<TaskKey, Vec<Time>>,
-    /// How often each task was handed back to a parent. A site that hands a task back forgets how
-    /// often it has moved the task.
+    /// How often an attempt of each task was reported to a parent as lost. Each report resets the
+    /// site's count of moves for the task.
     return_counts: BTreeMap<TaskKey, usize>,
 }
 
@@ -71,8 +71,9 @@ impl HostFaultChecker {
         }
     }
 
-    /// Checks a task's outcome. Skips tasks that first failed while injected faults could still
-    /// have an effect.
+    /// Checks that a task that failed for a missing program was moved to other hosts neither too
+    /// rarely nor too often. Skips tasks with a failure before `fault_free_since`, because injected
+    /// faults may have affected them.
     pub fn check(
         &self,
         fault_free_since: Time,
@@ -109,11 +110,13 @@ impl HostFaultChecker {
             usize::from(MOVES_MAX)
         };
         let description = match facts.actors.eligible_workers(key.master, submitted).next() {
+            // A worker has the program, but the task failed before using all its moves.
             Some(ActorId(worker)) if runs <= moves_max => {
                 format!(
                     "{key} fails after {runs} run(s) without its program; worker {worker} has it"
                 )
             }
+            // Allow one run per try, `moves_max` moves, and as many moves again per loss.
             None if runs > tries + moves_max * (returns + 1) => {
                 format!("{key} has run {runs} times, although no host has its program")
             }

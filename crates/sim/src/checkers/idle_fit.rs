@@ -28,8 +28,8 @@ pub(super) struct IdleFitChecker {
     changed_at: BTreeMap<ActorId, Time>,
     /// The two longest runs of each worker, in ascending order.
     longest_runs: BTreeMap<ActorId, [Span; 2]>,
-    /// The categories in which a task failed for its own reasons. They are skipped, because the
-    /// scheduler may wrongly blame hosts for these failures.
+    /// The categories in which a task failed for a reason other than a missing program. These
+    /// categories are skipped, because the scheduler may wrongly blame hosts for the failures.
     failing_categories: BTreeSet<(MasterId, String)>,
 }
 
@@ -68,6 +68,7 @@ impl IdleFitChecker {
         facts: Facts<'_>,
         findings: &mut Findings<'_>,
     ) {
+        // The documented bound applies once per level of foremen.
         let bound = Span(IDLE_FIT_MAX.0 * facts.actors.max_foreman_depth().max(1));
         let running = BTreeSet::from_iter(facts.runs.running().map(|(_, run)| run.attempt.key));
         let tasks =
@@ -79,6 +80,7 @@ impl IdleFitChecker {
         let is_large =
             |task: &BookedTask| task.description.template.resources != Resources::cores(1);
         let may_reserve = waiting.iter().any(|(_, task)| is_large(task));
+        // The free resources of each worker that has been inactive for longer than its bound.
         let mut free = BTreeMap::from_iter(facts.actors.workers.iter().copied());
         free.retain(|worker, _| {
             let [slow_run, _] = self.longest_runs.get(worker).copied().unwrap_or_default();

@@ -7,7 +7,12 @@
 //! - during the grace period after a disconnect, and
 //! - after a master's restart, until the child's inventory (its list of attempts) has arrived.
 //!
-//! A task is "leased ahead" if it is leased before its predecessors have ended.
+//! The checker rebuilds each parent's table of leases from the frames that it observes. A second
+//! lease of a held task is at first only a suspected conflict, because the cancellation of the
+//! first lease may still be waiting for the parent's journal.
+//!
+//! A task is "leased ahead" if it is leased before its predecessors (the tasks that it depends on)
+//! have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +29,9 @@ use crate::checkers::{ActorsByRole, Findings};
 pub struct LeaseChecker {
     masters: BTreeSet<ActorId>,
     foremen: BTreeSet<ActorId>,
+    /// Grace periods that override `FOREMAN_GRACE`, by parent and foreman.
     site_graces: BTreeMap<(ActorId, ActorId), Span>,
+    /// The current leases, by parent and task.
     held: BTreeMap<(ActorId, TaskKey), HeldAttempt>,
     /// Attempts listed so far by an incomplete inventory, by parent and child.
     inventories: BTreeMap<(ActorId, ActorId), BTreeSet<AttemptId>>,
@@ -48,8 +55,8 @@ struct HeldAttempt {
     /// When the parent learnt of the attempt from an inventory. If the parent crashes soon
     /// afterwards, it forgets the attempt again.
     adopted_at: Option<Time>,
-    /// Whether another child has listed a run of the same task. A cancellation may then be in
-    /// flight.
+    /// Whether another child's inventory shows the same task as started. The parent may then
+    /// already be cancelling this attempt.
     is_contested: bool,
     /// Whether the attempt was leased before a predecessor had finished.
     is_ahead: bool,
@@ -262,8 +269,9 @@ impl LeaseChecker {
         }
     }
 
-    /// Forgets leases that may become invalid because `child` has run the task `key`. These are the
-    /// task's successors that were leased ahead to other children.
+    /// Handles the news that `child` has run the task `key`. Successors of the task that were
+    /// leased ahead to other children may now be invalid, so their leases are forgotten,
+    /// recursively.
     fn release_successors(&mut self, parent: ActorId, child: ActorId, key: TaskKey) {
         let mut ended = vec![key];
         while let Some(key) = ended.pop() {
@@ -365,6 +373,7 @@ impl LeaseChecker {
         let Some(since) = self.linked_since.get(&(parent, child)).copied() else {
             return;
         };
+        // A lease from before the reconnect has ended if a settled inventory omits it.
         if inventory.settled {
             self.held.retain(|(lease_parent, key), lease| {
                 let predates_link =

@@ -1,5 +1,9 @@
 //! Checks that each acknowledged task gets exactly one outcome, from an attempt that really ran,
 //! and does not run again afterwards.
+//!
+//! Two things are acknowledged: a master acknowledges a submitted task to its user, and a parent
+//! acknowledges the report of an attempt to its child. A `task_uid` is a number that the test puts
+//! in a task's arguments, to identify the task independently of the master's IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,9 +26,9 @@ pub struct OutcomeChecker {
     acknowledged: BTreeMap<u64, TaskKey>,
     /// Tasks whose outcome and files have reached their user.
     delivered: BTreeSet<TaskKey>,
-    /// Runs whose report was acknowledged by a parent.
+    /// When a parent first acknowledged the report of each attempt.
     acknowledged_runs: BTreeMap<AttemptId, Time>,
-    /// Acknowledgements that reached the worker.
+    /// The `(worker, attempt)` pairs whose acknowledgement has reached the worker.
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
     /// Failed attempts that a foreman may rerun on another host, although they were acknowledged.
     rerunnable_attempts: BTreeSet<AttemptId>,
@@ -127,6 +131,7 @@ impl OutcomeChecker {
                 .actors
                 .queue_of(*peer)
                 .is_some_and(|master| !facts.book.is_restored(master))
+                // The fetching actor is a user if it has sent submit number 1.
                 && self.submits.contains_key(&(*actor, 1))
                 && self.result_files().any(|file| file == digest) =>
             {
@@ -208,6 +213,7 @@ impl OutcomeChecker {
     }
 
     fn submit_sent(&mut self, user: ActorId, submit: &Submit) {
+        // A submit that amends existing tasks creates no new tasks.
         let new = submit.tasks.iter().filter(|_| submit.amends.is_empty());
         let uids = new.map(|body| ChaosTask::from_argv(&body.argv).task_uid);
         self.submits.insert((user, submit.sequence), uids.collect());
@@ -331,8 +337,8 @@ pub(super) fn check_run(
         .book
         .get(key)
         .is_some_and(|task| task.description.template.checkpoint);
-    // Allow a different failure for an interrupted run, because the master may replace it with the
-    // reason for not resuming the task.
+    // The master may change a result in two ways. A success becomes `NotStored` if its files cannot
+    // be stored. An interruption becomes the failure that explains why the task is not resumed.
     let is_same = |observed: &RunResult| {
         (observed.result == ran.result
             || observed.result.is_ok()
@@ -409,6 +415,7 @@ fn check_assign(book: &TaskBook, assign: &Assign, queued_at: Time, findings: &mu
     }
 }
 
+/// Returns the attempts in `ack` that have produced a result on some worker.
 fn ended_attempts<'a>(facts: Facts<'a>, ack: &'a Ack) -> impl Iterator<Item = AttemptId> {
     let attempts = ack
         .attempts

@@ -1,6 +1,6 @@
-//! Checks that the attempts of a submitted batch obey its concurrency limit (`-j`) and start
-//! interval (`--delay`), including retries and speculative attempts. Also checks that attempts stay
-//! within the project-wide counted resource `SEATS`.
+//! Checks that the attempts of a submit (tasks submitted together) obey its concurrency limit
+//! (`-j`) and start interval (`--delay`), including retries and speculative attempts. Also checks
+//! that attempts stay within `SEATS`, a project-wide counted resource given as `(name, capacity)`.
 //!
 //! A master cannot control an attempt that it has cancelled or whose link is lost. An attempt is
 //! therefore counted only while the master and all foremen in between know about the attempt.
@@ -122,8 +122,8 @@ impl LimitChecker {
                     let template = facts
                         .book
                         .get(attempt.key)
-                        // Skip recomputations without a submit key, because only that key ties them
-                        // to the limits. Older clients send none.
+                        // A recomputed task inherits the limits through `template.submit`. Skip the
+                        // task if that field is unset, as with older clients.
                         .filter(|entry| {
                             entry.origin != Origin::Recomputation
                                 || entry.description.template.submit.is_some()
@@ -198,7 +198,8 @@ impl LimitChecker {
         });
     }
 
-    /// Returns the master's lease of a run, if each parent above the worker knows of it.
+    /// Follows the leases of `attempt` from `child` up to the master, and returns the master's
+    /// lease. Returns `None` if any parent on the way has no lease.
     fn master_lease(
         &self,
         facts: Facts<'_>,

@@ -154,6 +154,7 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
             && !leased_dependencies
                 .iter()
                 .any(|dependency| has_side_effects(dependency.last));
+        // Only a dependency on a success may be unmet when the task is leased ahead.
         let is_early = |dependency: &&Dependency| {
             !(is_harmless && needs_success(dependency) || is_met(book, master, dependency))
         };

@@ -3,6 +3,10 @@
 //! - A task resumes from the last checkpoint that its master acknowledged.
 //! - A worker or foreman that reconnects lists its running attempts in an inventory. The master
 //!   must not cancel a listed attempt in favour of an attempt with less progress.
+//!
+//! For example, attempt 1 has run for an hour when its link fails, and the master starts attempt 2.
+//! When the link returns, attempt 1 is the "leader": the attempt with the longest run time. The
+//! master must keep the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -169,7 +173,8 @@ impl ProgressChecker {
     fn on_inventory_entry(&mut self, now: Time, child: ActorId, held: &HeldAttempt) {
         let AttemptId { key, attempt_no } = held.attempt;
         let progress = self.progress_mut(key.master, key.task);
-        // Add a margin, because the master's clock may run 10% fast.
+        // Extrapolate another attempt's run time to now. Add 20% of the elapsed time as a margin,
+        // because the master's clock may run 10% fast.
         let is_behind = |(run_time, at): &(Span, Time)| {
             *run_time + Span(now.since(*at).0 * 12 / 10) < held.run_time
         };
@@ -190,6 +195,7 @@ impl ProgressChecker {
             .run_times
             .entry(attempt_no)
             .or_insert((held.run_time, now));
+        // Update the `(run time, observed at)` pair if the inventory shows more progress.
         if clock.0 + now.since(clock.1) < held.run_time {
             *clock = (held.run_time, now);
         }
@@ -205,6 +211,7 @@ impl ProgressChecker {
         else {
             return;
         };
+        // The attempt must follow `saving_attempt`, and be leased after the checkpoint arrived.
         let is_next = progress
             .leased_at
             .range(..attempt_no)
@@ -237,9 +244,11 @@ impl ProgressChecker {
     }
 }
 
-/// Returns whether a task's earlier progress is still usable. It is not if the task has ended or
-/// got new inputs, or if its master was restored from a backup. Moving a master invalidates only
-/// the progress of tasks with dependencies.
+/// Returns whether a task's earlier progress is still usable. Progress becomes unusable if:
+///
+/// - the task has ended or has new inputs,
+/// - the master was restored from a backup, or
+/// - the master was moved and the task has dependencies.
 fn is_progress_valid(facts: Facts<'_>, attempt: AttemptId) -> bool {
     let (book, master) = (facts.book, attempt.key.master);
     let is_open = book

@@ -3,7 +3,12 @@
 //! (guarantee M10).
 //!
 //! The reference runs the task once and without interruption, on the inputs that its user submitted
-//! and on the recorded outputs of its predecessors. Those outputs were checked in the same way.
+//! and on the recorded outputs of its producers (the predecessors whose files it reads). Those
+//! outputs were checked in the same way.
+//!
+//! A lost output may be recomputed with different contents, so an output can have several versions.
+//! If two tasks read different versions, the later outcome must carry a `mixed_input` warning. This
+//! module checks that too.
 
 use std::collections::BTreeMap;
 
@@ -150,6 +155,7 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
         return Vec::new();
     };
     let version = |ran: &RunResult, origin| {
+        // A recomputation replaces only the outputs that are kept at a site.
         let is_valid = |returned: &&ReturnedFile| {
             origin != Origin::Recomputation || returned.location == OutputLocation::Site
         };
@@ -166,6 +172,7 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
         });
         Some(Files::from_iter(files)).filter(|files| !files.is_empty())
     };
+    // The producer, together with its retries and recomputations.
     let family = book.family(master, dependency.last);
     family
         .filter_map(|task| version(success(&task.outcome.as_ref()?.0)?, task.origin))
@@ -177,6 +184,7 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
 fn matches_reference(task: &SentTask, produced_inputs: &[Files], ran: &RunResult) -> bool {
     let (template, body) = (&task.template, &task.body);
     let is_file = |input: &InputFile| input.kind != InputKind::Archive;
+    // A task's own input file replaces the template's file of the same name.
     let is_replaced = |input: &&InputFile| {
         is_file(input)
             && body
@@ -213,6 +221,7 @@ fn matches_reference(task: &SentTask, produced_inputs: &[Files], ran: &RunResult
             .collect(),
     };
     let reference = WrittenFiles::uninterrupted(&invocation, task.program.steps);
+    // Compare nondeterministic outputs by name only.
     let varies = |output: &ReturnedFile| task.program.has_other_bytes && may_vary(output);
     let is_same = |(expected, actual): (&ReturnedFile, &ReturnedFile)| {
         expected == actual || varies(expected) && expected.name == actual.name

@@ -23,7 +23,8 @@ pub struct RuleChecker {
 }
 
 impl RuleChecker {
-    /// Returns the rules of a site, or `None` if they are the defaults.
+    /// Returns the rules of a site, or `None` if all rules other than `reserve` have their
+    /// defaults.
     pub fn rules_of(&self, foreman: ActorId) -> Option<&SiteRules> {
         self.rules
             .get(&foreman)

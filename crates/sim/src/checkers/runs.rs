@@ -24,7 +24,7 @@ impl RunLog {
         self.running.iter().map(|((_, worker), run)| (*worker, run))
     }
 
-    /// Returns the running executions of `attempt`, with their workers.
+    /// Returns the runs of `attempt` that are in progress, with their workers.
     pub fn runs_of(&self, attempt: AttemptId) -> impl Iterator<Item = (ActorId, &SimulatedRun)> {
         let runs = self
             .running
@@ -41,7 +41,7 @@ impl RunLog {
             .map(|(_, result)| result)
     }
 
-    /// Returns the results of the finished executions of `attempt`.
+    /// Returns the results of the finished runs of `attempt`.
     pub fn results_of(&self, attempt: AttemptId) -> impl Iterator<Item = &RunResult> {
         let ended = self.ended.get(&attempt.key).into_iter().flatten();
         ended

@@ -3,6 +3,12 @@
 //!
 //! Commands and inputs are taken from the users' frames, so the other checkers need not trust a
 //! master's copy. Restoring a master from a backup also rolls back its records here.
+//!
+//! A retry of a failed task, or a recomputation of a lost output, gets a new task ID. It keeps the
+//! `task_uid`, a number that the test puts in the task's arguments. Tasks with the same `task_uid`
+//! form a "family".
+//!
+//! The book also reports inconsistent journal records, such as a second outcome for a task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,6 +63,7 @@ struct Queue {
 pub struct BookedTask {
     pub description: Arc<SentTask>,
     pub origin: Origin,
+    /// Whether `description` is a corrected version that the user sent for a retry.
     pub is_corrected: bool,
     /// The outcome, and when it became durable.
     pub outcome: Option<(Outcome, Time)>,
@@ -264,6 +271,7 @@ impl TaskBook {
 
 impl Queue {
     fn submit(&mut self, submitted: &Submitted, sent: &BTreeMap<u64, Arc<SentTask>>) {
+        // For a recomputation, `sequence` holds the ID of the task to recompute.
         if submitted.session == RECOMPUTE_SESSION {
             if let Some(producer) = self.tasks.get(&TaskId(submitted.sequence)) {
                 self.add(

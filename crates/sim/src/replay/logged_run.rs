@@ -1,5 +1,11 @@
 //! Reads the tasks of a real run from a master's event log, and converts them to a simulator
-//! scenario.
+//! scenario. Each task becomes a "job": a row of the scenario's job list.
+//!
+//! A workflow engine often declares no dependencies, and just submits task B when task A has ended.
+//! If B kept its recorded submit time, more workers could never make B start earlier. Such a submit
+//! is therefore treated as a "reaction": the scenario submits B at the start and makes B depend on
+//! A. Predecessors are inferred from the files that tasks read and write, or from workflow steps
+//! (see `Steps`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +28,7 @@ use crate::scenario::{
 #[derive(Debug, Default)]
 pub struct LoggedRun {
     tasks: BTreeMap<TaskId, LoggedTask>,
-    /// The time of each submit, by its first task.
+    /// The time of each submit in milliseconds, by its first task.
     submits: BTreeMap<TaskId, u64>,
     submitted_count: u64,
     platform: Platform,
@@ -62,6 +68,7 @@ impl LoggedRun {
                 self.submitted_count = self.submitted_count.saturating_add(count);
                 self.submits.extend(first.zip(submitted_ms));
             }
+            // Each pair is `(failed task, new task)`. The retry counts as the new task's submit.
             Ok(Event::TasksRetried {
                 tasks,
                 retried_ms: Some(ms),
@@ -176,6 +183,7 @@ impl LoggedRun {
         self.submits.range(..=task).next_back().map(|(_, ms)| *ms)
     }
 
+    /// Returns one sentence for each simplification, with the number of tasks or attempts affected.
     fn assumptions(&self, jobs: &[FoundJob]) -> Vec<String> {
         let tasks = || self.tasks.values();
         let counted = [
@@ -290,6 +298,8 @@ impl LoggedRun {
             let submitted_ms = self.submitted_ms(record.task).unwrap_or(0);
             let (mut names, is_reaction) =
                 self.dependencies_and_files(task, submitted_ms, &steps, &mut writers);
+            // Invent files that match the totals. The smallest input size in the category is
+            // assumed to be one file that all its tasks share.
             if task.lacks_files() {
                 let shared = min_input_bytes[&record.category];
                 let file = |name, bytes| {
@@ -348,8 +358,10 @@ impl LoggedRun {
     ) -> (TaskNames, bool) {
         let (id, work) = (task.record.task, &task.work);
         let has_run = !task.record.host.is_empty();
+        // Declared dependencies are `(first, last)` ranges of task IDs.
         let ranges = work.after.iter().filter(|range| range.0 <= range.1);
         let declared = ranges.flat_map(|range| self.tasks.range(range.0..=range.1));
+        // If the task ran although a predecessor failed, it did not need that task's success.
         let declared = declared.filter(|(predecessor, earlier)| {
             **predecessor < id && !(has_run && earlier.record.state == TaskState::Failed)
         });
@@ -366,6 +378,8 @@ impl LoggedRun {
         let since_end = |predecessor: &TaskId| {
             submitted_ms.checked_sub(self.tasks[predecessor].record.ended_ms?)
         };
+        // Prefer a writer that is a declared predecessor. Otherwise take the file's first writer,
+        // provided that it had ended before this task was submitted.
         let writer_of = |file: &LoggedFile| {
             let candidates = writers.get(file)?;
             candidates
@@ -385,9 +399,11 @@ impl LoggedRun {
         );
         let is_recent =
             |predecessor: &TaskId| since_end(predecessor).is_some_and(|ms| ms < REACTION_MS);
-        // The logged files may be incomplete: the log lists none for a task that ran in the user's
-        // directory, and only the largest ones for a task with many files. In that case, make the
-        // task wait for the whole previous workflow step.
+        // The log may omit inputs: it lists none for a task that ran in the user's directory, and
+        // only the largest for a task with many files. The task therefore waits for the whole
+        // previous step in two cases:
+        // - It has no known predecessor, and was submitted right after that step ended.
+        // - It declares no dependency, and at least 3 inputs, but not all, have a known writer.
         let has_unlisted_inputs =
             after.is_empty() && (3..work.inputs.len()).contains(&predecessors.len());
         let step = Some(steps.before(id))
@@ -436,6 +452,7 @@ impl LoggedTask {
     }
 }
 
+/// Names a logged `(identifier, size)` pair. The prefix separates the files of different writers.
 fn named_file(writer: Option<TaskId>, file: &LoggedFile) -> NamedFile {
     let prefix = writer.map(|task| format!("{task}.")).unwrap_or_default();
     NamedFile {

@@ -84,7 +84,7 @@ impl Platform {
         });
     }
 
-    /// Returns the master, sites, pools and events of the run within `span_ms`.
+    /// Returns the TOML tables for the master, sites, pools and events within `span_ms`.
     pub fn to_toml(
         &self,
         tasks: &BTreeMap<TaskId, LoggedTask>,
@@ -139,6 +139,7 @@ impl Platform {
     ) -> Vec<(Site, WorkerHistory)> {
         let mut histories = Vec::new();
         for (site, changes) in &self.changes {
+            // Keep each child's last change before the span, and all changes within the span.
             let (earlier, later) =
                 changes.split_at(changes.partition_point(|change| change.at_ms <= span_ms.start));
             let at_start =
@@ -169,6 +170,7 @@ impl Platform {
                 histories.push((site.clone(), history));
             }
         }
+        // If the log records no workers, assume one worker for each host that ran a task.
         if histories.is_empty() {
             for (name, hosts) in estimate.hosts.clone() {
                 let mut history = WorkerHistory::default();
@@ -195,6 +197,7 @@ impl WorkerChoice {
         let mut remaining_target = self.workers_per_site.map(|count| count as usize);
         let mut pools = Vec::from_iter(arrivals);
         pools.sort_unstable_by_key(|(shape, times)| (times.len(), *shape));
+        // Scale the smallest pool first, so that the largest pool absorbs the rounding errors.
         for (shape, times) in &mut pools {
             shape.cores_milli = self
                 .cores
@@ -221,6 +224,7 @@ struct ShapeEstimator<'a> {
     max_task_memory_bytes: u64,
     max_task_gpus: u32,
     choice: WorkerChoice,
+    /// Whether any worker's shape had to be estimated.
     is_used: bool,
 }
 

@@ -15,6 +15,7 @@ impl Steps {
     /// Finds the steps. `tasks` must be in order, each with the time of its submit.
     pub fn find<'a>(tasks: impl ExactSizeIterator<Item = (&'a TaskRecord, Option<u64>)>) -> Steps {
         let dependencies_per_task = (DEPENDENCIES_MAX / tasks.len().max(1)).max(1);
+        // `ends` holds `(end time, task)` for the successful tasks of the current step.
         let (mut steps, mut ends, mut last_end_ms) = (BTreeMap::new(), Vec::new(), 0);
         for (record, submitted_ms) in tasks {
             if submitted_ms.is_some_and(|ms| ms >= last_end_ms) {

@@ -51,6 +51,8 @@ impl WorkerHistory {
         arrivals
     }
 
+    /// Maps a new real worker to the vacant simulated worker of the nearest shape, which is
+    /// enlarged if needed. Adds a simulated worker if none is vacant.
     fn connect(&mut self, at: Span, shape: Resources) {
         let nearest = self
             .vacant

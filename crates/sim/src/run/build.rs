@@ -1,5 +1,9 @@
 //! Builds the simulated world for a scenario: masters, foremen, users, and the pools that start
 //! workers.
+//!
+//! An actor is one simulated process. A scenario table such as `[[site]]` with `count = 3` creates
+//! three actors, and the table is their "kind". A channel is a resource with limited bandwidth,
+//! such as one direction of a link or a disk.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +53,7 @@ pub(super) fn build_world(
     recorded_work: &[RecordedWork],
     options: &RunOptions,
 ) -> BuiltScenario {
+    // 17 only labels this stream of random numbers.
     let mut rng = Rng::new(options.seed).fork(17);
     let mut config = world_config(scenario, options);
     config
@@ -101,6 +106,7 @@ pub(super) fn build_world(
 /// therefore a sixtieth of the mean run time, clamped to between one and five seconds. Scenarios
 /// whose submits or events span more than a day always use five seconds.
 fn poll_interval(scenario: &Scenario) -> Span {
+    // Run times come either from a job list or from a distribution.
     let mean_us = |work: &WorkSpec| {
         let listed = work.listed().iter().map(|job| job.run_time.0 / work.tasks);
         listed.sum::<u64>().max(work.run_time.mean().0)
@@ -235,6 +241,7 @@ impl ScenarioBuilder<'_> {
         let mut shared_link = None;
         for n in 0..spec.count {
             let name = numbered_name(&spec.name, spec.count, n);
+            // Nested sites get one parent each, round-robin. Top-level sites serve all masters.
             let parents: Vec<(ActorId, LinkChannels)> = match &spec.parent {
                 Some(_) => vec![parent_candidates[n as usize % parent_candidates.len()]],
                 None => parent_candidates.clone(),
@@ -354,6 +361,7 @@ impl ScenarioBuilder<'_> {
                     continue;
                 }
                 submitted += master_work().map(|work| work.tasks).sum::<u64>();
+                // `person` is `None` for the master's owner.
                 for (person, actions) in submits::plan(all_work, &spec.name, session) {
                     last_session += u64::from(person.is_some());
                     let session = person.as_ref().map_or(session, |_| last_session);

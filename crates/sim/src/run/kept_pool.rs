@@ -1,5 +1,8 @@
 //! Pools that start workers only when tasks are waiting. They use the decision logic of `muster
-//! pool` with a simulated batch system. A pilot is a batch job that runs one worker.
+//! pool` with a simulated batch system.
+//!
+//! Each worker runs in a batch job. The decision logic knows the job by its job number. The
+//! simulated batch system calls the same job a "pilot" and knows it by an index.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +48,7 @@ pub(super) struct PilotState {
 /// What the batch system is asked to do.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// Jobs to put into the queue, each with the resources that it will get.
+    /// The jobs to queue, as `(job number, granted resources)`.
     pub submit: Vec<(u64, Resources)>,
     /// Jobs to cancel.
     pub cancel: Vec<u64>,
@@ -87,6 +90,7 @@ impl OnDemandPool {
 
     /// Returns how many more workers the pool can provide, including pending workers.
     pub fn remaining_capacity(&self, now: Time) -> u32 {
+        // A pool that is on hold submits no jobs.
         if self.pool.hold.is_on(wall_ms(now)) {
             0
         } else {

@@ -49,13 +49,14 @@ pub(super) struct RunMetrics {
     /// The loss cause to record when the next process is killed.
     pub kill_cause: LossCause,
     actors: Vec<ActorMetrics>,
-    /// The kind of each actor. Stored separately from `actors`, because every message needs two
-    /// lookups.
+    /// The kind of each actor. Kept outside `actors` for speed, because the kinds of the sender and
+    /// receiver are looked up for every message.
     kind_of_actor: Vec<u16>,
     /// Machines that have run an attempt.
     machines_used: BTreeSet<u32>,
     /// Running workers by pool.
     workers_present: Vec<u32>,
+    /// The number of attempts that are running now.
     running: u64,
     /// Core time of workers while they were up, in core microseconds.
     present_core_us: u128,
@@ -63,6 +64,7 @@ pub(super) struct RunMetrics {
     early_core_us: u128,
     pub watched: scaling::WatchedResources,
     timeline: Timeline,
+    /// The scenario's events, to be shown on the timeline.
     marks: Vec<Mark>,
     inputs: InputCounts,
     file_traffic: FileTraffic,
@@ -422,6 +424,8 @@ impl RunMetrics {
         );
         let (cores_milli, worker_cores_milli) =
             (run.resources.cores_milli, self.actors[actor.0].cores_milli);
+        // A slot is an equal share of the worker. The number of slots is how many such tasks fit on
+        // the worker, by both cores and memory.
         let by_memory = self.actors[actor.0]
             .memory_bytes
             .checked_div(run.resources.memory_bytes);

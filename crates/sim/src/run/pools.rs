@@ -4,6 +4,9 @@
 //! and restart it on another machine, until the pilot's lifetime ends. Each period in which a pilot
 //! runs is a *session*. The worker keeps its name across sessions, but each session starts a new
 //! process without state.
+//!
+//! Most pools request pilots at times that the scenario sets. An *on-demand* pool (`spec.kept`)
+//! requests pilots only for waiting tasks. Pools, pilots and machines are identified by index.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -107,14 +110,16 @@ struct Pilot {
     idle_since: Option<Time>,
     /// The pilot is restarted after an eviction until this time.
     restarts_until: Time,
+    /// The number of the latest session. Events for earlier sessions are ignored.
     sessions: u32,
     is_up: bool,
+    /// Whether the pilot has ended permanently.
     is_gone: bool,
     /// The pilot's host and its periods of availability, if they are known in advance.
     host: Option<HostSessions>,
 }
 
-/// The periods in which a specific host is available to a worker.
+/// The periods, as `(from, until)`, in which a specific machine is available to a worker.
 #[derive(Debug)]
 struct HostSessions {
     machine: usize,
@@ -548,7 +553,8 @@ impl Pools {
         );
     }
 
-    /// Starts a session on a random machine.
+    /// Starts a session and schedules its end. The machine is random unless the pilot has a fixed
+    /// host.
     fn start_session(
         &mut self,
         pool: usize,
@@ -581,6 +587,8 @@ impl Pools {
         world.move_host(pool_state.pilots[pilot].actor, config, speed);
         let duration = pool_state.spec.eviction.as_ref();
         let duration = duration.map(|eviction| eviction.draw(&mut pool_state.rng));
+        // The session ends at the earliest of an eviction, the end of the machine's availability,
+        // and the wall-time limit.
         let free = free_until.map(|until| until.since(now).max(Span(1)));
         let duration = duration.into_iter().chain(free).min();
         let pilot_state = &mut pool_state.pilots[pilot];
@@ -676,6 +684,7 @@ impl Pools {
                 return self.event_queue.schedule(now.max(*from), event);
             }
         }
+        // A pilot that was stopped by a closure or outage restarts regardless of its lifetime.
         let will_restart = pilot_state.restarts_until > now || self.pools[pool].closed_until > now;
         if will_restart && !self.pools[pool].pilots[pilot].is_gone {
             self.wait_in_queue(pool, pilot, now);

@@ -73,6 +73,7 @@ impl Quantiles {
             let (first, last) = (bar_of(lowest), bar_of(bucket_max_us(bucket)));
             let bars_spanned = (last - first + 1) as u64;
             for (bar, share) in (first..=last).zip(0..) {
+                // Subtracting cumulative shares loses nothing to rounding.
                 counts[bar] += count * (share + 1) / bars_spanned - count * share / bars_spanned;
             }
         }
@@ -81,6 +82,8 @@ impl Quantiles {
     }
 }
 
+/// Returns the bucket of a duration. As in a floating-point number, the bit length selects the
+/// octave, and the 8 bits after the leading 1 select the step within the octave.
 fn bucket_index(us: u64) -> usize {
     let bits = 64 - us.leading_zeros();
     if bits <= EXACT_BITS {

@@ -46,6 +46,7 @@ impl RecordedWork {
                 body.argv = replace_argv(&body.argv, model_index);
             }
             let weight = body.weight();
+            // Start a new submit when the task would not fit in the current frame.
             if bodies.len() == BATCH_MAX || bytes + template.weight() + weight > BODY_BYTES_MAX {
                 actions.push(std::mem::take(&mut bodies));
                 bytes = 0;

@@ -1,5 +1,10 @@
 //! Converts a scenario's `[[work]]` tables to the submits (templates and tasks) that a real user
-//! would send. Tasks are either listed (one per row of a job list) or generated from a count.
+//! would send. Tasks are either listed (one per row, or "job", of a job list) or generated from a
+//! count.
+//!
+//! Jobs with the same settings have the same "kind" and share a template. A job's "links" are its
+//! predecessors and named files. Simulated files have no contents, so their digests are derived
+//! from seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,9 +34,9 @@ struct SubmitPlan<'a> {
     salt: u64,
     actions: Submits,
     task_count: u64,
-    /// The number of the last submit's first task. `free_bytes` is the space left in that submit's
-    /// frame.
+    /// The position of the last submit's first task.
     last_submit_first_task: u64,
+    /// The space left in the last submit's frame.
     free_bytes: usize,
     /// The ID and submit time of each listed task that is part of a dependency graph, by table and
     /// position.
@@ -88,6 +93,7 @@ fn sorted_entries(all_work: &[WorkSpec], master: &str) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut last_at: BTreeMap<&String, Time> = BTreeMap::new();
     for spec in all_work.iter().filter(|spec| spec.is_for(master)) {
+        // Work with `after` is submitted no earlier than the category that it waits for.
         let before = spec
             .after
             .as_ref()
@@ -221,9 +227,9 @@ impl<'a> SubmitPlan<'a> {
                 kind,
             }
         };
-        // Decide how each input reaches the task. The input is a dependency on its producer if both
-        // tasks are submitted at the same time, or if the file stays at a site. Otherwise the user
-        // has already downloaded the file, and uploads it as a plain input.
+        // Decide how each input reaches the task. The input becomes a dependency on the task that
+        // writes it if both tasks are submitted at the same time, or if the file stays at a site.
+        // Otherwise the user has already downloaded the file, and uploads it as a plain input.
         let submit_time = |number: usize| self.graph_tasks[&(work.table, number)].1;
         let writer_of = |file: &LinkedFile| {
             file.writer.filter(|writer| {
@@ -259,6 +265,7 @@ impl<'a> SubmitPlan<'a> {
 
 /// Returns the input that the user uploads for a named file of a task graph.
 pub(super) fn named_input(work: &WorkSpec, file: &LinkedFile) -> InputFile {
+    // Bit 61 keeps these seeds apart from the seeds of shared inputs, which set bit 60.
     let digest = digest_from_seed(mix(1 << 61 | (work.table as u64) << 32 | file.number));
     let bytes = file.bytes.unwrap_or(work.own_input_bytes.0);
     InputFile {
@@ -332,6 +339,7 @@ fn common_template(work: &WorkSpec) -> Template {
         checkpoint: work.checkpoint_bytes.is_some(),
         checkpoint_interval: work.checkpoint_interval.map(|interval| interval.0),
         running_max: work.running_max,
+        // All submits of one table share a key, so that `running_max` limits them together.
         submit: work
             .running_max
             .map(|_| SubmitKey((1 + work.table as u128).to_le_bytes())),

@@ -93,6 +93,7 @@ fn ten_minutes_of_work_take_two_workers_five_minutes() {
     assert_eq!(report.execution_minutes.mean, 1.0);
     assert_eq!(report.execution_minutes.sd, 0.0);
     assert_eq!(report.workers, 2);
+    // A day has 1,440 minutes.
     assert!((report.core_days.busy * 1_440.0 - 10.0).abs() < 1e-6);
     assert!(report.core_days.lost.abs() < 1e-9);
     assert!(report.goodput > 0.999);
@@ -389,6 +390,8 @@ cores = 8
         );
     }
     let report = simulate(&text, 1);
+    // The wide task needs all 8 cores. Look for the first time after its submit (3,660 s) at which
+    // only one task runs.
     let single_task_points = report.timeline.iter();
     let single_task_points =
         single_task_points.filter(|point| point.at_s > 3_660 && point.running == 1);

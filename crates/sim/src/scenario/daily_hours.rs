@@ -38,6 +38,7 @@ impl DailyHours {
 
 /// Returns the next time after `now` at this time of day.
 fn next_occurrence(now: Time, time_of_day: u64) -> Time {
+    // The wait is in `1..=DAY`: if it is exactly that time of day now, wait a whole day.
     let wait = (time_of_day + DAY - now.0 % DAY - 1) % DAY + 1;
     now + Span(wait)
 }

@@ -63,6 +63,7 @@ impl Dist {
             }
             Dist::Exponential { mean } => to_span(-ln(draw_unit(rng)) * mean.secs()),
             Dist::Weibull { mean, shape } => {
+                // Choose the scale that gives this mean, and use inverse transform sampling.
                 let scale = mean.secs() / gamma(1.0 + 1.0 / shape);
                 to_span(scale * exp(ln(-ln(draw_unit(rng))) / shape))
             }
@@ -76,6 +77,8 @@ impl Dist {
             },
             Dist::Lognormal { mean, sd } => {
                 let ratio = sd.secs() / mean.secs();
+                // The variance of the underlying normal distribution. Subtracting half of it in the
+                // exponent preserves the requested mean.
                 let variance = ln(1.0 + ratio * ratio);
                 to_span(mean.secs() * exp(variance.sqrt() * draw_normal(rng) - variance / 2.0))
             }
@@ -131,6 +134,7 @@ fn draw_standard_gamma(rng: &mut Rng, shape: f64) -> f64 {
         let boost = exp(ln(draw_unit(rng)) / shape);
         return boost * draw_standard_gamma(rng, shape + 1.0);
     }
+    // The names `d`, `c`, `x` and `v` are the method's usual notation.
     let d = shape - 1.0 / 3.0;
     let c = 1.0 / (9.0 * d).sqrt();
     loop {
@@ -179,6 +183,7 @@ mod tests {
 
     /// Distributions with their means and standard deviations in seconds.
     fn cases() -> Vec<(Dist, f64, f64)> {
+        // Some cases swap these two durations, to get a deviation below the mean.
         let [mean, sd] = [600, 1_200].map(|seconds| Duration(Span::secs(seconds)));
         let zero = Duration::default();
         let trace = MeasuredTimes::read("60\n120\n180\n", None).unwrap();
@@ -193,6 +198,7 @@ mod tests {
                 600.0 / 12_f64.sqrt(),
             ),
             (Dist::Exponential { mean }, 600.0, 600.0),
+            // The factors are the ratios of standard deviation to mean for these shapes.
             (Dist::Weibull { mean, shape: 2.0 }, 600.0, 600.0 * 0.5227),
             (Dist::Weibull { mean, shape: 0.7 }, 600.0, 600.0 * 1.4624),
             (Dist::Gamma { mean: sd, sd: mean }, 1_200.0, 600.0),

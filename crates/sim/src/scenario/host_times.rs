@@ -47,6 +47,7 @@ impl HostTimes {
             }
         }
         let earliest = hosts.values().flatten().map(|(from, _)| *from).min();
+        // If the table has absolute dates, the earliest becomes time zero.
         let offset = time_origin(earliest.ok_or(InvalidJobs::Empty)?);
         let hosts = hosts.into_values().map(|mut times| {
             times.sort_unstable();

@@ -25,7 +25,7 @@ pub(super) use cells::{parse_instant, time_origin};
 pub use graph::{LinkedFile, NamedFile, TaskLinks, TaskNames};
 pub use table::write_table;
 
-/// One task of a list.
+/// One job of a list, which is simulated as one task.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListedTask {
     /// The identifier in the input, or else the job's number, counted from 1.

@@ -203,6 +203,7 @@ fn flatten(text: &str, table: &DeTable<'_>) -> Vec<(String, String)> {
             let path = format!("{path}{}", key.get_ref());
             let raw = text.get(value.span()).unwrap_or_default();
             match value.get_ref().as_table() {
+                // An inline table, such as a distribution, stays a single value.
                 Some(inner) if !raw.starts_with('{') => pending.push((format!("{path}."), inner)),
                 _ => flat.push((value.span().start, (path, raw.to_owned()))),
             }

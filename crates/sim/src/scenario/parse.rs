@@ -146,6 +146,7 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
     let span = keys.nonzero_duration("span")?;
     let costs = Costs::read(&mut keys)?;
     let has_peer_transfers = keys.boolean("peer_transfers")?.unwrap_or(true);
+    // `[claims]` holds published results, to compare with the simulated results.
     let mut claim_keys = keys.table("claims")?;
     let claims = claim_keys.numbers(&CLAIM_NAMES)?.into_iter().collect();
     claim_keys.finish()?;

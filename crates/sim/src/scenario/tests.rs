@@ -80,6 +80,7 @@ fn flat_vs_hierarchy_variants_have_equal_worker_counts() {
     for (name, overrides) in &variants {
         let scenario = Scenario::load(text, overrides, &mut no_files).unwrap();
         assert_eq!(count_workers(&scenario), 512, "{name}");
+        // There is one `[[site]]` table per level of foremen.
         let expected = usize::from(name != "flat") + usize::from(name == "three-levels");
         assert_eq!(scenario.sites.len(), expected, "{name}");
     }
@@ -168,6 +169,7 @@ fn a_trace_that_two_settings_use_is_read_once() {
     .unwrap();
     assert_eq!(scenario.work[0].run_time.mean(), Span::secs(90));
     let eviction = scenario.pools[0].eviction.as_ref();
+    // The eviction setting treats the first row, `60`, as the column's name.
     assert_eq!(eviction.map(Dist::mean), Some(Span::secs(120)));
     assert_eq!(reads, 1);
 }

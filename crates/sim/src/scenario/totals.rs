@@ -66,6 +66,7 @@ fn apply_total_workers(scenario: &mut Scenario) {
             .sites
             .iter()
             .find(|site| Some(&site.name) == pool.site.as_ref());
+        // With zero sites, the workers connect directly to the masters over the site's link.
         if let Some(site) = site.filter(|site| site.count == 0) {
             (pool.site, pool.link) = (None, Some(site.link.clone()));
         }
@@ -78,6 +79,7 @@ fn apply_total_workers(scenario: &mut Scenario) {
         let initial = subtract_added(&mut scenario.events, &pool.name, total);
         let sites = site.map_or(1, |site| site.count.max(1));
         (pool.total_workers, pool.initial_workers) = (Some(initial), initial.div_ceil(sites));
+        // 0 means that `machines` was not set. Use one machine per worker.
         if pool.machines == 0 {
             pool.machines = total.div_ceil(sites);
         }
@@ -124,6 +126,7 @@ pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), InvalidScena
         .iter_mut()
         .filter(|pool| pool.eviction.is_none() && pool.walltime.is_none())
     {
+        // The workers share either their site's single foreman or all the masters.
         let max_workers =
             (CHILDREN_MAX as u32).saturating_mul(if pool.site.is_some() { 1 } else { masters });
         if pool.initial_workers > max_workers {

@@ -1,5 +1,9 @@
 //! Tracks each attempt of a simulation from its lease until the task's outcome or next attempt. A
 //! "run" is the part of an attempt that executes on a worker.
+//!
+//! Every finished attempt counts as either a success or a loss. The cause of a loss is noted when
+//! it is observed, for example when a worker is evicted. The loss is counted later, when the task
+//! is leased again or gets its outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,8 +78,8 @@ struct OpenAttempt {
     attempt_no: AttemptNo,
     leased_at: Time,
     reached_worker_at: Time,
-    /// The actor ID of the attempt's worker, and how often that worker had died before it received
-    /// the attempt. A higher count later on means that the worker died with the attempt.
+    /// The attempt's worker, as `(actor ID, death count when the attempt arrived)`. If the count in
+    /// `worker_deaths` is higher, the worker has died since.
     worker: Option<(u32, u32)>,
     ended_at: Option<Time>,
     cores_milli: u32,
@@ -85,7 +89,7 @@ struct OpenAttempt {
     /// Whether an earlier attempt at the task had begun.
     has_run: bool,
     cause: Option<LossCause>,
-    /// The previous attempt and the cause that was counted for it.
+    /// The task's previous attempt, and the cause under which its loss was counted.
     previous: Option<(AttemptNo, LossCause)>,
 }
 
@@ -119,17 +123,24 @@ pub(super) struct AttemptMetrics {
     pub tasks: Option<TaskRows>,
     /// The number of times that each worker has died, and the latest cause.
     worker_deaths: Vec<(u32, LossCause)>,
+    /// The number of attempts that were leased.
     pub assigned: u64,
+    /// The number of successful outcomes that reached their user.
     pub received: u64,
     pub failed: u64,
     pub losses: BTreeMap<LossCause, u64>,
+    /// The core time of the runs that produced successful outcomes.
     pub busy_core_us: u128,
+    /// The core time of all runs, including lost runs.
     pub run_core_us: u128,
+    /// Like `run_core_us`, but counts the whole slot of each run.
     pub slot_core_us: u128,
     pub longest_run: Span,
     /// Sum and sum of squares of the run times of successful results, in seconds.
     pub run_time_sums: (f64, f64),
     pub run_times: Quantiles,
+    /// `(name, distribution)` by stage: 0 is lease to worker, 1 is worker to start, 2 is end to
+    /// user, and 3 is lease to user.
     pub hop_latencies: HopLatencies,
     pub latest_outcome: Time,
     pub first_submit: Option<Time>,
@@ -248,6 +259,7 @@ impl AttemptMetrics {
                 .resize(worker.0 + 1, (0, LossCause::Evicted));
         }
         let deaths = self.worker_deaths[worker.0].0;
+        // An attempt from a site's reserve has no lease from the master, so count it here.
         if self.reserved.contains(&key)
             && self
                 .find_task(key)

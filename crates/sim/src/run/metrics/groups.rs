@@ -46,11 +46,15 @@ struct Group {
     kind: GroupKind,
     name: String,
     runs: u64,
+    /// The number of successful results.
     received: u64,
     failed: u64,
+    /// The core time of the runs that produced successful results.
     busy_core_us: u128,
+    /// The core time of all runs, including lost runs.
     run_core_us: u128,
     run_time_us: u128,
+    /// The times from a task's submit to its first start.
     waits: Quantiles,
 }
 

@@ -1,4 +1,8 @@
 //! Computes the load on each resource in a simulation, and finds the bottleneck.
+//!
+//! A load is the busy time of a CPU, link, disk or the workers' slots, divided by the makespan (the
+//! time from the first submit to the end). Lower bounds on the makespan count as loads too. For
+//! example, a chain of dependent tasks that takes 54 of 60 minutes has a load of 0.9.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +15,7 @@ use crate::run::report::{ResourceLoad, Scaling};
 use crate::scenario::Scenario;
 use crate::world::{ChannelId, World};
 
-/// The resources whose loads are reported, with their names.
+/// The CPUs and channels (links and disks) whose loads are reported, as `(name, ID)` pairs.
 #[derive(Debug, Default)]
 pub(in crate::run) struct WatchedResources {
     pub processors: Vec<(String, ActorId)>,
@@ -58,6 +62,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         let load = by_name.entry(name).or_default();
         *load = load.max(share(busy_s));
     }
+    // Omit loads below 1%.
     let notable = by_name.into_iter().filter(|load| load.1 >= 0.01);
     let mut loads = Vec::from_iter(notable.map(|(name, load)| ResourceLoad {
         name: name.to_owned(),
@@ -123,11 +128,13 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
             total_s += run_s;
             graph_jobs.extend(job.links.as_ref().map(|links| (work.table, links, run_s)));
         }
+        // With at most `limit` tasks at a time, the work takes at least `total_s / limit`.
         jobs_limit_bound_s = jobs_limit_bound_s.max(
             work.running_max
                 .map_or(0.0, |limit| total_s / f64::from(limit)),
         );
     }
+    // Find the critical path by visiting the listed jobs in topological order.
     graph_jobs.sort_by_key(|(_, links, _)| links.order);
     let mut ends = BTreeMap::new();
     for (table, links, run_s) in graph_jobs {

@@ -28,6 +28,7 @@ pub(in crate::run) fn make_report(
     ended_pools: BTreeMap<String, f64>,
     submitted: u64,
 ) -> RunReport {
+    // `(inputs handled, nanoseconds taken)`.
     let cost = masters_cost(&world);
     let inputs = total_inputs_handled(&world);
     let (events, now) = (world.event_count(), world.now());
@@ -130,6 +131,7 @@ fn core_days_from(core_us: u128) -> f64 {
     core_us as f64 / 86_400e6
 }
 
+/// Returns the mean and standard deviation in minutes, from sums over times in seconds.
 fn mean_and_sd(sum: f64, squares: f64, count: u64) -> MeanAndDeviation {
     if count == 0 {
         return MeanAndDeviation::default();
@@ -142,6 +144,7 @@ fn mean_and_sd(sum: f64, squares: f64, count: u64) -> MeanAndDeviation {
     }
 }
 
+/// Counts the lost attempts by cause. Unfinished attempts are listed under `open`.
 fn losses(metrics: &RunMetrics) -> BTreeMap<&'static str, u64> {
     let mut losses = BTreeMap::new();
     for (cause, count) in &metrics.attempts.losses {
@@ -157,6 +160,7 @@ fn losses(metrics: &RunMetrics) -> BTreeMap<&'static str, u64> {
 
 fn caches(metrics: &RunMetrics) -> Vec<CacheReport> {
     let inputs = &metrics.inputs;
+    // `needed` and `fetched` are `(files, bytes)`. A needed file that was not fetched is a hit.
     let level = |level: &str, needed: (u64, u64), fetched: (u64, u64)| CacheReport {
         level: level.to_owned(),
         hits: needed.0.saturating_sub(fetched.0),
@@ -224,6 +228,7 @@ fn abort_lines(scenario: &Scenario, groups: &Groups) -> AbortThresholds {
     thresholds
 }
 
+/// Pairs each published figure that the scenario quotes with its simulated value.
 fn claims(scenario: &Scenario, report: &RunReport) -> Vec<PublishedFigure> {
     let claims = scenario.claims.iter();
     claims
@@ -238,6 +243,7 @@ fn claims(scenario: &Scenario, report: &RunReport) -> Vec<PublishedFigure> {
 }
 
 impl RunMetrics {
+    /// Returns the number of workers that received a task.
     fn workers(&self) -> u64 {
         self.actors.iter().filter(|actor| actor.was_used).count() as u64
     }

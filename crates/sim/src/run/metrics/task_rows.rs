@@ -21,6 +21,7 @@ pub(super) struct TaskRows {
     rows: Vec<(TaskKey, TaskRow)>,
     /// Submits that the master has not yet assigned task IDs to, by user and sequence number.
     unanswered: BTreeMap<(ActorId, u64), SubmittedRows>,
+    /// The accepted submits. A task belongs to the last submit that starts at or before its ID.
     by_first_task: BTreeMap<TaskKey, SubmittedRows>,
 }
 

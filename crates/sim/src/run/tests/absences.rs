@@ -87,6 +87,7 @@ impl Campaign {
         } else {
             "[[event]],at = '3h',do = 'suspend',name = 'm',lasts = '8h'"
         };
+        // The reference has neither a reserve nor an outage.
         let reference = self.simulate_day(0, "");
         let finished_share =
             |report: &RunReport| report.received as f64 / reference.received as f64;
@@ -105,6 +106,7 @@ impl Campaign {
         ] {
             let report = self.simulate_day(12, events);
             let core_days = &report.core_days;
+            // Extra lost and idle time over the reference, as fractions of the useful core time.
             let wasted = (core_days.lost - reference.core_days.lost) / core_days.busy;
             let idle = (core_days.idle - reference.core_days.idle) / core_days.busy;
             let bytes = sent_bytes(&report) / sent_bytes(&reference);
@@ -136,6 +138,7 @@ impl Campaign {
             ).unwrap();
         }
         let people = &["", "submitter = 'colleague'"][..=usize::from(self.has_second_submitter)];
+        // Submit enough tasks to keep all four-core workers busy for 23 hours.
         let tasks =
             4 * self.workers.iter().sum::<u64>() * 23 * 60 / self.run_minutes / people.len() as u64;
         let (mean, keys) = (self.run_minutes * 60, self.work_keys);

@@ -33,6 +33,7 @@ fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
         *ends.iter().flatten().max().unwrap()
     });
     for (number, submit) in workload.submits.iter().enumerate() {
+        // The mean time from the submit to the end of a task.
         let mean = |ends: &[Vec<u64>]| {
             ends[number].iter().sum::<u64>() / submit.run_s.len() as u64 - submit.at_s
         };
@@ -56,12 +57,14 @@ fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
         .filter(|submit| submit.priority > 0)
         .map(|submit| submit.run_s.len())
         .sum();
+    // Each dependent task may be returned twice, and once more per four urgent tasks.
     let extra_assignments = (dependent * (2 + urgent / 4)) as u64;
     let links = report
         .links
         .iter()
         .filter(|link| link.upper.starts_with("project"));
     let sent_mb = links.map(|link| link.files_down).sum::<u64>() / 1_000_000;
+    // The pool `sized` fits its batch jobs to the waiting tasks. Each worker is one job.
     let in_sized_jobs = report.tasks.iter().filter(|task| task.pool == "sized");
     let jobs = BTreeSet::from_iter(in_sized_jobs.clone().map(|task| &task.worker));
     [
@@ -206,7 +209,8 @@ fn a_dependency_between_two_people_is_refused() {
     assert!(error.to_string().contains("another `submitter`"), "{error}");
 }
 
-/// Simulates one site. Each pool and each work table is given as comma-separated TOML keys.
+/// Simulates one site. Each pool and each work table is given as comma-separated TOML keys. The
+/// work tables get the categories `c0`, `c1` and so on.
 fn simulate_one_site(pools: &[&str], work: &[&str]) -> RunReport {
     let mut text = "[[master]]\nname = 'm'\n[[site]]\nname = 's'\n".to_owned();
     for (number, keys) in pools.iter().enumerate() {
@@ -236,6 +240,7 @@ fn a_wide_task_that_fits_only_scarce_workers_keeps_its_priority() {
             "tasks = 1,run = '1min',cores = 4,priority = 1,at = '5min'",
         ],
     );
+    // The wide task starts as soon as the first 10-minute tasks end, and takes one minute.
     assert_eq!(last_minute(&report, "c1"), 11);
 }
 
@@ -248,6 +253,7 @@ fn a_foreman_starts_no_narrow_task_between_wide_tasks_of_a_higher_priority() {
             "tasks = 20,run = '10min',cores = 8,priority = 1,at = '5min'",
         ],
     );
+    // One round of narrow tasks is followed by ten rounds of wide tasks.
     assert_eq!(last_minute(&report, "c1"), 110);
 }
 

@@ -52,6 +52,7 @@ fn s4_an_empty_pool_starts_workers_for_tasks_behind_a_slow_link() {
         &["tasks = 32,run = '10min',shared_inputs = ['10GB']"],
     );
     assert!(makespan_minutes(&report, "c0") < 20);
+    // Each task is assigned twice: first to the far site, and then to the near site.
     assert_eq!(report.assigned, 2 * 32);
 }
 
@@ -95,6 +96,8 @@ fn a_table_with_rising_memory_needs_few_batch_jobs() {
     assert!(report.workers <= 8, "{}", report.workers);
 }
 
+/// The first batch waits twice in the 20-minute queue and takes about 70 minutes. The second batch
+/// waits once and takes about 50. The assertion compares tens of minutes.
 #[test]
 fn a_later_batch_waits_in_the_batch_queue_only_once() {
     let report = simulate_submits(

@@ -28,6 +28,8 @@ at = "10s"
 /// A task's run time in seconds, and its predecessors.
 type GraphTask = (u64, Vec<u64>);
 
+/// Writes a graph as CSV, in reverse order, with the predecessors in `column`. Each task writes a
+/// file named like the task, so `column` may be `after` or `inputs`.
 fn as_table(graph: &[GraphTask], column: &str) -> String {
     let rows = graph
         .iter()
@@ -40,6 +42,7 @@ fn as_table(graph: &[GraphTask], column: &str) -> String {
     format!("id,run_time,{column},outputs\n") + &rows.rev().collect::<String>()
 }
 
+/// Writes a graph in the JSON workflow format `WfFormat`.
 fn as_wfformat(graph: &[GraphTask]) -> String {
     let (mut tasks, mut runs) = (Vec::new(), Vec::new());
     for (n, (seconds, predecessors)) in graph.iter().enumerate() {

@@ -100,8 +100,10 @@ fn random_rows(seed: u64, count: u64) -> Vec<Row> {
     let mut rng = Rng::new(seed);
     let mut rows: Vec<Row> = Vec::new();
     for number in 0..count {
+        // Depending on the seed, use one to three submit times, and either one or three people.
         let submit_s = 100 * rng.below(1 + seed % 3);
         let person = PEOPLE[rng.below(1 + seed % 2 * 2) as usize];
+        // The index is usually out of range, so most rows have no predecessor.
         let predecessor = rows.get(rng.below(4 * count) as usize);
         let predecessor =
             predecessor.filter(|row| row.person == person && row.submit_s <= submit_s);

@@ -52,6 +52,7 @@ fn parse_date(text: &str) -> Option<Span> {
     let date = date?;
     // Count years from March, so that the leap day comes last and needs no special case.
     let year = i64::from(date.year) - i64::from(date.month < 3);
+    // From March on, the month lengths repeat every five months, which have 153 days.
     let day_of_year = (153 * ((i64::from(date.month) + 9) % 12) + 2) / 5 + i64::from(date.day);
     let days = year * 365 + year / 4 - year / 100 + year / 400 + day_of_year - DAYS_BEFORE_1970;
     let mut seconds = days as f64 * 86_400.0;

@@ -77,6 +77,7 @@ pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
             .iter()
             .for_each(|predecessor| successors[*predecessor].push(task.number));
     }
+    // Sort topologically with Kahn's algorithm, always taking the earliest ready row.
     let mut unmet_counts = Vec::from_iter(links.iter().map(|task| task.after.len()));
     let mut ready = BTreeSet::from_iter((0..jobs.len()).filter(|task| unmet_counts[*task] == 0));
     let mut order = 0;
@@ -105,6 +106,7 @@ pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
 
 fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
     let files = collect_files(tasks)?;
+    // `None` marks an ID that several tasks use.
     let mut positions_by_id: BTreeMap<&str, Option<usize>> = BTreeMap::new();
     for (number, task) in tasks.iter().enumerate() {
         positions_by_id
@@ -162,6 +164,7 @@ fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, Inva
     for (number, task) in tasks.iter().enumerate() {
         for (index, output) in task.outputs.iter().chain(&task.site_outputs).enumerate() {
             let file = register_file(&mut files, output);
+            // The site outputs come after the ordinary outputs in this loop.
             file.stays = index >= task.outputs.len();
             if file
                 .writer

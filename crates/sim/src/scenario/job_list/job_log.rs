@@ -38,6 +38,7 @@ pub(super) fn read(
         .or_else(|| header.take(&["Receive"], OUTPUT_MEANING));
     let command = header.take(&["Command"], "recognises repeated tasks");
     let exit_status = header.find(&["Exitval"]);
+    // `latest` holds the last logged run of each task, by sequence number and command.
     let (mut parsed, mut latest) = (FoundJobs::default(), BTreeMap::new());
     for row in rows {
         if command.is_some_and(|column| row.cells.len() <= column) {

@@ -35,6 +35,7 @@ impl JobList {
     }
 }
 
+/// Returns one node's share of a job's resources. The first nodes get any leftover cores and GPUs.
 fn share_of_node(job: &JobKind, node: u32, nodes: u32) -> JobKind {
     let share = |total: u32| total / nodes + u32::from(node < total % nodes);
     JobKind {

@@ -1,7 +1,8 @@
 //! Reads Slurm's accounting records, as `sacct -P` prints them.
 //!
-//! Columns that plain job tables also have are read as usual, and Slurm's own columns fill in the
-//! missing values. Job steps are skipped, because their time is included in their job's time.
+//! Columns that plain job tables also have are parsed by `Columns`, and Slurm's own columns fill in
+//! the missing values. Job steps (rows such as `12.batch` or `12.0` for job `12`) are skipped,
+//! because their time is included in their job's time.
 
 use muster_proto::Span;
 use muster_proto::text::quantity::parse_memory;
@@ -27,6 +28,7 @@ pub(super) fn is_aligned(text: &str) -> bool {
 
 /// Whether a table has columns that are typical of `sacct`, with any separator.
 pub(super) fn has_columns(names: &csv::StringRecord, header: &Header, columns: &Columns) -> bool {
+    // True if the run time column is Slurm's `Elapsed`, or if there is no run time column.
     let has_slurm_times = columns.run_time == header.find(&["Elapsed"]);
     header.find(&["AllocCPUS", "ElapsedRaw"]).is_some()
         || has_slurm_times && names.iter().any(|name| SACCT_COLUMNS.contains(&name))
@@ -111,6 +113,7 @@ impl SlurmColumns {
             &["Start"],
             end.map_or("whether the job ran", |_| "start of the run time, a date"),
         );
+        // The run time needs either its own column, or both `Start` and `End`.
         if plain.run_time.or(start.and(end)).is_none() {
             return Err(InvalidJobs::NoElapsed);
         }
@@ -163,6 +166,7 @@ impl SlurmColumns {
         let has_no_time = parse_span(row.text(self.plain.run_time)) == Some(Span::ZERO);
         NO_DATE.contains(&row.text(self.start))
             || row.text(self.plain.cores) == "0"
+            // An ID such as `2_[2-9]` stands for the unstarted part of a job array.
             || row.text(self.job_id).contains('[')
             || state == "PENDING"
             || has_no_time && state.starts_with("CANCELLED")
@@ -234,6 +238,7 @@ fn with_resources(list: &str, defaults: &JobKind) -> Option<JobKind> {
             _ => {}
         }
     }
+    // Prefer the total (`gres/gpu`) to the sum over GPU types (`gres/gpu:a100`).
     kind.gpus = gpus.or(typed_gpus).unwrap_or(defaults.gpus);
     Some(kind)
 }

@@ -38,6 +38,7 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<FoundJobs, InvalidJ
         let fields: [f64; FIELDS] = fields.try_into().map_err(|_| invalid())?;
         match parse_job(&fields, defaults) {
             Some(job) if defaults.time_limit.is_some() => parsed.jobs.push(job),
+            // `fields[8]` is the requested time.
             Some(job) => parsed.push_recorded(job, seconds_to_span(fields[8])),
             None => parsed.count(FoundJobs::NEVER_RAN),
         }
@@ -75,12 +76,14 @@ fn describe_fields(defaults: &JobKind) -> Vec<String> {
 fn parse_job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<FoundJob> {
     let positive_field = |field: usize| Some(fields[field - 1]).filter(|value| *value > 0.0);
     let run_time = seconds_to_span(positive_field(4)?)?;
+    // Requested or else allocated processors.
     let cores = positive_field(8).or(positive_field(5));
     let cores = cores.map_or(defaults.cores, |cores| cores as u32);
     // Requested or else used memory, in KiB per core.
     let memory = positive_field(10).or(positive_field(7));
     let memory = memory.map(|memory| (memory * 1_024.0 * f64::from(cores)) as u64);
     let category = positive_field(14).map(|program| format!("program{program}"));
+    // `fields[11]` is the user number, for which 0 is valid.
     let user = (fields[11] >= 0.0).then(|| format!("user{}", fields[11]));
     Some(FoundJob {
         kind: JobKind {

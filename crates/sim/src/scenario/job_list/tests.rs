@@ -232,6 +232,7 @@ fn a_job_on_several_nodes_is_divided_only_if_it_fits_no_worker() {
     let text = "JobID|Elapsed|AllocTRES\n1|1:00|cpu=13,mem=8G,node=2\n2|1:00|cpu=4,mem=1G,node=2\n";
     let mut list = read("t", text, &default_kind()).unwrap();
     list.split_by_node(&|kind| kind.cores <= 8);
+    // `(job ID, cores, GiB of memory)` for each task.
     let tasks = list.jobs.iter().map(|job| {
         let kind = &list.kinds[job.kind];
         (&*job.id, kind.cores, kind.memory_bytes >> 30)

@@ -1,5 +1,5 @@
-//! Parses the transaction log of a Work Queue master. It has one line per task state change, with a
-//! timestamp in microseconds.
+//! Parses the transaction log of Work Queue, another master-worker system. The log has one line per
+//! task state change: `TIME PID TASK ID STATE DETAILS`, with `TIME` in microseconds.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Tests the error messages for invalid scenarios. Each block of `errors.txt` has an edit or an
-//! override to apply to `SMALL`, followed by the expected message.
+//! Tests the error messages for invalid scenarios. Each block of `errors.txt` breaks the valid
+//! scenario `SMALL`, either with an edit (the lines `- old` and `+ new`) or with an override (`set
+//! key=value`). The block's last line, `! message`, is the expected error.
 
 use super::*;
 

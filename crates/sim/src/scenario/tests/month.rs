@@ -28,10 +28,15 @@ fn model_reproduces_the_published_figures() {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ModelEvent {
+    /// The pool requests another pilot.
     Request,
+    /// The batch system starts a pilot.
     Begin { pilot: usize },
+    /// The batch system evicts a pilot.
     Evict { pilot: usize },
+    /// A task ends. `run` is the pilot's `generation` when the task was assigned.
     Done { pilot: usize, run: u32 },
+    /// The master notices that a task's worker has vanished.
     Missed { task: u64 },
 }
 
@@ -183,6 +188,7 @@ impl<'s> Month<'s> {
         self.assigned += 1;
         self.pilots[pilot].generation += 1;
         self.pilots[pilot].task = Some((task, self.now));
+        // Seed by task, so that all attempts of a task have the same run time.
         let mut rng = Rng::new(mix(mix(task) ^ self.seed));
         let run = self.pilots[pilot].generation;
         self.schedule_in(

@@ -5,6 +5,8 @@
 //! After each event, it goes through the waiting tasks in order. A task starts on the smallest
 //! worker with enough free resources. If no worker has enough, the task reserves one worker, which
 //! later tasks may not use.
+//!
+//! A `Size` is `[cores, megabytes of memory, GPUs]`, so index 0 always means cores.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -54,6 +56,7 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
                 .map(|(submit, ends)| ready_tasks(now, submit, ends)),
         );
         let mut unreserved = Vec::from_iter(0..workers.len());
+        // With `Order::FirstCome` all keys are `None`, so the earliest submit is chosen.
         while let Some(submit_index) = (0..submits.len())
             .filter(|submit_index| !ready[*submit_index].is_empty())
             .min_by_key(|submit_index| {
@@ -84,6 +87,7 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
             } else if let Some(reserved) = suitable.max_by_key(|worker| free[*worker][0]) {
                 unreserved.retain(|worker| *worker != reserved);
             } else {
+                // All suitable workers are reserved, so skip this submit until the next event.
                 ready[submit_index].clear();
                 continue;
             }
@@ -93,7 +97,11 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
     ends
 }
 
-/// Returns a submit's sort key for `Order::Shared`, given the cores that each person is using.
+/// Returns a submit's sort key for `Order::Shared`. `cores[project][person]` is the number of cores
+/// in use.
+///
+/// Tasks that need a special worker come first. Ties go to the project with the fewest cores for
+/// its weight, then to the highest priority, and then to the person with the fewest cores.
 fn service_order_key(
     workload: &Workload,
     submit: &Submit,
@@ -112,6 +120,7 @@ fn service_order_key(
     )
 }
 
+/// Returns the unstarted tasks that may start now. Task `i` waits for task `i - step_width`.
 fn ready_tasks(now: u64, submit: &Submit, ends: &[u64]) -> VecDeque<usize> {
     let ready_at = |task: usize| {
         task.checked_sub(submit.step_width)

@@ -58,6 +58,7 @@ impl Workload {
             site,
             has_queue: rng.below(3) == 0,
         }));
+        // Add one worker with much memory and one with GPUs.
         for size in [[8, 256_000, 0], [8, 32_000, 4]] {
             clusters.push(Cluster {
                 workers: 1,
@@ -105,6 +106,7 @@ impl Workload {
                     .per_task_requests
                     .push((memory, run_s + rng.between(60, RUN_MAX_S)));
             }
+            // In half of the submits, make the memory requests rise from task to task.
             if rng.below(2) == 0 {
                 let mut sorted =
                     Vec::from_iter(submit.per_task_requests.iter().map(|request| request.0));
@@ -129,6 +131,7 @@ impl Workload {
                 site,
                 ..
             } = cluster;
+            // The first clusters are numbered like their sites, so this declares each site once.
             if self.has_foremen && number == *site {
                 text += &format!("[[site]]\nname = 'site{site}'\n");
             }
@@ -159,6 +162,7 @@ impl Workload {
 
 impl Submit {
     fn generate(rng: &mut Rng, projects: usize, at_s: u64, is_large: bool) -> Submit {
+        // `[cores, memory, GPUs]`. Large submits use only the first three sizes.
         let sizes = [
             [1, 1_000, 0],
             [2, 4_000, 0],
@@ -169,6 +173,8 @@ impl Submit {
             [1, 4_000, 1],
         ];
         let size = sizes[rng.below(if is_large { 3 } else { 7 }) as usize];
+        // Scale the count by the cores per task. Generate only a few tasks that need much memory or
+        // a GPU, because only one worker can run them.
         let count = if is_large {
             1_000 / size[0]
         } else if size[1] > 32_000 || size[2] > 0 {
@@ -226,6 +232,7 @@ impl Submit {
                 .map(|predecessor| predecessor.to_string());
             let task_request = self.per_task_requests.get(task).copied();
             let (memory, limit) = task_request.unwrap_or((*memory, RUN_MAX_S + 60));
+            // A limit of 0 means no limit.
             let limit = limit * u64::from(self.has_time_limit);
             text += &format!(
                 "{task},{run_s},{},{memory}MB,{limit}\n",
