@@ -1,5 +1,6 @@
-//! The client side of a master's replication protocol. A request can start mirroring to a standby,
-//! take a backup, ask the primary to hand over to its standby, or query the master's process.
+//! Sends a `CopyRequest` to a master. These requests concern copies of the master's state: they
+//! start replication to a standby, take a backup, hand the project over to the standby, or ask the
+//! master's process to identify itself.
 
 use std::net::SocketAddr;
 

@@ -227,8 +227,8 @@ impl PortFile {
         Ok(PortFile(path))
     }
 
-    /// Takes over the file of `new`. Both values have the same path, so neither may delete the file
-    /// now.
+    /// Takes over responsibility for deleting the port file from `new`. A plain assignment would
+    /// drop `self`, and so delete the file that `new` has just written at the same path.
     fn replace(&mut self, mut new: PortFile) {
         self.0 = new.0.take();
     }
@@ -244,8 +244,8 @@ impl Drop for PortFile {
     }
 }
 
-/// Starts accepting connections from the roles in `relations`. Returns `None` if the daemon has no
-/// listening address.
+/// Starts accepting connections. `relations` lists each accepted role, and whether such a peer is a
+/// child or a user. Returns `None` if the daemon has no listening address.
 fn open_acceptor(
     common: &DaemonOptions,
     credentials: &Credentials,

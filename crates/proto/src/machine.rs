@@ -1,5 +1,9 @@
-//! The interface between a role's IO-free state machine and its driver, which feeds it inputs and
-//! performs its outputs.
+//! The interface between a state machine and its driver.
+//!
+//! The logic of each role, such as master or worker, is a state machine that performs no IO. The
+//! driver turns network, disk and timer events into `Input` values, and performs the `Output`
+//! values that the state machine returns. This file also defines the traits for journal records,
+//! from which a state machine recovers after a restart.
 
 use crate::digest::Digest;
 use crate::ids::{LinkId, Lsn};
@@ -109,7 +113,8 @@ pub enum Input<L> {
 pub enum StoreEvent {
     /// A new measurement of the store's disk space.
     Measured(DiskSpace),
-    /// A disk has stalled or recovered, or the journal has fallen behind or caught up.
+    /// The list of stalls has changed: a disk has stalled or recovered, or the journal has fallen
+    /// behind or caught up.
     Stalls(crate::space::DiskStalls),
     /// An operator asks that all files which are not needed be deleted.
     CleanRequested,
@@ -188,7 +193,7 @@ impl Urgency {
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "most outputs are frames")]
 pub enum Output<E, C> {
-    /// Append a record to the journal; it gets the next [`Lsn`].
+    /// Append a record to the journal. The record gets the next log sequence number ([`Lsn`]).
     Record(E),
     /// Send a frame.
     Send {

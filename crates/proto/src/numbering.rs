@@ -1,10 +1,14 @@
-//! Tracks which task numbers a master has issued, and in which incarnation (run of the master
-//! process). This ensures that no task id gets a second meaning after a restart or a restore
-//! (guarantee M11).
+//! Tracks which task numbers a master has issued, so that a number never refers to two different
+//! tasks (guarantee M11).
 //!
-//! A backup of a master's state shares the original's history up to the time of the backup. After
-//! that, each copy starts its own incarnations. So if two masters agree about one [`TaskIdentity`],
-//! that task is in their shared history, and so are all tasks with lower numbers.
+//! Suppose that a master is backed up after task 100, issues tasks 101 to 150, and is then
+//! restored. The restored master must not issue 101 again, so it skips a block of numbers. Each
+//! number is also recorded with the incarnation that issued it. An incarnation is one lifetime of
+//! the master process.
+//!
+//! A backup and its original share only the incarnations from before the backup. So if two masters
+//! agree on a task's number and incarnation (its [`TaskIdentity`]), they also agree on all tasks
+//! with lower numbers.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +34,7 @@ pub struct IssuedRange {
     pub first: TaskId,
     pub last: TaskId,
     pub incarnation: Incarnation,
-    /// No attempt at these tasks has a smaller epoch.
+    /// A lower bound on the master epoch in the attempt numbers of these tasks.
     pub epoch: Epoch,
 }
 

@@ -1,5 +1,5 @@
-//! The URL that a file came from. Receivers can fetch the file from there instead of from their
-//! parent.
+//! The URL that an input file was downloaded from. A foreman or worker can fetch the file from this
+//! URL instead of from its parent.
 
 use std::fmt;
 

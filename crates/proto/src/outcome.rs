@@ -79,7 +79,8 @@ pub struct RunResult {
     pub dropped_files: ThinVec<DroppedFile>,
     /// For an in-place task, the worker's resource limits that are lower than the user's.
     pub lower_limits: ThinVec<LowerLimit>,
-    /// Lets a decoded result be encoded to the same bytes. New results use the default.
+    /// How the file list was laid out on the wire, so that a decoded result encodes to the same
+    /// bytes again. New results use the default.
     pub list_layout: ListLayout,
     /// The state left for the next attempt, if the task has checkpoints and was interrupted.
     pub interruption: Option<Box<Interruption>>,
@@ -95,9 +96,10 @@ pub struct RunResult {
     pub killed_processes: ThinVec<String>,
     /// The number of times that the task was moved away from a host that could not run it.
     pub moves: u8,
-    /// Whether the attempt failed on a host where similar tasks work.
+    /// Whether the attempt failed although similar tasks work on the same host.
     pub kind_works_here: bool,
-    /// Whether the attempt failed in a user namespace that was created only to overlay its inputs.
+    /// Whether the attempt failed inside a user namespace that the worker created only to mount the
+    /// inputs as an overlay file system.
     pub failed_in_user_namespace: bool,
     /// The destinations to which the outputs have been written. Set by the master.
     pub stored_at: ThinVec<SiteDestination>,
@@ -211,6 +213,7 @@ impl RunResult {
             .iter()
             .map(|limit| output_list::limit_name(&limit.kind));
         let names = self.file_names().map(RelPath::as_str).chain(limits);
+        // The constants here and below allow for fixed-size fields and length prefixes.
         let outputs: usize = names.map(|name| name.len() + 64).sum();
         let failure = match &self.result {
             Err(
@@ -275,6 +278,7 @@ impl RunResult {
             .outputs
             .iter()
             .filter(|output| is_wanted(output.location));
+        // Outputs that were written directly to a shared directory are not in any store.
         let outputs = outputs.filter(|output| output.direct_number.is_none());
         let mut files: Vec<FileRef> = outputs.map(|output| output.file).collect();
         for CapturedStream { bytes, file, .. } in [&self.stdout, &self.stderr] {
@@ -309,7 +313,8 @@ pub struct ResourceUsage {
     pub disk_bytes: u64,
     /// The worker's x86-64 microarchitecture level, from 1 to 4. 0 if unknown or not applicable.
     pub processor_level: u8,
-    /// The attempt's cores in thousandths, if an update changed the task's cores while it ran; otherwise 0.
+    /// The cores allocated to the attempt, in thousandths. Set only if the task's core count was
+    /// changed while the attempt ran; otherwise 0.
     pub cores_milli: u32,
     /// When the attempt ended by the worker's clock, in milliseconds since 1970; 0 if unknown.
     pub ended_ms: u64,
@@ -455,7 +460,7 @@ pub enum Loss {
 }
 
 impl Loss {
-    /// Every loss with its name in status and reports.
+    /// Every loss with its name in status and reports, in the order of the variants.
     pub const ALL: [(Loss, &'static str); 11] = [
         (Loss::Evicted, "evicted"),
         (Loss::LinkLost, "link"),
@@ -540,8 +545,10 @@ pub struct Outcome {
 pub struct MixedInput {
     /// The task that produced the outputs.
     pub producer: TaskId,
-    /// The first task that read the earlier contents. Equals `producer` if no task read them, but
-    /// the producer's other outputs still come from the earlier attempt.
+    /// The first task that read the earlier contents.
+    ///
+    /// Equals `producer` in a special case: no task read the earlier contents, but the producer's
+    /// outputs now come from two different attempts.
     pub earlier_reader: TaskId,
 }
 

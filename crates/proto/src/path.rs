@@ -16,8 +16,11 @@ use crate::os_text;
 /// [`PART_BYTES_MAX`] in a component. Deserializing checks all of this, so every value is safe to
 /// join. The code that opens the file must handle symbolic links.
 ///
-/// Invalid UTF-8 and control characters are escaped as described in [`os_text`]. Leading [`PARENT`]
-/// components stand for `..`, because an input may be outside the directory of its task.
+/// Invalid UTF-8 and control characters are escaped as described in [`os_text`].
+///
+/// An input may lie outside its task's directory, as in `../shared.dat`. Each leading `..` is then
+/// stored as the escaped component [`PARENT`]. Only decoding, as in `as_bytes`, turns it back into
+/// `..`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct RelPath(Box<str>);
@@ -54,6 +57,7 @@ impl RelPath {
             .split(|byte| *byte == b'/')
             .take_while(|part| *part == b"..")
             .count();
+        // Each leading `../` takes three bytes.
         let rest = bytes.get(levels * 3..).unwrap_or_default();
         let rest = os_text::encode_except(rest, char::is_control);
         match levels {
@@ -89,6 +93,7 @@ impl RelPath {
         if text == HERE {
             return Ok(Self(text.into()));
         }
+        // Check the decoded components too, because an escape could hide a dot or a slash.
         let mut is_leading = true;
         for part in text.split('/') {
             if is_leading && part == PARENT {

@@ -1,5 +1,6 @@
-//! The mechanisms by which workers stop invited users' tasks from reading private keys and Muster's
-//! state (guarantee P8).
+//! The mechanisms by which workers stop invited people's tasks from reading private keys and
+//! Muster's state (guarantee P8). An invited person is someone whom the owner allows to submit
+//! tasks. These tasks run under the worker's Unix account.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ pub enum Protection {
     Confined,
 }
 
-/// The number of workers with each protection, in order.
+/// Pairs of a protection and the number of workers that use it, sorted by protection.
 pub type ProtectionCounts = Vec<(Protection, u32)>;
 
 impl Protection {

@@ -56,6 +56,7 @@ impl Size {
     }
 
     /// Returns the largest size that fits into both sizes.
+    // The resources use `a - (a - b)`, which equals `min(a, b)` because `minus` saturates at zero.
     #[must_use]
     pub fn min_each(self, other: Size) -> Size {
         Size {

@@ -38,6 +38,7 @@ impl StalledDisk {
             }
         });
         StalledDisk {
+            // A character takes at most four bytes in UTF-8.
             dir: printable.take(Self::DIR_BYTES_MAX / 4).collect(),
             time,
         }
@@ -85,8 +86,9 @@ impl DiskSpace {
 
     /// Returns the size limit of a cache that currently holds `stored` bytes.
     ///
-    /// The cache leaves a quarter of the available space to sandboxes and other programs, and never
-    /// makes the disk run low on space.
+    /// The usable space is the cache's current size plus the free space. The cache leaves a quarter
+    /// of that to sandboxes and other programs. This reserve is at least the low-space threshold
+    /// (see `is_short`) and at most `RESERVE_BYTES_MAX`.
     pub fn cache_limit(self, stored: u64) -> u64 {
         let usable_bytes = stored.saturating_add(self.free_bytes);
         usable_bytes
@@ -103,10 +105,11 @@ impl DiskSpace {
         bytes > self.total_bytes - self.free_bytes_min()
     }
 
-    /// Returns whether a master has free space for an input and an output of the same size.
+    /// Returns whether a master has free space for an input of `bytes`, plus headroom for an
+    /// output.
     ///
-    /// Space is kept for the output because inputs are freed only once a result is stored. A disk
-    /// full of inputs would deadlock.
+    /// Inputs are freed only once a result is stored, so a disk full of inputs would deadlock. The
+    /// headroom equals the input's size, capped at a quarter of the disk and at `LOW_SPACE_BYTES`.
     pub fn has_room_for_input(self, bytes: u64) -> bool {
         bytes.saturating_add(bytes.min(self.total_bytes / 4).min(LOW_SPACE_BYTES))
             <= self.free_bytes

@@ -11,7 +11,8 @@ use crate::task_set::TaskRange;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SubmitKey(pub [u8; 16]);
 
-/// Lets a user's computer verify that it wrote some data itself. A master cannot forge a signature.
+/// A signature that a client attaches to data which the master stores for it. When the data comes
+/// back, the client can verify that the master has not forged it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature(pub [u8; 16]);
 
@@ -24,7 +25,7 @@ pub struct OutputDir {
     /// The directory as it was given: absolute, or relative to `base`. Empty if none was given.
     pub path: String,
     /// The submitting computer's signature of `base` and `path`. A client writes to an absolute
-    /// path only if the signature is its own.
+    /// path only if that same client signed the path.
     pub signature: Signature,
 }
 
@@ -46,7 +47,7 @@ pub struct Rows {
     pub digest: u64,
 }
 
-/// Maps a range of consecutive task ids to consecutive ensemble rows.
+/// A run-length entry that maps consecutive task ids to consecutive ensemble rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowRun {
     pub first: TaskId,

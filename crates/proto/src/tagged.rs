@@ -18,17 +18,18 @@ use crate::wire::bounded_decoder;
 /// it would give a wrong result, and otherwise `ignorable`. The Rust field name is also the encoded
 /// name.
 ///
-/// `kinds: tag of list` is for a field `list` that holds `Sentence` values: messages that have both
-/// a text and a typed value. `list` itself encodes only the texts. The typed values
-/// ([`Kinds`](crate::reason::Kinds)) go into an extra ignorable field named `tag`, which JSON
-/// omits.
+/// `kinds: TAG of LIST` is for a field `LIST` of `Sentence` values, which are messages with both a
+/// text and a typed value. With `kinds: note_kinds of notes`, the field `notes` encodes only the
+/// texts. The typed values ([`Kinds`](crate::reason::Kinds)) go into an extra ignorable field
+/// `note_kinds`, which JSON omits.
 ///
-/// A fixed field written as `name + [more] via module` is encoded together with the fields in
-/// `more`. `module::join` combines them for encoding, and `module::split` returns a struct with the
+/// `field + [a, b] via module` encodes the three fields `field`, `a` and `b` as one fixed field.
+/// `module::join` combines them for encoding, and `module::split` returns a struct with the
 /// separate fields.
 ///
-/// In JSON, the struct is an ordinary object. If `json` names a type, that type's fields replace
-/// the fixed fields.
+/// In JSON, the struct is an ordinary object. `field as "name"` sets the JSON key of a fixed field.
+/// With `json: Type`, the struct is converted to `Type`, whose fields are written in place of the
+/// fixed fields.
 #[macro_export]
 macro_rules! tagged_fields {
     ($name:ident {
@@ -44,6 +45,7 @@ macro_rules! tagged_fields {
             use serde::ser::{SerializeMap, SerializeTuple};
             use $crate::tagged::{FieldRef, Fields, is_default};
 
+            // The number of encoded elements: each fixed field, plus the list of tagged fields.
             const LENGTH: usize = [$(stringify!($fixed),)* "tagged"].len();
 
             /// Serializes the value as a map from field names to values, for JSON.
@@ -58,6 +60,7 @@ macro_rules! tagged_fields {
                     $($(let $fixed = &$codec::join($fixed, $($joined),*);)?)*
                     let mut map = serializer.serialize_map(None)?;
                     if self.has_fixed {
+                        // `[..][0]` picks the name after `as` if given, else the field name.
                         $(map.serialize_entry([$($fixed_name,)? stringify!($fixed)][0], $fixed)?;)*
                     }
                     $(if !is_default($required) {
@@ -211,7 +214,7 @@ impl postcard::ser_flavors::Flavor for Appender<'_> {
     }
 }
 
-/// Collects a value's tagged fields during encoding.
+/// Collects a value's tagged fields during encoding, each as `(name, is_required, bytes)`.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Fields(Vec<(&'static str, bool, Vec<u8>)>);

@@ -54,8 +54,8 @@ pub struct Template {
     pub category: String,
     /// The time that a program may take to exit after SIGTERM; none for [`GRACE_DEFAULT`].
     pub grace: Option<Span>,
-    /// Paths that are opened as standard input, output and error. Without a path, standard input is
-    /// empty and the other streams are returned with the result.
+    /// The paths that are opened as standard input, output and error, in that order. Without a
+    /// path, standard input is empty and the other streams are returned with the result.
     pub streams: Vec<String>,
     /// The user's directory in which the tasks run; none for sandboxes.
     pub in_place: Option<InPlace>,
@@ -78,7 +78,7 @@ pub struct Template {
     pub speculation: bool,
     /// The time for which a worker keeps the sandbox of a failed task.
     pub keep_failed: Option<Span>,
-    /// The person who submitted the tasks, if that person was invited. The master sets it.
+    /// The invited person who submitted the tasks; `None` for the owner. Set by the master.
     pub submitter: Option<String>,
     /// The job description, if the tasks were submitted through the `sbatch` emulation. The master
     /// copies the description into each task's record. Outcomes of these tasks are not kept for
@@ -117,8 +117,9 @@ pub struct Template {
     /// The options as last submitted, before any `muster update`. Set by the master when the tasks
     /// are updated.
     pub submitted_options: Option<Box<TaskChanges>>,
-    /// The template from which `muster update` derived this template. Limits such as `running_max`
-    /// apply to both together. Only set if `submit` is `None`.
+    /// The original template, if `muster update` derived this template from another. Tasks of both
+    /// templates count against the same limits, such as `running_max`. Only set if `submit` is
+    /// `None`.
     pub first_template: Option<crate::TemplateId>,
 }
 
@@ -323,6 +324,7 @@ impl Argv {
         if self.0.len() <= WORD_BYTES_MAX {
             return self.clone();
         }
+        // Leave four bytes for the NUL separator and the `...`.
         let mut ends = (0..=WORD_BYTES_MAX - 4).rev();
         let end = ends
             .find(|offset| self.0.is_char_boundary(*offset))
@@ -653,8 +655,8 @@ impl TaskBody {
         self.progress.as_ref()?.lease_ahead.as_ref()
     }
 
-    /// For a task that was leased ahead, returns the checksum of the predecessor results that it
-    /// has received since.
+    /// Returns the checksum of the predecessor results that arrived after the task was leased
+    /// ahead. Returns zero for other tasks.
     #[inline]
     pub fn basis(&self) -> Basis {
         self.lease_ahead().map_or(Basis(0), |lease| lease.basis)
@@ -666,7 +668,7 @@ impl TaskBody {
         self.progress.as_ref()?.checkpoint.as_ref()
     }
 
-    /// Returns the run time that the task's checkpoint holds.
+    /// Returns how long the task had run when its checkpoint was saved.
     #[inline]
     pub fn saved_time(&self) -> Span {
         self.checkpoint()

@@ -45,6 +45,7 @@ impl TaskSet {
         if first > last {
             return;
         }
+        // Merge every range that overlaps or adjoins the new range, from right to left.
         while let Some((&begin, end)) = self.ranges.range_mut(..=last.saturating_add(1)).next_back()
             && end.saturating_add(1) >= first
         {
@@ -172,6 +173,7 @@ mod tests {
         let mut rng = Rng::new(1);
         let mut random_range = |length| {
             let first = rng.between(2, 100);
+            // Subtracting 2 makes some ranges reversed, and therefore empty.
             (TaskId(first), TaskId(first + rng.below(length) - 2))
         };
         for _ in 0..500 {
@@ -187,6 +189,7 @@ mod tests {
                     .flat_map(tasks_of)
                     .eq(absent)
             );
+            // Each range is separated from the next range by a gap.
             assert!(set.ranges().is_sorted_by(|a, b| a.1.0 + 1 < b.0.0));
         }
     }

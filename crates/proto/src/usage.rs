@@ -4,7 +4,8 @@
 //! their rows towards the master. A row's totals only increase, so a duplicate or late copy can be
 //! ignored.
 //!
-//! An account covers either task attempts, or the batch jobs in which a pool runs workers.
+//! An account is the key of a row, not a login. A task account sums one person's attempts for one
+//! project at one site. A pool account sums the batch jobs in which a pool runs its workers.
 
 use std::collections::BTreeMap;
 
@@ -129,7 +130,7 @@ impl UsageTable {
             })
     }
 
-    /// Returns each account's usage from `hour` onwards.
+    /// Returns each account's usage from `hour` onwards: its total minus the earlier hours.
     pub fn since(&self, hour: u64) -> impl Iterator<Item = (&UsageAccount, Usage)> {
         self.accounts.iter().map(move |(account, usage)| {
             let earlier = usage.by_hour.range(..hour).map(|(_, usage)| *usage);

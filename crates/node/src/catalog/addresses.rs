@@ -1,4 +1,5 @@
-//! Resolves addresses, and chooses the addresses to advertise.
+//! Resolves `HOST:PORT` addresses, probes which of them answer, and chooses the addresses that a
+//! process advertises to other hosts.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -88,6 +89,7 @@ pub fn addresses_for_nodes(local: SocketAddr) -> Vec<String> {
 /// unqualified names are kept only if there is nothing else.
 pub fn for_other_hosts(mut texts: Vec<String>) -> Vec<String> {
     let is_unqualified = |text: &String| text.parse::<SocketAddr>().is_err() && !text.contains('.');
+    // Lower is better, and `false` sorts first. Only the addresses with the best rank are kept.
     let rank = |text: &String| (is_loopback(text), is_unqualified(text));
     let best = texts.iter().map(rank).min();
     texts.retain(|text| Some(rank(text)) == best);

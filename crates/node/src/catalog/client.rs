@@ -37,10 +37,12 @@ pub struct CatalogClient {
     clock: Clock,
     idle_sessions: Arc<Mutex<Vec<Session>>>,
     connection_info: Arc<ConnectionInfo>,
+    /// The background task that owns the connection.
     connection: Arc<Tasks>,
 }
 
-/// A session without a pending command.
+/// A catalog session, within which commands are numbered. It carries one command at a time, and
+/// waits in `idle_sessions` between commands.
 #[derive(Clone, Copy, Debug)]
 struct Session {
     number: u64,
@@ -105,8 +107,8 @@ impl Diagnostic for CatalogError {
 }
 
 impl CatalogClient {
-    /// Creates a client of the replicas at `members`, a minority of which may be down. `credentials` determine the
-    /// federation.
+    /// Creates a client for the catalog whose replicas (its members) have the addresses `members`.
+    /// A minority of the replicas may be down. `credentials` determine the federation.
     ///
     /// # Panics
     /// Panics if `members` is empty, or outside a tokio runtime.
@@ -251,7 +253,8 @@ impl CatalogClient {
         }
     }
 
-    /// Returns the item of a key, with the revision and age of the response.
+    /// Returns the item stored under `key`, if any. The second value is the emptied response page,
+    /// which has the catalog's revision and the age of the data.
     ///
     /// # Errors
     /// See [`CatalogError`].
@@ -269,7 +272,8 @@ impl CatalogClient {
         Ok((item, page))
     }
 
-    /// Lists all matching items, page by page, with the revision from which a watch delivers every later change.
+    /// Lists all matching items, page by page. Also returns a revision, which the caller can pass
+    /// to `watch` to receive every later change.
     ///
     /// # Errors
     /// See [`CatalogError`].
@@ -415,6 +419,8 @@ impl CatalogClient {
         deadline: Time,
     ) -> BoxFuture<'_, Result<(Response, bool), CatalogError>> {
         Box::pin(async move {
+            // A membership change has no session, so it is not resent once it may have been
+            // applied.
             let may_retry = !matches!(operation, CatalogOperation::ChangeMembership(_));
             let is_write = matches!(
                 operation,

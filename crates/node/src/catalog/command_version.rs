@@ -76,6 +76,8 @@ async fn try_to_raise(
         .await?
         .0
     {
+        // `LAST_VERSION` is the last wire version without claims. `None` (no answer) compares
+        // lower.
         if let Value::Member(member) = &entry.item.value
             && wire_version_of(member, credentials).await <= Some(LAST_VERSION)
         {
@@ -116,5 +118,6 @@ pub(super) async fn wire_version_of(member: &Member, credentials: &Credentials) 
 const CLAIMS_VERSION: u16 = 2;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The extra delay before the next check if a replica has not been upgraded.
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,7 +1,8 @@
 //! A client's single connection to the catalog.
 //!
-//! Any replica can serve the client, by forwarding requests to the Raft leader. If the leader's
-//! release is too old for that, the replica redirects the client to the leader.
+//! The catalog's replicas are also called its members. Any replica can serve the client, by
+//! forwarding requests to the Raft leader. If the leader's release is too old for forwarding, the
+//! replica redirects the client to the leader.
 //!
 //! If a replica does not answer in time, the client switches to the next replica. Pending requests
 //! then fail, because only their callers know whether a retry is safe.
@@ -82,7 +83,9 @@ type NewConnection = (Link, (SendStream, FrameReader));
 struct PendingDials {
     tasks: Tasks,
     sender: mpsc::Sender<(usize, Result<NewConnection, String>)>,
+    /// Each dial's result, with the replica's index in `ClientConnection::replicas`.
     results: mpsc::Receiver<(usize, Result<NewConnection, String>)>,
+    /// The number of dials whose results have not been received.
     count: usize,
 }
 
@@ -108,6 +111,7 @@ pub(super) struct ClientConnection {
     /// The replica list stored on disk if this host has joined a federation. It is updated when the
     /// membership changes.
     saved_replicas: Option<KnownReplicas>,
+    /// Set if this process reaches its peers through an SSH tunnel.
     route: Option<SshRoute>,
     scope: ClientScope,
     /// Index in `replicas` of the most recently connected replica.
@@ -116,6 +120,7 @@ pub(super) struct ClientConnection {
     leader_hint: Vec<String>,
     /// Requests that are not sent yet.
     unsent: Vec<PendingRequest>,
+    /// Requests that await a response, by request number.
     sent: BTreeMap<u64, SentRequest>,
     next_request: u64,
     /// Lower bound on the deadlines in `sent`.
@@ -269,8 +274,8 @@ impl ClientConnection {
         self.dial_first(dials, self.dial_timeout + stagger).await
     }
 
-    /// Dials several addresses, each after its delay. Returns the first connection made within
-    /// `time_limit`, which may come from an earlier round.
+    /// Starts the `dials`, each given as `(replica index, delay, address)`. Returns the first
+    /// connection made within `time_limit`, which may come from an earlier round.
     async fn dial_first(
         &mut self,
         dials: Vec<(usize, Duration, SocketAddr)>,
@@ -404,6 +409,7 @@ impl ClientConnection {
         }
     }
 
+    /// Saves and publishes the replica addresses from a response to `request_members`.
     fn learn_members(&mut self, response: Response) {
         let Response::Found(page) = response else {
             return;
@@ -447,6 +453,7 @@ impl ClientConnection {
         }
     }
 
+    /// Encodes a request into the write buffer `bytes`, and records the request as sent.
     fn send_request(&mut self, request: PendingRequest, bytes: &mut Vec<u8>) {
         let PendingRequest {
             operation,
@@ -599,7 +606,7 @@ fn needs_upgrade(operation: &CatalogOperation) -> bool {
     matches!(operation, CatalogOperation::Command(_, command) if command.version() > 1)
 }
 
-/// Returns the extra time that each attempt gets for network latency.
+/// Returns the extra time that each attempt gets for network latency: one and a half round trips.
 pub(super) fn latency_allowance(learned: &ConnectionInfo) -> Span {
     let round_trip = (*learned.round_trip.borrow()).min(ROUND_TRIP_MAX);
     Span(round_trip.0 * 3 / 2)

@@ -174,6 +174,7 @@ fn format_value(value: &serde_json::Value) -> String {
     text.unwrap_or_else(|| value.to_string())
 }
 
+/// One catalog entry as a JSON object with Work Queue's field names.
 type Record = serde_json::Map<String, serde_json::Value>;
 
 /// Returns a record for every project, foreman and replica that this replica knows.
@@ -221,7 +222,8 @@ async fn fetch_page(
     }
 }
 
-/// Converts a catalog entry to a record with Work Queue's field names.
+/// Converts a catalog entry to a record with Work Queue's field names. `age` says how stale the
+/// replica's data may be.
 fn make_record(entry: &NamedItem, age: Span) -> Record {
     use serde_json::json;
     let owner = &entry.item.owner;
@@ -254,6 +256,7 @@ fn make_record(entry: &NamedItem, age: Span) -> Record {
             "owner": owner.to_string(),
             "version": registration.version,
             "workers": registration.workers,
+            // The registration counts thousandths of cores.
             "cores": registration.cores / 1_000,
             "projects": registration.projects,
         }),

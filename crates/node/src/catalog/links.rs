@@ -35,6 +35,7 @@ pub(super) struct ClientId(u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReplicaLinkId(u64);
 
+/// An event that a link's task sends to the replica's event loop.
 #[derive(Debug)]
 pub(super) enum CatalogLinkEvent {
     /// A link to a replica is up.
@@ -79,6 +80,7 @@ pub(super) struct ReplicaLink {
     pub(super) link: Link,
     number: ReplicaLinkId,
     outbox: Arc<LinkOutbox>,
+    /// Whether this replica dialled the link.
     is_outgoing: bool,
 }
 
@@ -147,12 +149,14 @@ impl ReplicaLinks {
         let membership = catalog.membership();
         let members = [
             &membership.voters,
+            // The old voters, during a membership change.
             &membership.outgoing,
             &membership.learners,
         ];
         let members = || members.into_iter().flatten();
         let is_missing =
             |node: &NodeId| *node != self.context.own_id && !self.links.contains_key(node);
+        // Drop the retry state of replicas that are now linked or no longer members.
         self.dials.retain(|node, dial| {
             dial.is_in_progress || is_missing(node) && members().any(|member_id| member_id == node)
         });
@@ -188,6 +192,7 @@ impl ReplicaLinks {
         if new_link.is_outgoing {
             self.dials.remove(&node);
         }
+        // The preferred link is the link dialled by the replica with the lower node id.
         let is_preferred =
             |new_link: &ReplicaLink| new_link.is_outgoing == (self.context.own_id < node);
         let existing = self.links.get(&node);

@@ -66,6 +66,8 @@ async fn update(
         addresses: addresses.clone(),
     };
     let result = client.command(command.clone(), REQUEST_TIMEOUT).await;
+    // The catalog does not accept `MoveReplica` yet. If all other replicas answer and are new
+    // enough, raise the catalog's command version and try again.
     if result == Err(CatalogError::Refused(Refusal::NeedsUpgrade)) {
         for member in &others {
             if wire_version_of(member, credentials).await < Some(TENTH_VERSION) {
@@ -125,8 +127,8 @@ async fn new_addresses(
         .iter()
         .filter(|address| address.parse::<SocketAddr>().is_err());
     addresses.splice(..0, names.cloned());
-    // Keep one old address as a last resort. An address that is not this host's may still work,
-    // because an operator may have added the replica under the address of a router.
+    // Keep one seemingly outdated address as a last resort. It may belong to a router that forwards
+    // to this host, if an operator added the replica under that address.
     let old_address = this_member
         .addresses
         .iter()

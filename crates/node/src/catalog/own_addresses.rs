@@ -61,6 +61,7 @@ impl OwnAddresses {
         let listens_everywhere = self.local.is_some_and(|local| local.ip().is_unspecified());
         let observed_ip =
             (*self.seen_from.borrow()).filter(|_| listens_everywhere && self.given.is_empty());
+        // Pass port 0 on both sides, so that only the IP address is checked.
         observed_ip.filter(|ip| !is_own_address(SocketAddr::new(*ip, 0), 0))
     }
 }

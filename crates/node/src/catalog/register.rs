@@ -20,11 +20,13 @@ pub struct Claim {
     pub project: ProjectClaim,
     /// Whether the claim takes the name from an earlier project of the same owner.
     pub replaces: bool,
-    /// Whether to wait until the name is unregistered before claiming it. This is set if another
-    /// master was running under the name. That master may have registered without a claim, in which
-    /// case the catalog would not protect its name.
+    /// Whether to delay the claim until nobody has the name registered.
+    ///
+    /// Set if another master was running under the name. That master may have registered without a
+    /// claim, and then the catalog would not stop this claim from taking its name.
     pub waits_for_name: bool,
-    /// Receives the catalog's refusal when a newer process or another project takes over the name.
+    /// The catalog's refusal is sent here when a newer process or another project takes over the
+    /// name.
     pub lost: mpsc::Sender<Refusal>,
 }
 
@@ -155,7 +157,7 @@ struct Registration {
     is_registered: bool,
     /// The value last stored in the catalog.
     published: Option<Value>,
-    /// The epoch with which a project was last registered.
+    /// The epoch with which the project was last registered; `None` until the first success.
     epoch: Option<Epoch>,
     /// Consecutive claims rejected because the catalog does not support claims yet.
     unsupported_claims: u32,
@@ -164,6 +166,8 @@ struct Registration {
 impl Registration {
     async fn update(&mut self, value: Value) -> Result<(), CatalogError> {
         let result = self.send(&value).await;
+        // Only a refusal ends the registration. After any other error, the lease may still be
+        // valid.
         self.is_registered = result.is_ok()
             || self.is_registered && !matches!(result, Err(CatalogError::Refused(_)));
         if let (Value::Project(project), Ok(())) = (&value, &result) {
@@ -184,6 +188,8 @@ impl Registration {
         result
     }
 
+    /// Sends the claim, if there is one and the catalog supports claims. Otherwise sends a plain
+    /// registration or renewal.
     async fn send(&mut self, value: &Value) -> Result<(), CatalogError> {
         let key = self.key.clone();
         if let Some(claim) = &self.claim {
@@ -266,6 +272,7 @@ async fn wait_for_change(values: &mut watch::Receiver<Value>, delay: Duration) -
     match tokio::time::timeout_at(deadline, values.changed()).await {
         Ok(Err(_)) => true,
         Ok(Ok(())) => {
+            // Let further changes accumulate for `CHANGE_INTERVAL`, unless the sender is dropped.
             let wait_for_close = async { while values.changed().await.is_ok() {} };
             let is_closed = timeout(CHANGE_INTERVAL, wait_for_close).await.is_ok();
             values.mark_changed();

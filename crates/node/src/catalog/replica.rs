@@ -82,7 +82,9 @@ struct Replica {
     clock: Clock,
     peer: Peer,
     journal: JournalWriter,
+    /// A reusable buffer for the state machine's outputs.
     out: Vec<ReplicaOutput>,
+    /// Raft messages and their recipients, held back until their journal records are durable.
     awaiting_durability: PendingEffects<(NodeId, Message)>,
     replica_links: ReplicaLinks,
     clients: BTreeMap<ClientId, ClientState>,
@@ -111,6 +113,7 @@ struct ClientState {
 
 /// Where to send the response to a request.
 enum Requester {
+    /// A connected client, and that client's own number for the request.
     Client(ClientId, u64),
     Local(oneshot::Sender<Response>),
 }
@@ -223,7 +226,8 @@ impl Replica {
         }
     }
 
-    /// Passes the final tick to the state machine, and flushes its outputs.
+    /// Ends a turn: ticks the state machine if its deadline has passed, flushes the journal and the
+    /// links, and dials disconnected replicas.
     fn end_turn(&mut self) -> Result<(), JournalLost> {
         let now = self.clock.now();
         if now.since(self.measured_at) >= MEASURE_INTERVAL {
@@ -281,7 +285,7 @@ impl Replica {
     /// Returns whether this replica must stop participating in Raft because its disk has stalled.
     /// Otherwise, a leader with a stalled disk would keep sending heartbeats and never be replaced.
     ///
-    /// With fewer than three voters, the quorum needs every replica, so no replica withdraws.
+    /// With fewer than three voters, the quorum needs every replica, so this returns `false`.
     fn is_withdrawn(&self) -> bool {
         self.catalog.membership().voters.len() > 2 && self.journal.is_stalled()
     }

@@ -66,8 +66,8 @@ async fn list_and_watch(
             watched = client.watch(revision, filter, WATCH_TIMEOUT) => watched?,
             () = items.closed() => return Ok(()),
         };
-        // If the watch returned early with nothing new, return to the caller instead of repeating
-        // the request in a tight loop.
+        // An early return with nothing new suggests that the connection was lost. Return to the
+        // caller, which pauses and lists the items again.
         if changes.is_empty()
             && next_revision == revision
             && Duration::from_micros(clock.now().0) < WATCH_TIMEOUT - PAUSE_MAX

@@ -36,8 +36,9 @@ pub struct CatalogOptions {
     pub join: Vec<String>,
     /// Whether the replica waits for an operator to add it instead of joining by itself.
     pub waits_to_be_added: bool,
-    /// The replica addresses that clients are configured with. A replica without data may have lost
-    /// its disk, so it joins these replicas instead of creating a second catalog.
+    /// The replica addresses that clients are configured with. A replica without data first checks
+    /// whether a catalog exists there. If so, the replica joins, because it may be a former member
+    /// that has lost its disk.
     pub known: Vec<String>,
     /// The addresses to advertise. If empty, they are detected automatically.
     pub advertise: Vec<String>,
@@ -165,8 +166,9 @@ fn report_halt(halt: HaltReason) -> Result<(), DaemonError> {
     }
 }
 
-/// Returns the addresses of the catalog that this replica should join. The list is empty if it
-/// creates a new catalog or is already a member. `port` is this replica's listening port.
+/// Returns the addresses of the catalog that this replica should join. The list is empty if the
+/// replica creates a new catalog or is already a member. `is_new` means that the journal is empty,
+/// and `port` is this replica's listening port.
 async fn find_catalog_to_join(
     options: &CatalogOptions,
     is_new: bool,
@@ -186,6 +188,8 @@ async fn find_catalog_to_join(
             others.push(text.clone());
         }
     }
+    // If other replicas are configured but none answers, they may hold a catalog that is merely
+    // down. Creating a second catalog is then refused.
     let mut may_create_catalog = others.is_empty();
     for other in &others {
         let client = CatalogClient::of_replica(vec![other.clone()], Arc::clone(credentials));
@@ -248,7 +252,7 @@ async fn join_catalog(client: CatalogClient, this_member: Member) {
     }
 }
 
-/// The result of one `join_step`.
+/// The result of one `join_step`: either more steps are needed, or this replica is a voter.
 enum JoinStep {
     Progressed,
     Voter,

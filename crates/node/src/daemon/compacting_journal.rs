@@ -21,6 +21,7 @@ pub(super) struct OpenedState<E> {
     /// The number of the record just before `events`. Compaction has replaced all records up to
     /// this one.
     pub compacted: Lsn,
+    /// The journal's decoded records, oldest first.
     pub events: Vec<E>,
     /// Detects when another process takes over the journal's lock.
     pub lock: LockWatch,
@@ -160,6 +161,7 @@ impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
         JournalBackend::rewrite(&mut self.journal, records)
     }
 
+    /// Finishes or starts a compaction when due. Returns whether a compaction is running.
     fn maintain(&mut self) -> bool {
         if let Some(thread) = self
             .compaction_thread
@@ -204,8 +206,8 @@ fn compact<S: RecordedState>(
     let records = state.to_encoded_records();
     drop(state);
     if let Some(file) = history_file {
-        // Sync the history file before the records are dropped. The history of these records was
-        // written to that file while this thread read the journal.
+        // The history file will soon be the only trace of these records, so sync it before they are
+        // dropped. Their entries were written to that file while this thread read the journal.
         File::open(file)?.sync_data()?;
     }
     compaction.write(records)

@@ -176,6 +176,7 @@ struct ParentSearch {
     projects: NamePattern,
     foremen: watch::Receiver<KnownItems>,
     masters: watch::Receiver<KnownItems>,
+    /// The configured weights of projects.
     weights: watch::Receiver<KnownItems>,
     /// The parents to which the worker is connected.
     linked: watch::Receiver<BTreeSet<Peer>>,
@@ -257,6 +258,7 @@ impl ParentSearch {
         let now = self.clock.now();
         let chosen = chosen.and_then(|chosen| chosen.peer.as_ref());
         let unlinked_peer = chosen.filter(|peer| !self.linked.borrow().contains(peer));
+        // Start or keep the timer while the parent is disconnected, and clear it otherwise.
         self.unlinked_since = unlinked_peer.and(self.unlinked_since.or(Some(now)));
         if let (Some(peer), Some(since)) = (unlinked_peer, self.unlinked_since)
             && now.since(since) > UNREACHABLE_AFTER
@@ -285,6 +287,7 @@ impl ParentSearch {
         }
     }
 
+    /// Whether `parent` is connected, or else is registered and not avoided.
     fn is_available(&self, parent: &Parent) -> bool {
         let Some(peer) = &parent.peer else {
             return false;
@@ -427,8 +430,9 @@ pub(super) async fn open(
 /// Records in `book` which sites should have a link to the master, so that a missing link can be
 /// reported.
 ///
-/// Only sites that have been registered for a while are expected. If the master is behind NAT,
-/// every such site is expected. Otherwise, a site is expected only if it serves no project at all.
+/// A site is expected only if two consecutive checks find it in the catalog. Normally the site must
+/// also serve no project at all. If the master is behind NAT, sites that serve other projects are
+/// expected too.
 async fn expect_sites(
     foremen: watch::Receiver<KnownItems>,
     own_addresses: OwnAddresses,
@@ -472,7 +476,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const UNREACHABLE_AFTER: Span = Span::secs(10);
 /// How long an unreachable parent is avoided.
 const AVOIDED_FOR: Span = Span::secs(300);
-/// A foreman's selection weight is this value divided by its worker count plus one.
+/// A foreman's selection weight is `WEIGHT_SCALE / (workers + 1)`.
 const WEIGHT_SCALE: u64 = 1 << 20;
 /// The weight of a project that has no configured weight.
 const DEFAULT_WEIGHT: u64 = 1_000;

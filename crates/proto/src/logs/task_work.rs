@@ -1,5 +1,8 @@
 //! Extra data that the event log stores for each finished task, so that the simulator can replay
-//! it: files, predecessors and scheduling settings.
+//! the task: its files, predecessors and scheduling settings.
+//!
+//! A predecessor is a task that this task waited for. A producer is a predecessor whose outputs
+//! this task read. The template holds the settings and inputs that all tasks of a submit share.
 
 use std::cmp::Reverse;
 
@@ -15,7 +18,7 @@ use crate::task_set::TaskSet;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskWork {
-    /// The task's predecessors, as ranges.
+    /// The task's predecessors, as inclusive ranges `(first, last)`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<(TaskId, TaskId)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -68,6 +71,7 @@ impl TaskWork {
             .submitted_files()
             .chain(predecessor_outputs)
             .map(|input| to_logged_file(input.file));
+        // Direct inputs bypass the file store, so their 48-bit id is a hash of their number.
         let direct = body
             .direct_inputs
             .iter()
@@ -133,9 +137,11 @@ fn to_logged_file(file: FileRef) -> LoggedFile {
     LoggedFile(number, file.bytes)
 }
 
-/// Returns the `count_max` largest files, and one combined entry for the rest.
+/// Returns the `count_max` largest files, and one combined entry for the rest. The combined entry
+/// has the XOR of their ids and the sum of their sizes. Empty files are omitted.
 fn keep_largest(files: impl Iterator<Item = LoggedFile>, count_max: usize) -> Vec<LoggedFile> {
     let mut files = Vec::from_iter(files.filter(|file| file.1 > 0));
+    // Sort by descending size, then by id, so that duplicates are adjacent.
     files.sort_unstable_by_key(|file| (Reverse(file.1), file.0));
     files.dedup();
     let rest = files

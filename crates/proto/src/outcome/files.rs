@@ -6,9 +6,10 @@ use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation}
 
 /// A returned output, whose file is kept in a store.
 ///
-/// Frames and journals encode this type as a [`crate::legacy::outputs::OutputEntry`]. That format
-/// imposes two rules. An archive must be stored at the master, without attributes. A single file
-/// with `is_unchanged` must be stored at the master, with attributes.
+/// Frames and journals encode this type as a [`crate::legacy::outputs::OutputEntry`], which cannot
+/// represent every combination of fields. An archive must have the location `Master` and no
+/// `attributes`. A single file with `is_unchanged` must have the location `Master` and
+/// `attributes`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReturnedFile {
     /// The path in the sandbox.
@@ -20,9 +21,9 @@ pub struct ReturnedFile {
     pub packing: Packing,
     /// Permissions and modification time. Workers of the first release report none.
     pub attributes: Option<FileAttributes>,
-    /// Whether this is an unmodified input inside an output directory, or an archive of such
-    /// inputs. The user already has the file; the master keeps it for tasks that read the
-    /// directory.
+    /// Whether this output is really an input that lies in an output directory and was not
+    /// modified. Also set for an archive of such inputs. The user already has the file, but later
+    /// tasks that read the directory need the master's copy.
     pub is_unchanged: bool,
     /// Set if the file was written straight to the task template's `direct_dir` instead of a store.
     /// The number identifies the file in that directory. These outputs always have attributes.

@@ -139,8 +139,8 @@ pub enum TaskEvent<Child> {
     /// An attempt was interrupted without a new checkpoint, and the next attempt resumes from the
     /// previous checkpoint.
     SavedNothing(AttemptNo),
-    /// An attempt that was considered lost has reappeared, and is further along than the leased
-    /// attempt.
+    /// An attempt that was considered lost has reappeared, and is further along than the attempt
+    /// that replaced it.
     Overtaken(AttemptNo),
     /// An attempt has ended; its files are being fetched.
     Arriving(AttemptNo),
@@ -177,7 +177,7 @@ pub enum TaskEnd {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FileKeeper {
-    /// The file is not a site output.
+    /// The file is not an output that stays at a site.
     None,
     Master,
     Child(Peer),
@@ -240,8 +240,8 @@ impl Sentence<Explanation> {
         Some((*task, wait))
     }
 
-    /// Returns whether this line gives a task's state, and that state may involve a wait. Simply
-    /// being next in line for a busy worker does not count.
+    /// Returns whether this line reports a state in which something may be delaying the task. A
+    /// task that is simply next in the queue does not count as delayed.
     pub fn may_wait(&self) -> bool {
         match self {
             Sentence::Typed(line) => {
@@ -256,8 +256,8 @@ impl Sentence<Explanation> {
         matches!(self, Sentence::Typed(line) if matches!(&**line, Explanation::State { state: CurrentState::Leased { .. }, .. }))
     }
 
-    /// Returns whether this line says that no worker accepts a function-call task, with no further
-    /// explanation from a worker pool.
+    /// Returns whether this line says that no worker accepts a function-call task. Returns `false`
+    /// if a worker pool has added a note about the wait.
     pub fn is_refused_call(&self) -> bool {
         if let Sentence::Text(text) = self {
             return sentences::is_refused_call(text);

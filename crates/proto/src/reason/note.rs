@@ -93,7 +93,7 @@ pub enum NoteKind {
         used_percent: u64,
         due_percent: u64,
     },
-    /// `host`, which has `key`, wants to be the standby and is not allowed to.
+    /// `host` asked to become the standby master, but its `key` has not been allowed.
     StandbyRefused { host: String, key: String },
     /// A certificate expires soon. `failure` says why it is not renewed.
     CertificateExpires { left: Span, failure: Option<String> },
@@ -105,8 +105,8 @@ pub enum NoteKind {
     RunningEstimated,
     /// Tasks of one kind fail immediately at a host or site, and are no longer sent there.
     HostFails(HostFailure),
-    /// `task` ran for an entire batch `job` without saving a new checkpoint. The task fails if that
-    /// happens again, unless it runs in place.
+    /// `task` ran for an entire batch `job` without saving a new checkpoint. If that happens again,
+    /// the task fails. In-place tasks are exempt from this rule.
     OutlastsJob {
         task: TaskId,
         job: JobEnd,

@@ -43,6 +43,7 @@ impl StatusReply {
     /// Returns whether tasks can currently finish. If not, status displays show no estimated
     /// completion time.
     pub fn can_progress(&self) -> bool {
+        // A note without an origin comes from the master itself.
         let halts_master = |note: &Note| {
             note.origin.is_none()
                 && matches!(
@@ -63,6 +64,7 @@ impl StatusReply {
                 .filter_map(Sentence::typed)
                 .any(halts_master);
         let phases = self.phases();
+        // Progress needs a running task, or a task leased to a site or worker that is reachable.
         !is_halted && (phases.running > 0 || self.tasks.leased > phases.unreachable)
     }
 }

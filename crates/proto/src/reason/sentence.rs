@@ -1,5 +1,9 @@
-//! A message that is sent both as readable text and as a typed value, called its kind. A peer that
-//! does not know the kind can still print the text.
+//! Status messages that are sent both as readable text and as a typed value, so that different
+//! releases understand each other.
+//!
+//! For example, a master sends the text "no answer from X" and the value `NoteKind::NoAnswer`. A
+//! current client can match on the value, while an older client just prints the text. Identifiers
+//! in this file call the typed value the sentence's "kind".
 
 use std::fmt::{self, Display};
 
@@ -17,7 +21,8 @@ use crate::tagged;
 pub enum Sentence<T> {
     /// A typed value, whose `Display` output is the text.
     Typed(Box<T>),
-    /// Plain text, either from an earlier release or for a kind that only a later release knows.
+    /// Plain text. Either the sender is an earlier release without typed values, or it is a later
+    /// release whose value this release cannot decode.
     Text(String),
 }
 
@@ -67,8 +72,8 @@ impl<T: Display + Serialize> Sentence<T> {
         self.to_sent_text().len() + self.encode_kind().len() + 8
     }
 
-    /// Encodes the typed value. The result is empty for plain text, or if a peer would refuse the
-    /// value.
+    /// Encodes the typed value. Returns no bytes for plain text. Also returns none for a value that
+    /// a peer would refuse, because it is too large or contains control characters.
     fn encode_kind(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let Sentence::Typed(kind) = self

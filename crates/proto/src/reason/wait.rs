@@ -37,10 +37,11 @@ pub enum WaitCause {
     InputUnreachable { input: RelPath },
     /// The master has restarted, and a child may still be running the task.
     Restart(Restart),
-    /// The task asked to continue without saving a new checkpoint.
+    /// The task's program asked to be restarted from its checkpoint, but had not updated the
+    /// checkpoint.
     CheckpointUnchanged,
-    /// Workers were lost while running this task. Such suspect tasks run one at a time, and another
-    /// one is running now.
+    /// The task is suspected of crashing workers, because workers were lost while running it.
+    /// Suspect tasks run one at a time, and another suspect task is running now.
     HeldBack,
     /// No child is connected.
     NoChild,
@@ -89,7 +90,8 @@ pub enum WaitCause {
     Next,
     /// The task needs `bytes` of disk space, which the children tried so far do not have.
     NoDiskSpace { bytes: u64 },
-    /// The task excludes these `names`, and no other child accepts it.
+    /// The task excludes the hosts, workers or sites in `names`, and no other child accepts the
+    /// task.
     Excluded { names: Vec<String> },
     /// Similar tasks fail immediately on every child that is large enough. One child is tried again
     /// after `wait`.

@@ -12,7 +12,7 @@ pub struct TaskChanges {
     pub cores_milli: Option<u32>,
     pub memory_bytes: Option<u64>,
     pub disk_bytes: Option<u64>,
-    /// The number of GPUs, and [`Template::gpu_share_milli`].
+    /// The number of GPUs, and the share of one GPU in thousandths ([`Template::gpu_share_milli`]).
     pub gpus: Option<(u32, u32)>,
     pub counted: Option<Counted>,
     pub time_limit: Option<Option<Span>>,
@@ -99,6 +99,7 @@ impl TaskChanges {
         let differences = self.clone().without_unchanged(&previous);
         let mut changed = differences.applied_to(template);
         if differences != TaskChanges::default() {
+            // The next resubmit is compared with the previous options, overridden by `self`.
             changed.submitted_options = Some(Box::new(TaskChanges::of(
                 &self.applied_to(&previous.applied_to(template)),
             )));

@@ -14,7 +14,7 @@ use crate::{HERE, RelPath, os_text};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataPlace {
     pub site: String,
-    /// The name of the offered directory or bucket, and the path below it.
+    /// The `NAME/PATH` part: the name of the site's directory or bucket, then the path below it.
     pub path: RelPath,
 }
 
@@ -119,6 +119,7 @@ impl SiteDestination {
             .sum()
     }
 
+    /// Whether all destinations are valid, and the list is within its size limit.
     pub(crate) fn are_within(destinations: &[SiteDestination]) -> bool {
         Self::weight_of(destinations) <= DESTINATIONS_BYTES_MAX
             && destinations

@@ -1,9 +1,10 @@
 //! Leasing ahead: sending a task to a site before its predecessors have finished, so that the site
 //! can continue a chain of tasks without the master (guarantee F8).
 //!
-//! A foreman starts the task with the predecessors' results from its own site, but the master may
-//! have accepted different results. Both compute a checksum of the results that they used, and the
-//! task's result is accepted only if the checksums match. A recorded result therefore always
+//! Suppose that task B reads the output of task A. The site's foreman starts B as soon as A has
+//! finished there. But the master may accept another attempt of A, with different output. To detect
+//! this, foreman and master each compute a checksum of the predecessor results, called the basis.
+//! The master accepts B's result only if the checksums match. A recorded result therefore always
 //! derives from the recorded outputs of its predecessors (guarantee M10).
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ use crate::{AttemptNo, TaskId};
 /// A task's latest lease that was issued before its predecessors had outcomes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseAhead {
-    /// The leased attempt. All earlier attempts were leased ahead too, and no later attempt is.
+    /// The last attempt that was leased ahead. All earlier attempts were leased ahead too.
     pub attempt_no: AttemptNo,
     /// The predecessors whose results are missing.
     pub awaited: Vec<TaskId>,
@@ -40,6 +41,7 @@ impl LeaseAhead {
     pub fn follow(&mut self, task: TaskId, run: Option<(AttemptNo, &RunResult)>) {
         self.awaited.retain(|awaited| *awaited != task);
         let run = run.map_or(0, |(attempt_no, result)| checksum(attempt_no, result));
+        // Addition makes the checksum independent of the order in which predecessors finish.
         self.basis.0 = self.basis.0.wrapping_add(mix(mix(task.0) ^ run));
     }
 }

@@ -1,4 +1,7 @@
 //! Overlays, which merge a predecessor's outputs into a task's input directory.
+//!
+//! A file has three names on the way. It is `OUTPUT/a.dat` in the predecessor's sandbox, arrives in
+//! the task's sandbox as `STAGING/a.dat`, and is then moved to `TARGET/a.dat`.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,8 +45,9 @@ impl Overlay {
         }
     }
 
-    /// Converts a predecessor's outputs to inputs: one for each archive of small outputs, and a
-    /// final one with all separate files.
+    /// Converts the outputs of the predecessor `producer` to inputs. Small outputs come packed in
+    /// archives, and each archive becomes one `MadeInput`. The last `MadeInput` lists all files
+    /// that were returned individually.
     pub(super) fn to_inputs(
         &self,
         producer: TaskId,

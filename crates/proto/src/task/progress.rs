@@ -1,5 +1,7 @@
-//! The data that is added to a task after submission: its predecessors' outputs (called made
-//! inputs) and its checkpoint.
+//! The data that is added to a task after submission: its predecessors' outputs and its checkpoint.
+//!
+//! A predecessor whose output the task reads is a producer, and that output is a made input. A
+//! producer returns its small outputs together in archives, called packs.
 //!
 //! A periodic stop interrupts a task after its checkpoint interval, so that it saves its state.
 
@@ -21,7 +23,7 @@ pub struct TaskProgress {
     pub failures: u16,
     /// The latest attempt counted in `failures`.
     pub last_failure: Option<AttemptNo>,
-    /// The user's task whose lost outputs this task recomputes.
+    /// Set if this is an internal task that recomputes lost outputs. Names the original task.
     pub recomputes: Option<TaskId>,
     /// The latest lease issued before the predecessors had outcomes.
     pub lease_ahead: Option<LeaseAhead>,
@@ -82,7 +84,8 @@ tagged_fields!(MadeInput {
 pub struct Checkpoint {
     /// The declared checkpoint files, the declared outputs written so far, and any modified inputs.
     pub files: Vec<InputFile>,
-    /// The number of entries at the end of `files` that a cancelled task does not return.
+    /// The last `withheld` entries of `files` are not returned to the user if the task is
+    /// cancelled.
     pub withheld: u32,
     /// Describes deleted inputs, directories, links, permissions and sparse files, in the
     /// executor's format.
@@ -98,8 +101,8 @@ pub struct Checkpoint {
     pub charged_time: Span,
     /// The number of consecutive periodic stops that saved nothing. Each doubles the interval.
     pub empty_stops: u8,
-    /// Whether the task has ended without success, so that a retry may continue from this
-    /// checkpoint. Set by the master.
+    /// Whether this is the last checkpoint of a task that has ended without success. A retry may
+    /// continue from the checkpoint. Set by the master.
     pub is_final: bool,
 }
 
@@ -163,6 +166,7 @@ impl MadeInput {
         let separate_files: Vec<&ReturnedFile> = separate_files
             .filter(|file| file.name.below(output).is_some())
             .collect();
+        // If the output is one separately returned file, no archive can hold a part of it.
         let is_file = separate_files.iter().any(|file| file.name == *output);
         let mut packs = outputs.iter().filter(|file| file.is_archive() && !is_file);
         let pack = packs.next();
@@ -239,8 +243,8 @@ impl Checkpoint {
             && interval.is_some_and(|interval| run.measured.wall >= self.next_interval(interval))
     }
 
-    /// Returns the checkpoint for the next attempt, after an attempt that started from this
-    /// checkpoint was interrupted.
+    /// Returns the checkpoint for the next attempt. `run` is the result of an interrupted attempt
+    /// that started from this checkpoint.
     #[must_use]
     pub fn after_interruption(self, interval: Option<Span>, run: &RunResult) -> Checkpoint {
         let is_periodic = self.is_periodic_stop(interval, run);

@@ -31,6 +31,7 @@ impl ErrorExcerpt<'_> {
         let Some(last) = lines.len().checked_sub(1) else {
             return ErrorExcerpt::default();
         };
+        // Take the later of the last error message and the last Python exception.
         let start = lines
             .iter()
             .rposition(|line| announces_error(line))
@@ -75,6 +76,8 @@ fn is_boilerplate(line: &str) -> bool {
     ];
     let text = line.trim();
     let is_indented = line.starts_with([' ', '\t']);
+    // Besides `STARTS`, match native stack frames (`#0 0x7f`), Java stack frames (`at ...`) and
+    // Fortran's `STOP 1`.
     let stop_code = text.trim_start_matches("ERROR ").strip_prefix("STOP");
     STARTS.iter().any(|start| text.starts_with(start))
         || text.starts_with('#')
@@ -99,6 +102,7 @@ fn announces_error(line: &str) -> bool {
     ];
     const PARTS: [&str; 3] = [": Assertion ", " panicked at ", "  what(): "];
     let lower = line.to_lowercase();
+    // A label such as `error:` does not count after "warning", or if only a number follows it.
     let has_message = |label: &&str| {
         lower.split_once(label).is_some_and(|(before, message)| {
             !before.contains("warning") && message.trim().parse::<f64>().is_err()

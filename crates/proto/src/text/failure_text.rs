@@ -1,7 +1,8 @@
 //! Formats task failure messages for the command line and the client libraries.
 //!
-//! A cause is worded to follow the task's name in a sentence. The advice mentions command-line
-//! options, so libraries omit it.
+//! A message consists of a cause and optional advice, as in "ran longer than its time limit; raise
+//! --time-limit". The cause is worded to follow the task's name. The advice mentions command-line
+//! options, so libraries omit the advice.
 
 use std::io;
 
@@ -51,8 +52,8 @@ pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
     text
 }
 
-/// Returns whether standard error has a message that is typical of failures in a user namespace
-/// with an overlay.
+/// Returns whether standard error suggests missing privileges. That is a typical failure for tasks
+/// that run in a user namespace so that their inputs can be mounted as an overlay file system.
 fn lacks_privileges(stderr: &[u8]) -> bool {
     let stderr = String::from_utf8_lossy(stderr).to_lowercase();
     let keywords = [

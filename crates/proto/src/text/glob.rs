@@ -25,7 +25,8 @@ fn matches(
     let pattern: Vec<char> = pattern.chars().collect();
     let name: Vec<char> = name.chars().collect();
     let (mut pattern_pos, mut name_pos) = (0, 0);
-    // The backtracking point: after a mismatch, the last star consumes one more character.
+    // The backtracking point: the pattern position after the last star, and the matching name
+    // position. After a mismatch, that star consumes one more character.
     let mut resume = None;
     while name_pos < name.len() {
         if pattern.get(pattern_pos) == Some(&'*') {
@@ -62,6 +63,7 @@ fn match_one(pattern: &[char], index: usize, c: char) -> Option<usize> {
 /// a literal member.
 fn find_set_end(pattern: &[char], open: usize) -> Option<usize> {
     let negated = matches!(pattern.get(open + 1), Some('!' | '^'));
+    // Skip the `[`, any negation sign, and the first member.
     let first = open + 2 + usize::from(negated);
     (first..pattern.len()).find(|&i| pattern[i] == ']')
 }

@@ -52,8 +52,8 @@ pub fn parse_bytes(text: &str) -> Result<u64, InvalidValue> {
 /// Parses memory or disk space. A number without a unit means mebibytes, as in Slurm, HTCondor and
 /// Work Queue.
 ///
-/// From 1 048 576 on, such a number means bytes instead. As mebibytes it would be a terabyte or
-/// more, which no task needs, whereas scripts do pass byte counts.
+/// A unitless number of 1 048 576 or more means bytes instead, because scripts do pass byte counts.
+/// Read as mebibytes, the number would be at least a terabyte, which no task needs.
 ///
 /// # Errors
 /// Fails if the text is not a size, or the size is too large.
@@ -213,6 +213,7 @@ fn unknown_unit_error(unit: &str) -> QuantityError {
 fn size_factor(unit: &str) -> Option<f64> {
     let unit = unit.to_ascii_lowercase();
     let prefix = unit.strip_suffix('b').unwrap_or(&unit);
+    // `Gi`, `GiB` and a bare `G` are binary units. Only `GB` is decimal.
     let (letter, base) = match prefix.strip_suffix('i') {
         Some("") => return None,
         Some(letter) => (letter, 1024_f64),

@@ -5,8 +5,10 @@
 //! Makeflow tasks.
 
 /// A command prefix that runs the following shell command in Bash. If Bash is missing, the prefix
-/// prints a warning and uses `sh`. Bash's `echo` is configured to treat backslash escapes like the
-/// host's `sh`.
+/// prints a warning and uses `sh`.
+///
+/// On some hosts, `echo` in `sh` expands escapes such as backslash-t. The script tests for this,
+/// and then sets `xpg_echo` so that Bash behaves the same way. The final `sh` is the script's `$0`.
 pub const BASH_OR_SH: [&str; 4] = [
     "sh",
     "-c",

@@ -1,4 +1,7 @@
 //! The current activity that workers and sites report to their parents.
+//!
+//! A `Load` counts the active tasks of one master at one site. A task is staging while its files
+//! are being transferred.
 
 use serde::{Deserialize, Serialize};
 
@@ -144,8 +147,9 @@ impl Load {
         sum
     }
 
-    /// Splits `open` unfinished tasks into phases. `dependent` of them wait for other tasks. Each
-    /// count is clamped so that the total is `open`, because the load may be slightly out of date.
+    /// Splits a total of `open` unfinished tasks into phases. `dependent` is the number of tasks
+    /// that wait for other tasks, and the remainder counts as queued. This load may be slightly out
+    /// of date, so each count is clamped to keep the total at `open`.
     pub fn to_phases(self, mut open: u64, dependent: u64) -> PhaseCounts {
         let mut take = |count: u64| {
             let taken = count.min(open);
@@ -187,6 +191,7 @@ impl SiteActivity {
 }
 
 impl Activity {
+    /// Whether a received report is within the protocol's limits.
     pub(super) fn is_within(&self) -> bool {
         match self {
             Activity::Worker(worker) => {

@@ -27,11 +27,11 @@ pub struct Backlog {
 /// Describes which tasks a site could start immediately.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Startable {
-    /// The largest amounts of free resources on individual workers. Excludes workers that are
+    /// The free resources of the workers that have most to spare. Excludes workers that are
     /// reserved for a waiting task.
     pub shapes: Vec<FreeShape>,
-    /// The templates whose tasks fit a shape but could not start there, for example because the
-    /// worker lacks a feature or has too little time left.
+    /// The task templates that cannot use these workers despite enough free resources. For example,
+    /// a worker may lack a feature or have too little time left.
     pub unfit: Vec<TemplateId>,
 }
 
@@ -73,6 +73,7 @@ impl Backlog {
             .flat_map(|startable| startable.unfit.iter().copied())
     }
 
+    /// Whether a received report is within the protocol's limits.
     pub(super) fn is_within(&self) -> bool {
         self.tasks.len().max(self.unfit_templates().count()) <= RECALLED_MAX
             && self.free_shapes().len() <= FREE_SHAPES_MAX

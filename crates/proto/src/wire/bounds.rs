@@ -216,6 +216,7 @@ impl Bounded for Offer {
             && self.reserve.as_deref().is_none_or(Bounded::within)
             && self.sites.iter().all(|site| is_name(site))
             && self.protection.len() <= Protection::COUNT
+            // Truncating the list of workers with features to its limit must drop nothing.
             && crate::features::within_offer(&self.featured).count() == self.featured.len()
             && crate::counted::are_within(&self.counted)
             && self.shapes.is_sorted_by(|(a, _), (b, _)| a < b)
@@ -250,6 +251,8 @@ impl Bounded for Submit {
                 && group.keys.len() == if has_keys { group.tasks.len() } else { 0 }
         };
         let mut tasks = self.templates().flat_map(|(_, tasks)| tasks);
+        // `rows` and `amends` are optional, but must cover every task if present. `groups` excludes
+        // `tasks` and `begins`. Only the master may set a task's `progress`.
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
             && self.rows.iter().all(is_valid_run)
             && (self.amends.is_empty() || self.amends.len() == self.tasks.len())
@@ -281,6 +284,7 @@ impl Bounded for Template {
         let text = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains('\0');
         self.command.argv().is_none_or(|argv| !argv.is_empty())
             && self.in_place.as_ref().is_none_or(Bounded::within)
+            // Standard input, output and error.
             && self.streams.len() <= 3
             && self.streams.iter().all(|path| path.len() <= PATH_BYTES_MAX)
             && self.features.iter().all(text)

@@ -1,7 +1,9 @@
 //! Encodes and decodes frames, converting them for older peers where necessary.
 //!
-//! A schema number identifies a payload's format. Tagged fields are named optional fields at the
-//! end of a payload (see `crate::tagged`).
+//! The wire version is negotiated once per link. The schema number in each header identifies that
+//! payload's format. Tagged fields are named optional fields at the end of a payload (see
+//! `crate::tagged`). The constant `TAGGED` is both their schema number and the first wire version
+//! that has them.
 
 use crate::limits::{FRAME_BYTES_MAX, TASK_FRAME_BYTES_MAX};
 use crate::reason::Kinds;
@@ -145,9 +147,11 @@ impl Frame {
         if self.kind().has_tagged_fields() {
             return (self.kind(), TAGGED);
         }
+        // A frame that was downgraded to another kind never gets a trailer.
         if outgoing.kind() != self.kind() {
             return (outgoing.kind(), legacy::frames::plain_schema(outgoing));
         }
+        // Only peers after version 9 get a trailer.
         match Trailer::of(self).filter(|_| version > TAGGED) {
             Some(trailer) => {
                 tagged::append(&trailer, buffer);

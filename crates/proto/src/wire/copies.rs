@@ -1,7 +1,9 @@
 //! The protocol for standbys, backups and fencing, which all deal with copies of a master's state.
 //!
-//! A standby is a second master that mirrors the primary's journal and files, and can take over. A
-//! deputy is a user account that runs a standby and was given the project owner's rights.
+//! A standby is a second master that replicates the primary's journal and files, and can take over.
+//! One replication stream is called a mirror. Fencing stops an old primary once a successor has
+//! taken over. A deputy is a user account that runs a standby and was given the project owner's
+//! rights.
 //!
 //! A message is `length u32` and a value in postcard. The dialer opens a stream with a
 //! [`CopyRequest`] and gets a [`Reply`]. What follows depends on the request:
@@ -94,7 +96,7 @@ pub enum Reply {
     Refused(CopyRefusal),
     /// The backup follows, or the standby has taken over.
     Accepted,
-    /// The mirror follows.
+    /// The replication stream follows.
     Mirror(MirrorStart),
     /// The keys of the hosts that may be the standby.
     StandbyHosts(Vec<Digest>),
@@ -109,8 +111,8 @@ pub struct MirrorStart {
     pub master: MasterId,
     /// The epoch of the primary.
     pub epoch: Epoch,
-    /// The epoch at which the master last started from a copy of its state. Records from before
-    /// that epoch may be missing, even if they were acknowledged.
+    /// The epoch of the last restore or takeover, when the master started from a copy of its state.
+    /// Records from before that epoch may be missing, even if they were acknowledged.
     pub copy_epoch: Epoch,
     /// The replication stream. If it is new to the standby, a snapshot comes first.
     pub mirror: MirrorId,

@@ -32,8 +32,9 @@ pub struct WriteData {
 pub enum StorageCheck {
     /// Whether the storage answers, and accepts the site's credentials.
     Access,
-    /// Whether this output is still there. The answer is [`WriteFailure::NoContents`] if it is gone or
-    /// Muster has replaced it, and [`WriteFailure::ForeignFile`] if another program has changed it.
+    /// Whether this output is still in the storage. If the file is gone, or Muster has replaced it,
+    /// the answer is [`WriteFailure::NoContents`]. If another program has changed the file, the
+    /// answer is [`WriteFailure::ForeignFile`].
     HasOutput(FileRef),
 }
 
@@ -46,8 +47,8 @@ pub struct FileWrite {
     pub executable: bool,
     /// Whether the receiver can fetch the file from the sender.
     pub sender_has_file: bool,
-    /// Set if the receiving site writes on behalf of another site. The write is refused unless the
-    /// receiver's storage is this same bucket.
+    /// The bucket's id (see `StorageKind::Bucket`), if the receiver writes on behalf of another
+    /// site. The receiver refuses the write unless its own storage is the same bucket.
     pub bucket: Option<Digest>,
 }
 
@@ -82,8 +83,10 @@ impl FileVersion {
         } else if self.task == earlier.task {
             self.order > earlier.order && self.file != earlier.file
         } else {
+            // This task was submitted after the earlier file was written.
             self.task > earlier.last_task
         };
+        // Identical contents are no conflict, even if this version is not later.
         (is_later || self.file == earlier.file)
             .then_some(is_later)
             .ok_or(WriteFailure::WrittenBy(earlier.task))
@@ -142,6 +145,7 @@ pub enum WriteFailure {
 }
 
 impl WriteData {
+    /// Whether a received request is within the protocol's limits.
     pub(super) fn is_within(&self) -> bool {
         self.place.is_valid()
             && self.person.as_deref().is_none_or(is_name)

@@ -28,7 +28,8 @@ pub struct Demand {
     pub tasks: Vec<WaitingTasks>,
     /// The hosts on which users have forbidden new tasks (`muster drain`).
     pub drained: Vec<String>,
-    /// Recent pool jobs by name, each with the resources and limits that its worker offered.
+    /// Examples of the workers that pools have recently started: each job's name, and the resources
+    /// and limits that its worker offered.
     pub samples: Vec<(String, WorkerLimits)>,
 }
 

@@ -41,6 +41,7 @@ pub struct DrainWindow {
 }
 
 impl Drains {
+    /// Whether a received frame is within the protocol's limits.
     pub(super) fn is_within(&self) -> bool {
         let has_valid_name = |window: &DrainWindow| {
             let name = &window.name;

@@ -155,7 +155,7 @@ frames! {
     RaiseEpoch = 20,
     /// Attempts to checkpoint, if possible, and return. Since version 9.
     Vacate = 21,
-    /// Requests or permits speculative copies of tasks whose starts are limited. Since version 9.
+    /// Requests or permits speculative copies of slow attempts. Since version 9.
     Speculate = 22,
     /// The name and owner of a master's project. Since version 9.
     ProjectInfo = 23,
@@ -290,10 +290,10 @@ pub struct Offer {
     pub shapes: Vec<(Resources, u32)>,
     /// The highest CPU level of the workers, from 1 to 4 on x86-64, or 0 if unknown.
     pub processor_level: u8,
-    /// The task features that the child supports. A foreman lists a feature only if the foreman
-    /// itself and at least one of its children support it.
+    /// The Muster capabilities that the child supports. A foreman lists a capability only if the
+    /// foreman itself and at least one of its children support it.
     pub capabilities: Capabilities,
-    /// The distinct kinds of worker that have features.
+    /// The distinct kinds of worker that have features, which are labels that a task can require.
     pub featured: Vec<crate::features::FeaturedWorker>,
     /// The sites of the foremen below the sender, at any depth.
     pub sites: Vec<String>,
@@ -436,8 +436,8 @@ pub struct Inventory {
     pub retained: Vec<(MasterId, Digest)>,
     /// The unused entries of a foreman's reserves.
     pub reserved: Vec<AttemptId>,
-    /// Attempts that the site lost while its master was unreachable. They precede the site's
-    /// results.
+    /// Attempts that the site lost while its master was unreachable, each with the cause. These
+    /// losses are reported before the site's results.
     pub lost: Vec<(AttemptId, crate::outcome::Loss)>,
 }
 
@@ -531,15 +531,17 @@ pub struct Submit {
     pub template: Arc<Template>,
     /// The new tasks, all of which use `template`.
     pub tasks: Vec<TaskBody>,
-    /// If set, this frame starts the submit `template.submit` afresh, and the master forgets which
-    /// tasks belonged to that submit. The bytes are client data, which the master stores with the
-    /// submit without reading them. See `limits::SUBMIT_NOTE_BYTES_MAX`.
+    /// Set to start the submit `template.submit` afresh. The master then forgets which tasks
+    /// belonged to that submit.
+    ///
+    /// The bytes are opaque client data that the master stores with the submit, up to
+    /// `limits::SUBMIT_NOTE_BYTES_MAX`.
     pub begins: Option<Vec<u8>>,
     /// The tasks' rows in the submit's parameter table. If empty, numbering continues after the
     /// last row.
     pub rows: Vec<Rows>,
-    /// If not empty, no task is added. Instead, these failed tasks get the inputs in `tasks` for
-    /// their retry.
+    /// Failed tasks that get new inputs for their retry: `amends[i]` gets the inputs of `tasks[i]`.
+    /// If this list is not empty, the frame adds no tasks.
     pub amends: Vec<TaskId>,
     /// Used instead of `tasks` if the tasks have several templates or idempotency keys.
     ///

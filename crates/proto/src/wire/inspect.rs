@@ -38,8 +38,8 @@ pub enum Question {
     Overview,
     /// The workers at any depth. The query is forwarded to foremen.
     Workers {
-        /// Each worker's entry lists only the tasks of this master. `None` in a user's request,
-        /// which goes to that master directly.
+        /// The master whose tasks are listed for each worker. `None` in a user's request, where it
+        /// means the receiving master.
         master: Option<MasterId>,
         /// The last worker of the previous page.
         after: Option<WorkerKey>,
@@ -92,8 +92,8 @@ pub struct Overview {
     /// The oldest submits that have unfinished tasks, plus the most recent submits, ordered by task
     /// id.
     pub submits: Vec<SubmitProgress>,
-    /// The first few of the master's queues of waiting tasks, in scheduling order. They are
-    /// followed by the first few of the remaining queues that are blocked.
+    /// A sample of the master's queues of waiting tasks: the first few in scheduling order, then a
+    /// few further queues that are blocked.
     pub queues: Vec<WaitingQueue>,
 }
 
@@ -111,8 +111,8 @@ pub struct SubmitProgress {
     pub person: String,
     /// The time of the submit in milliseconds since 1970.
     pub at_ms: u64,
-    /// The submit's tasks. If there are too many ranges, the last range includes tasks of other
-    /// submits.
+    /// The submit's tasks. If there are too many ranges, the last ones are merged into one range,
+    /// which then includes tasks of other submits.
     pub ranges: Vec<TaskRange>,
     /// Tasks without an outcome.
     pub open: u64,

@@ -17,8 +17,8 @@ pub struct Vacate {
 /// A foreman's request to start speculative copies of slow attempts, or the master's reply with the
 /// permitted attempts.
 ///
-/// Permission is needed only if the user has limited how the tasks start, because only the master
-/// can count starts across all sites.
+/// Permission is needed only if the user has limited the number or rate of task starts, because
+/// only the master can count starts across all sites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Speculate {
     /// The master that owns the tasks.

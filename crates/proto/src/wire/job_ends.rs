@@ -1,6 +1,7 @@
-//! Messages that say that a worker's batch job ended while tasks were running, and why. With these
-//! messages, the master can fail a task that no job can finish, instead of retrying the task for
-//! ever (guarantee S2).
+//! Messages that report why a worker's batch job ended while tasks were running.
+//!
+//! For example, a three-hour task never finishes in two-hour jobs. These messages let the master
+//! detect that and fail the task, instead of retrying it for ever (guarantee S2).
 //!
 //! A pool is the component that submits these jobs.
 
@@ -78,7 +79,8 @@ pub struct CutAttempt {
     pub task: TaskId,
     /// The number of the attempt.
     pub attempt_no: AttemptNo,
-    /// The run time of the checkpoint from which the attempt started.
+    /// The run time of earlier attempts, as saved in the checkpoint from which this attempt
+    /// started.
     pub saved: Span,
     /// The attempt's own run time, excluding `saved`.
     pub run_time: Span,

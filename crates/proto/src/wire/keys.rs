@@ -9,12 +9,13 @@ use crate::ids::TaskId;
 /// not cover input files, which the master compares itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkKey {
-    /// The digest of the key and the category. Each person has a separate key namespace.
+    /// The digest of the application's key string and the task's category. Each person has a
+    /// separate key namespace.
     pub name: [u8; 16],
     /// The digest of the command, the variables, the outputs and the software.
     pub identity: u64,
-    /// The digest of all other options. It is compared only while the earlier task with this key is
-    /// unfinished.
+    /// The digest of all other options. A difference matters only if the existing task with this
+    /// key has not finished.
     pub options: u64,
 }
 

@@ -12,8 +12,8 @@ use crate::tagged_fields;
 
 /// The state of the pools that the sender knows. Replaces the sender's previous report.
 ///
-/// A foreman reports all pools at its site. The process that submits the pools' jobs reports their
-/// job times, but no worker counts.
+/// There are two kinds of sender. The process that submits batch jobs reports job times, but no
+/// worker counts. A foreman reports all pools at its site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pools {
     /// One summary for each pool; at most [`POOLS_MAX`].
@@ -95,6 +95,7 @@ impl PoolNote {
 }
 
 impl Pools {
+    /// Whether a received report is within the protocol's limits.
     pub(super) fn is_within(&self) -> bool {
         let is_within = |note: &PoolNote| {
             note.note.within()
@@ -184,6 +185,7 @@ pub fn job_of_worker(name: &str) -> &str {
 /// Returns the pool that has started a worker. Pools name their jobs `muster-POOL-ID-NUMBER`.
 pub fn pool_of_worker(name: &str) -> Option<&str> {
     let mut parts = job_of_worker(name).strip_prefix("muster-")?.rsplitn(3, '-');
+    // From the right, the parts are the decimal NUMBER, the hexadecimal ID and the pool's name.
     parts.next()?.parse::<u64>().ok()?;
     u64::from_str_radix(parts.next()?, 16).ok()?;
     parts.next().filter(|pool| is_name(pool))

@@ -19,6 +19,7 @@ pub struct ProjectInfo {
 }
 
 impl ProjectInfo {
+    /// Whether the names in a received frame are valid.
     pub(super) fn is_within(&self) -> bool {
         is_name(&self.name) && self.owner.as_deref().is_none_or(is_name)
     }

@@ -19,8 +19,8 @@ pub struct FindData {
     pub site: String,
     /// The name of the offered directory, and the path below it. `DIR/*` asks for a tar archive.
     pub path: RelPath,
-    /// The requesting person, filled in by the master. `None` if the master is rereading a lost
-    /// file or runs an earlier release.
+    /// The requesting person, filled in by the master. `None` if the master itself asks, to read a
+    /// lost file again. Masters of earlier releases also send `None`.
     ///
     /// Serde skips this field, because the codec appends it after the payload as an optional field.
     #[serde(skip)]
@@ -36,9 +36,9 @@ pub struct FoundData {
     pub found: Result<FileRef, DataUnavailable>,
 }
 
-/// Tells a foreman from which storage paths the inputs of upcoming tasks were read. If the foreman
-/// has storage with the same name, it looks for each file there before downloading the file from
-/// its parent.
+/// Tells a foreman the storage paths from which the inputs of upcoming tasks were read. The
+/// foreman's site may have storage with the same name. The foreman then looks there first, before
+/// downloading a file from its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataPaths {
     /// The master of the tasks.

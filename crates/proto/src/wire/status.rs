@@ -32,7 +32,7 @@ pub struct StatusReply {
     pub rss_bytes: u64,
     /// The number of tasks in each state.
     pub tasks: Box<TaskCounts>,
-    /// Attempts lost, by cause, in this epoch.
+    /// The attempts lost in this epoch, as pairs of a cause's name and a count.
     pub losses: Vec<(String, u64)>,
     /// The open links.
     pub links: Vec<LinkStatus>,
@@ -159,6 +159,9 @@ impl StatusReply {
     }
 
     /// Truncates the lists of sites and links to fit in one frame, and notes any omission.
+    ///
+    /// The size is an estimate: the length of the strings, plus a constant per entry for its other
+    /// fields. Sites are added until the frame is half full, and links may use the rest.
     #[must_use]
     pub fn cut(mut self) -> StatusReply {
         let pools = self.pools.iter();

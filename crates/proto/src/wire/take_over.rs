@@ -1,6 +1,9 @@
-//! Frames that decide which master wins when several masters run from copies of the same state, for
-//! example after a restore. The decision uses only epochs and elapsed times, so it needs no
-//! synchronised clocks.
+//! Frames that decide which master wins when several masters run from copies of the same state.
+//!
+//! Normally the higher epoch wins. But a master that is restored from an old backup may have a
+//! lower epoch than the master that it should replace. If it was told to take over, it therefore
+//! reports how long ago it started. Workers and foremen compare that age with how long they have
+//! known the other master, so no synchronised clocks are needed.
 
 use std::cmp::Ordering;
 
@@ -23,11 +26,12 @@ pub struct CopyStarted {
 }
 
 impl CopyStarted {
-    /// Returns the reply of a worker or foreman that first saw the master's epoch `known_epoch` a
-    /// time `known_for` ago.
+    /// Returns a worker's or foreman's reply to this frame, if one is needed. `known_epoch` is the
+    /// master's epoch as the receiver knows it, and `known_for` is how long ago the receiver first
+    /// saw that epoch.
     ///
-    /// If the sender took over more recently than that, the sender is the newer master. It must
-    /// then lead by `TAKE_OVER_EPOCHS`, and is told to raise its epoch if necessary.
+    /// If the takeover is more recent, the sender is the newer master. Its epoch must then be at
+    /// least `known_epoch + TAKE_OVER_EPOCHS`, and the reply tells it to raise a lower epoch.
     pub fn reply(&self, known_epoch: Epoch, known_for: Span) -> Option<RaiseEpoch> {
         let took_over_since = self.take_over_age.is_some_and(|age| age < known_for);
         let epoch = Epoch(known_epoch.0.saturating_add(TAKE_OVER_EPOCHS));
@@ -52,9 +56,11 @@ pub struct RunningMaster {
 }
 
 impl RunningMaster {
-    /// Compares this master with `current`, the master process that the foreman has served for the
-    /// time `known_for`. `Greater` means that this master wins. Returns `None` if the two masters
-    /// belong to different projects.
+    /// Compares this master with `current`, the master process that the foreman serves now.
+    /// `known_for` is how long the foreman has served that process.
+    ///
+    /// `Greater` means that this master wins. Returns `None` if the two masters belong to different
+    /// projects.
     pub fn rank(&self, current: MasterProcess, known_for: Span) -> Option<Ordering> {
         let took_over_since = self.take_over_age.is_some_and(|age| age < known_for);
         if self.process.master != current.master {

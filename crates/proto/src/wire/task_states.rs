@@ -77,7 +77,8 @@ pub struct QueryStates {
     pub range: TaskRange,
 }
 
-/// The journaled states for a prefix of the queried range. Empty only if the range has no task.
+/// The journaled states of the queried tasks. The reply may cover only the start of the range, but
+/// is empty only if the range has no task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStates {
     /// The tasks, in order.
@@ -112,7 +113,8 @@ pub enum ChangedOutputs {
 }
 
 impl StateRange {
-    /// Appends this range to `ranges`, or merges it into the last range.
+    /// Appends this range to `ranges`. Extends the last range instead if this range follows it
+    /// directly and all other fields are equal.
     pub fn append_to(self, ranges: &mut Vec<StateRange>) {
         let range = self.range;
         match ranges.last_mut() {

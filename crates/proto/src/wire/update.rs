@@ -32,7 +32,8 @@ pub struct Updated {
     pub changed: u64,
     /// The disconnected sites that may still start changed tasks with their old options.
     pub unreached: Vec<String>,
-    /// The tasks that would start if the selected tasks were cancelled, such as `--after-end` steps.
+    /// The tasks that would start if the selected tasks were cancelled, for example tasks submitted
+    /// with `--after-end`. Each pair is the first and last task of a range.
     pub followers: Vec<(TaskId, TaskId)>,
 }
 

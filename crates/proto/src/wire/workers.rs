@@ -132,8 +132,10 @@ impl WorkerPage {
         page
     }
 
-    /// Merges the pages of several sites. The merged page stops at the earliest truncation point,
-    /// so that the next page misses no worker.
+    /// Merges the pages of several sites.
+    ///
+    /// If one site's page is truncated after worker `w5`, the merged page must end at `w5` too.
+    /// Otherwise the next page would start too late, and miss that site's `w6`.
     pub fn merge(pages: Vec<WorkerPage>) -> WorkerPage {
         let truncated_pages = pages.iter().filter(|page| page.is_cut);
         let end = truncated_pages
@@ -156,6 +158,7 @@ impl WorkerPage {
         page
     }
 
+    /// Whether a received page is within the protocol's limits.
     pub(super) fn is_within(&self) -> bool {
         let is_within = |worker: &WorkerInfo| {
             let key = &worker.key;
@@ -181,6 +184,7 @@ mod tests {
             key: WorkerKey {
                 site: "campus".to_owned(),
                 name: format!("w{number:05}"),
+                // Give the three foremen blocks of workers that grow in length.
                 foreman: format!("f{}", number.isqrt() % 3),
             },
             ..WorkerInfo::default()

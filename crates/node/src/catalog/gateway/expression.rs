@@ -66,6 +66,7 @@ impl Expression {
                 *comparison,
                 &*right.evaluate(record)?,
             )?,
+            // `and` and `or` stop at the first part that decides the result or cannot be evaluated.
             Expression::And(parts) => {
                 let decisive = parts.iter().map(is_true).find(|part| *part != Some(true));
                 decisive.unwrap_or(Some(true))?
@@ -87,10 +88,12 @@ fn compare(left: &Value, comparison: Comparison, right: &Value) -> Option<bool> 
         (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
         _ => (left == right).then_some(Ordering::Equal),
     };
+    // `==` and `!=` are the only operators that treat `Less` and `Greater` alike.
     let needs_order = comparison(Ordering::Less) != comparison(Ordering::Greater);
     match order {
         Some(order) => Some(comparison(order)),
         None if needs_order => None,
+        // The values differ, and `Less` stands in for "not equal".
         None => Some(comparison(Ordering::Less)),
     }
 }
@@ -109,7 +112,8 @@ impl Parser<'_> {
         })
     }
 
-    /// Parses one or more parts separated by `operators`.
+    /// Parses one or more parts with `part`, separated by either spelling in `operators`. Several
+    /// parts are combined with `join`.
     fn parse_separated(
         &mut self,
         operators: [&str; 2],
@@ -192,6 +196,7 @@ mod tests {
         let record = serde_json::json!({"type": "wq_master", "project": "a \"b\"", "port": 9123, "load": 0.5});
         let record = record.as_object().expect("the record is a JSON object");
         let nest = |levels| "(".repeat(levels) + "true" + &")".repeat(levels);
+        // An expected value of `None` means a syntax error.
         for (text, expected) in [
             // Filters sent by `vine_status` and by several releases of `work_queue_status`.
             (

@@ -1,4 +1,5 @@
-//! Tests a real compaction on a disk that becomes full.
+//! Tests that a journal recovers if its disk fills up during a compaction. The compaction's copy of
+//! the records takes up space, which must be freed so that commits can succeed again.
 
 use std::time::Duration;
 
