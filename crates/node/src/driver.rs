@@ -117,8 +117,8 @@ pub struct Parents {
     pub linked: watch::Sender<BTreeSet<Peer>>,
     /// The projects whose masters may be dialled.
     pub project_rules: watch::Receiver<ProjectRules>,
-    /// Holds the catalog to query when a master stops answering at its configured address.
-    /// Addresses are learned from parents and passed on to children.
+    /// The catalog's addresses, which are learned from parents and passed on to children. The
+    /// catalog is queried when a master stops answering at its configured address.
     pub addresses: AddressBook,
 }
 
@@ -132,8 +132,8 @@ pub struct ProjectRules {
 }
 
 impl ProjectRules {
-    /// Returns whether `peer` may send tasks. A foreman always may: it forwards tasks from any
-    /// project, so its tasks are checked one by one.
+    /// Returns whether `peer` may send tasks. A foreman is always allowed, because it forwards
+    /// tasks from many projects. Those tasks are checked one by one instead.
     fn allow(&self, peer: &Peer) -> bool {
         peer.role != Role::Master || self.allow_project(&peer.name)
     }

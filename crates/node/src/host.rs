@@ -103,6 +103,7 @@ pub(crate) fn is_batch_job(variable: &impl Fn(&str) -> Option<String>) -> bool {
     .any(|name| variable(name).is_some())
 }
 
+/// Returns the temporary directory that the batch system has created for this job, if any.
 fn job_scratch_dir(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let number = JOB_ID_VARIABLES.iter().find_map(|name| variable(name));
     let number = number
@@ -164,7 +165,8 @@ fn first_number(text: &str) -> Option<u64> {
     text[..end.unwrap_or(text.len())].parse().ok()
 }
 
-/// Returns the lowest memory limit among the cgroups in `groups` and their ancestors.
+/// Returns the lowest memory limit among a process's cgroups and their ancestors. `groups` is the
+/// text of `/proc/PID/cgroup`, whose lines are `ID:CONTROLLERS:/PATH`.
 fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
     let limit = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;

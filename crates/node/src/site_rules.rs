@@ -62,9 +62,9 @@ pub struct RulesFile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 struct Hours {
-    /// The first and the last day; Monday is 0.
+    /// The first and the last weekday; Monday is 0. The range may wrap, as in `Sat-Mon`.
     days: (u32, u32),
-    /// Minutes since midnight. If `ends` is not after `begins`, it falls on the next day.
+    /// Start time in minutes since midnight. If `ends <= begins`, the window ends on the next day.
     begins: u32,
     ends: u32,
 }
@@ -236,6 +236,7 @@ impl RulesFile {
                 links_max: self.connections,
                 reserve: match order {
                     Some(_) => Span::ZERO,
+                    // Convert hours to microseconds.
                     None => Span((self.reserve_hours * 3.6e9) as u64),
                 },
                 weights: { self.weights.iter() }

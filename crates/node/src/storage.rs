@@ -310,6 +310,7 @@ impl SiteStorage {
         }
     }
 
+    /// Checks that the path can be looked up and, for `HasOutput`, that it holds the given file.
     fn check(
         &self,
         backend: &dyn Backend,
@@ -341,6 +342,7 @@ impl SiteStorage {
         mark.or_else(|| self.ledger.find(path, &existing.stamp))
     }
 
+    /// Writes an output unless it is already there, and makes sure that its mark is stored.
     fn write_file(
         &self,
         backend: &dyn Backend,
@@ -364,6 +366,7 @@ impl SiteStorage {
                 {
                     write.version.replaces(&old_mark.version)?
                 }
+                // Never replace someone else's file, but succeed if it has the right contents.
                 Some(old_mark) if old_mark.version.file == file => false,
                 Some(_) => return Err(WriteFailure::OtherOwner),
                 None if existing.bytes == file.bytes

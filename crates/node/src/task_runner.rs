@@ -142,7 +142,8 @@ impl TaskRunner {
                 }
             }
         }
-        // Queue behind the requested run if it is still active. Otherwise any idle slot will do.
+        // `start.after` names a run that this run should follow in the same slot. If there is no
+        // such run or it has finished, any idle slot will do.
         let ahead = start
             .after
             .and_then(|ahead| self.slot_by_run.get(&ahead).copied());

@@ -46,7 +46,7 @@ struct Line<'a> {
     lsn: u64,
 }
 
-/// The fields of a line that the index needs.
+/// The fields of a line that the index needs. Each kind of event sets only some of the fields.
 #[derive(Debug, Deserialize)]
 struct IndexedLine {
     event: String,
@@ -59,9 +59,11 @@ struct IndexedLine {
     #[serde(default)]
     wall: muster_proto::Span,
     ended_ms: Option<u64>,
+    /// For a submission: the first of `count` consecutive task ids.
     first: Option<TaskId>,
     count: Option<u64>,
     submitted_ms: Option<u64>,
+    /// For a retry: the old and the new id of each task.
     #[serde(default)]
     tasks: Vec<(TaskId, TaskId)>,
     retried_ms: Option<u64>,
@@ -131,7 +133,9 @@ impl EventLog {
         Ok(log)
     }
 
-    /// Returns the last journal record that is fully logged. The next record may be logged in part.
+    /// Returns the last journal record that is known to be fully logged. One record can cause
+    /// several lines, so the record of the last line does not count: a crash may have cut its lines
+    /// short.
     pub(super) fn logged(&self) -> Lsn {
         Lsn(self.logged.0.saturating_sub(1))
     }
@@ -389,6 +393,7 @@ impl EventLog {
             let at_ms = parsed.as_ref().and_then(IndexedLine::at_ms);
             let is_last = offset + line.len() as u64 == self.bytes;
             if is_last || !is_old(offset, at_ms) {
+                // First write the thinned-out load samples from the dropped lines.
                 for sample in std::mem::take(&mut old_samples).samples() {
                     let event = &Event::LoadSampled(sample.clone());
                     writer.write_all(

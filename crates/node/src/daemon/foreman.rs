@@ -40,7 +40,8 @@ pub struct ForemanOptions {
     /// How long a disconnected child site keeps its tasks.
     pub site_grace: super::SiteGrace,
     pub site: String,
-    /// Defaults to the previous name, or a name derived from the host name.
+    /// The foreman's name. Defaults to the name used at the last start, or a name derived from the
+    /// host name.
     pub name: Option<String>,
     /// Masters and foremen that this foreman always takes work from.
     pub parents: Vec<GivenAddress>,
@@ -224,6 +225,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     })
 }
 
+/// Applies the options that `ForemanConfig` does not cover, and replays the task log, if any.
 fn configure(foreman: Foreman, options: &ForemanOptions) -> Foreman {
     let foreman = foreman
         .with_pool_table()
@@ -266,7 +268,8 @@ fn start_effects(
     })
 }
 
-/// Opens the foreman's store, in the scratch directory if there is one.
+/// Opens the foreman's store, in the scratch directory if there is one. Returns the store and the
+/// files in it.
 fn open_store(
     options: &ForemanOptions,
     events: &[muster_foreman::SpoolEvent],

@@ -39,6 +39,7 @@ struct CatalogTask {
     /// The name to register, in the form `SITE/FOREMAN`.
     name: String,
     advertise: Vec<String>,
+    /// The projects whose masters to look up in the catalog.
     projects: Option<NamePattern>,
     credentials: Arc<Credentials>,
     local: Option<SocketAddr>,

@@ -1,5 +1,8 @@
-//! Runs a master as its project's primary: opens its state, checks in the catalog that no other
-//! master has replaced it, and runs the event loop.
+//! Runs a master as its project's primary.
+//!
+//! A project may have two masters: the primary schedules the tasks, and a standby mirrors the
+//! primary's state in order to take over. `run_primary` opens the state directory, checks in the
+//! catalog that no other master has taken over, and runs the event loop.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -42,8 +45,8 @@ pub struct MasterOptions {
     pub common: DaemonOptions,
     /// The project whose queue the master owns.
     pub project: String,
-    /// The file in which the master publishes its address for this user's commands while it accepts
-    /// connections.
+    /// Path of the address file, from which this user's commands learn where the master listens.
+    /// `None` for a master that serves a single command.
     pub register: Option<PathBuf>,
     /// The addresses to put in invitations. If empty, the host's addresses are used.
     pub advertise: Vec<String>,
@@ -88,6 +91,7 @@ pub(super) enum PrimaryStart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PrimaryEnd {
     Stopped,
+    /// Passed the role to the standby on request, and now becomes the standby.
     HandedOver,
 }
 
@@ -103,8 +107,8 @@ pub(super) const RELATIONS: [(Role, Relation); 5] = [
     (Role::Observer, Relation::User),
 ];
 
-/// A file from which this user's commands learn the master's address, host and state directory. It
-/// is removed on drop.
+/// A file from which this user's commands learn the master's address, host and state directory.
+/// Holds the file's path and contents, if a file was written. The file is removed on drop.
 #[derive(Debug)]
 struct AddressFile(Option<(PathBuf, String)>);
 
@@ -116,8 +120,8 @@ impl AddressFile {
         let (host, state_dir) = (state::host_name(), &options.common.state_dir);
         let dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.clone());
         let advertised = options.advertise.join(",");
-        // The fourth line lists addresses for other hosts that share the home directory. The fifth
-        // lists the addresses to put in join tokens.
+        // The lines are: the listen address, the host name, the state directory, the addresses for
+        // other hosts that share the home directory, and the addresses for join tokens.
         let text = |address| {
             let external = advertised_addresses(address, &[]).join(",");
             format!(
@@ -148,6 +152,7 @@ impl Drop for AddressFile {
 /// Removes the address file left behind by a killed primary that used this state directory.
 /// Otherwise commands would mistake the standby for the primary.
 pub(super) fn remove_stale_address(options: &MasterOptions) {
+    // The second and third lines of the file name the host and the state directory.
     if let Some(path) = &options.register
         && let (Ok(text), Ok(dir)) = (
             fs::read_to_string(path),
@@ -216,6 +221,7 @@ pub(super) async fn run_primary(
         credentials: &credentials,
         lock: recovered.lock,
         is_stopping: process.is_stopping.clone(),
+        // `journal.1` is the sequence number of the next record.
         last: Lsn(recovered.journal.1.0 - 1),
     };
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
@@ -244,6 +250,7 @@ pub(super) async fn run_primary(
 struct OpenedMaster {
     clock: Clock,
     credentials: Arc<Credentials>,
+    /// The journal, and the sequence number of its next record.
     journal: (Box<dyn JournalBackend>, Lsn),
     store: Arc<ContentStore>,
     event_log: Option<EventLog>,

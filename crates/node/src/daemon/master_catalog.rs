@@ -25,7 +25,7 @@ use crate::catalog::own_addresses::OwnAddresses;
 use crate::catalog::register::Claim;
 use crate::driver::{AddressBook, Observer, SuccessorNotice};
 
-/// A master's catalog client, and what it found at startup.
+/// A master's catalog client, and the result of looking up the project's name at startup.
 pub(super) struct MasterCatalog {
     pub client: CatalogClient,
     /// The addresses to register.
@@ -34,6 +34,7 @@ pub(super) struct MasterCatalog {
     pub address_book: AddressBook,
     /// The catalog's entry under the project's name at startup.
     name_lookup: NameLookup,
+    /// Whether this master was the standby until now.
     is_promoted: bool,
 }
 
@@ -98,6 +99,7 @@ impl MasterCatalog {
         if !self.name_lookup.has_answered {
             return Ok(());
         }
+        // A master with empty state must not start while a standby holds the project's real state.
         let is_new = primary.own.epoch == Epoch(1);
         if is_new && has_standby(&self.client, &primary.own.project, ANSWER_TIMEOUT).await {
             return Err(DaemonError::HasStandby(primary.own.project.clone()));

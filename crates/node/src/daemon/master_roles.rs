@@ -169,6 +169,7 @@ async fn run_role(
     })
 }
 
+/// Chooses the first role from the command line and the role saved in the state directory.
 fn initial_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
     let mut file = RoleFile::load(&options.common.state_dir)?;
     match (options.start, file.role().clone()) {
@@ -189,8 +190,8 @@ fn initial_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
         | (MasterStart::Plain, CopyRole::Paired | CopyRole::Mirror(_)) => Ok(MasterRole::Standby),
         (MasterStart::Plain, CopyRole::Alone) => Ok(MasterRole::Primary(PrimaryStart::Plain)),
         (MasterStart::Plain, CopyRole::Replaced(reason)) => {
-            // Clear the flag, so that the next start with `--take-over` works. If the flag cannot
-            // be cleared, that start prints the advice above again.
+            // Clear the saved `took_over` flag, so that the next start with `--take-over` works. If
+            // this write fails, the next start prints the advice above again.
             file.set_took_over(false).ok();
             Err(DaemonError::Replaced(reason))
         }

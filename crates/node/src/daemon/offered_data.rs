@@ -72,7 +72,7 @@ struct SharedData {
     /// generations: when the current map (index 0) fills up, it replaces the previous map (index
     /// 1).
     paths: Mutex<[BTreeMap<Digest, RelPath>; 2]>,
-    /// The abort flag of each write.
+    /// The abort flag of each write in progress, keyed by request id.
     aborts: Mutex<BTreeMap<u64, Arc<AtomicBool>>>,
     is_closed: AtomicBool,
     /// Striped locks that serialise writes to the same path.
@@ -100,6 +100,7 @@ impl OfferedData {
         self.shared.clone()
     }
 
+    /// Imports the requested file into the store, and reports the result to the foreman.
     fn find(&mut self, request: DataRequest) {
         let (shared, inputs) = (Arc::clone(&self.shared), self.inputs.clone());
         self.tasks.spawn("offered data", async move {
@@ -118,6 +119,7 @@ impl OfferedData {
         );
         let abort = Arc::clone(lock(&shared.aborts).entry(request_id).or_default());
         self.tasks.spawn("written data", async move {
+            // A request that neither writes nor checks a file needs no path lock.
             let result = if request.frame.write.is_none() && request.frame.check.is_none() {
                 shared.storage.write(&request, &abort)
             } else {

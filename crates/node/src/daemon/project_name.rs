@@ -55,6 +55,7 @@ pub(super) async fn look_up(
         });
     };
     let mut is_running = false;
+    // Try to connect to the registered master, unless the entry has one of our own addresses.
     if !takes_over
         && !project
             .addresses

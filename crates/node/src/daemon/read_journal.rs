@@ -33,6 +33,7 @@ impl StoppedMaster {
     pub fn read(state_dir: &Path) -> Option<StoppedMaster> {
         let mut state = DurableState::default();
         for record in journal::read(&state_dir.join(JOURNAL_DIR)).ok()? {
+            // A record is a (sequence number, payload) pair.
             state.apply(&MasterEvent::decode(&record.ok()?.1).ok()?);
         }
         Some(StoppedMaster {

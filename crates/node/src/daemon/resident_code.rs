@@ -39,6 +39,7 @@ fn copy_pages() -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     let maps = fs::read("/proc/self/maps")?;
     for line in String::from_utf8_lossy(&maps).lines() {
+        // A line looks like `5600a000-5600f000 r-xp ... /path/to/muster`.
         let [start, end, permissions] = Vec::from_iter(line.splitn(3, ['-', ' ']))[..] else {
             continue;
         };

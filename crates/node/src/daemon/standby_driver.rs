@@ -9,9 +9,13 @@
 //!                    └── primary <──progress── follower
 //! ```
 //!
-//! `primary` and `standby` drive the two state machines. `requests` is the primary's end of a
-//! replication connection, and `follower` is the standby's end. Items are read and written by
-//! blocking code, which `pipe` connects to the asynchronous streams.
+//! The modules `primary` and `standby` drive the state machines of the two masters. The standby
+//! reports its progress, from which `primary` derives the limit: the last journal record that the
+//! event loop may acknowledge.
+//!
+//! `requests` is the primary's end of a replication connection, and `follower` is the standby's
+//! end. Items are read and written by blocking code, which `pipe` connects to the asynchronous
+//! streams.
 
 pub mod backup;
 pub(super) mod copy_role;

@@ -114,6 +114,7 @@ pub(super) fn project_owner(common: &DaemonOptions) -> Result<String, DaemonErro
 
 /// Returns `name` with a random suffix, shortened to fit the length limit.
 pub(super) fn unique_name(name: &str) -> String {
+    // Leave room for a hyphen and four hex digits.
     let prefix: String = name.chars().take(NAME_BYTES_MAX - 5).collect();
     format!("{prefix}-{:04x}", random_number() & 0xffff)
 }

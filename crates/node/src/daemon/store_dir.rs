@@ -45,8 +45,9 @@ pub(super) fn open_store(
     let path = dir.join(fs::read_link(dir.join(STORE_DIR)).unwrap_or_else(|_| STORE_DIR.into()));
     let store = ContentStore::open(&path)?.with_durability(durability);
     store.remove_leftovers()?;
-    // Only warn, because a daemon must be able to start on a full disk. The redo log is kept for
-    // the next start.
+    // The redo log restores small files that were written just before a crash. If replaying it
+    // fails, only warn, because a daemon must be able to start on a full disk. The next start tries
+    // again.
     if let Err(error) = store.replay_redo_log() {
         tracing::warn!(why = %error, "cannot restore the last small files from the store's redo log");
     }
@@ -74,9 +75,9 @@ pub(super) fn open_journaled_store(
     open_store(dir, durability, allow_segments(dir))
 }
 
-/// Enables packing small files into segments, and marks the journal so that older releases refuse
-/// to open it. If the disk is too full for the mark, small files stay separate until the next
-/// start.
+/// Lets the store pack small files into large segment files. Older releases cannot read segments,
+/// so the journal is marked to make those releases refuse to start. If the disk is too full for the
+/// mark, small files stay separate until the next start.
 fn allow_segments(dir: &Path) -> SmallFiles {
     require_segment_support(&dir.join(state::JOURNAL_DIR))
         .map_or(SmallFiles::Separate, |()| SmallFiles::InSegments)

@@ -46,8 +46,8 @@ impl TaskLog {
         }
     }
 
-    /// Returns whether the writer thread has fallen behind. The site should then start no more
-    /// tasks, so that no log entries are dropped.
+    /// Returns whether the writer thread's queue is more than a quarter full. The site should then
+    /// start no more tasks, so that no log entries are dropped.
     pub(super) fn is_behind(&self) -> bool {
         self.tasks.capacity() < QUEUED_MAX / 4 * 3
     }

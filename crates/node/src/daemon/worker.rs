@@ -46,7 +46,8 @@ pub struct WorkerOptions {
     /// The lock on the state directory; see [`lock_state_dir`].
     pub lock: DirLock,
     pub site: String,
-    /// Defaults to the previous name, or a name derived from the host name.
+    /// The worker's name. Defaults to the name used at the last start, or a name derived from the
+    /// host name.
     pub name: Option<String>,
     /// Credentials issued in advance for this worker. If `None`, they are loaded or issued using
     /// the keys directory.
@@ -77,8 +78,8 @@ pub struct WorkerOptions {
     pub people: ServedPeople,
     /// The features that the worker offers to tasks.
     pub features: BTreeSet<String>,
-    /// Whether tasks may run in a user namespace if this process lacks the privilege to create
-    /// other namespaces.
+    /// Whether to give tasks a user namespace, which lets an unprivileged worker create the other
+    /// namespaces that isolate a task.
     pub user_namespace: bool,
     /// When tasks get a user namespace for an overlay mount, which avoids copying large inputs.
     pub overlay: Overlay,
@@ -115,8 +116,9 @@ impl WorkerOptions {
 /// How a worker finds its parent.
 #[derive(Clone, Debug)]
 pub enum ParentSource {
-    /// The parent's addresses (at least one), which are tried in turn, and the catalog's addresses.
-    /// The catalog is asked for a new address if the parent is a master and stops answering.
+    /// Use configured addresses. The first list has the parent's addresses (at least one), which
+    /// are tried in turn. The second list has the addresses of the catalog, which is asked for a
+    /// new address if the parent is a master and stops answering.
     Address(Vec<GivenAddress>, Vec<String>),
     /// Look up a foreman at the worker's site in the catalog, or else the master of a matching
     /// project.
@@ -395,6 +397,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             drain_timeout,
         };
         driver::run(worker, setup).await?;
+        // A thread that is stuck on a stalled disk must not keep the process alive.
         if !stalls::stalled_disks().is_empty() {
             driver::exit_after(Duration::from_secs(5));
         }

@@ -70,6 +70,7 @@ impl AddressBook {
     /// completes.
     pub(super) async fn send_updates(&self, link: &Link, outbox: &LinkOutbox) {
         let mut catalog = self.catalog.subscribe();
+        // Peers with an older protocol version do not know the `Addresses` frame.
         while outbox.version() >= TENTH_VERSION {
             let ip = link.remote_address().ip().to_canonical();
             let mut replicas = catalog.borrow_and_update().clone();

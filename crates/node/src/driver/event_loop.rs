@@ -9,9 +9,10 @@
 //! 3. `tick` lets the machine assign tasks and send the messages that it has queued.
 //! 4. `flush` writes one batch to the journal, wakes each link once, and starts transfers.
 //!
-//! `perform` starts each output without waiting for it. A frame or deletion that depends on a
-//! record that is not yet durable is queued in [`PendingEffects`], and `apply_durable` performs it
-//! in a later turn.
+//! `perform` starts each output without waiting for it. An output may have a gate: a journal record
+//! that must be durable first. For example, a submission is acknowledged only once its record is on
+//! disk. Such frames and file deletions (`Forget`) wait in [`PendingEffects`], and `apply_durable`
+//! performs them in a later turn.
 
 mod shutdown;
 
@@ -86,6 +87,7 @@ pub(super) struct Driver<M, L, E, C, H> {
     next_observation: Time,
     /// Whether the machine has had an input since the observer was last called.
     needs_observation: bool,
+    /// File transfers, store requests and maintenance tasks.
     transfers: Tasks,
     link_tasks: Tasks,
     /// Whether a parent has reported that another process uses this process's name.
@@ -109,6 +111,7 @@ struct Shutdown<M> {
     deadline: Option<Time>,
     /// Tells the link tasks to open no more links.
     shutting_down: watch::Sender<bool>,
+    /// Each open link holds a receiver, so the channel closes when the last link has closed.
     open_links: watch::Sender<()>,
 }
 
@@ -242,7 +245,7 @@ where
             .or(self.is_name_taken.then_some(DriverError::NameTaken))
     }
 
-    /// Waits for something to do; cancel safe in every arm.
+    /// Waits for the next input or deadline. Every `select!` branch is cancel safe.
     async fn wait(&mut self) -> Result<WakeReason<L>, JournalLost> {
         let due = self.machine.deadline().map(|deadline| deadline.at);
         let observe_at =
@@ -288,12 +291,12 @@ where
     }
 
     fn handle_wake(&mut self, reason: WakeReason<L>) {
-        // Handle the files that peers have announced first, because the next frame may be a
-        // submission that uses them.
+        // A peer announces the files that it is about to use. Handle announcements first, because
+        // the next frame may be a submission that uses those files.
         let announced = self.store.take_announced();
         if !announced.is_empty() {
-            // Cancel pending deletions of these files. A standby or backup can delay a deletion for
-            // a long time.
+            // Cancel pending deletions of these files, which a standby or backup can delay for a
+            // long time. `announced` holds (digest, sender) pairs, so the range matches any sender.
             self.pending_effects.cancel_forget(|digest| {
                 announced
                     .range((*digest, 0)..=(*digest, u64::MAX))
@@ -324,6 +327,8 @@ where
                 for digest in self.store.take_started() {
                     self.handle(Input::Arriving { digest });
                 }
+                // Peers have requested files that the store lacks. Tell each peer whether its file
+                // is being fetched.
                 for (digest, waiting) in self.store.take_missing() {
                     self.handle(Input::Missed { digest });
                     for WaitingPeer { peer, answer } in waiting {
@@ -576,6 +581,7 @@ where
                 feed.fill_status(self.clock.now(), reply);
             }
         }
+        // Send a distant peer the files that this frame names, which saves it a round trip.
         if may_name_files(&frame)
             && self.credentials.peer().role != Role::Worker
             && let Some(peer) = self.links.distant_scheduler(link)

@@ -34,8 +34,8 @@ pub trait JournalBackend: Send + 'static {
     /// retried later.
     fn commit(&mut self) -> Result<(), String>;
 
-    /// Replaces all records with `records`, which continue the numbering. Returns the last record
-    /// number.
+    /// Replaces all records with `records`, which are numbered after the last old record. Returns
+    /// the new last record number.
     ///
     /// # Errors
     /// Returns a readable message after an IO error. The journal then holds either all old records
@@ -373,6 +373,7 @@ fn commit(
         batch.records().for_each(|record| backend.append(record));
     }
     disks.journal.watch(|| backend.commit()).or_else(|message| {
+        // If the disk is full, free the store's emergency space and try once more.
         let has_freed_space =
             store.is_some_and(|store| store.note_full_disk() && store.release_reserve());
         if has_freed_space {

@@ -6,6 +6,7 @@
 
 use muster_transport::endpoint::DialError;
 
+/// The link is established.
 pub const UP: &str = "up";
 /// The parent answered neither over UDP nor over TCP.
 pub const SILENT: &str = "silent";

@@ -208,7 +208,8 @@ impl LinkContext {
         }
     }
 
-    /// Runs a control connection from the handshake until it closes.
+    /// Runs a control connection from the handshake until it closes. For a link that this process
+    /// dialled, `parent` gives the parent and the dialled address.
     pub(super) async fn run_control_link(
         &self,
         link: Link,
@@ -333,6 +334,7 @@ impl LinkContext {
                     if let (Frame::MasterProcess(process), Role::Master) = (&frame, peer.role) {
                         self.masters.record_process(link, *process);
                     }
+                    // Apply back-pressure: results and submissions wait while the journal is full.
                     if matches!(frame, Frame::Reports(_) | Frame::Submit(_))
                         && *self.is_journal_full.borrow()
                     {
@@ -373,7 +375,8 @@ impl LinkContext {
         };
         let mut backoff = Backoff::default();
         loop {
-            // Both futures are boxed, so that accepted links do not pay for their size.
+            // Box both large futures. Otherwise they would enlarge the task of every accepted link,
+            // which never runs them.
             match Box::pin(backoff.dial(address, &self.credentials, LinkKind::Bulk, &parent.roles))
                 .await
             {
@@ -407,8 +410,8 @@ impl LinkContext {
                 Some(self.connections.insert(link.clone()))
             }
         };
-        // Only the dialling side opens parallel connections. The future is boxed, so that accepted
-        // links do not pay for its size.
+        // Parallel connections are extra bulk connections to the same peer. Only the dialling side
+        // opens them.
         let add_connections =
             async { parallel::maintain(&link, &self.credentials, &self.store).await };
         tokio::select! {

@@ -1,8 +1,8 @@
 //! Resolves split brain at a foreman. If the foreman can reach two masters with the same name, it
 //! works out which master has been replaced, and tells that master to stop.
 //!
-//! The second master is queried over a replication connection, because a second control link would
-//! supersede the first.
+//! The foreman already has a control link to one master. It queries the other master, the rival,
+//! over a replication connection, because a second control link would supersede the first.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -31,6 +31,7 @@ pub(super) struct LinkedMasters {
 #[derive(Clone, Debug)]
 struct KnownMaster {
     process: MasterProcess,
+    /// When the foreman first connected to this process.
     since: Time,
     link: Option<Link>,
 }
@@ -103,6 +104,7 @@ impl LinkedMasters {
                 None => sleep(POLL_INTERVAL).await,
             }
         };
+        // `Greater` means that the rival has replaced the connected master.
         match rival_process.rank(known.process, self.clock.now().since(known.since))? {
             Ordering::Greater => current_link.close(CloseCode::OtherCopy),
             Ordering::Less => {

@@ -48,7 +48,7 @@ pub(crate) struct FeedState {
     /// Whether the project's owner has revoked the permission of the most recent standby. The
     /// status then does not report that standby as lost.
     pub is_standby_denied: bool,
-    /// The keys of the standby hosts whose accounts have an owner's rights.
+    /// The keys of the standby hosts whose users may act as the project's owner.
     pub deputies: Vec<Digest>,
     /// Standby hosts that the primary could not connect to, with the addresses that it tried.
     pub unreachable: BTreeMap<String, Vec<String>>,

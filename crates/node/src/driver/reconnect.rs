@@ -1,5 +1,8 @@
 //! Maintains the links to this process's parents, the masters and foremen that it takes work from.
-//! Redials with exponential back-off, and tracks changes to the list of parents.
+//!
+//! Each listed parent has an async task that redials it with exponential back-off. The task watches
+//! a `target` channel, which holds the parent's current addresses, or `None` once the parent is no
+//! longer listed.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -106,6 +109,7 @@ async fn maintain_link(
         } else {
             addresses.clone()
         };
+        // If a master that was configured by address is unreachable, also ask the catalog.
         if let Some(project) = project
             .as_ref()
             .filter(|_| !last_error.is_empty() && parent.peer.is_none())

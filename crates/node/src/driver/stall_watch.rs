@@ -34,6 +34,7 @@ impl StallWatch {
             self.is_journal_full.send_replace(is_full);
         }
         let is_behind = is_log_behind || journal.is_some_and(JournalWriter::is_behind);
+        // Check at most once per interval, but at once if `is_behind` has changed.
         if std::mem::replace(&mut self.was_behind, is_behind) == is_behind && now < self.next_check
         {
             return None;

@@ -67,6 +67,7 @@ pub(super) async fn watch_space(store: StoreHandle) {
         // Ignore errors, because the next poll tries again.
         contents.compact(need).ok();
         if let Ok(space) = contents.measure_space(std::mem::replace(&mut last_poll_ms, wall_ms())) {
+            // Ignore changes of up to 1/64 of the free space, unless the disk's status changes too.
             let has_changed = space.free_bytes.abs_diff(reported_space.free_bytes)
                 > reported_space.free_bytes / 64;
             if has_changed

@@ -1,7 +1,8 @@
 //! Rejects new task submissions while the journal cannot be written.
 //!
-//! A user who reconnects resends submissions that were not acknowledged. If the state machine has
-//! already accepted such a submission, it is not rejected.
+//! There is one exception. A user who reconnects resends the submissions that were not
+//! acknowledged. If the state machine has already accepted the original, its tasks exist, so the
+//! resent copy must not be rejected.
 
 use std::collections::VecDeque;
 

@@ -23,8 +23,8 @@ use tokio::time::sleep;
 use super::event_loop::Driver;
 use super::{DriverConfig, LocalEffects, Parent, Parents};
 
-/// Spawns a single-core worker on `tasks`. For each task assigned to it, the worker sleeps for the
-/// number of seconds in the task's last argument.
+/// Spawns a single-core worker as an async task in `tasks`. The worker treats the last argument of
+/// each assigned command as a number of seconds to sleep.
 pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, store: StoreHandle) {
     let name = credentials.peer().name.clone();
     let config = WorkerConfig {

@@ -11,9 +11,11 @@ use crate::task_runner::Gpus;
 /// Returns the CPUs that a worker with `cores` cores may pin tasks to, and the NUMA nodes of its
 /// GPUs.
 ///
-/// Several workers may share a host without cpusets, so each worker takes a host-wide lock on its
-/// CPUs. With `Pinning::OnRequest`, the result is empty unless the worker uses all CPUs in its
-/// affinity mask.
+/// Two workers on one host must not pin tasks to the same CPU, so each worker takes a host-wide
+/// lock on its CPUs.
+///
+/// With `Pinning::OnRequest`, a worker pins only if it has all CPUs of its affinity mask to itself.
+/// Otherwise the returned topology is empty.
 pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
     let allowed = sched_getaffinity(None).unwrap_or_else(|_| CpuSet::new());
     let allowed_cpus =
@@ -38,6 +40,7 @@ pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
         gpus.numa_nodes()
     };
     if cpus.len() > cores as usize {
+        // Prefer CPUs on the GPUs' NUMA nodes, and take the first CPUs that are not locked.
         cpus.sort_unstable_by_key(|cpu| (!gpu_nodes.contains(&Some(cpu.node)), *cpu));
         cpus = cpus
             .into_iter()

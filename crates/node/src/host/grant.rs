@@ -1,7 +1,10 @@
 //! Asks the batch system for the cores, memory and GPUs that this process may use on its node.
 //!
-//! Every worker in a batch job gets its size here, whether it was started by a pool, by
-//! `--all-nodes` or by a user's job script.
+//! These resources are called the grant. Every worker in a batch job gets its size from the grant,
+//! whether it was started by a pool, by `--all-nodes` or by a user's job script.
+//!
+//! A launcher such as `srun` may start several processes on one node, which then split the grant
+//! evenly. Slurm and PBS call these processes tasks.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,7 +22,8 @@ use super::{cpus, first_number, memory_limit_bytes, read_output, variable};
 pub struct Grant {
     /// The job's resources on this node. An unknown amount is 0.
     size: Resources,
-    /// The cores that the pool has requested. The worker offers them even if it sees fewer CPUs.
+    /// The cores that Muster requested when it submitted the job. The worker may offer this many
+    /// cores even if fewer CPUs are visible.
     requested_cores: u32,
     /// Set if a launcher such as `srun` has started several processes on this node.
     rank: Option<LocalRank>,
@@ -39,6 +43,7 @@ struct LocalRank {
     count: u32,
 }
 
+/// Looks up an environment variable.
 type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 impl Grant {
@@ -89,6 +94,7 @@ impl Grant {
         if self.cores_on_node() == 0 {
             allowed
         } else if allowed < cpus::online_count() {
+            // The process is confined to some CPUs. Use only those, unless more were requested.
             granted.min(allowed.max(self.requested_cores))
         } else {
             // The process may use all CPUs of the node, so trust the batch system's number. A site
@@ -217,6 +223,7 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     // Without an answer from the PBS server, only a lower bound on the cores is known. `NCPUS`
     // counts the threads of one MPI rank, and the node file has a line for each rank.
     let (hosts, mut seen) = (read_named_file(variable, "PBS_NODEFILE"), BTreeSet::new());
+    // This host is entry `index` among the distinct hosts in the node file.
     let this_host = hosts.lines().filter(|host| seen.insert(*host)).nth(index);
     let ranks = hosts
         .lines()
@@ -274,6 +281,7 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Ho
     }
     let nodes = run("pbsnodes", "-v", &allocation.vnodes);
     allocation.add_exclusive_nodes(&nodes);
+    // The job has the whole node but `pbsnodes` gave no answer, so count the CPUs locally.
     if allocation.is_exclusive && nodes.is_empty() {
         allocation.size.cores_milli = allocation
             .size
@@ -341,6 +349,7 @@ mod tests {
     #[test]
     fn each_batch_system_reports_the_size() {
         let file = tempfile::NamedTempFile::new().unwrap();
+        // `@` stands for the path of a file that holds `contents`.
         for (variables, contents, cores, memory_mib) in [
             ("SLURM_CPUS_ON_NODE=4 SLURM_MEM_PER_NODE=512", "", 4, 512),
             ("SLURM_CPUS_ON_NODE=4 SLURM_MEM_PER_CPU=100", "", 4, 400),

@@ -65,6 +65,7 @@ pub fn run_command(line: &CommandLine, environment: &BTreeMap<String, String>) -
     }
 }
 
+/// Returns the command's exit status, standard output and standard error.
 fn try_run(
     line: &CommandLine,
     environment: &BTreeMap<String, String>,
@@ -81,6 +82,7 @@ fn try_run(
             file.rewind()?;
             file.into()
         }
+        // Pass Muster's own executable as the command's input.
         CommandInput::Program => File::open("/proc/self/exe")?.into(),
     };
     // Use files instead of pipes, which a leftover child process could keep open.

@@ -26,6 +26,7 @@ pub(super) fn export_script(definition: &Definition) -> Option<String> {
     });
     let mut script = String::new();
     for (name, value) in variables {
+        // For these variables, a value that the job already has takes precedence.
         if exported_by_user.contains(&name.as_str()) || may_be_set_by_job(&name) {
             script += &format!("[ \"${{{name}+set}}\" ] || ");
         }

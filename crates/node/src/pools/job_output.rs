@@ -1,7 +1,8 @@
 //! Reads the output of batch jobs to explain why they failed to start a worker.
 //!
 //! One possible cause is an error in the prolog, the user's setup script that runs before the
-//! worker.
+//! worker. If the pool sets `checks_prolog`, such an error keeps the worker from starting.
+//! Otherwise the error is only a warning.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -44,6 +45,7 @@ pub(super) fn diagnose_start_failures(
             pool.explain_failure(number, failure);
         }
     }
+    // In a multi-node job, the prolog may have failed on only some of the nodes.
     if definition.prolog.is_some() && definition.checks_prolog && definition.nodes.is_some() {
         let lacks_worker = |job: &Job| {
             job.has_connected && job.connected_workers() < definition.nodes.unwrap_or(1)
@@ -64,6 +66,7 @@ pub(super) fn diagnose_start_failures(
             .iter()
             .rfind(|ended| ended.number == event.job)
             .map(|ended| &ended.job);
+        // Matches a job that ended without a worker, and has no known reason for that yet.
         let has_failed = |job: &&Job| {
             !job.has_connected
                 && !job.was_unobserved

@@ -11,7 +11,7 @@ use super::job_output::{
 };
 use super::{PoolDir, run_command};
 
-/// Per-pool state that is kept between checks.
+/// Per-pool state that is kept between checks. Both maps are keyed by job number.
 #[derive(Debug, Default)]
 pub(super) struct JobWatch {
     /// The size of each job's output when its worker connected. Earlier output is ignored, because
@@ -24,8 +24,8 @@ pub(super) struct JobWatch {
 struct UnconnectedJob {
     next_check_ms: WallMs,
     looks: u64,
-    /// When a connection error first appeared in the output. The worker may still reach another
-    /// address.
+    /// When a connection error first appeared in the output. The error is not shown at once,
+    /// because the worker may still connect to another address of the foreman.
     failing_ms: Option<WallMs>,
 }
 
@@ -96,6 +96,8 @@ impl JobWatch {
             let (now, checks) = (wall_ms(), self.unconnected.entry(*number).or_default());
             let name = definition.job_name(*number);
             let is_remote = definition.system.output(definition, &name, job).is_some();
+            // A remote job, whose output is on another host, is skipped while queued or if time is
+            // up.
             if now < checks.next_check_ms || is_remote && (job.is_queued() || now >= deadline) {
                 continue;
             }
@@ -107,7 +109,8 @@ impl JobWatch {
                 (true, _) => job_output(dir, definition, *number, job),
                 (false, _) => local_output(dir, definition, *number),
             };
-            // After five remote checks, the interval grows with each check, up to 30 times.
+            // After five remote checks, the interval grows with each check, up to 30 times the
+            // base.
             checks.next_check_ms =
                 now + CHECK_INTERVAL_MS * checks.looks.saturating_sub(4).clamp(1, 30);
             if let Some(error) = connect_error(&output) {

@@ -1,8 +1,12 @@
-//! The pool keeper, which submits and cancels batch jobs so that workers match the waiting tasks.
+//! The pool keeper, which submits and cancels batch jobs so that there are enough workers for the
+//! waiting tasks. A pool is a set of such jobs with common settings.
 //!
-//! One thread polls the parent for tasks and workers, and each pool has a thread that runs its
-//! batch commands. The parent is normally a foreman in the same process. In a factory
-//! (`work_queue_factory`), the keeper runs on its own, and the parent is a master.
+//! The parent is the process to which the workers connect. It is normally a foreman in the same
+//! process. In a factory (`work_queue_factory`), the keeper runs on its own, and the parent is a
+//! master.
+//!
+//! One thread polls the parent for tasks and workers. Each pool has another thread, which runs the
+//! pool's batch commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -88,8 +92,8 @@ pub trait ParentLink {
         pools: Pools,
     ) -> impl Future<Output = Result<SiteAnswer, CommandError>>;
 
-    /// Returns the `Pace` through which the parent wakes the keeper when new tasks arrive, if the
-    /// parent can do that. Idle pools then poll less often.
+    /// Returns the shared polling rate, if the parent uses it to wake the keeper when new tasks
+    /// arrive. Only then may idle pools poll less often.
     fn pace(&self) -> Option<Arc<Pace>> {
         None
     }
@@ -188,6 +192,7 @@ impl RequestBackoff {
                 "pools start no workers: cannot ask which tasks are waiting; trying again"
             );
         }
+        // After `QUICK_TRIES` failures, double the wait each time, up to 32 rounds.
         self.rounds_to_wait = 1 << self.consecutive_failures.saturating_sub(QUICK_TRIES).min(5);
     }
 }
@@ -264,7 +269,8 @@ fn execute_plan(
         // Record the jobs before submitting them, so that a crash cannot orphan them.
         dir.store(definition, pool)?;
     }
-    // Cache the last node lookup, because jobs for the same kind of task exclude the same hosts.
+    // Cache the last lookup as (host names, the batch system's node names), because jobs for the
+    // same kind of task exclude the same hosts.
     let mut cached: Option<(BTreeSet<String>, Vec<String>)> = None;
     for number in &plan.submit {
         let excluded_by_tasks = pool
@@ -320,6 +326,7 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
             .system
             .needs_trial(&job, is_default_request)
     {
+        // `Ok(None)` means that no trial was run, and the inner result is the trial's verdict.
         match trial(submitter, &job).map(|command_result| {
             command_result.map(|command_result| command_result.result().map(drop))
         }) {

@@ -31,6 +31,7 @@ impl Pace {
         let rounds = self.lock();
         let is_idle = *rounds >= IDLE_ROUNDS_MIN;
         let interval = if is_idle { IDLE_INTERVAL } else { INTERVAL };
+        // A short pause always runs to its end. A long pause ends early if `wake` is called.
         drop(self.woken.wait_timeout_while(rounds, interval, |rounds| {
             !is_idle || *rounds >= IDLE_ROUNDS_MIN
         }));

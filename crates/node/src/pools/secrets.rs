@@ -13,6 +13,7 @@ pub fn is_secret(name: &str, value: &str) -> bool {
     // Do not treat proxy URLs as secret even if they contain a login, because a daemon behind a
     // proxy cannot start without them.
     let is_harmless = HARMLESS.contains(&name) || upper.ends_with("_PROXY");
+    // A value that starts with `() {` is an exported shell function, not a password.
     !is_harmless
         && (upper.split('_').any(is_secret_word)
             || name.starts_with("RCLONE_")

@@ -20,13 +20,14 @@ use crate::daemon::host_name;
 
 #[derive(Debug, Default)]
 pub struct SiteLoad {
-    /// Measures the time since the foreman last answered. It is monotonic, so a wall clock jump
-    /// cannot make the answer look stale.
+    /// Measures the age of the foreman's last report. The clock is monotonic, so a wall clock jump
+    /// cannot make the report look stale.
     since_answer: Option<Clock>,
     workers: BTreeMap<String, WorkerUse>,
     waiting: Vec<WaitingTasks>,
     drained_hosts: BTreeSet<String>,
     worker_limits: Vec<(String, WorkerLimits)>,
+    /// Each pool's settings and latest state, keyed by pool name.
     pools: BTreeMap<String, (Definition, Pool)>,
     /// The site's limit on the total number of jobs across all pools.
     pub jobs_max: Option<u32>,
@@ -69,6 +70,7 @@ impl SiteLoad {
             pool.drained_hosts.clone_from(&self.drained_hosts);
         }
         pool.own_host = host_name();
+        // Subtract the tasks that the jobs of other pools will run.
         let mut waiting = self.waiting.clone();
         let others = self.pools.iter();
         for (_, (other, jobs)) in others.filter(|(name, _)| **name != definition.name) {
@@ -77,6 +79,7 @@ impl SiteLoad {
         let others = self.pools.iter();
         let others = others.filter(|(name, _)| **name != definition.name);
         let jobs: usize = others.map(|(_, (_, other))| other.jobs.len()).sum();
+        // This pool may only use the part of the site's job limit that other pools leave.
         let capped_definition = Definition {
             max_workers: self.jobs_max.map_or(definition.max_workers, |jobs_max| {
                 let jobs_left = jobs_max.saturating_sub(u32::try_from(jobs).unwrap_or(u32::MAX));
@@ -219,6 +222,7 @@ impl SiteLoad {
                 definition.desired == Desired::Running && !pool.hold.is_on(now)
             };
             let active_pools = self.pools.values().filter(is_active);
+            // `None` if at least one active pool can serve these tasks.
             let reasons: Option<Vec<IdlePool>> = active_pools
                 .map(|(definition, pool)| {
                     Some(idle(
@@ -255,6 +259,7 @@ impl SiteLoad {
         });
         self.workers = workers.collect();
         self.waiting = demand.tasks;
+        // Ignore tasks that exclude this site.
         (self.waiting).retain(|tasks| tasks.excluded.iter().all(|name| name != site));
         self.drained_hosts = demand.drained.into_iter().collect();
         self.worker_limits = demand.samples;
@@ -290,5 +295,5 @@ fn pending_jobs(now: WallMs, definition: &Definition, pool: &Pool) -> Option<Pen
 
 const PENDING_MIN: Span = Span::secs(30);
 const REASON_CHARS_MAX: usize = 200;
-/// How long the foreman's answer stays valid.
+/// How long the foreman's report stays valid.
 const ANSWER_MAX_AGE: Span = Span::secs(10);

@@ -35,8 +35,11 @@ pub struct Submitter<'a> {
 struct PreparedJob {
     files: JobFiles,
     script: String,
+    /// The worker's credentials, as returned by `issue_identities`.
     identity: String,
+    /// A short hash of the `muster` executable.
     version: String,
+    /// This host's CPU architecture, such as `x86_64`.
     machine: String,
 }
 
@@ -93,7 +96,8 @@ impl Submitter<'_> {
         let definition = self.definition;
         let name = definition.job_name(number);
         let job_dir = self.job_dir(&name);
-        // Nodes may access `job_dir` as another user, so it cannot be private.
+        // A directory that the user has configured cannot be private, because nodes may access it
+        // as another user.
         let created = match definition.job_dir {
             Some(_) => fs::create_dir_all(&job_dir),
             None => create_private(&job_dir),
@@ -248,9 +252,11 @@ impl Submitter<'_> {
         Ok(keys.issue_for(&peer, lifetime, &parent)?)
     }
 
-    /// Returns the foreman's store directory on a scratch disk, as the place for the jobs' copy of
-    /// the executable. `None` means that the copy stays with the pool's other files. That is always
-    /// so for HTCondor, which transfers the executable itself, possibly as another user.
+    /// Returns a scratch directory for the jobs' copy of the executable, namely the foreman's store
+    /// if that is on a scratch disk.
+    ///
+    /// `None` means that the copy goes with the pool's other files. HTCondor pools always get
+    /// `None`, because HTCondor transfers the executable itself, possibly as another user.
     fn program_dir(&self) -> Option<PathBuf> {
         let store =
             fs::read_link(self.parent.pools.with_file_name(crate::daemon::STORE_DIR)).ok()?;

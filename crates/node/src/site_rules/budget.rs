@@ -46,6 +46,7 @@ impl TryFrom<BudgetTable> for BudgetRule {
             project,
             person,
             since_ms,
+            // Convert hours to microseconds.
             core_time: Span((core_hours * 3.6e9) as u64),
         }))
     }
@@ -59,6 +60,7 @@ fn parse_date(value: &toml::Value) -> Option<u64> {
         .or_else(|| Some(value.as_datetime()?.to_string()))?;
     let date: Date = text.parse().ok()?;
     let midnight = date.to_zoned_datetime(TimeZone::system()).ok()?;
+    // Accept only a plain `YYYY-MM-DD`, without a time of day.
     (date.to_string() == text).then(|| {
         midnight
             .timestamp()

@@ -65,6 +65,7 @@ fn pack(
         .values()
         .map(|file| file.bytes)
         .fold(0, u64::saturating_add);
+    // Fail early if the files cannot fit, unless the file system reports no size.
     if disk.f_blocks > 0 && bytes > disk.f_bavail.saturating_mul(disk.f_frsize) {
         return Err(io::ErrorKind::StorageFull.into());
     }

@@ -157,6 +157,7 @@ impl Backend for Directory {
 }
 
 impl Directory {
+    /// Resolves symbolic links. Returns `None` if `path` is missing or leads outside the root.
     fn resolve(&self, path: &Path) -> Option<PathBuf> {
         let root = self.root.canonicalize().ok()?;
         root.join(path)

@@ -142,6 +142,7 @@ fn read_all(child: &mut Child, abort: &AtomicBool, sink: Sink<'_>) -> io::Result
     }
 }
 
+// Exit statuses of rclone.
 const DIRECTORY_NOT_FOUND: i32 = 3;
 const FILE_NOT_FOUND: i32 = 4;
 const NOTHING_TRANSFERRED: i32 = 9;

@@ -70,11 +70,13 @@ fn writes_do_not_follow_symlinks() {
     assert_eq!(fs::read_dir(site.path("../outside")).unwrap().count(), 0);
 }
 
-/// Applies random writes, edits and deletions, and compares the result with a model of each file's
-/// last writer, task and contents. Each group of ten tasks counts as one submission.
+/// Applies random operations, and compares the files with a model. The people `a` and `b` write
+/// through Muster, while `editor` and `rm` change files directly. Each group of ten tasks counts as
+/// one submission.
 #[test]
 fn only_a_later_submission_by_the_same_person_replaces_a_file() {
     let (site, mut rng) = (Site::new(), Rng::new(1));
+    // Maps each file name to its last write: (actor, task, contents).
     let mut model: BTreeMap<&str, (&str, u64, String)> = BTreeMap::new();
     for task in 1..300 {
         let name = *rng.pick(&["x", "y", "z"]);
@@ -96,6 +98,7 @@ fn only_a_later_submission_by_the_same_person_replaces_a_file() {
             if is_replaced {
                 model.insert(name, (actor, task, text.clone()));
             }
+            // A write succeeds exactly if the file ends up with the requested contents.
             assert_eq!(result.is_ok(), model[name].2 == text, "{task}: {result:?}");
         }
         assert_eq!(

@@ -1,4 +1,8 @@
 //! A worker's GPUs, and the environment variables that assign them to a task.
+//!
+//! For example, a worker started with `CUDA_VISIBLE_DEVICES=4,5,6` has three GPUs. A task that is
+//! given the GPUs at indices 1 and 2 runs with `CUDA_VISIBLE_DEVICES=5,6`. AMD GPUs are selected
+//! with `ROCR_VISIBLE_DEVICES` instead.
 
 use std::fs;
 use std::path::Path;
@@ -22,7 +26,8 @@ const NO_DEVICE: [&str; 4] = ["", "-1", "NoDevFiles", "10000"];
 pub struct Gpus {
     /// The environment variables that select GPUs, each with its names for the devices.
     variables: Vec<(&'static str, Vec<String>)>,
-    /// Variables that index into a task's already selected devices, and so count from 0.
+    /// The variables of `RELATIVE_TO_ROCR` that the worker inherited. For a task with two GPUs,
+    /// each is set to `0,1`.
     relative: Vec<&'static str>,
 }
 
@@ -126,6 +131,7 @@ impl Gpus {
         names.iter().map(node_of).collect()
     }
 
+    /// Finds the GPUs in the environment variables, or else counts the device files in `devices`.
     fn discover(
         variable: &impl Fn(&str) -> Option<String>,
         devices: &Path,
@@ -139,6 +145,7 @@ impl Gpus {
             std::env::split_paths(&variable("PATH").unwrap_or_default())
                 .any(|dir| dir.join("nvidia-smi").exists())
         };
+        // `kfd` is AMD's driver. `ROCR` alone proves little, because NVIDIA hosts may set it too.
         let is_amd =
             nvidia_count == 0 && (has_amd || variable(ROCR).is_some() && !has_nvidia_program());
         let mut gpus = Gpus::from_variables(variable, is_amd);

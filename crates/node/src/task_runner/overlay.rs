@@ -69,6 +69,9 @@ impl KnownConfinements {
 
     /// Returns whether a supervisor with the confinement `current` must be replaced for a run that
     /// wants `namespace`.
+    ///
+    /// A supervisor with a plain mount namespace can already mount overlays, so it is always kept.
+    /// Any other supervisor is kept only if a new supervisor is known to get the same confinement.
     pub fn needs_new_supervisor(&mut self, namespace: UserNamespace, current: Confinement) -> bool {
         current != Confinement::MountNamespace && *self.entry_mut(namespace) != Some(current)
     }

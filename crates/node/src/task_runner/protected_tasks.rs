@@ -11,8 +11,8 @@ use muster_proto::task::Template;
 #[derive(Clone, Debug)]
 pub struct TaskProtection {
     pub access: Arc<FileAccess>,
-    /// The person whose account runs the worker, if known. That person's tasks are unrestricted
-    /// unless all tasks are confined.
+    /// The person whose account runs the worker, if known. That person's tasks are restricted only
+    /// under `Protection::Confined`.
     pub own_person: Option<String>,
 }
 

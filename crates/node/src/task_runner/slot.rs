@@ -1,5 +1,8 @@
-//! Serves one of a worker's slots. Starts the slot's supervisor, the process that executes its runs
-//! (task attempts), and relays requests and results.
+//! Serves one of a worker's slots. Each slot has a supervisor, a process that executes runs (task
+//! attempts) one at a time. This module starts the supervisor, and relays requests and results.
+//!
+//! Several functions return `io::Result<Result<(), RunnerGone>>`. The outer error means that the
+//! supervisor has failed and must be replaced. The inner error means that the worker has stopped.
 
 use std::collections::VecDeque;
 use std::io;
@@ -31,7 +34,7 @@ const READ_BYTES: usize = 16 << 10;
 /// stored as separate files.
 const SMALL_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
-/// The task that serves one slot.
+/// The async task that serves one slot.
 pub(super) struct SlotTask {
     pub(super) number: u32,
     pub(super) fork_server: Arc<ForkServer>,
@@ -64,7 +67,8 @@ struct SupervisorConnection {
     shared: Arc<SharedSpec>,
     /// Runs that the supervisor was given and has not reported as finished.
     runs: VecDeque<AssignedRun>,
-    /// Whether the small outputs of the next finished run could not be stored.
+    /// Whether storing a run's small outputs has failed. They arrive just before the run's
+    /// `Finished` message, which is then turned into `DiskFull`.
     has_lost_outputs: bool,
 }
 
@@ -332,6 +336,7 @@ impl SlotTask {
             .is_some_and(|namespace| self.confinements.needs_new_supervisor(namespace, current))
     }
 
+    /// Starts a supervisor. Returns its socket, the id of its fork server, and its confinement.
     async fn connect(
         &self,
         namespace: UserNamespace,
@@ -361,6 +366,7 @@ fn report_delay(end: Option<&AttemptEnd>) -> Option<Duration> {
     }
     let number = match &run_result.result {
         Err(Failure::Signal(number)) => *number,
+        // A shell exits with 128 + N if its child was killed by signal N.
         Err(Failure::Exit(code)) => code - 128,
         _ => return None,
     };

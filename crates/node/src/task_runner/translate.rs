@@ -113,8 +113,8 @@ pub(super) fn shared_spec(
         prefers_bash: start.template.prefers_bash,
         cores_milli: start.resources.cores_milli,
         processors: start.cpus.clone(),
-        // Ignore this setting on a site's worker, because a submitter must not choose a directory
-        // on the site's hosts.
+        // `direct_dir` is a directory on this host that the submitter chooses. A site's worker
+        // ignores it, because submitters must not choose directories on the site's hosts.
         direct_dir: (start.template.direct_dir.as_deref())
             .filter(|_| !base_env.belongs_to_site())
             .map(|text| muster_proto::os_text::decode(text).into_owned()),
@@ -214,6 +214,7 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
             name == "MUSTER_SITE" || is_job_variable(name) || has_steps && name.starts_with("SLURM")
         });
     }
+    // Limit inherited thread counts to the task's cores, unless they are the user's own settings.
     if start.in_place.is_none() || base_env.belongs_to_site() {
         let counts = merged
             .iter_mut()

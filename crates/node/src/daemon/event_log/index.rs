@@ -87,6 +87,7 @@ impl Index {
         self.submits.insert(first, (last, at_ms));
     }
 
+    /// Records retries, given as (old id, new id). A retry counts as a submission of the new id.
     pub(super) fn add_retried(&mut self, tasks: &[(TaskId, TaskId)], at_ms: Option<u64>) {
         self.retried.extend(tasks.iter().copied());
         for (_, new_id) in tasks {
@@ -108,6 +109,7 @@ impl Index {
         let is_possible = |ended_ms: &u64| {
             let submitted_ms = self.submitted_ms(record.task);
             submitted_ms.is_some_and(|submitted_ms| {
+                // Allow for the imprecise times of merged submissions.
                 earliest(submitted_ms) <= ended_ms.saturating_add(MERGE_WINDOW_MS)
             })
         };

@@ -58,6 +58,7 @@ impl EventLog {
         {
             return Ok(Some(position));
         }
+        // The line is no longer at its old offset, so search the whole file.
         let (mut reader, mut offset) = (BufReader::new(File::open(&self.path)?), 0);
         line.clear();
         while reader.read_until(b'\n', &mut line)? > 0 {

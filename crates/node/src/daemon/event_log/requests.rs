@@ -27,6 +27,7 @@ type TimedRequest = (LogRequest, u64);
 #[derive(Debug)]
 pub(in crate::daemon) struct EventLogHandle {
     requests: Sender<TimedRequest>,
+    /// Requests that wait for a journal record to become durable, oldest first.
     held: VecDeque<TimedRequest>,
     replies: Sender<LogReply>,
     disk: Disk,
@@ -85,6 +86,7 @@ impl LocalEffects<LogRequest> for EventLogHandle {
     }
 
     fn is_behind(&self) -> bool {
+        // `capacity` is the free space, so this is true once the queue is over one eighth full.
         self.requests.capacity().saturating_sub(self.held.len()) < QUEUED_MAX / 8 * 7
     }
 
@@ -198,8 +200,8 @@ impl EventLog {
     }
 }
 
-/// Merges task records from the log (`tasks`) with records from the master's state (`open` and
-/// `ended`). Returns as many JSON lines as fit in a frame.
+/// Merges task records from the log (`tasks`) with the master's own records of unfinished (`open`)
+/// and finished (`ended`) tasks. Returns as many JSON lines as fit in a frame.
 ///
 /// If a finished task has both records, the logged record is used. Only the fields that can change
 /// after a task has finished are taken from the master's record.
@@ -230,6 +232,7 @@ pub(super) fn to_lines(records: impl IntoIterator<Item = TaskRecord>) -> Vec<Str
         .take(LISTED_MAX)
         .map(|record| to_json(&record));
     let lines = lines.take_while(|line| {
+        // Allow 8 bytes of encoding overhead per line.
         remaining_bytes = remaining_bytes.saturating_sub(line.len() + 8);
         remaining_bytes > 0
     });

@@ -23,7 +23,8 @@ impl Summary {
         }
     }
 
-    /// Returns the largest groups of failures, the largest first.
+    /// Returns the largest groups of failures, the largest first. Each group is given as its number
+    /// of tasks and the record of its first task.
     pub fn largest_failures(&self) -> Vec<(u64, TaskRecord)> {
         let mut groups = self.failures.largest();
         groups.truncate(GROUPS_LISTED_MAX);

@@ -101,6 +101,7 @@ pub async fn write(
     credentials: &Credentials,
     path: &Path,
 ) -> Result<BackupContents, BackupError> {
+    // Never overwrite anything but an empty file or an earlier backup.
     match fs::symlink_metadata(path) {
         Ok(metadata) if !metadata.is_file() => {
             return Err(BackupError::NotABackup(path.to_owned()));

@@ -14,7 +14,7 @@ use crate::daemon::{DaemonError, state};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::daemon) enum CopyRole {
-    /// A primary without a standby that could have taken over. It may start without asking the
+    /// A primary that has no standby able to take over. Such a primary may start without asking the
     /// catalog.
     #[default]
     Alone,
@@ -22,8 +22,9 @@ pub(in crate::daemon) enum CopyRole {
     Paired,
     /// A standby's copy. The mirror id is `None` if a snapshot was interrupted.
     Mirror(Option<MirrorId>),
-    /// A primary that has been replaced, with the reason. It must not start again, because a
-    /// restart raises its epoch, and it would then displace the master that replaced it.
+    /// A primary that has been replaced; the string gives the reason. A replaced primary must not
+    /// start again, because each start raises the epoch, and the higher epoch would displace the
+    /// new primary.
     Replaced(String),
 }
 
@@ -40,7 +41,8 @@ struct RoleFileContents {
     /// Fingerprint of the journal directory's inode. It changes if someone copies the state
     /// directory, so that the copy is not mistaken for the original.
     location: u64,
-    /// A new random value for each snapshot, because `location` may be equal on two hosts.
+    /// Makes `copy_id` unique even if `location` is equal on two hosts. Chosen at random whenever a
+    /// snapshot of the primary's state is installed.
     nonce: u64,
     /// Whether the last start used `--take-over`. It is recorded because a service passes the same
     /// options on every restart.
@@ -58,6 +60,7 @@ impl RoleFile {
             result => result.map_err(|source| DaemonError::State { path, source })?,
         };
         let location = state::journal_location(dir).unwrap_or_default();
+        // A directory that was copied by hand loses its mirror id and its `took_over` flag.
         if stored.location != location && matches!(stored.role, CopyRole::Mirror(_)) {
             stored.role = CopyRole::Mirror(None);
         }

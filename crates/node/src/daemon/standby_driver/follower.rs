@@ -139,6 +139,7 @@ impl Follower {
         let (Reply::Mirror(start), true) = (reply, link.peer().name == self.project) else {
             return Err(MirrorError::NoPrimary);
         };
+        // The local position is only valid if the primary continues the same mirror.
         let durable = position
             .filter(|position| position.mirror == start.mirror)
             .map(|position| position.durable);
@@ -210,6 +211,7 @@ impl Follower {
         let (mut dir, progress, stored_digests) = prepared.await?;
         let (mut send_stream, mut recv_stream) =
             link.open().await.map_err(|_| MirrorError::Ended)?;
+        // Tell the primary which files are already stored: a count, followed by the digests.
         let mut list = (stored_digests.len() as u64).to_le_bytes().to_vec();
         list.extend(stored_digests.into_iter().flat_map(|digest| digest.0));
         stream::write(&mut send_stream, &list).await?;

@@ -79,8 +79,8 @@ impl MirrorDir {
             .map(|mirror| MirrorPosition { mirror, durable }))
     }
 
-    /// Prepares to receive a mirror, and returns the digests of the files that are already stored.
-    /// Gives up when `should_continue` returns `false`.
+    /// Prepares to receive the primary's state, and returns the digests of the files that are
+    /// already stored. Fails as soon as `should_continue` returns `false`.
     pub fn prepare(
         &mut self,
         start: MirrorStart,
@@ -95,7 +95,9 @@ impl MirrorDir {
                 ));
             }
             let is_mirror = matches!(self.role.role(), CopyRole::Mirror(_));
-            // If the primary was started from a copy of the state, it may lack some of these tasks.
+            // Keep the local state if it may have tasks that the primary lacks. That is possible if
+            // the primary was later started from a copy such as a backup, or if this directory
+            // served a primary of its own in the same epoch.
             if epoch < start.copy_epoch || epoch == start.epoch && !is_mirror {
                 self.archive_state(epoch)?;
             }
@@ -124,6 +126,7 @@ impl MirrorDir {
         on_snapshot: impl Fn((MasterId, LocalCopy)),
     ) -> io::Result<()> {
         let mut items = ItemReader::new(input);
+        // Returning `false` updates the count without waking the task that reports progress.
         let count_item = || {
             progress.send_if_modified(|progress| {
                 progress.items += 1;
@@ -150,6 +153,8 @@ impl MirrorDir {
                 self.copy().into_iter().for_each(&on_snapshot);
             }
             let count = progress.borrow().items;
+            // Commit in batches: after a snapshot, when no input is waiting, or when a batch is
+            // full.
             if is_snapshot || items.input.is_empty() || count - committed_at >= BATCH_ITEMS_MAX {
                 self.confirm(start, progress)?;
                 committed_at = count;
@@ -211,6 +216,7 @@ impl MirrorDir {
             "the primary started from a copy and may lack tasks that this standby has; the \
              standby's old state is kept until you delete it"
         );
+        // If the old store was in a scratch directory, put the new store there too.
         let store = fs::read_link(old_state_dir.join(crate::daemon::STORE_DIR)).unwrap_or_default();
         if let Some(scratch) = store
             .parent()

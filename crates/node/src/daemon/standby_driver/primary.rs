@@ -1,8 +1,12 @@
-//! The primary's side of replication.
+//! The primary master's side of replication to a standby master.
 //!
 //! This module drives the `Primary` state machine, which tracks the standby and maintains the
-//! catalog's record of which master is the primary. The module also stops the master when a
-//! successor appears, that is, another process that has taken over the project.
+//! catalog's record of which master is the primary. It shares the feed (`MirrorFeed`) with the
+//! master's event loop. The event loop adds journal records to the feed, and this module sets how
+//! far those records may be acknowledged.
+//!
+//! The module also fences (stops) the master when a successor appears, that is, another process
+//! that has taken over the project.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -65,11 +69,13 @@ pub(super) struct PrimaryContext {
     pub store: Arc<ContentStore>,
     pub master: MasterId,
     pub epoch: AtomicU32,
+    /// The epoch at which the master last started from a copy of its state, such as a backup.
     pub copy_epoch: Epoch,
     /// The random number that identifies this process in the catalog.
     pub process: u64,
     pub took_over_at: Option<Time>,
-    /// The last of the records that this process writes at startup. Every snapshot must include it.
+    /// The second of the two journal records that a master writes at startup. Every snapshot must
+    /// include this record.
     pub start_record: Lsn,
     /// The key that identifies this host to a future primary.
     pub own_key: Option<Digest>,
@@ -125,6 +131,7 @@ impl PrimaryContext {
         settings
     }
 
+    /// Updates the role file on the writer thread. Returns whether the write succeeded.
     async fn change_role(
         self: &Arc<Self>,
         change: impl FnOnce(&CopyRole) -> CopyRole + Send + 'static,
@@ -221,7 +228,7 @@ impl PrimaryTasks {
         ))
     }
 
-    /// Returns the channel on which the registration reports that the name was lost.
+    /// Returns the channel for reporting that the catalog has refused the project's name.
     pub fn name_lost(&self) -> mpsc::Sender<NameRefusal> {
         self.name_lost.clone()
     }
@@ -308,6 +315,7 @@ async fn run_jobs(
             context.change_role(|_| CopyRole::Alone).await;
             continue;
         };
+        // Save the `Paired` role before the catalog lists a standby that could take over.
         let names_standby =
             matches!(&call, CatalogCall::Swap { record, .. } if record.standby.is_some());
         let answer = if names_standby && !context.change_role(|_| CopyRole::Paired).await {
@@ -366,7 +374,7 @@ impl PrimaryDriver {
         let mut last_at_tick = Lsn(0);
         loop {
             // To save wake-ups, a master with no standby and no new records sleeps until the next
-            // shared tick.
+            // process-wide timer tick, unless its deadline is less than a second away.
             let is_idle = self.links.is_empty()
                 && !self.machine.may_be_taken_over()
                 && feed.lock().last == last_at_tick;

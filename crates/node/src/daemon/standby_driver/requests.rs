@@ -157,8 +157,8 @@ impl Connection {
         Ok(write_message(send_stream, &reply.map_err(Failure::Refused)?).await?)
     }
 
-    /// Tells a foreman which master process this is. The foreman answers with a byte if another
-    /// process has replaced this master, which then stops.
+    /// Tells a foreman which master process this is. If the foreman knows of a newer process of the
+    /// same master, the foreman sends back one byte, and this process stops.
     async fn identify(
         &self,
         send_stream: &mut SendStream,
@@ -302,6 +302,7 @@ impl Connection {
             let current = context.settings().clone();
             let mut new = current.clone();
             change(&mut new);
+            // A deputy (a host whose user may act for the owner) must be an allowed standby host.
             new.deputies.retain(|key| new.standby_hosts.contains(key));
             if new.standby_hosts.len() > STANDBY_HOSTS_MAX {
                 return Err(CopyRefusal::TooManyHosts);
@@ -329,6 +330,7 @@ impl Connection {
                     .lock()
                     .refused
                     .replace((now, host.to_owned(), key));
+            // Warn only once while the same host keeps retrying.
             if previous_refusal.is_none_or(|(.., refused)| refused != key) {
                 tracing::warn!(%host, "a host may not be the standby; to allow it: muster master allow-standby {key}");
             }
@@ -429,6 +431,7 @@ impl Connection {
         // Raise the priority, so that signals do not queue behind a large file.
         send_stream.set_priority(1).ok();
         let was_allowed = self.is_allowed_standby();
+        // A host that was admitted by the authority key is not on the list, so cannot be removed.
         while self.is_allowed_standby() || !was_allowed {
             let signal = match timeout(HEARTBEAT_INTERVAL, orders.recv()).await {
                 Ok(None) => break,

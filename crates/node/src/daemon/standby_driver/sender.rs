@@ -98,8 +98,8 @@ impl Sender<'_> {
         Ok((last, sent))
     }
 
-    /// Reads the journal at least up to its current end. Retries, because a concurrent compaction
-    /// or write can make a read fail.
+    /// Returns the journal's records, at least up to its current end, and the number of the last
+    /// record. Retries, because a concurrent compaction or write can make a read fail.
     fn read_journal(&self) -> io::Result<(Vec<Vec<u8>>, Lsn)> {
         let feed = &self.context.feed;
         let mut state = feed.lock();
@@ -124,6 +124,7 @@ impl Sender<'_> {
         Err(error)
     }
 
+    /// Sends the journal records after `last`, and their files, until the pipe closes.
     fn send_changes(&mut self, mut cursor: Cursor, mut last: Lsn) -> io::Result<()> {
         let (feed, clock) = (&self.context.feed, self.context.clock);
         let mut next_poll = clock.now();
@@ -141,6 +142,8 @@ impl Sender<'_> {
                 .as_ref()
                 .ok_or_else(|| io::Error::other("the standby is too far behind"))?;
             let steps = cursor.next_steps(backlog);
+            // Release the lock before sending. If there is nothing to send, first wait for a
+            // change.
             drop(if steps.is_empty() {
                 feed.wait(state, POLL_INTERVAL)
             } else {

@@ -89,7 +89,7 @@ pub(in crate::daemon) async fn run_standby(
     Ok(is_promoted.then_some(process_number))
 }
 
-/// Drives the state machine until it is promoted.
+/// Drives the state machine, and returns when this standby is promoted to primary.
 async fn drive(
     mut machine: Standby,
     clock: Clock,

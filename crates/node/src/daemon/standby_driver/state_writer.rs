@@ -20,8 +20,8 @@ use crate::daemon::compacting_journal::CompactingJournal;
 use crate::daemon::{DaemonError, event_log, state};
 use crate::driver::JournalBackend;
 
-/// A state directory that is locked for writing. It always holds either a complete state or no
-/// state.
+/// Writes to a locked state directory. At any moment, the directory holds either a complete state
+/// or no state.
 pub(super) struct StateWriter {
     pub dir: PathBuf,
     pub store: Arc<ContentStore>,
