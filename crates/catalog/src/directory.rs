@@ -5,8 +5,12 @@
 //! malformed one, and every collection is bounded. Each change updates a hash of the state, so that
 //! replicas can detect divergence (C7 in `docs/reference/guarantees.md`).
 //!
-//! The *revision* counts the changes to the whole directory, and an item's *version* counts the
-//! changes to that item. The *command version* determines which commands are accepted.
+//! An item may have a *lease*: it is then removed unless its owner renews it in time. A client
+//! sends its commands within a *session*, so that a retry is not applied twice.
+//!
+//! There are three counters. The *revision* counts the changes to the whole directory, and an
+//! item's *version* counts the changes to that item. The *command version* determines which
+//! commands are accepted.
 
 mod claims;
 mod keys;
@@ -276,6 +280,7 @@ impl Directory {
         Ok(0)
     }
 
+    /// Stores a one-time invitation token under its hash. `grant` is what the token's holder gets.
     fn invite(
         &mut self,
         requester: &Peer,
@@ -293,6 +298,7 @@ impl Directory {
             .map(|()| self.insert_item(key, item))
     }
 
+    /// Consumes an invitation token and replies with its grant.
     fn redeem(&mut self, hash: &[u8; 32]) -> CommandReply {
         let key = token_key(hash);
         let value = self.items.get(&key).map(|item| item.value.clone());
@@ -367,6 +373,7 @@ impl Directory {
         Ok(0)
     }
 
+    /// Removes a leased item, unless it was renewed after the leader saw the count `renewals`.
     fn expire(&mut self, requester: &Peer, key: &Key, renewals: u64) -> CommandResult {
         require_allowed(requester.role == Role::Catalog)?;
         let item = self.items.get(key).ok_or(Refusal::NotFound)?;

@@ -1,5 +1,6 @@
-//! Forwards commands and membership changes to the leader, so that a client needs to reach only one
-//! replica (guarantee C11).
+//! Forwards commands and membership changes to the Raft leader, so that a client needs to reach
+//! only one catalog replica (C11 in `docs/reference/guarantees.md`). Also reports the round-trip
+//! time between replicas.
 //!
 //! ```text
 //! client ──request──> follower ──Forward──> leader
@@ -138,9 +139,9 @@ impl CatalogReplica {
         }
     }
 
-    /// Converts a local request id to its wire number, or back. `process_run` is a random number
-    /// chosen at startup. Mixing it in prevents a late response from before a restart from matching
-    /// a new request.
+    /// Converts a local request id to the number that is sent to the leader. Because this is an
+    /// XOR, the same function also converts back. `process_run` is a random number chosen at
+    /// startup, so a late response from before a restart does not match a new request.
     fn wire_request_number(&self, request: RequestId) -> u64 {
         request.0 ^ self.process_run
     }

@@ -1,5 +1,6 @@
-//! Lease timers. The leader times each lease from the last renewal that it applied, and proposes
-//! the lease's expiry.
+//! Timers that expire catalog items, such as a project's registration, unless their owner renews
+//! their lease. The Raft leader times each lease from the last renewal that it applied, and then
+//! proposes an `Expire` command.
 //!
 //! A clock alone never ends a lease (guarantee C6). The expiry command carries the renewal count
 //! that the leader has seen, and has no effect if another renewal precedes it in the log. A new

@@ -2,17 +2,21 @@
 //! name.
 //!
 //! [`Directory`] is the replicated state. [`CatalogReplica`] is one replica: a state machine around
-//! the Raft library that uses no socket, file, thread or clock. Its driver feeds it messages from
-//! other replicas, client requests and journal sync notifications, followed by a tick. It returns
-//! journal records, client responses, and messages. A message's gate says which journal record must
-//! be durable before the message is sent.
+//! the Raft library that uses no socket, file, thread or clock. A driver does the IO. The driver
+//! feeds the replica messages from other replicas, client requests and journal sync notifications,
+//! followed by a tick. The replica returns journal records, client responses, and messages.
+//!
+//! The *log* is Raft's sequence of entries, numbered by index. The *journal* is the file that
+//! stores the log, as records with sequence numbers (`Lsn`). A message's *gate* says which journal
+//! record must be durable before the message is sent.
 //!
 //! A replica acknowledges an entry to another replica only once the entry is on its own disk. A
 //! client gets an acknowledgement only once a majority has the entry on disk. Reads are
 //! linearizable unless the client asks for a stale read. One round of heartbeats confirms all reads
 //! that arrived in the same tick. Every request has a deadline and gets a response.
 //!
-//! Links, frames and client retries are in `muster-node`.
+//! Links, frames and client retries are in `muster-node`. Labels such as "guarantee C4" refer to
+//! `docs/reference/guarantees.md`.
 //!
 //! # Where to change what
 //!
@@ -241,7 +245,7 @@ pub struct CatalogReplica {
     /// Whether a new snapshot is needed because a member was added. A member cannot install a
     /// snapshot that does not list it.
     needs_snapshot: bool,
-    /// Snapshots being sent, with their time-outs.
+    /// The replicas to which a snapshot is being sent, and when each transfer times out.
     outgoing_snapshots: BTreeMap<NodeId, Time>,
     /// When this replica last heard from the leader or, if it is the leader, from a follower.
     last_contact: Time,
@@ -372,6 +376,8 @@ impl CatalogReplica {
             ..LogUpdate::default()
         };
         let mut records = vec![self.first_record.clone()];
+        // Cap each record's commit index, because replay rejects a commit index past the entries
+        // read so far.
         let hard_state = |last_index| HardState {
             commit: log.hard_state().commit.min(last_index),
             ..log.hard_state()
@@ -458,11 +464,11 @@ impl Machine for CatalogReplica {
     fn check(&self) {
         self.directory.check();
         self.requests.check();
-        assert!(self.durable <= self.lsn, "what is durable was recorded");
+        assert!(self.durable <= self.lsn, "the durable LSN is not past the last record");
         let hard_state = self.raft_node.store().hard_state();
         assert!(
             hard_state.commit <= self.raft_node.store().last_index(),
-            "what is committed is in the log"
+            "the commit index is not past the end of the log"
         );
     }
 }

@@ -1,4 +1,8 @@
 //! The in-memory log that the Raft library reads, built from the journal's records.
+//!
+//! Compaction replaces old entries with a snapshot, but keeps a few of them for slow followers. For
+//! example, with a snapshot at index 100 and 10 kept entries, the last discarded index is 90 and
+//! `entries[0]` has index 91.
 
 use std::collections::VecDeque;
 
@@ -17,7 +21,8 @@ use crate::record::LogUpdate;
 pub(crate) struct Log {
     /// The latest snapshot; index 0 if there is none.
     snapshot: Snapshot,
-    /// The index and term of the last discarded entry. The index never exceeds the snapshot's.
+    /// The index (`.0`) and term (`.1`) of the last discarded entry. The index never exceeds the
+    /// snapshot's index.
     base: (u64, u64),
     /// The entries after `base`, without gaps.
     entries: VecDeque<RaftEntry>,

@@ -1,5 +1,8 @@
-//! Raft membership changes. Only one change runs at a time. A new member joins as a learner, and
-//! the set of voters changes through joint consensus.
+//! Adds and removes catalog replicas (Raft membership changes). Only one change runs at a time.
+//!
+//! A new member joins as a *learner*, which receives the log but does not vote. The set of voters
+//! changes in two steps: the catalog enters a *joint configuration*, which needs majorities of both
+//! the old and the new voters, and then leaves it.
 //!
 //! The Raft library silently turns an invalid change into an empty entry. Each change therefore
 //! carries an id, and the client is answered only after an entry with that id has been applied. If
@@ -214,6 +217,8 @@ impl CatalogReplica {
     ) -> Result<ChangeId, RequestError> {
         let is_leave = step == MembershipStep::LeaveJoint;
         let is_joint = !self.membership.outgoing.is_empty();
+        // A joint configuration allows only `LeaveJoint`, and `LeaveJoint` needs a joint
+        // configuration.
         if self.raft_node.raft.has_pending_conf() || is_joint != is_leave {
             return Err(RequestError::Busy);
         }
@@ -291,9 +296,10 @@ impl CatalogReplica {
 
     /// Arranges the reply to the client that requested a now completed change.
     ///
-    /// The reply waits until one more entry, a dummy `CheckHash`, is committed. Storing that entry
-    /// also records on each replica's disk that the change is committed. Without this record, a
-    /// restarted replica could wait for the old majority, whose disks may be gone.
+    /// The reply waits until one more entry, a dummy `CheckHash`, is committed. A replica that
+    /// stores this entry also stores that the change is committed. Otherwise the operator could
+    /// discard the old replicas after the reply, and a restarted replica could still wait for their
+    /// votes.
     fn answer_change(
         &mut self,
         entry: &MembershipEntry,

@@ -14,7 +14,7 @@ use raft::ReadState;
 use crate::requests::RequestStage;
 use crate::{CatalogReplica, ReplicaOutput, RequestId};
 
-/// Pending reads by stage.
+/// Pending reads. A read moves from `waiting` to `rounds`, and then to `confirmed`.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReads {
     waiting: Vec<RequestId>,

@@ -169,6 +169,8 @@ impl CatalogReplica {
         self.entries_superseded_by_snapshot(snapshot.index, out);
     }
 
+    /// Starts the lease timers when this replica becomes leader, and clears the leader's state when
+    /// it steps down.
     fn update_leadership(&mut self, now: Time, is_leader: bool) {
         let term = if is_leader {
             self.raft_node.raft.term
@@ -195,6 +197,8 @@ impl CatalogReplica {
         messages: Vec<RaftMessage>,
         out: &mut Vec<ReplicaOutput>,
     ) {
+        // A follower's messages wait until all its journal records are durable. A leader's messages
+        // wait only for the records up to its election.
         let lsn = if is_leader {
             self.leader_gate
         } else {
@@ -329,6 +333,7 @@ impl CatalogReplica {
             membership: self.membership.clone(),
             bytes: self.directory.to_snapshot(),
         };
+        // Keep some entries for followers that are slightly behind, unless the log is too large.
         let tail = if log.bytes() > COMPACT_BYTES {
             0
         } else {

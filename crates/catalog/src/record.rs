@@ -1,4 +1,5 @@
-//! The records of a replica's journal.
+//! The records of a catalog replica's journal. An encoded record is a kind byte, a schema version
+//! byte, and the payload.
 //!
 //! The entries, hard state and snapshot from one tick are written as a single record, so that they
 //! become durable atomically.
@@ -26,7 +27,7 @@ pub struct LogUpdate {
     pub snapshot: Option<Snapshot>,
     /// Replaces the log from the first entry's index onwards.
     pub entries: Vec<Entry>,
-    /// Replaces the previous hard state.
+    /// Replaces the previous hard state: Raft's current term, vote and commit index.
     #[serde(rename = "hard")]
     pub hard_state: HardState,
 }

@@ -1,5 +1,9 @@
-//! Tracks client requests from arrival to response. Every request has a deadline, and gets a
-//! response even if it times out.
+//! Tracks a catalog replica's client requests from arrival to response. Every request has a
+//! deadline, and gets a response even if it times out.
+//!
+//! A *command* changes the directory: the leader proposes it to Raft, and answers once the log
+//! entry is applied. A *query* reads the directory. A *watch* waits for changes after a given
+//! revision. The `is_within` checks test whether a request is within the protocol's limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +34,7 @@ pub(crate) struct Requests {
 
 #[derive(Debug)]
 pub(crate) enum RequestStage {
-    /// A command that is not proposed yet.
+    /// A command that is not proposed yet, as an encoded `Proposal`.
     Waiting(Vec<u8>),
     /// A command or membership change that has been proposed and may be committed at any time.
     Proposed,
@@ -241,14 +245,14 @@ impl CatalogReplica {
         proposal: Proposal,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        // Refuse a version that this release does not support. Committing it would halt this
-        // replica, and possibly all others.
+        // Refuse to raise the command version beyond what this release supports. Committing that
+        // change would halt this replica, and possibly all others.
         if matches!(proposal.command, CatalogCommand::SetCommandVersion { version } if version > COMMAND_VERSION)
         {
             return out.push(refusal(request, Refusal::Outdated));
         }
-        // Refuse commands newer than the directory's version, because replicas that run an older
-        // release could not decode the entry.
+        // Refuse a command that needs a higher command version than the directory has, because
+        // replicas that run an older release could not decode the entry.
         if proposal.command.version() > self.directory.command_version() {
             return out.push(refusal(request, Refusal::NeedsUpgrade));
         }

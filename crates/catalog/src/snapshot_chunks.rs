@@ -130,6 +130,6 @@ impl IncomingSnapshot {
 /// The base timeout for resending an unacknowledged snapshot. Allows for several round trips and
 /// slow syncs.
 const SNAPSHOT_TIMEOUT: Span = Span::secs(3);
-/// The transfer time per byte that is added to `SNAPSHOT_TIMEOUT`. Assumes 1 MB/s, for a shared
-/// wide-area link.
+/// The transfer time per byte, one microsecond, that is added to `SNAPSHOT_TIMEOUT`. Assumes 1
+/// MB/s, for a shared wide-area link.
 const SNAPSHOT_TIME_PER_BYTE: Span = Span(1);

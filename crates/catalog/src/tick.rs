@@ -1,5 +1,8 @@
-//! Handles a replica's ticks, link changes and peer messages. Inputs are collected as they arrive,
-//! and the tick at the end of each batch processes them together.
+//! Handles a catalog replica's ticks, link changes and peer messages.
+//!
+//! There are two kinds of tick. The driver's tick (`tick`) follows each batch of inputs, and
+//! processes the inputs together. A Raft tick (`tick_raft`) happens at most once per `TICK`, and
+//! advances the Raft library's election and heartbeat timers.
 
 use muster_proto::catalog::raft::{Message, MessageBody};
 use muster_proto::catalog::{NodeId, ReplicaStatus};
@@ -71,6 +74,7 @@ impl CatalogReplica {
         if is_sole_voter {
             self.last_contact = now;
         }
+        // Forget finished snapshot transfers, and report the transfers that have timed out.
         let progress_tracker = self.raft_node.raft.prs();
         let is_sending = |node: &NodeId| {
             let progress = progress_tracker.get(node.0);

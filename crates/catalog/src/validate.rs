@@ -130,6 +130,7 @@ fn are_valid_entries(
     term: u64,
 ) -> bool {
     let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+    // The index and term of the preceding entry.
     let mut last = (previous_index, previous_term);
     let is_ordered = entries.iter().all(|entry| {
         let follows =
@@ -169,6 +170,8 @@ pub(crate) fn is_valid_membership(membership: &Membership, id: NodeId) -> bool {
     let are_disjoint =
         |left: &[NodeId], right: &[NodeId]| !left.iter().any(|node| contains(right, node));
     let members: BTreeSet<&NodeId> = lists.iter().flat_map(|nodes| nodes.iter()).collect();
+    // During a joint change, `outgoing` has the old voters, and `learners_next` has the old voters
+    // that will become learners. No node may be both a voter and a learner.
     lists.into_iter().all(is_valid_list)
         && !voters.is_empty()
         && members.len() <= MEMBERS_MAX

@@ -1,4 +1,8 @@
-//! Shuts down running jobs without killing their tasks.
+//! Shuts down a pool's running batch jobs without killing their tasks.
+//!
+//! A pool may have only a limited number of jobs. If all of them run 4-core workers and a 16-core
+//! task is waiting, one job must end before the pool can submit a larger job. A **proposal** is the
+//! job that the pool would submit for a group of waiting tasks.
 //!
 //! A job is **retired** if the pool is full and needs a different kind of worker, or if the job's
 //! tasks ran elsewhere before it started. The foreman gives a retired job's workers no more tasks,
@@ -40,8 +44,8 @@ impl Pool {
     ) {
         let mut retired = BTreeSet::new();
         if definition.desired == Desired::Running {
-            // Spare the oldest worker until its idle timeout, so that the next task need not wait
-            // in the batch queue.
+            // A surplus job is one whose tasks ran elsewhere before it started. Spare the oldest
+            // job until its idle timeout, so that the next task need not wait in the batch queue.
             let others = self.working_jobs().skip(1);
             let surplus = others.filter(|(_, job)| job.is_surplus(now) && !job.stays_when_idle);
             retired.extend(surplus.map(|(number, _)| *number));
@@ -76,6 +80,7 @@ impl Pool {
         let proposals = Vec::from_iter(
             groups.filter_map(|tasks| Some((tasks, self.propose(now, definition, tasks).ok()?))),
         );
+        // How many of `tasks` one worker of `job` would take.
         let capacity = |job: &Job, tasks: &WaitingTasks| {
             self.subtract_runnable_tasks(now, definition, job, 1, &mut [tasks.clone()])
         };
@@ -84,6 +89,9 @@ impl Pool {
             let sized = self.largest_in_size_class(now, definition, proposals.first()?.0, waiting);
             Some(self.propose(now, definition, &sized).ok()?.request.shape)
         };
+        // A half-idle job is undersized if a larger proposal would take twice as many tasks. The
+        // proposal must have the same GPUs and, for tasks without GPUs, the same cores. The batch
+        // system must not have refused it before.
         let is_undersized = |job: &Job| {
             job.live.is_half_idle
                 && proposals
@@ -154,9 +162,11 @@ impl Pool {
             .filter(|(_, job)| job.cancelled_ms.is_none());
         let (fitting_jobs, mut unfit_jobs): (Vec<_>, Vec<_>) =
             active_jobs.partition(|(_, job)| capacity_of(job) > 0);
+        // Jobs that will soon free a place in the pool: the cancelled and the retired jobs.
         let mut leaving_count =
             self.jobs.len() - fitting_jobs.len() - unfit_jobs.len() + retired.len();
         let tasks_per_job = capacity_of(&Job::new(now, proposal.request, None)).max(1);
+        // Also count groups that differ from `tasks` only by a slightly larger size.
         let same_size_class = waiting.iter().filter(|other| {
             other.size().step() == tasks.size().step()
                 && tasks.size().fits(&other.size())
@@ -170,6 +180,8 @@ impl Pool {
             job.connected_ms
                 .is_some_and(|since| since + SETTLE_MS <= now)
         });
+        // Jobs that stay when idle go last. Otherwise prefer idle jobs, then jobs that are already
+        // retired, then older jobs.
         unfit_jobs.sort_unstable_by_key(|(number, job)| {
             (
                 job.stays_when_idle,
@@ -180,9 +192,11 @@ impl Pool {
         });
         for (number, job) in unfit_jobs {
             let is_idle = job.live.idle_since_ms.is_some();
-            // Limit the retirement of busy jobs, so that two kinds of tasks do not keep displacing
-            // each other's workers. The replacement must be larger, so that it can run the old
-            // job's tasks too. Also, the number of fitting jobs may at most double in each round.
+            // If no job fits the tasks and no job is leaving, any job may be retired. Otherwise a
+            // busy job is retired only under two conditions, so that two kinds of tasks do not keep
+            // displacing each other's workers. First, the replacement is larger, so it can run the
+            // old job's tasks too. Second, the number of fitting jobs at most doubles in each
+            // round.
             let may_retire = if fitting_jobs.is_empty() && leaving_count == 0 {
                 true
             } else {

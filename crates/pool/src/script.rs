@@ -34,8 +34,8 @@ pub struct JobFiles {
 /// Returns the script that runs a worker on each node. It makes sure that signals reach the worker,
 /// so that tasks can save their work.
 pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> String {
-    // A relative program path means that there is no shared directory, so the script is copied to
-    // the job's host too.
+    // A relative program path means that the job's host shares no directory with the foreman. The
+    // job then runs a copy of this script, in its working directory.
     let is_copy = !files.program.starts_with('/');
     let path = if is_copy {
         "\"$PWD/${0##*/}\"".to_owned()
@@ -227,6 +227,8 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     if let Some(limit_ms @ 1..) = job.time_limit_ms.or(definition.time_limit_ms) {
         options.push(format!("--time-limit={}s", limit_ms.div_ceil(1_000)));
     }
+    // State the GPU count if the pool defines it, or if neither the batch system's grant, the
+    // submit options nor the host determine it.
     if definition.gpus.is_some() || !has_grant && !user_shape.fixes_gpus {
         options.push(format!("--gpus={}", shape.gpus));
     }

@@ -1,10 +1,11 @@
-//! Backs off after rejected job submissions, and finally pauses the pool until the user resumes it.
+//! Delays a pool's next job after the batch system has refused a submission. After too many
+//! refusals, pauses the pool until the user resumes it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::WallMs;
 
-/// The back-off state of a pool whose job submissions were rejected.
+/// The back-off state of a pool whose job submissions were refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubmitBackoff {
     /// Number of refusals since a worker last connected.
@@ -15,7 +16,8 @@ pub struct SubmitBackoff {
     pub is_final: bool,
     /// The batch system's error message.
     pub reason: String,
-    /// The last seen value of `Definition::resumed`.
+    /// The last seen value of `Definition::resumed`, a counter that changes when the user resumes
+    /// the pool.
     resumed: u32,
 }
 

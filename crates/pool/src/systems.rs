@@ -41,7 +41,7 @@ pub enum CommandInput {
     #[default]
     Nothing,
     Text(String),
-    /// This process's executable.
+    /// The contents of the running `muster` executable, for copying it to another host.
     Program,
 }
 
@@ -120,8 +120,8 @@ impl JobSubmission<'_> {
 
 impl BatchSystem {
     /// The systems that need no settings, in the order in which `muster up` tries to detect them.
-    /// Grid Engine comes before PBS because its commands have the same names, and it would be
-    /// mistaken for PBS.
+    /// Grid Engine must come before PBS: both have a `qsub` command, so Grid Engine would otherwise
+    /// be mistaken for PBS.
     pub const PLAIN: [BatchSystem; 5] = [
         BatchSystem::Slurm,
         BatchSystem::GridEngine,

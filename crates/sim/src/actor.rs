@@ -1,7 +1,8 @@
 //! Actors, which are simulated hosts with one process each. Defines the interface of an actor's
 //! state machine, and the events that observers see.
 //!
-//! In this file, a "run" is one attempt of a task on a worker.
+//! In this file, a "run" is one attempt of a task on a worker. A bare `u64` in an enum variant is
+//! the run's ID. The "world" is the simulator that hosts the actors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ pub trait RoleStateMachine:
     /// The configuration that a process starts with. It stays the same across restarts.
     type Config: std::fmt::Debug;
 
-    /// Starts a process from the records of its journal and the contents of its store.
+    /// Starts a process from the records of its journal and the files in its store. `contents` maps
+    /// each file's digest to its size.
     fn start(
         now: Time,
         part: &Self::Config,

@@ -7,7 +7,7 @@
 //! plus the time that the work takes.
 //!
 //! The same seed always produces the same events. A failing seed is rerun to record a transcript of
-//! the affected tasks.
+//! the affected tasks. In counters, a "run" is one attempt of a task on a worker.
 
 mod control;
 mod fault_injector;
@@ -248,6 +248,7 @@ fn run_phases(
         {
             last_run_at = world.now();
         }
+        // Give up at the deadline, or earlier if no worker has run a task for `RECOVERY_MAX`.
         if world.now() > deadline.min(last_run_at + RECOVERY_MAX) {
             return report_unfinished(world);
         }

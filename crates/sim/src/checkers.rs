@@ -2,8 +2,8 @@
 //! instead of trusting the state of the simulated processes.
 //!
 //! A checker sees frames when they are sent and received, records when they become durable, and
-//! attempts when they start and finish. Checkers verify safety properties; `chaos` verifies
-//! liveness.
+//! runs (attempts of a task on a worker) when they start and finish. Checkers verify safety
+//! properties; `chaos` verifies liveness.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -83,7 +83,7 @@ pub struct Violation {
 /// The actors (simulated processes) of a test, grouped by role, with their static properties.
 #[derive(Clone, Debug, Default)]
 pub struct ActorsByRole {
-    /// Each master's actor and `MasterId`. The `MasterId` is also called its queue ID.
+    /// Each master's actor and `MasterId`.
     pub masters: Vec<(ActorId, MasterId)>,
     pub foremen: Vec<ActorId>,
     /// Each worker with its resources.
@@ -107,7 +107,7 @@ pub struct ActorsByRole {
 }
 
 impl ActorsByRole {
-    /// Returns the queue ID of `actor`, or `None` if it is not a master.
+    /// Returns the `MasterId` of `actor`, or `None` if it is not a master.
     pub fn queue_of(&self, actor: ActorId) -> Option<MasterId> {
         self.masters
             .iter()
@@ -184,6 +184,7 @@ impl ActorsByRole {
 #[derive(Clone, Copy, Debug)]
 struct Facts<'a> {
     actors: &'a ActorsByRole,
+    /// The tasks and outcomes that masters have made durable.
     book: &'a TaskBook,
     /// The attempts on workers, not yet updated with the current observation.
     runs: &'a RunLog,

@@ -1,5 +1,8 @@
 //! The primary master's replication queue: the journal records and file deletions that its standby
 //! has not confirmed yet, in the order in which they are sent.
+//!
+//! Records are numbered by their log sequence number (LSN). A `Cursor` walks the queue for one
+//! connection, and turns its entries into the steps that the driver sends.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -172,8 +175,8 @@ impl Cursor {
         steps
     }
 
-    /// Records that a file could not be sent, because it is kept at a site or has since been
-    /// deleted.
+    /// Records that a file was not sent because the primary does not have it: the file is stored
+    /// only at a remote site, or has since been deleted.
     pub fn mark_absent(&mut self, digest: Digest) {
         self.files.remove(&digest);
     }

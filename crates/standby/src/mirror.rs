@@ -1,4 +1,9 @@
-//! The primary master's view of its standby: how much it has replicated, and whether it responds.
+//! The primary master's view of its standby: how much of the journal the standby has replicated,
+//! and whether it responds.
+//!
+//! Replication has three stages. The standby first installs a snapshot, and then catches up with
+//! the records written since. Once it is close behind, replication becomes synchronous: the primary
+//! acknowledges a record only after the standby has stored it.
 
 use muster_proto::wire::copies::{MirrorPosition, Progress};
 use muster_proto::{LinkId, Lsn, MirrorId, Span, Time};
@@ -20,7 +25,8 @@ pub(crate) struct Mirror {
     last_report_at: Time,
     /// When the standby last stored something or was fully caught up.
     last_progress_at: Time,
-    /// The number of items that the standby has reported storing on the current link.
+    /// The standby's count of items stored over the current link. A change in this count shows that
+    /// the standby is making progress.
     items: u64,
 }
 
@@ -74,6 +80,7 @@ impl Mirror {
     pub fn fails_at(&self) -> Time {
         let silent_at = self.last_report_at + STANDBY_TIMEOUT;
         if self.link.is_none() || self.is_broken {
+            // The standby has already failed.
             Time(0)
         } else if self.limit().is_some() {
             silent_at.min(self.last_progress_at + STALL_TIMEOUT)

@@ -1,9 +1,10 @@
 //! The primary master's side of failover. It keeps the catalog's record up to date, and holds back
 //! acknowledgements until the standby has the data.
 //!
-//! A *mirror* is the standby's copy of the state. The record *names* a mirror when it is in sync,
-//! which allows that standby to take over. A *swap* is a compare-and-swap of the record. See the
-//! crate documentation for the rules.
+//! The *catalog record* says which process is the primary; *journal records* are the replicated
+//! data. A *mirror* is the standby's copy of the state. The catalog record *names* a mirror that is
+//! in sync, which allows that standby to take over. A *swap* is a compare-and-swap of the catalog
+//! record. See the crate documentation for the rules.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::{Deadline, Machine};
@@ -33,6 +34,8 @@ impl PrimaryConfig {
         // to the journal.
         let is_repeated = found.epoch == own.epoch && found.copy == own.copy;
         let is_earlier = found.epoch < own.epoch || is_repeated;
+        // Another process's record may be replaced only if it is older. If it names a standby, this
+        // process must also have been told to take over.
         found.process == own.process || is_earlier && (found.standby.is_none() || self.takes_over)
     }
 }
@@ -59,7 +62,7 @@ pub enum PrimaryInput {
     Disconnected(LinkId),
     /// The backlog of unconfirmed changes has exceeded its limit, and was dropped.
     BacklogDropped,
-    /// The owner wants the standby to take over.
+    /// The master's owner has asked for the standby to take over.
     HandOver,
     /// Sets whether the standby may take over. If not, replication continues, but the record does
     /// not name the mirror. Takes effect with the next input.
@@ -106,8 +109,8 @@ pub struct Primary {
     found: Option<RecordSummary>,
     /// Whether the catalog has ever named this process as the primary.
     is_recorded: bool,
-    /// Set while the record may name a mirror. Holds the version that the latest swap with a mirror
-    /// expected to replace.
+    /// `Some` while the catalog record may name a mirror, now or through a swap that is still in
+    /// flight. The value is the record version that the latest such swap expected.
     named_at: Option<u64>,
     next_call: NextCall,
     hand_over_until: Option<Time>,
@@ -146,7 +149,7 @@ impl Primary {
         }
     }
 
-    /// Returns the last record that may be acknowledged once it is on the primary's disk.
+    /// Returns the last journal record that may be acknowledged once it is on the primary's disk.
     pub fn limit(&self) -> Lsn {
         if self.is_replaced {
             return Lsn(0);
@@ -157,7 +160,7 @@ impl Primary {
             .unwrap_or(Lsn(u64::MAX))
     }
 
-    /// Returns the last record that the standby has confirmed.
+    /// Returns the last journal record that the standby has confirmed.
     pub fn confirmed(&self) -> Option<Lsn> {
         self.mirror.as_ref()?.confirmed
     }
@@ -222,6 +225,8 @@ impl Primary {
             mirror.was_named = found.standby == Some(mirror.id);
         }
         self.is_recorded |= found.is_own;
+        // No standby can take over once our own record names no mirror, and its version is so high
+        // that all our earlier swaps fail.
         let is_alone = found.is_own && found.standby.is_none();
         if self
             .named_at

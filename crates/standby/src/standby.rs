@@ -94,8 +94,8 @@ impl Standby {
             return;
         };
         let epoch = Epoch(copy.epoch.0.saturating_add(1));
-        // Compare epochs too, so that a directory that was rolled back does not resume as the
-        // primary.
+        // If the record names this directory, this process is a restarted primary and may resume.
+        // Compare epochs too, in case the directory was rolled back to an older state.
         let is_primary = record.copy == copy.id && record.epoch <= epoch;
         let is_in_sync = copy.mirror.is_some() && record.standby == copy.mirror;
         if record.process == self.process {

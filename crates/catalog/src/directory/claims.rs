@@ -1,6 +1,9 @@
-//! Claims on project names. A claim binds a name to one `MasterId`, so that an unrelated master
-//! cannot take the name over. Checking the item's owner is not enough, because all masters that use
-//! the same project name have the same name in their certificates.
+//! Claims on project names, which keep an unrelated master from taking over a name.
+//!
+//! The catalog normally protects an item by its owner, the name in the requester's certificate.
+//! That is not enough for projects: two unrelated masters of a project `blast` both have
+//! certificates for `blast`. A claim is therefore stored as a second item beside the project's
+//! registration, and binds the name to one `MasterId`.
 
 use muster_proto::catalog::{Key, KeyKind, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, MasterId, Peer, Role, Span};
@@ -8,9 +11,11 @@ use muster_proto::{Epoch, MasterId, Peer, Role, Span};
 use super::{CommandResult, Directory, require_allowed};
 
 impl Directory {
-    /// Registers and claims the project name `key`. If another master has claimed the name, the new
-    /// claim succeeds only if `replaces` is set, both claims have the same owner, and the other
-    /// master has no standby in sync.
+    /// Registers and claims the project name `key`.
+    ///
+    /// If another master has claimed the name, the new claim is refused unless `replaces` is set.
+    /// Even then, both claims must have the same owner, and the other master must not have an
+    /// up-to-date standby that could take over.
     pub(super) fn claim(
         &mut self,
         requester: &Peer,
@@ -79,7 +84,8 @@ impl Directory {
         self.remove(requester, key)
     }
 
-    /// Refuses a master that changes a claimed name without presenting its claim.
+    /// Fails if `requester` is a master and `key` is claimed. A master may change a claimed name
+    /// only with the `Claim` and `Release` commands.
     pub(super) fn check_unclaimed(&self, requester: &Peer, key: &Key) -> Result<(), Refusal> {
         if requester.role == Role::Master && self.claim_of(key).is_some() {
             Err(Refusal::OwnedByOther)

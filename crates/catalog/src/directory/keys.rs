@@ -1,4 +1,6 @@
-//! Directory helpers: updates to the replicas' member entries, key construction, and item hashing.
+//! Helpers of the catalog's directory: updates to member entries, key construction, and item
+//! hashing. A member entry is the directory item that holds the identity and addresses of one
+//! catalog replica.
 
 use std::collections::BTreeSet;
 
@@ -34,8 +36,8 @@ impl Directory {
         CommandReply::Done { revision, version }
     }
 
-    /// Updates the member entries after a membership change. `nodes` lists all current members, and
-    /// the entries of other nodes are removed. `new` gets an entry only if `nodes` lists it.
+    /// Updates the member entries after a membership change. Removes the entry of each replica that
+    /// is not in `nodes`, and adds an entry for `new` if that replica is in `nodes`.
     pub(crate) fn set_members(
         &mut self,
         requester: &Peer,

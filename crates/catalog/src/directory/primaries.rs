@@ -1,6 +1,8 @@
-//! Primary records. A master with a standby runs as two processes. The master's record says which
-//! process is the primary and whether the standby is in sync. The record remains after the lease on
-//! the project's name has expired.
+//! Stores which process of a master is the primary.
+//!
+//! A master can run as two processes: the primary, and a standby that mirrors it and can take over.
+//! The master's *primary record* names the primary and says whether the standby is in sync. The
+//! record remains after the lease on the project's name has expired.
 //!
 //! The catalog only provides compare-and-swap on the record's version. The rules for who may write
 //! which record are in `muster-standby`.
@@ -12,6 +14,8 @@ use muster_proto::{Epoch, MasterId, Peer, Role};
 use super::{CommandResult, Directory, require_allowed};
 
 impl Directory {
+    /// Stores `record` if the current record has `expected_version`. Version 0 means that there is
+    /// no record.
     pub(super) fn set_primary(
         &mut self,
         requester: &Peer,

@@ -1,5 +1,5 @@
-//! Client sessions. A session stores the reply to the client's last command, so that a retried
-//! command is applied only once (guarantee C10).
+//! Client sessions of the catalog. A session stores the reply to the client's last command, so that
+//! a retried command is applied only once (C10 in `docs/reference/guarantees.md`).
 //!
 //! A session's number is the log index of the command that opened it, so it is unique. Once a
 //! session has been evicted, its commands are refused, because the catalog no longer knows whether

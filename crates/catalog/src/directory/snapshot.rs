@@ -1,5 +1,7 @@
-//! Encodes and decodes directory snapshots. A snapshot starts with a checksum, so that corruption
-//! is detected (guarantee C5).
+//! Encodes and decodes snapshots of the catalog's directory. A snapshot starts with a checksum, so
+//! that corruption is detected (C5 in `docs/reference/guarantees.md`).
+//!
+//! Also has `Directory::check`, which asserts that the directory's derived data is consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 

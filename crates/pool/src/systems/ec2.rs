@@ -186,7 +186,8 @@ const CONSISTENCY_DELAY_MS: u64 = 5 * 60_000;
 const GLOBAL_OPTIONS: [&str; 4] = ["--region", "--profile", "--endpoint-url", "--ca-bundle"];
 
 /// Returns the script that an instance runs on first boot. The script always ends with a shutdown,
-/// and EC2 then terminates the instance.
+/// and EC2 then terminates the instance. A watchdog also shuts the instance down if the worker has
+/// not fetched its credentials within `INSTANCE_START_MS`.
 fn user_data(settings: &Ec2Settings, submission: &JobSubmission<'_>) -> String {
     let (url, name) = (quote(&settings.program_url), &submission.files.name);
     format!(
@@ -230,7 +231,8 @@ END-{name}
     )
 }
 
-/// Returns whether spot instances are requested, or might be through the user's options.
+/// Returns whether the pool's instances may be spot instances. Besides the pool's own setting, the
+/// user's `aws` options or launch template can request them.
 fn may_be_spot(settings: &Ec2Settings, definition: &Definition) -> bool {
     settings.is_spot || definition.has_option(&["--instance-market-options", "--launch-template"])
 }

@@ -159,6 +159,7 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
         .memory_mib()
         .map(|memory| memory + WORKER_ADDRESS_SPACE_MIB);
     let memory = memory.map(|memory| format!("h_vmem={}M", memory.div_ceil(cores.into())));
+    // Exclude each host by both its short and its fully qualified name.
     let names = submission.excluded.iter();
     let names: Vec<String> = names.map(|name| format!("{name}|{name}.*")).collect();
     let excluded = (!names.is_empty()).then(|| format!("hostname=!({})", names.join("|")));
@@ -197,6 +198,7 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
         let mut requests = field("category")?.split([' ', ',']);
         requests.find_map(|entry| entry.strip_prefix(name))
     };
+    // Parses a number with an optional binary unit, such as `1.5G`.
     let amount = |text: &str| {
         let unit = text.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
         let number: f64 = text.strip_suffix(unit)?.parse().ok()?;
@@ -212,8 +214,9 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
         "46" | "47" => Some(Memory),
         "37" if is_near_limit("ru_wallclock", "h_rt=") == Some(true) => Some(TimeLimit),
         "37" if is_near_limit("maxvmem", "h_vmem=") == Some(true) => Some(Memory),
-        // The job was not near a limit that it requested, so it must have hit one of the queue's
-        // defaults. If the job requested a time limit, that leaves memory.
+        // The job was not near any limit that it requested, so it must have hit a default limit of
+        // the queue. A job that requested its own time limit can only have hit the default memory
+        // limit.
         "37" if request("h_rt=").is_some() => Some(Memory),
         "37" => Some(TimeLimit),
         _ => None,

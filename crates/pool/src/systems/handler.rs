@@ -1,4 +1,5 @@
-//! The trait that each batch system implements.
+//! The trait that each batch system implements, so that a pool can submit, list and cancel the jobs
+//! that run its workers.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ pub trait Handler {
     /// Returns the batch system's name on the command line.
     fn name(&self) -> &'static str;
 
-    /// Returns the commands that submit a job. The last one prints the job's ID.
+    /// Returns the commands that submit a job. The last command prints the job's ID. `version`
+    /// identifies the `muster` executable, for systems that copy it to the job's host.
     fn submit(&self, submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine>;
 
     /// Returns the commands that list the jobs of a pool.
@@ -36,6 +38,7 @@ pub trait Handler {
     ) -> Result<Vec<ListedJob>, String>;
 
     /// Returns the commands that cancel jobs: gracefully, or immediately if `at_once` is set.
+    /// `jobs` pairs each job's name with the job.
     fn cancel(
         &self,
         definition: &Definition,
@@ -84,7 +87,7 @@ pub trait Handler {
     }
 
     /// Returns the submit options that users may not pass because the pool would lose track of its
-    /// jobs, each with a reason.
+    /// jobs. Each entry is a list of option names and the reason to show to the user.
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
         &[]
     }
@@ -196,8 +199,9 @@ pub struct Signs {
     pub outage_texts: &'static [&'static str],
 }
 
-/// Finds the job id in a submit command's output, to which site wrappers may add lines. Returns
-/// `None` if it is ambiguous, so that the next listing supplies the id.
+/// Finds the job ID in a submit command's output, to which a site's wrapper scripts may add lines.
+/// Returns `None` if the output has several different IDs. The pool then learns the ID from the
+/// next listing.
 pub(super) fn find_unique_job_id(
     stdout: &str,
     parse_line: fn(&str) -> Option<JobId>,

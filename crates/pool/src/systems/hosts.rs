@@ -1,7 +1,8 @@
 //! Starts workers without a batch system, either locally or on other hosts over SSH.
 //!
-//! Each worker runs in its own session, so it outlives the connection. The pool finds it by name in
-//! the host's process list.
+//! Each worker runs in its own session (`setsid`), so it outlives the SSH connection. A job is
+//! simply the worker's process, which the pool finds by its `--name` argument in the host's process
+//! list.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,8 @@ impl Handler for Hosts {
     fn submit(&self, submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine> {
         let (definition, name) = (submission.definition, &submission.files.name);
         let host = submission.job.host.as_deref().unwrap_or("localhost");
+        // Start the job script in the background and print its process id. `$s` is `setsid` and
+        // `$r` is a `systemd-run` prefix. Either may be empty.
         let start = format!(
             "s=$(command -v setsid)\n$s $r sh ./script --name={name} < /dev/null > output 2>&1 &\necho \"$!\"\n"
         );
@@ -100,7 +103,8 @@ impl Handler for Hosts {
                 Some((name, process.parse::<u32>().ok()?))
             });
             if let Some((name, process)) = found {
-                // Keep the lowest process id, which is taken to be the parent of the others.
+                // Several processes may have the job's name. Keep the lowest process id, assuming
+                // that this process is the parent of the others.
                 let lowest_pid = jobs.entry(name).or_insert(process);
                 *lowest_pid = process.min(*lowest_pid);
             }

@@ -75,6 +75,7 @@ impl Handler for HtCondor {
             let mut parts = line.trim().splitn(4, ' ');
             let (name, id, state) = (parts.next()?, parts.next()?, parts.next()?);
             let reason = parts.next().unwrap_or_default();
+            // `state` is HTCondor's numeric `JobStatus`.
             let (listed, label) = match state {
                 "1" => (ListedState::Waiting, "idle"),
                 "5" if HELD_ON_PURPOSE.iter().any(|text| reason.contains(text)) => {
@@ -177,6 +178,7 @@ impl Handler for HtCondor {
     }
 
     fn listed_end_cause(&self, job: &Job) -> Option<JobEndCause> {
+        // HTCondor calls a queued job "idle". A job that ran and is queued again was preempted.
         if job.has_connected && job.reason == "idle" {
             return Some(Preempted);
         }
@@ -244,8 +246,8 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
     CommandLine::new(args)
 }
 
-/// Parses the cluster id from the output of `condor_submit -terse`, which has the form `FIRST -
-/// LAST`.
+/// Parses the job id (`ClusterId` in HTCondor) from the output of `condor_submit -terse`, for
+/// example `42` from `42.0 - 42.0`.
 fn job_id(line: &str) -> Option<JobId> {
     let first = line.split_once(" - ").map_or(line, |(first, _)| first);
     let number = first.strip_suffix(".0").unwrap_or(first);

@@ -13,7 +13,7 @@ pub struct JobShape {
     pub(crate) fixes_memory: bool,
     pub(crate) fixes_gpus: bool,
     pub(crate) fixes_time: bool,
-    /// The minimum number of cores per node under these options, if known.
+    /// The minimum number of cores per node that the user's submit options request, if known.
     pub(crate) cores: Option<u32>,
     pub(crate) gpus: Option<u32>,
     /// Number of Slurm tasks per node. The job's core count is a multiple of this.

@@ -1,4 +1,5 @@
-//! Interprets the options that the user passes to the batch system's submit command.
+//! Interprets the **submit options**: the arguments after `--` that a pool passes on to the batch
+//! system's submit command, such as `sbatch` or `qsub`.
 
 use super::JobShape;
 use crate::{BatchSystem, Definition};
@@ -8,6 +9,8 @@ impl Definition {
     /// request. If so, returns the pool option that is too large: `--cores` or `--gpus`.
     pub fn oversized_option(&self) -> Option<&'static str> {
         let user_shape = self.system.job_shape(self);
+        // PBS chunks (per-node requests such as `select=2:ncpus=4`) without a GPU count request
+        // zero GPUs.
         let gpus = user_shape.gpus.or(self.given_chunks().map(|_| 0));
         if user_shape.fixes_cores
             && user_shape
@@ -69,6 +72,7 @@ impl Definition {
                 let prefix = arg.split('=').next().unwrap_or_default();
                 prefix.len() > "--".len() && name.starts_with(prefix)
             } else {
+                // Skip leading short flags that take no value, such as the `H` in `-Ha`.
                 let flags = arg.strip_prefix('-').unwrap_or_default();
                 flags
                     .trim_start_matches(['H', 'O', 's', 'v'])

@@ -48,7 +48,8 @@ impl Handler for Pbs {
         true
     }
 
-    /// Treats a job limit as success, because it does not mean that the options are invalid.
+    /// Treats the error that the user has too many jobs as success, because that error does not
+    /// mean that the options are invalid.
     fn is_trial_success(&self, message: &str) -> bool {
         crate::BatchSystem::is_job_limit(message)
     }
@@ -255,6 +256,7 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
     } else {
         node.memory_bytes >> 20
     };
+    // The name, amount per node and unit of each resource.
     let amounts = [
         (
             "ncpus=",
@@ -270,6 +272,7 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
         .filter(|(name, amount, _)| *amount > 0 && !is_given(name));
     let (nodes, mut resources) = (u64::from(definition.workers_per_job()), Vec::new());
     if definition.given_chunks().is_none() {
+        // The user's options rule out `select`, so request totals for the whole job.
         if CHUNK_RESOURCES.split(' ').any(is_given) {
             return unspecified
                 .map(|(name, amount, unit)| format!("{name}{}{unit}", amount * nodes))

@@ -50,6 +50,7 @@ impl Definition {
     /// Returns the number of nodes that the PBS options request, if it is more than one.
     pub fn nodes_in_options(&self) -> Option<u32> {
         let place = self.pbs_resource("place=").unwrap_or_default();
+        // `place=pack` puts all chunks on one host.
         let is_packed = place.split(':').any(|part| part == "pack");
         Some(self.given_chunks()?.count).filter(|count| *count > 1 && !is_packed)
     }

@@ -33,7 +33,8 @@ impl HostAllocation {
         let record = stdout
             .split("Job Id: ")
             .find(|record| record.split(['.', '\n']).next() == number)?;
-        // Both attributes have an entry for each chunk: `n1/0*2+n2/0` and `(n1:ncpus=2)+(n2:ncpus=1)`.
+        // `exec_host` and `exec_vnode` both have one entry for each chunk, for example
+        // `n1/0*2+n2/0` and `(n1:ncpus=2)+(n2:ncpus=1)`.
         let hosts = attribute(record, "exec_host")?
             .split('+')
             .filter_map(|chunk| chunk.split_once('/'));
@@ -91,6 +92,8 @@ impl HostAllocation {
         }
     }
 
+    /// Adds one chunk's resources. `slots` comes from `exec_host`, for example `0*2`, and `chunk`
+    /// from `exec_vnode`, for example `n1:ncpus=2`.
     fn add_chunk(&mut self, slots: &str, chunk: &str) {
         if chunk.is_empty() {
             // Torque has no `exec_vnode`, so take the core count from `exec_host`.

@@ -59,6 +59,7 @@ impl Handler for Slurm {
                 .filter_map(|job| job.cluster.as_deref())
                 .map(Some),
         );
+        // `None` stands for the local cluster.
         if configured.is_empty()
             && (jobs.is_empty() || jobs.values().any(|job| job.cluster.is_none()))
         {
@@ -89,6 +90,7 @@ impl Handler for Slurm {
         stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
         let job = |line: &str| {
+            // The columns are id, state, name, reason, number of CPUs and run time.
             let mut parts = line.trim().split('|');
             let (id, state) = (parts.next()?, parts.next()?);
             let (name, reason) = (parts.next()?, parts.next()?);
@@ -179,6 +181,8 @@ impl Handler for Slurm {
 
     fn script_start(&self, definition: &Definition, files: &JobFiles) -> String {
         let script = quote(&format!("{}/script", files.directory));
+        // Slurm starts the script without arguments. The script then reruns itself on each node
+        // with the argument `--node`.
         let launch = |nodes| {
             format!(
                 "[ $# -gt 0 ] || exec /bin/sh -c {} srun {nodes} /bin/sh {script} --node\n",
@@ -346,8 +350,9 @@ fn parse_state(state: &str, reason: &str) -> ListedState {
     }
 }
 
-/// Returns the command that signals a running job's workers or cancels the whole job. Passes the
-/// listed name, so that Slurm ignores the command if the id has been reused.
+/// Returns the command that signals a running job's workers or cancels the whole job. The command
+/// includes the job's name from the last listing, so that Slurm ignores it if another job has
+/// reused the id.
 fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLine> {
     let mut line = CommandLine::new(["scancel"]);
     line.words

@@ -1,7 +1,8 @@
 //! Parses the options that determine a Slurm job's size. Used by pools and by Muster's `sbatch`
 //! emulation.
 
-/// The size options of a job. An option that was not given is `None`.
+/// The size options of a job. Each field is named after its `sbatch` option, and is `None` if the
+/// option was not given. A "task" here is a Slurm task (one process of the job), not a Muster task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlurmSize {
     pub ntasks: Option<u32>,
@@ -199,6 +200,7 @@ fn find_option(argument: &str) -> Option<(SizeOption, Option<&str>)> {
             options.find(|option| option.names.iter().any(|known| known.starts_with(name)))?;
         return Some((*option, value));
     }
+    // Skip leading short flags that take no value.
     let letters = argument
         .strip_prefix('-')?
         .trim_start_matches(['H', 'O', 's', 'v']);

@@ -1,4 +1,8 @@
-//! Supports other batch systems through command templates that users write.
+//! Supports batch systems that Muster does not know. The user supplies three shell commands that
+//! submit, list and cancel jobs, with placeholders such as `{script}` and `{id}`.
+//!
+//! The output format of these commands is unknown, so parsing is heuristic. A job has a *number*
+//! and a *name*, both chosen by the pool, and an *id*, chosen by the batch system.
 
 use std::collections::BTreeMap;
 
@@ -86,6 +90,7 @@ impl Handler for Templates {
         stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
         let is_separator = |c: char| c.is_whitespace() || ",;|<>\"'()[]".contains(c);
+        // Each word of the output, with the line that contains it.
         let words: Vec<(&str, &str)> = stdout
             .lines()
             .flat_map(|line| line.split(is_separator).map(move |word| (word, line)))
@@ -101,6 +106,8 @@ impl Handler for Templates {
         };
         let by_name = words.iter().filter_map(|(word, line)| {
             let number = definition.job_number(word)?;
+            // Distrust the stored id if it appears only on lines other than the one with the job's
+            // name.
             let belongs_to_other_job = |id: &String| {
                 let lines = lines_with(id);
                 !lines.is_empty() && !lines.contains(line)

@@ -119,6 +119,7 @@ impl ChaosRun {
     }
 
     fn run(&mut self) -> Result<CatalogChaosReport, String> {
+        // All phases last longer if the hosts are far apart.
         let second = SECOND * self.world.geography.slowness();
         let formation_deadline = self.world.now + 20 * second;
         self.run_until(formation_deadline, |run| {
@@ -276,6 +277,7 @@ impl ChaosRun {
     /// Kills all replicas, or all but one, at the same instant. Every acknowledged write must
     /// survive on their disks.
     fn kill_majority(&mut self) {
+        // Half of the time, this index is out of range and no host is spared.
         let spared = self.rng.below(2 * self.world.hosts.len() as u64) as usize;
         for host in (0..self.world.hosts.len()).filter(|host| *host != spared) {
             self.report.crashes += 1;
@@ -284,9 +286,11 @@ impl ChaosRun {
         }
     }
 
+    /// Cuts `host` off from one other host or from all others, for a random time.
     fn partition_host(&mut self, host: usize, hosts: u64) {
         self.report.cuts += 1;
         let until = self.world.now + self.rng.between(300, 6_000) * 1_000;
+        // `directions` is 0 to cut incoming traffic, 1 to cut outgoing traffic, and 2 to cut both.
         let (directions, is_single_link) = (self.rng.below(3), self.rng.permille(300));
         let single_peer = self.rng.below(hosts) as usize;
         for other in (0..hosts as usize)

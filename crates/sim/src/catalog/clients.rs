@@ -1,6 +1,9 @@
 //! Simulated catalog clients. They read and write settings, follow redirects to the leader, and
-//! retry each command until they know its result. Every call is recorded for the linearizability
-//! check.
+//! retry each command until they know its result.
+//!
+//! A *call* is one read or write, and may take several *requests* because of retries. Every call is
+//! recorded for the linearizability check. One more client, the *watcher*, follows all changes.
+//! Plain `u64` times are in microseconds.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +25,10 @@ const REQUEST_TIMEOUT: Span = Span::secs(2);
 /// Clients that read, write and watch settings.
 pub struct Clients {
     clients: Vec<Client>,
+    /// The index of the client that sent each unanswered request.
     requests: BTreeMap<RequestId, usize>,
     key_count: u64,
+    /// A counter that gives each write a unique value.
     last_value: u64,
     /// Calls by key.
     pub history: BTreeMap<u64, Vec<Call>>,
@@ -51,6 +56,7 @@ struct Client {
 
 struct PendingCall {
     key: u64,
+    /// The call's position in the history of `key`.
     index: usize,
     operation: Operation,
     begun_at: u64,
@@ -285,7 +291,7 @@ impl Clients {
                     let call = &mut self
                         .history
                         .get_mut(&pending.key)
-                        .expect("calls are noted when they begin")[pending.index];
+                        .expect("a pending call is in its key's history")[pending.index];
                     call.ended = Some((world.event_count, outcome));
                 }
                 false

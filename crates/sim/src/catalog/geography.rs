@@ -55,7 +55,8 @@ impl Geography {
         1 + self.distance_us / 90_000
     }
 
-    /// Returns the only host that a client reaches, if it is behind a firewall.
+    /// Returns the only host that a client can reach, if it is behind a firewall. With firewalls,
+    /// this applies to every second client, and those clients are spread evenly over the hosts.
     pub fn only_host_of(&self, client: usize, hosts: usize) -> Option<usize> {
         (self.has_firewalls && client.is_multiple_of(2)).then_some(client / 2 % hosts)
     }

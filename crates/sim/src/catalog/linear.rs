@@ -91,6 +91,7 @@ struct Search<'a> {
     return_of: Vec<usize>,
     /// A bit set of the calls that are linearized so far.
     ordered: Vec<u64>,
+    /// The combinations of linearized calls and register state that the search has already tried.
     seen: HashSet<(Vec<u64>, RegisterState)>,
 }
 
@@ -122,6 +123,7 @@ impl<'a> Search<'a> {
     fn run(&mut self) -> bool {
         let head = self.events.len();
         let mut state: RegisterState = None;
+        // For each linearized call: the index of its invocation, and the state before the call.
         let mut stack: Vec<(usize, RegisterState)> = Vec::new();
         let mut at = self.next[head];
         loop {
@@ -130,6 +132,8 @@ impl<'a> Search<'a> {
             }
             let (call, is_invocation) = self.events[at];
             if is_invocation {
+                // Try this call as the next one in the order. If that fails, undo it and try a
+                // later call.
                 let (after, outcome) = run(state, self.calls[call].operation);
                 let result_matches = self.calls[call]
                     .ended

@@ -140,6 +140,7 @@ impl CatalogOperator {
         if !outgoing.is_empty() {
             return None;
         }
+        // A host gets a new node id when its disk is wiped. A member whose id no host has is lost.
         let current_ids: BTreeSet<NodeId> = world.hosts.iter().map(|host| host.storage).collect();
         let find_lost = |nodes: &[NodeId]| {
             nodes

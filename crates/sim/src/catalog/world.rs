@@ -28,7 +28,8 @@ pub struct ReplicaHost {
     /// The node ID of the host's storage. A wiped disk gets a new ID.
     pub storage: NodeId,
     pub identity: Peer,
-    /// The incarnation of the host's process.
+    /// A counter that increases whenever the host's process starts or is killed. Events carry this
+    /// number, so that events meant for an earlier process are ignored.
     pub boot: u64,
     /// The virtual time at which the host's pause ends, in microseconds.
     pub paused_until: u64,
@@ -40,7 +41,7 @@ pub struct ReplicaHost {
     last_durable_record: u64,
     is_syncing: bool,
     is_rewriting: bool,
-    /// Messages that are held back until the given record is durable.
+    /// Messages that are held back until a record is durable, as `(record, receiver, message)`.
     gated_messages: Vec<(Lsn, NodeId, Message)>,
     tick_at: Option<u64>,
     linked_hosts: BTreeSet<usize>,
@@ -75,11 +76,13 @@ pub struct CatalogWorld {
     pub due_clients: Vec<u64>,
     /// The number of events processed. Serves as the logical clock for call histories.
     pub event_count: u64,
+    /// Scheduled events by `(time, sequence number)`.
     events: BTreeMap<(u64, u64), CatalogEvent>,
     last_number: u64,
-    /// The latest scheduled arrival of each direction, to keep messages in order.
+    /// The latest scheduled arrival time for each `(sender, receiver)`, to keep messages in order.
     last_arrival: BTreeMap<(usize, usize), u64>,
     leader_of_term: BTreeMap<u64, NodeId>,
+    /// The first state hash that any replica reported at each log index.
     hash_after_entry: BTreeMap<u64, u64>,
     first_membership: Membership,
     seed: u64,
@@ -264,7 +267,7 @@ impl CatalogWorld {
                 boot,
                 planned_at,
             } => {
-                // Ignore this tick if an earlier one has replaced it.
+                // Ignore this tick if the process has restarted, or if the tick was rescheduled.
                 if self.hosts[host].boot == boot && self.hosts[host].tick_at == Some(planned_at) {
                     self.hosts[host].tick_at = None;
                     self.handle_input(host, ReplicaInput::Tick);

@@ -36,7 +36,8 @@ pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
                 UserAction::Update(Box::new(request)),
             ));
         }
-        // Release all holds after the last fault, because a restored backup may bring holds back.
+        // Release all held tasks. Do this after the last fault, because restoring a master from a
+        // backup may put released tasks on hold again.
         let release = UpdateTasks {
             ranges: vec![(TaskId(1), TaskId(u64::MAX))],
             hold: Some(false),

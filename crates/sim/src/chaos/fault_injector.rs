@@ -190,8 +190,9 @@ impl FaultInjector {
         let siblings: Vec<(ActorId, ActorId)> = siblings.take(SIBLINGS_MAX).collect();
         if !siblings.is_empty() {
             let (one, other) = *self.rng.pick(&siblings);
-            // Never copy the last worker's name, because generated tasks may exclude that name.
-            // They would then also exclude the renamed worker, and might have no worker left.
+            // Never copy the name of the world's last worker, because generated tasks may refuse to
+            // run on a worker of that name. Such tasks would then also refuse the renamed worker,
+            // and might have no worker left.
             let is_later =
                 |actor: ActorId| actor > other && world.identity(actor).role == Role::Worker;
             if world.actors().any(is_later) {
@@ -210,9 +211,9 @@ impl FaultInjector {
         (child, *self.rng.pick(world.parents(child)))
     }
 
-    /// Makes a long attempt reappear after it has been replaced. Picks a worker that runs a long
-    /// attempt, and disconnects the worker or its foreman for slightly longer than the default
-    /// grace period.
+    /// Provokes two concurrent attempts of one task. Disconnects a worker that runs a long attempt,
+    /// or that worker's foreman, for slightly longer than the default grace period. The task is
+    /// then started elsewhere, and the first attempt is still running when the link returns.
     fn cut_long_run<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (now, duration) = (world.now(), Span::millis(self.rng.between(19_000, 26_000)));
         let is_long = |run: &SimulatedRun| {

@@ -18,7 +18,8 @@ pub enum FaultKind {
     DiskLoss,
     /// No packets pass between two processes for a while, in one direction or both.
     Partition,
-    /// A worker with a long attempt is cut off from its master until the attempt has been replaced.
+    /// A worker that runs a long attempt is cut off from its master until the task has been started
+    /// again elsewhere.
     CutLongRun,
     /// A link is cut and healed repeatedly.
     FlappingLink,
@@ -144,6 +145,7 @@ pub struct FaultPlan {
 impl FaultPlan {
     /// Draws the faults of one seed.
     pub fn draw(rng: &mut Rng, allowed: &AllowedFaults) -> FaultPlan {
+        // Returns `healthy` or, for some seeds if degradation is allowed, one of `choices`.
         let mut pick = |quality: Quality, healthy: u64, choices: &[u64]| match quality {
             Quality::Degraded if rng.permille(FAULT_USED_PERMILLE) => *rng.pick(choices),
             Quality::Degraded | Quality::Good => healthy,

@@ -1,9 +1,11 @@
 //! Steers the chaos test generator towards exercising one pair of product features together.
 //!
-//! Two independent features rarely take effect on the same task by chance. In the `pairs` profile,
-//! each seed therefore focuses on one pair. The generator uses rejection sampling: it repeats its
-//! ordinary random draws until they favour both features (make them likely to occur). It thus
-//! produces nothing that the `default` profile could not produce.
+//! Two independent features, such as checkpoints and GPU sharing, rarely affect the same task by
+//! chance. In the `pairs` profile, each seed therefore focuses on one pair. A random value
+//! *favours* a feature if it makes that feature likely to be used.
+//!
+//! The generator repeats its ordinary random draws until they favour both features (rejection
+//! sampling). Every generated test could thus also come from the `default` profile.
 
 #![allow(
     clippy::wildcard_enum_match_arm,

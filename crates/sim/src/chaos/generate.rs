@@ -235,7 +235,7 @@ impl TopologyBuilder {
     }
 
     /// Adds at least one worker to every master and foreman, so that every task can run. Each
-    /// master's first worker has the `LICENCE` feature that some tasks require.
+    /// master's first worker advertises `LICENCE`, a worker label that some tasks require.
     fn add_workers(&mut self, rng: &mut Rng, profile: &Profile) {
         let parents: Vec<ActorId> = self.masters.iter().chain(&self.foremen).copied().collect();
         let extra_workers = rng.between(0, profile.workers_max);
@@ -252,6 +252,7 @@ impl TopologyBuilder {
                 memory_bytes: rng.between(2, 8) << 30,
                 disk_bytes: 100 << 30,
             };
+            // Every worker supports CPU microarchitecture level 2, and some also support level 3.
             let mut features: BTreeSet<String> = (2..=rng.between(2, 3))
                 .map(|level| format!("{PROCESSOR}{level}"))
                 .collect();
@@ -259,6 +260,7 @@ impl TopologyBuilder {
                 features.insert(LICENCE.to_owned());
             }
             let worker = self.add_worker(rng, parent, shape, features);
+            // Every third worker lacks the program that some tasks need.
             if worker.0 % 3 == 2 {
                 self.actors_by_role.lacking_program.insert(worker);
             }
@@ -330,6 +332,7 @@ fn site_of(actor: usize) -> String {
     format!("site{}", actor % 3)
 }
 
+/// Draws how long a parent waits for a disconnected site: a default, and an override for `site1`.
 fn draw_site_grace(rng: &mut Rng) -> SiteGrace {
     let mut draw = || {
         rng.permille(250)

@@ -26,10 +26,11 @@ pub struct Operator {
     rng: Rng,
     mean_interval: Span,
     next_action_at: Time,
-    /// Processes that have received SIGTERM, with their incarnation and the time of their SIGKILL.
+    /// Processes that have received SIGTERM. The value is the process's incarnation (its start
+    /// count) and the time at which it gets SIGKILL.
     terminating: BTreeMap<ActorId, (u32, Time)>,
     next_poll_at: Time,
-    /// Restricted sites, and when their rules are lifted.
+    /// The foremen whose site rules are restricted, and when each restriction is lifted.
     restricted: BTreeMap<ActorId, Time>,
     backups: BTreeMap<ActorId, Backup>,
     /// Whether the generated site rules include budgets.
@@ -161,6 +162,7 @@ impl Operator {
         let RoleConfig::Master { settings, seed, .. } = world.role_config_mut(master) else {
             return;
         };
+        // `location` identifies the master's directory, and grows by one with each restore.
         if settings.location >= RESTORES_MAX {
             return;
         }

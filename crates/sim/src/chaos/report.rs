@@ -14,7 +14,7 @@ pub struct ChaosReport {
     pub seeds: u64,
     /// The seeds that broke a guarantee.
     pub failures: Vec<FailedSeed>,
-    /// The smallest share that any master received while contending for a foreman.
+    /// The worst fairness measured while several masters competed for one foreman's workers.
     #[serde(skip)]
     pub share: Option<SmallestShare>,
     /// Total number of simulated events.

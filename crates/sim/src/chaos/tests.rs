@@ -29,7 +29,8 @@ fn t1_the_same_seed_gives_the_same_events() {
     assert_ne!(hash(0), hash(1));
 }
 
-/// For each feature pair that is not yet covered, runs seeds that are biased towards the pair.
+/// Every pair of product features, such as checkpoints and retries, must be exercised together. For
+/// each pair that is not yet covered, runs seeds that are steered (biased) towards the pair.
 ///
 /// Normally both features must affect the same task. If one of them is rare, it is enough that both
 /// occur in the same simulation. `cargo xtask soak` makes no such exception.
@@ -160,8 +161,8 @@ fn failure_report_ends_with_the_command_to_reproduce_it() {
     );
 }
 
-/// The threshold is low because the masters contend for only a few task durations, so their shares
-/// can be far from even.
+/// Each master must get over 30% of its fair share. The threshold is low because the masters
+/// contend for only a few task durations, so their shares can be far from even.
 #[test]
 fn q1_masters_that_share_a_foreman_starve_no_one() {
     let fair = Profile::named("fair").expect("the profile exists");
@@ -215,7 +216,7 @@ fn describe_first_failure(report: &ChaosReport) -> String {
 /// - a task that waits for space behind a long run
 #[test]
 fn regression_seeds_pass() {
-    let profile = super::Profile::named("default").expect("a profile");
+    let profile = super::Profile::named("default").expect("the default profile exists");
     for seed in [
         57, 431, 1_345, 2_457, 2_587, 2_845, 6_087, 6_891, 7_380, 10_009, 15_259, 16_891, 16_915,
     ] {

@@ -1,4 +1,7 @@
 //! Records a readable event transcript for debugging a failed chaos seed.
+//!
+//! The transcript follows a few selected tasks, normally those involved in the failure. Each line
+//! has the virtual time in seconds and an event. Actors (simulated processes) appear as numbers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write;
@@ -83,6 +86,8 @@ impl Transcript {
             self.actors.extend(endpoints);
             return Some(format!("{kind:?} {}", attempts.join(", ")));
         }
+        // An inventory lists the attempts that a child still has, so it also matters when it lacks
+        // the selected tasks.
         let Frame::Inventory(inventory) = frame else {
             return None;
         };

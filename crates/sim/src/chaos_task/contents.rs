@@ -69,12 +69,14 @@ pub struct WrittenFiles {
     pub steps: u64,
     /// The hash of the command, the environment and the inputs.
     invocation_hash: u64,
-    /// Whether the task has deleted an input, which it does in its first step.
+    /// Whether the task has deleted an input, which it does in its first step. Later steps mix this
+    /// flag into their output, so a checkpoint that forgets the deletion changes the result.
     has_deleted_input: bool,
     /// An input that the task copies unchanged to its first site output (an output that stays at
     /// the site), like a filter that finds nothing to remove.
     copied_input: Option<FileRef>,
     files: Vec<(ReturnedFile, ReturnWhen)>,
+    /// The running hash that represents standard output.
     stdout: u64,
 }
 
@@ -214,7 +216,8 @@ pub fn site_data(path: &RelPath) -> FileRef {
 /// The name of the object store that all sites offer.
 pub const BUCKET: &str = "bucket";
 
-/// Returns a key for a storage location that is the same at all sites that can reach it.
+/// Returns a key that identifies a storage location across sites. All sites share `BUCKET`, so its
+/// keys omit the site.
 pub fn storage_key(place: &muster_proto::task::DataPlace) -> muster_proto::task::DataPlace {
     let mut key = place.clone();
     if place.storage() == BUCKET {
@@ -260,6 +263,8 @@ fn choose_copied_input(run: &Invocation<'_>) -> Option<FileRef> {
         .iter()
         .filter(|(name, _)| is_filter && name.as_str() != SITE_DATA);
     files
+        // A file that a task produced has a small step count, so it sorts first. Other digests are
+        // random.
         .min_by_key(|(name, file)| (decode(*file).1 > u64::from(u8::MAX), name, file.digest))
         .map(|(_, file)| *file)
 }

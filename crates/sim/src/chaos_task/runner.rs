@@ -1,7 +1,9 @@
-//! Computes the result of an attempt at a chaos task, following the rules of the real task runner.
+//! Computes the result of a run (one attempt) of a `ChaosTask`, the simulated program of the chaos
+//! tests. Follows the rules of the real task runner.
 //!
-//! An attempt that was asked to exit is never reported as done. It leaves a checkpoint only if it
-//! made progress and exited without SIGKILL.
+//! The program works in equally long steps, and can resume from a checkpoint. A run that was asked
+//! to exit is never reported as done. Such a run leaves a checkpoint only if it made progress and
+//! exited without SIGKILL.
 
 use muster_proto::Span;
 use muster_proto::outcome::{
@@ -124,6 +126,7 @@ fn natural_exit(
     if task.quirk == Quirk::NeedsLateProcessor && run.processor_level < LATE_PROCESSOR {
         return fail_early(Failure::Signal(SIGILL));
     }
+    // The task runs out of memory if its limit is too low. A limit of 0 means no limit.
     if (1..task.memory_bytes).contains(&limit) {
         return fail_early(Failure::Exhausted {
             resource: Resource::Memory,
@@ -175,6 +178,7 @@ fn exit_after_signal(
 ) -> Exit {
     let (wall, steps) = match on_signal {
         OnSignal::Exits => (signal_time + Span(1), resumed_steps),
+        // Saving the completed steps takes a quarter of the grace period.
         OnSignal::Saves => (
             signal_time + Span(run.grace.0 / 4 + 1),
             resumed_steps + signal_time.0 / step_time.0,

@@ -2,7 +2,12 @@
 //! unneeded files, because their total size must stay within the cache limit.
 //!
 //! A lease is a task that was assigned to a foreman or worker. A task is "leased ahead" if it is
-//! assigned before its predecessors have ended. An actor is a simulated process.
+//! assigned before its predecessors have ended. An actor is a simulated process; in the maps below,
+//! the first `ActorId` is the foreman or worker that holds the files.
+//!
+//! The checker only observes events, so it cannot always tell whether a lease still exists. For
+//! example, a worker may or may not have dropped a recalled task. Such a lease is *uncertain*: its
+//! inputs may be either kept or deleted.
 //!
 //! The simulator itself checks that a file is fetched once, however many tasks wait for it.
 
@@ -41,9 +46,8 @@ pub struct CacheChecker {
     /// A foreman's previous lease for a task, kept here after a later attempt of the task was
     /// assigned.
     replaced_leases: BTreeMap<(ActorId, TaskKey), Lease>,
-    /// Pairs of a foreman and a task, where a child has told the foreman after a reconnect that the
-    /// task is still running. The foreman may keep (adopt) that attempt, and refuse a new lease for
-    /// the task.
+    /// `(foreman, task)` for each task that a reconnecting child has reported as still running. The
+    /// foreman may keep (adopt) the running attempt. It would then refuse a new lease for the task.
     reported_running: BTreeSet<(ActorId, TaskKey)>,
     /// The attempts assigned to each foreman.
     assigned_attempts: BTreeSet<(ActorId, AttemptId)>,

@@ -18,7 +18,7 @@ pub struct CapacityChecker {
     running: BTreeMap<ActorId, BTreeMap<AttemptId, Occupied>>,
 }
 
-/// The resources that a run requested, and the GPUs assigned to it.
+/// The resources that a running attempt requested, and the indices of the GPUs assigned to it.
 #[derive(Debug)]
 struct Occupied {
     request: Request,
@@ -67,10 +67,11 @@ impl CapacityChecker {
         }
     }
 
-    /// Describes how a worker's runs exceed its resources, if they do.
+    /// Describes how a worker's running attempts exceed its resources, if they do.
     fn find_excess(&self, worker: ActorId) -> Option<String> {
         let shape = self.shapes.get(&worker)?;
         let (mut total, mut counted) = (Resources::default(), Counted::NONE);
+        // Thousandths in use, by GPU index. GPUs are counted separately because runs can share one.
         let mut gpu_use: BTreeMap<u32, u32> = BTreeMap::new();
         for Occupied { request, gpus } in self.running.get(&worker)?.values() {
             if gpus.len() != request.resources.gpus as usize {

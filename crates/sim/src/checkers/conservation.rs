@@ -1,4 +1,7 @@
 //! Checks that a master's task counts add up and include every accepted task.
+//!
+//! Each submitted task is waiting, leased to a foreman or worker, or *accounted*, which means that
+//! it has a final outcome. Each outcome is either delivered to its user or undelivered.
 
 use muster_proto::wire::{Frame, TaskCounts};
 

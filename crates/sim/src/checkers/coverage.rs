@@ -1,4 +1,6 @@
-//! Tracks which task features and operator actions the chaos tests have covered.
+//! Tracks which product features the chaos tests have exercised, alone and in pairs. For example,
+//! `Checkpoint+Cancel` is covered once a task has both resumed from a checkpoint and been
+//! cancelled.
 
 use std::fmt;
 

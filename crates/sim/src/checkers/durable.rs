@@ -77,6 +77,7 @@ impl DurabilityChecker {
         }
     }
 
+    /// Tracks a record that has become durable in a foreman's journal (its spool).
     fn track_spool_record(&mut self, foreman: ActorId, record: &[u8]) {
         match SpoolEvent::decode(record) {
             Ok(SpoolEvent::Spooled(results)) => self
@@ -99,6 +100,8 @@ impl DurabilityChecker {
         }
     }
 
+    /// Checks that a master reports only tasks and outcomes that are in `facts.book`, and therefore
+    /// durable.
     fn check_frame(
         &self,
         facts: Facts<'_>,
@@ -159,6 +162,8 @@ impl DurabilityChecker {
                 attempt_no: *attempt_no,
             };
             let reported = self.reported_checkpoints.get(&(foreman, child, attempt));
+            // A foreman may also acknowledge an interrupted attempt, once its durable checkpoint is
+            // at least as advanced as the reported one.
             let is_saved =
                 reported.is_some() && reported <= self.durable_checkpoints.get(&(foreman, attempt));
             if !is_saved && !self.durable_results.contains(&(foreman, attempt)) {

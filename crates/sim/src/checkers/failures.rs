@@ -1,5 +1,8 @@
 //! Checks that the reason reported for each unsuccessful task is justified by events in the
-//! simulation.
+//! simulation. For example, a task may end as cancelled only if a user asked to cancel it.
+//!
+//! The `TaskBook` (`book`) is the checkers' own record of all tasks and outcomes. A *producer* is a
+//! task whose output another task reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +42,7 @@ impl FailureChecker {
         self.cancelled.contains(&key)
     }
 
+    /// Returns whether a site had a valid reason to refuse writing a task's output to `place`.
     fn is_write_refused(
         &self,
         facts: Facts<'_>,
@@ -162,7 +166,7 @@ impl FailureChecker {
             Failure::InputMissing(name) if name.as_str() == SITE_DATA => {
                 facts.book.is_restored(key.master)
             }
-            // Justified if a predecessor's output is gone. A master may accept a task that needs an
+            // Justified if a producer's output is gone. A master may accept a task that needs an
             // old output, and afterwards forget how to recompute that output.
             Failure::InputMissing(_) => {
                 entry
@@ -230,6 +234,8 @@ fn is_prevented(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId
                     ..key
                 })
             });
+            // The dependency is unmet if it needs a failure and the other task succeeded, or the
+            // reverse.
             tasks.any(|task| task.uid() == other)
                 && dependency.kind != DependencyKind::Ended
                 && is_done == (dependency.kind == DependencyKind::Failed)
@@ -242,9 +248,9 @@ fn is_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelPath) ->
     is_dropped(book, TaskKey { task, ..key }, output) || recomputation_failed(book, key, producer)
 }
 
-/// Returns whether an output was deliberately deleted. Either the master evicted it from its cache,
-/// or the output stayed at a site, which keeps it only until the first tasks that read it have
-/// ended.
+/// Returns whether an output was deliberately deleted, which happens in two ways. The master may
+/// evict the output from its cache. Or the output is stored at a site, which deletes it once its
+/// first readers have ended.
 fn is_dropped(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
     let Some(BookedTask {
         outcome:

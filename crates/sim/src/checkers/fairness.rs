@@ -22,6 +22,7 @@ use crate::checkers::{ActorsByRole, Findings};
 pub struct FairnessChecker {
     masters: BTreeMap<ActorId, MasterShare>,
     actors: ActorsByRole,
+    /// The millicores that each running attempt uses.
     running: BTreeMap<AttemptId, u64>,
     counted_until: Time,
     /// How long a waiting master may go without any of its tasks starting.
@@ -32,6 +33,7 @@ pub struct FairnessChecker {
 
 #[derive(Debug, Default)]
 struct MasterShare {
+    /// The number of tasks that the master has accepted.
     acknowledged: u64,
     started: BTreeSet<TaskKey>,
     cores_milli: u64,

@@ -1,5 +1,6 @@
 //! Checks that the catalog keeps its guarantees under random faults, and that the chaos tests
-//! detect every mutant (a deliberately injected bug).
+//! detect every mutant (a deliberately injected bug). A prefix such as `c4_` names a guarantee in
+//! `docs/reference/guarantees.md`.
 
 use super::{FaultMode, run_seed, run_seeds};
 use crate::catalog::conditions::CatalogMutant;

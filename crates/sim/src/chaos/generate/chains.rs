@@ -1,5 +1,9 @@
-//! Generates chains of dependent tasks. A master leases a chain's later steps to a site ahead of
-//! time, so that the site can continue the chain without the master (guarantee F8).
+//! Generates chains of tasks for chaos tests. Each task of a chain, called a *step*, depends on the
+//! previous one.
+//!
+//! Chains test *leasing ahead*: a master hands a chain's later steps to a site before they are
+//! ready, so that the site can continue without the master (F8 in `docs/reference/guarantees.md`).
+//! A *steered* draw is repeated until it suits the features on which the test focuses.
 
 use std::sync::Arc;
 
@@ -114,6 +118,7 @@ fn draw_step_dependencies(
         .then(|| rng.between(previous_step.first, previous_step.last));
     let to_dependency = |(n, task)| {
         let kind = draw_dependency_kind(rng, template, previous_step, n);
+        // An extra dependency without a drawn kind covers the rest of the previous step's tasks.
         let last = if kind.is_none() && n > 0 {
             previous_step.last
         } else {

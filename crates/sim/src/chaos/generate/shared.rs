@@ -17,6 +17,7 @@ use muster_proto::rng::Rng;
 
 impl TopologyBuilder {
     pub(super) fn add_shared_foreman_topology(&mut self, rng: &mut Rng, profile: &Profile) {
+        // Add the masters in two calls, because each call adds at least one and the test needs two.
         let all_but_one_master = Profile {
             masters_max: profile.masters_max - 1,
             ..profile.clone()

@@ -1,4 +1,6 @@
-//! Generates random submits (batches of tasks) for chaos tests.
+//! Generates random submits (batches of tasks) for chaos tests. A submit has a *template* with the
+//! settings common to its tasks. Each task has a *body* with its own settings, and a simulated
+//! *program* (`ChaosTask`) that determines how it behaves.
 //!
 //! Some draws are "steered": repeated until they favour the pair of features that the test focuses
 //! on. An in-place task runs in a shared directory instead of a sandbox.
@@ -34,8 +36,8 @@ use crate::user::UserAction;
 pub(super) struct SubmitContext {
     /// The resources of a worker that can run every task.
     pub largest: Resources,
-    /// A site or host that a submit can safely exclude, because the worker that can run every task
-    /// is not there.
+    /// The name of a site or host that a submit may exclude. The worker that can run every task is
+    /// elsewhere, so the submit can still finish.
     pub excludable: Option<String>,
     pub tasks_max: u64,
     /// A file that is available in a site's data directories.
@@ -246,7 +248,7 @@ pub(super) fn draw_template(
         side_effects: rng.permille(100),
         prefers_bash: number.is_multiple_of(2),
         excluded: Vec::from_iter((context.excludable.clone()).filter(|_| number % 7 == 3)),
-        // Users never set this. It is only set when a batch job ends.
+        // Users never set `time_need`. Muster sets it when a batch job ends.
         time_need: None,
         // Send arbitrary values for `submitter` and `body_needs`, which the master must overwrite.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
@@ -302,7 +304,8 @@ pub(super) fn draw_body(
     let has_sandbox = template.in_place.is_none();
     TaskBody {
         argv: task.to_argv().unwrap_or_default(),
-        // Names collide on purpose: a task's own inputs replace the template's, and outputs of
+        // Input names collide on purpose: the prefix `t` is also used by the template's inputs, and
+        // `o` by outputs of other tasks. A task's own inputs replace the template's, and outputs of
         // other tasks replace both.
         inputs: if has_sandbox {
             let prefix = *rng.pick(&["b", "b", "t", "o"]);
@@ -344,11 +347,13 @@ pub(super) fn draw_program(
     let quirk = match rng.below(16) {
         0 => Quirk::NeedsCorrection,
         1 | 2 if template.excluded.is_empty() => Quirk::NeedsLateProcessor,
+        // Decide by the category's last digit, so that one submit in five needs the program.
         _ if template.category.ends_with(['1', '6']) => Quirk::NeedsProgram,
         _ => Quirk::None,
     };
-    // Keep tasks that exclude hosts from running out of memory. The master would choose the retry's
-    // memory from all workers of a site, because it does not know which of them are excluded.
+    // A task that excludes hosts must not run out of memory. The master sizes the retry by all
+    // workers of a site, because it does not know which are excluded. The retry might then fit only
+    // an excluded worker.
     let is_excluding = !template.excluded.is_empty();
     ChaosTask {
         task_uid,

@@ -86,6 +86,7 @@ impl TopologyBuilder {
                 .iter()
                 .filter(|actor| actor.parents.contains(&master))
         };
+        // The master's first worker can run every task.
         let worker = children().find(|child| child.peer.role == Role::Worker);
         let foremen = children().filter(|child| child.peer.role == Role::Foreman);
         let sites: Vec<String> = foremen.map(|foreman| foreman.peer.site.clone()).collect();
@@ -93,6 +94,7 @@ impl TopologyBuilder {
         let last_worker = workers_newest_first
             .map(|(actor, _)| &self.actors[actor.0].peer)
             .next();
+        // Submits may exclude the last worker's site or name, unless the first worker shares it.
         let excludable = last_worker.zip(worker).and_then(|(last_worker, worker)| {
             let site = (last_worker.site != worker.peer.site).then_some(&last_worker.site);
             let host = (last_worker.name != worker.peer.name).then_some(&last_worker.name);
@@ -136,7 +138,8 @@ impl TopologyBuilder {
         actions
     }
 
-    /// Draws a drain window for a host or a site, or a request to remove all windows.
+    /// Draws a drain window (a period in which a host or site gets no tasks), or a request to
+    /// remove all windows.
     fn draw_drain(&self, rng: &mut Rng, at: Time) -> Drains {
         let master = MasterId(0);
         if rng.permille(200) {

@@ -1,5 +1,8 @@
-//! Tests task updates, holds, core time accounting (the ledger), budgets and failure limits against
-//! the simulator's independent record of all attempts.
+//! Tests the controls that users and site operators have over tasks: updates, holds, core time
+//! accounting (the ledger), core time budgets and failure limits.
+//!
+//! Each test simulates one workload and checks it against `world.observer.0`, the simulator's own
+//! list of all runs. A run is one attempt of a task on a worker.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,6 +36,7 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
         let mut generated = generate_workload(seed, |template| {
             template.policy.wall_max = Some(Span::secs(100))
         });
+        // Hold all tasks, change their settings at 85 s, and then release them.
         let (hold_s, release_s) = (50 + seed, 90 + 9 * seed);
         let changes = TaskChanges {
             time_limit: Some(Some(Span::secs(100_000))),
@@ -150,6 +154,7 @@ fn budget_holds_during_master_outage_and_after_foreman_restart() {
             .0
             .iter()
             .filter(|run| roles.parents[run.worker.0] == [foreman]);
+        // The site must use up its budget, but start no run after that (within one percent).
         let last_start = runs.clone().map(|run| run.spec.started).max().unwrap();
         assert!(
             core_seconds(runs.clone(), last_start) < limit as f64 * 1.01,
@@ -167,6 +172,7 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
     let mut later_starts = 0;
     for seed in 0..SEEDS {
         let generated = generate_workload(seed, |template| {
+            // Every task needs at least 40 s, so every run fails at this time limit.
             template.policy.wall_max = Some(Span::secs(19));
             template.failure_limit = Some(FailureLimit {
                 command: 1,

@@ -1,5 +1,9 @@
-//! Mutation tests for the chaos checkers. Each test injects one deliberate bug (a mutant), and
-//! asserts that an expected checker detects it within a given number of seeds.
+//! Mutation tests for the chaos checkers. Each test injects one deliberate bug (a mutant) into the
+//! simulator.
+//!
+//! For example, `assert_caught(Mutant::SkipGrace, 400, &["leases"])` asserts that the `leases`
+//! checker detects the bug within 400 seeds. A prefix such as `m13_` names a guarantee in
+//! `docs/reference/guarantees.md`.
 
 use super::*;
 use crate::world::Mutant;
@@ -203,13 +207,13 @@ fn x11_site_outputs_that_fill_a_site_are_caught() {
 
 #[test]
 fn s1_unreported_site_backlog_is_caught() {
-    let sites = Profile::named("sites").expect("the profile");
+    let sites = Profile::named("sites").expect("the `sites` profile exists");
     assert_caught_in(&sites, Mutant::HideBacklog, 0..100, &["idle_fit"]);
 }
 
 #[test]
 fn s2_charging_tasks_for_a_missing_program_is_caught() {
-    let sites = Profile::named("sites").expect("the profile");
+    let sites = Profile::named("sites").expect("the `sites` profile exists");
     assert_caught_in(&sites, Mutant::BlameForProgram, 0..50, &["host_faults"]);
 }
 
@@ -236,7 +240,7 @@ fn assert_caught_in(
     let failures = seeds.filter_map(|seed| run_seeds(seed..seed + 1, &mutated).failures.pop());
     let failure = { failures }
         .find(|failure| checkers.contains(&failure.checker.as_str()))
-        .expect("every mutant must be found");
+        .expect("an expected checker detects the mutant");
     let healthy = run_seeds(failure.seed..failure.seed + 1, profile);
     assert!(
         healthy.failures.is_empty(),
