@@ -4,11 +4,15 @@
 //! The central type is `SiteLeases`, which holds the stage of each lease, the scheduler and the
 //! results that are still being downloaded. Leases are kept only in memory.
 //!
-//! A task enters `leases` and waits for its inputs, and then `placement` assigns it to a child.
-//! `leases_ahead` holds a task back until its predecessors have succeeded. `recall`, `stragglers`
-//! and `long_runs` may move the task. `results` handles the child's report: a result waits in
-//! `arrivals` until its files are downloaded, and any other report goes to `losses`. `releases`
-//! drops the leases and results that the parent no longer needs.
+//! An attempt passes through the submodules in this order:
+//!
+//! 1. `leases` accepts the task, which then waits for its inputs. If the task's predecessors have
+//!    not succeeded yet, `leases_ahead` holds it back.
+//! 2. `placement` assigns the task to a child (a worker or another foreman). `recall`, `stragglers`
+//!    and `long_runs` may move it later.
+//! 3. `results` handles the child's report. A result waits in `arrivals` until its files are
+//!    downloaded. An attempt that ended without a result goes to `losses`.
+//! 4. `releases` drops the leases and results that the parent no longer needs.
 
 pub(crate) mod arrivals;
 pub(crate) mod backlog;

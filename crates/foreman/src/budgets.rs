@@ -58,6 +58,7 @@ impl Foreman {
             if used >= budget.core_time {
                 spent.push(budget.clone());
             } else {
+                // The remaining core time divided by the cores in use, or `None` if nothing runs.
                 times_until_spent.extend(
                     (budget.core_time - used)
                         .0
@@ -102,6 +103,8 @@ impl Foreman {
                 .parents
                 .routes()
                 .filter(|(_, route)| *route == link);
+            // A parent sees a project's budget only if it is that project's master or relays its
+            // tasks.
             let is_visible = budget
                 .project
                 .as_ref()
@@ -133,6 +136,7 @@ impl Foreman {
             .since(hour_of(budget.since_ms))
             .chain(ledger.pending())
         {
+            // Count only the ledger rows of tasks, not the rows of worker pools.
             if account.pool.is_none() && budget.covers(&account.project, &account.person) {
                 spending.used += usage.core_time;
             }

@@ -49,6 +49,7 @@ pub(crate) struct SiteReserves {
 #[derive(Debug, Default)]
 struct LiveReserve {
     inputs: ReserveInputs,
+    /// Whether the master was connected at the last tick.
     was_connected: bool,
     /// Whether the entries have been, or are being, turned into leases.
     is_active: bool,
@@ -127,6 +128,7 @@ impl Foreman {
         if !self.accept_master(link, master, epoch, out) {
             return;
         }
+        // The frame also confirms that the master has received the reports of lost attempts.
         self.confirm_losses(master);
         if !is_enabled || !self.allows_reserves() {
             return self.drop_reserve(master, out);
@@ -139,9 +141,9 @@ impl Foreman {
         });
         match spool.reserves.by_master.get(&master) {
             None => self.record_contact(now, master, out),
-            // A master never exceeds `RESERVED_TASKS_MAX`, because it sends withdrawals before
-            // additions. Allow twice as many entries, because the site adds its own entries for the
-            // tasks that it restarts.
+            // Close the link if the reserve is impossibly large. A correct master never exceeds
+            // `RESERVED_TASKS_MAX`, because it sends withdrawals before additions. The limit here
+            // is twice that, because the site adds its own entries for the tasks that it restarts.
             Some(reserve) if reserve.entries.len() > 2 * RESERVED_TASKS_MAX => {
                 return out.push(Output::Close {
                     link,

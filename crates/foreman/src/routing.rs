@@ -81,6 +81,7 @@ impl Foreman {
                 self.answer_own_pools(pools, capacity, out)
             }
             Input::Local(ForemanInput::Written(answer)) => {
+                // The write may have found that a cached file is missing from the store.
                 let missed = self.writes.missed_file(&answer);
                 self.writes.answer(&mut self.cache, None, answer, out);
                 if let Some(digest) = missed {
@@ -192,8 +193,8 @@ impl Foreman {
                 .find_data(links, journal, policy, link, find, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => {
-                // A foreman from an older release answers a write request with this frame, so fail
-                // any pending write with this number.
+                // A foreman from an older release cannot write files, and answers a write request
+                // with this frame. Fail any pending write that has this request number (`ask`).
                 let (ask, result) = (reply.ask, Err(WriteFailure::NotWritable));
                 self.writes
                     .answer(cache, Some(link), DataWritten { ask, result }, out);

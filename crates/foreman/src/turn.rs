@@ -17,8 +17,9 @@ impl Foreman {
     /// they depend on. A step that creates work for an earlier step sets `needs_turn`.
     pub(crate) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.leases.needs_turn = false;
-        // A tick caused only by the backlog timer must not restart the activity timer in step 7.
-        // Otherwise the two timers would keep restarting each other.
+        // Step 7 sends two timed reports: activity (what is running) and backlog (what is queued).
+        // A tick caused only by the backlog timer must not restart the activity timer. Otherwise
+        // the two timers would keep restarting each other.
         let is_backlog_tick =
             !self.needs_tick && self.backlog.deadline().is_some_and(|due| due.at <= now);
 
@@ -62,8 +63,8 @@ impl Foreman {
         }
         self.backlog
             .report_if_due(now, &mut self.leases, &self.links.parents, out);
-        // This sends the parents the list of held attempts. It runs after the reports, so that the
-        // list can omit the attempts that were just reported.
+        // After a restart, send the parents the list of attempts that the site holds. This comes
+        // after step 5, so that the list can omit the attempts that were reported there.
         self.finish_restart(now, out);
         for (link, answer) in self.queries.take_answers(now, &self.links.children) {
             out.push(send_now(link, self.complete_answer(now, link, answer)));
@@ -71,14 +72,15 @@ impl Foreman {
         self.needs_tick = self.leases.needs_turn;
     }
 
-    /// Tells the scheduler the time, which may begin or end drains.
+    /// Tells the scheduler the time. This may begin or end a drain, a period in which a host gets
+    /// no tasks.
     pub(crate) fn advance_time(&mut self, now: Time) {
         if self.leases.sched.advance_drains(now) {
             masters::note_changed_drains(&mut self.leases, &mut self.links.parents);
         }
     }
 
-    /// Begins and ends drains and quarantines, and returns the leases that no child can run.
+    /// Begins and ends drains and quarantines, and gives back the leases that no child can run.
     fn update_children(&mut self, now: Time) {
         self.advance_time(now);
         let Self { leases, links, .. } = self;

@@ -1,5 +1,9 @@
 //! Maintains the site's ledger of core time: meters the workers, logs each attempt, and sends
 //! hourly totals to the parents.
+//!
+//! A *row* of the ledger is the usage of one account in one hour. An *account* says who used the
+//! time: either a person in a project, or a pool of workers. A pool's usage is called *paid* time.
+//! It covers the pool's batch jobs, whether or not they ran tasks.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +23,14 @@ impl Foreman {
     /// disconnected.
     ///
     /// `log` is the site's task log. If the ledger is empty, the usage of tasks that ran under
-    /// earlier releases is imported from it.
+    /// earlier Muster releases is imported from that log.
     #[must_use]
     pub fn with_ledger(mut self, link_timeout: Span, log: impl Iterator<Item = SiteTask>) -> Self {
         let ledger = Ledger::new(self.config.name.clone(), link_timeout);
+        // The imported usage, by account and hour.
         let mut sums: BTreeMap<(UsageAccount, u64), Usage> = BTreeMap::new();
         if self.spool().usage.rows().next().is_none() {
+            // Entries from earlier releases have neither a master nor paid time.
             for mut entry in log.filter(|entry| entry.master.is_none() && entry.paid.is_none()) {
                 entry.site = self.site_name().to_owned();
                 let sum = sums
@@ -73,6 +79,7 @@ impl Foreman {
                 } else {
                     None
                 };
+                // Skip a repeated report, whose lease has ended and whose result is already stored.
                 if lease_cost.is_some() || !self.journal.spool().results.contains_key(&attempt) {
                     entries.extend(ledger.meter.note_end(
                         now,
@@ -166,6 +173,8 @@ impl Foreman {
                 .filter(|(_, route)| *route == link)
                 .map(|(master, _)| master),
         );
+        // A row without a master is either a pool's row or an imported row. Match an imported row
+        // by its project name.
         let is_visible = |UsageRow { account, .. }: &UsageRow| match account.master {
             Some(master) => masters.contains(&master),
             None => {

@@ -4,11 +4,11 @@
 //! samples. It only reads the rest of the master's state, so it journals nothing and never changes
 //! a task's stage.
 //!
-//! Each step of a task adds to its `history`, which `attempts` keeps and `explain` shows. The
-//! task's submission and outcome are written to the `event_log`. `task_list` joins that log with
-//! the unfinished tasks. `task_states` answers from the durable state alone, because client exit
-//! codes depend on it. `status` builds the status reply, and finds the child that has a task's live
-//! output.
+//! - `history` holds the recent events of tasks, and `explain` shows them to the user.
+//! - `event_log` writes task starts, worker slots and pools to the event log.
+//! - `task_list` combines the finished tasks in that log with the unfinished tasks.
+//! - `task_states` answers from the durable state alone, because client exit codes depend on it.
+//! - `status` builds the status reply, and finds the child that has a task's live output.
 
 pub(crate) mod calling_tasks;
 pub(crate) mod demand;

@@ -33,6 +33,7 @@ impl Pool {
     /// Returns the number of jobs that the pool may have now.
     pub(crate) fn jobs_max(&self, now: WallMs, definition: &Definition) -> usize {
         let ceiling = self.ceiling.as_ref();
+        // Once the back-off has ended, allow one job beyond the ceiling to test the limit.
         let allowed = ceiling.map(|ceiling| ceiling.jobs + usize::from(!ceiling.hold.is_on(now)));
         definition.max_jobs().min(allowed.unwrap_or(usize::MAX))
     }
@@ -84,6 +85,8 @@ impl Pool {
                 || accepted().any(|job| job.request() == refused_job.request()));
         let is_working = self.ceiling.is_some() || accepted().any(|job| job.has_connected);
         let jobs = accepted().count();
+        // Assume a job limit if the message names one. Also assume it if the pool's jobs work and
+        // there is nothing unusual about the rejected request.
         if jobs == 0 || !(BatchSystem::is_job_limit(reason) || is_known_good_request && is_working)
         {
             return false;

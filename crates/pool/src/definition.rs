@@ -37,7 +37,7 @@ pub struct Definition {
     /// Number of nodes per job, for multi-node jobs that start one worker on each node.
     #[serde(default)]
     pub nodes: Option<u32>,
-    /// Whether the node count came from the user's batch system `options`. If so, those options
+    /// Whether `nodes` was taken from the batch system options in `options`. If so, those options
     /// also specify the cores.
     #[serde(default)]
     pub has_nodes_of_options: bool,

@@ -1,4 +1,5 @@
-//! Keeps a pool's jobs off the hosts that the waiting tasks exclude.
+//! Keeps a pool's jobs off the hosts that the waiting tasks exclude. For example, if the tasks must
+//! not run on `node7`, a worker on that node would only sit idle.
 //!
 //! A pool skips the excluded hosts that it knows by name, and asks the batch system to skip them
 //! too. This is not always enough, because ssh may use another name for a host and some systems
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Definition, Job, Pool, WallMs};
 
-/// A host exclusion list that the pool's jobs have failed to satisfy.
+/// Evidence that the pool cannot start workers outside a list of excluded hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UnservedExclusion {
     /// The host names that the tasks exclude.
@@ -27,6 +28,7 @@ pub(crate) struct UnservedExclusion {
     idle_jobs: BTreeSet<u64>,
     /// The batch system's message, if it rejected a job that excluded these hosts.
     refusal: Option<String>,
+    /// When this entry expires.
     until_ms: WallMs,
 }
 
@@ -51,6 +53,7 @@ impl Pool {
                 .iter()
                 .filter(|tasks| is_idle && !tasks.excluded.is_empty());
             let fitting_groups = Vec::from_iter(groups_with_exclusions.filter(would_fit));
+            // Since when the worker has been idle while tasks that would fit it were waiting.
             let since =
                 (!fitting_groups.is_empty()).then(|| job.live.passed_over_ms.unwrap_or(now));
             let host = job.host.clone();
@@ -109,10 +112,12 @@ impl Pool {
                 .get(number)
                 .is_some_and(|candidate| std::ptr::eq(candidate, job))
         };
+        // Either the job's host is known to be excluded, or this very job was seen to stay idle.
         job.host.is_some() && self.exclusion_reason(job.host.as_deref(), tasks).is_some()
             || (self.unserved_for(tasks)).any(|exclusion| exclusion.idle_jobs.iter().any(is_match))
     }
 
+    /// Returns the entries that apply to `tasks`: those whose hosts `tasks` all exclude.
     fn unserved_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = &UnservedExclusion> {
         (self.unserved.iter()).filter(|exclusion| {
             exclusion
@@ -122,6 +127,7 @@ impl Pool {
         })
     }
 
+    /// Finds or creates an entry. Drops the oldest entry if there are too many.
     fn unserved_entry(&mut self, names: &[String], host: Option<&str>) -> &mut UnservedExclusion {
         let is_match = |exclusion: &UnservedExclusion| {
             exclusion.names == names && exclusion.host.as_deref() == host

@@ -1,5 +1,8 @@
-//! Predicts the resources, features and time that a batch job's worker will offer. The prediction
-//! uses the job's request and samples of what earlier jobs' workers actually offered.
+//! Predicts the resources, features and time that a batch job's worker will offer.
+//!
+//! A worker may get more or less than its job requested. For example, a cluster may give a whole
+//! node to a job that asked for one core. The pool therefore keeps a *sample* of what each earlier
+//! job requested and what its worker offered, and predicts from those samples.
 
 use std::collections::BTreeSet;
 
@@ -46,6 +49,7 @@ impl Pool {
                 continue;
             };
             if let Some(known) = self.samples.iter_mut().find(|sample| sample.job == number) {
+                // Keep the list of directories that the worker cannot access up to date.
                 known.limits.unseen_places.clone_from(&limits.unseen_places);
             }
             // Sample each job once. Skip a job that ran while the foreman was unreachable, because
@@ -91,6 +95,7 @@ impl Pool {
     /// Returns how many of `tasks` one job can run at once. This exceeds 1 if the user's options or
     /// the batch system give a job more cores or GPUs than one task needs.
     pub(crate) fn tasks_per_job(&self, definition: &Definition, tasks: &WaitingTasks) -> u64 {
+        // The smallest amount of a resource among the workers that got more than they requested.
         let granted_beyond_request = |resource: fn(&Resources) -> u32| {
             let larger = self
                 .samples
@@ -116,6 +121,8 @@ impl Pool {
         let tasks_per_gpu =
             u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu()).min(tasks.count);
         let by_gpus = u64::from(gpus.unwrap_or(0) / task.gpus) * tasks_per_gpu;
+        // Cores limit GPU tasks only if the user fixed their number. Otherwise the job requests
+        // enough.
         let has_fixed_cores =
             definition.cores_milli.is_some() || definition.job_shape().fixes_cores;
         by_gpus
@@ -177,6 +184,7 @@ impl Prediction<'_> {
         let (task, requested) = (self.tasks.resources, self.request.shape);
         let cores = self.amount(|shape| shape.cores_milli.into());
         let memory = self.amount(|shape| shape.memory_bytes);
+        // A job without a GPU request gets none, unless the user's batch options add GPUs.
         let has_no_gpus = requested.gpus == 0
             && (self.definition.gpus.is_some() || !self.definition.job_shape().fixes_gpus);
         let gpus = if has_no_gpus {
@@ -188,6 +196,8 @@ impl Prediction<'_> {
             && (task.cores_milli > 1_000 || self.definition.nodes.is_some())
             || memory.is_none() && task.memory_bytes > 0
             || gpus.is_none() && task.gpus > 0;
+        // Unknown amounts are assumed to suffice. That made the prediction a guess above if the
+        // tasks depend on such an amount.
         let to_u32 = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
         Resources {
             cores_milli: cores.map_or(
@@ -228,6 +238,8 @@ impl Prediction<'_> {
         observed.or((requested > 0).then_some(requested))
     }
 
+    /// Predicts the worker's features. A hardware feature that the tasks need is included if an
+    /// earlier worker had it, or as a guess if no sample can tell.
     fn features(&mut self, gpus: u32) -> BTreeSet<String> {
         let mut features: BTreeSet<String> = self.definition.features.iter().cloned().collect();
         let needed = self.tasks.features.split_ascii_whitespace();
@@ -247,6 +259,7 @@ impl Prediction<'_> {
         features
     }
 
+    /// Predicts how long the worker can run tasks. Returns `None` if no limit is known.
     fn time(&mut self) -> Option<Span> {
         let limit = self
             .request
@@ -277,6 +290,8 @@ impl Prediction<'_> {
             .filter(|time| *time < UNLIMITED)
     }
 
+    /// Returns the ID of the tasks' working directory if the worker will not be able to access it.
+    /// The ID 0 means that the tasks need no particular directory.
     fn inaccessible_directories(&self) -> BTreeSet<u64> {
         let directory_id = self.tasks.place;
         let is_inaccessible = matches!(self.definition.system, BatchSystem::Ec2(_))

@@ -4,8 +4,8 @@
 //! known to work, and the pool submits as many jobs as the tasks need. If a job fails to start, the
 //! backlog limit applies again.
 //!
-//! Short tasks get fewer jobs: each job must have enough work to last as long as its own start-up
-//! took.
+//! Short tasks get fewer jobs, because a job should have at least as much work as it took to start.
+//! For example, if a one-core job takes 60 s to start, 600 one-second tasks justify 10 jobs.
 
 use muster_proto::wire::WaitingTasks;
 use serde::{Deserialize, Serialize};
@@ -45,16 +45,17 @@ impl Pool {
         let Some(working_job) = self.working_job else {
             return backlog;
         };
+        // The start-up time of a job, estimated from the last working job's time in the queue.
         let start_ms = working_job.queued_ms.min(definition.idle_ms).max(SETTLE_MS);
         let cores_milli = u64::from(
             working_job
                 .cores_milli
                 .max(self.worker_slots.saturating_mul(1_000)),
         );
-        // Guess a run time for tasks that have no estimate yet. The guess grows with the time that
-        // tasks have been waiting, and reaches `start_ms` after half of `start_ms`. The growth is
-        // quadratic so that the pool stays small in the first seconds, before even short tasks
-        // could have reported a run time.
+        // Guess a run time for tasks that have no estimate yet. The longer no task finishes, the
+        // longer the tasks probably are. After a wait of half the start-up time, the guess equals
+        // the start-up time. The growth is quadratic so that the pool stays small in the first
+        // seconds, before even short tasks could have reported a run time.
         let unmeasured_ms = (2 * now.saturating_sub(since_ms)).saturating_pow(2) / start_ms;
         let useful_jobs = waiting.iter().map(|tasks| {
             let run_ms = if tasks.is_estimate {

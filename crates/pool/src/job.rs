@@ -238,8 +238,10 @@ impl Job {
 
     /// Returns what the job has cost since the last call. `slots` is the sum of its connected workers' slots.
     ///
-    /// The batch system lists a job for a while after its workers have left. That time is charged only if
-    /// the workers return.
+    /// A running job without connected workers is usually not charged here, because the batch
+    /// system lists a job for a while after its workers have left. That time is charged if the
+    /// workers return. The exception is a job that is still starting, unless `take_uncounted_cost`
+    /// already charges it from the listings.
     pub(crate) fn take_new_cost(
         &mut self,
         now: WallMs,
@@ -254,9 +256,11 @@ impl Job {
         }
         let since = std::mem::replace(&mut self.paid_until_ms, now)
             .max(self.submitted_ms + self.time.queued);
+        // Time in the queue is free.
         if slots.is_none() && self.is_queued() {
             return Usage::default();
         }
+        // Charge the largest of the requested cores, the workers' slots and the granted cores.
         let cores_milli = self.shape.cores_milli.saturating_mul(workers_per_job).max(
             slots
                 .unwrap_or(1)
@@ -297,6 +301,7 @@ impl Job {
             gpu_time: total.gpu_time - self.paid.gpu_time,
             ..Usage::default()
         };
+        // Advance by the wall time that `unpaid` stands for, so that it is not charged again.
         self.paid_until_ms =
             now.min(self.paid_until_ms + unpaid.core_time.0 / 1_000 / u64::from(cores.max(1)));
         (self.paid, self.granted_cores) = (self.paid.plus(unpaid), cores);
@@ -311,7 +316,7 @@ impl Job {
         )
     }
 
-    /// Returns how long the job has waited, if it is still queued.
+    /// Returns the time since the job's submission, if the job is queued.
     pub fn waits_ms(&self, now: WallMs) -> Option<u64> {
         self.is_queued()
             .then(|| now.saturating_sub(self.submitted_ms))

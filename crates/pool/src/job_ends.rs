@@ -1,10 +1,10 @@
 //! Determines why the batch system ended a job, for example because of a time limit. A master needs
 //! the cause to fail a task that can never finish in a job, and to say why (guarantee S2).
 //!
-//! A pool opens an inquiry when a job loses its workers. The cause comes from the job list, the
-//! job's output or the batch system's accounting. The keeper, the thread that runs the pool's
-//! commands, reads the output and the accounting. If no cause is reported and two jobs lasted
-//! equally long, the pool assumes a time limit.
+//! When a job loses its workers, the pool opens an *inquiry*: it repeatedly looks for the cause in
+//! the job list, the job's output and the batch system's accounting. The *keeper*, the thread that
+//! runs the pool's commands, reads the output and the accounting. If no cause is found and two jobs
+//! lasted equally long, the pool assumes a time limit.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,12 @@ use crate::{BatchSystem, Definition, Desired, Job, JobState, Pool, WallMs};
 /// forgotten the affected workers anyway.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct JobEnds {
+    /// The open inquiries, by job number.
     inquiries: BTreeMap<u64, Inquiry>,
-    /// The cause for each job, and when it was found.
+    /// The cause and the time at which it was found, by job number.
     causes: BTreeMap<u64, (JobEndCause, WallMs)>,
-    /// The last busy job that ended without a known cause, and its workers' lifetime in
-    /// milliseconds.
+    /// `(job number, workers' lifetime in milliseconds)` of the last busy job that ended without a
+    /// known cause.
     unexplained: Option<(u64, u64)>,
 }
 
@@ -31,6 +32,7 @@ struct Inquiry {
     since_ms: WallMs,
     /// How long the job's workers were connected, if known.
     life_ms: Option<u64>,
+    /// When the next check is due. 0 means that there has been no check yet.
     next_check_ms: WallMs,
     /// The number of checks since the job stopped running.
     checks_since_stop: u32,
@@ -179,8 +181,9 @@ impl Pool {
         {
             let finding = (JobEndCause::TimeLimit, now);
             self.ends.causes.insert(number, finding);
-            // Also report the previous job, unless the pool can request more time. The master fails
-            // a task after two time limit reports, so the task would never get its longer job.
+            // The master fails a task after two time limit reports. Report the previous job too
+            // only if the pool cannot request more time. Otherwise the task would fail before it
+            // got a longer job.
             if !definition.may_ask_for_time() {
                 self.ends.causes.entry(previous_job).or_insert(finding);
             }
@@ -220,6 +223,7 @@ impl JobEnds {
     pub fn note_last_state(&mut self, number: u64, job: &Job) {
         if let Some(inquiry) = self.inquiries.get_mut(&number) {
             inquiry.job.clone_from(job);
+            // Both 0 and 1 are due at once, but 0 is reserved for "not checked yet".
             inquiry.next_check_ms = inquiry.next_check_ms.min(1);
         }
     }
@@ -236,6 +240,7 @@ impl Definition {
     /// Returns whether the pool can raise its jobs' time or memory limits for a task, or `None` if
     /// it can raise neither.
     pub fn growable(&self) -> Option<GrowablePool> {
+        // A custom submit command can request memory only if it contains `{memory}`.
         let has_placeholder = !matches!(&self.system, BatchSystem::Command { submit, .. } if !submit.contains("{memory}"));
         let pool = GrowablePool {
             name: self.name.clone(),

@@ -34,12 +34,15 @@ impl JobRequest {
         tasks: &WaitingTasks,
         concurrency: u64,
     ) -> JobRequest {
+        // `user_options.fixes_*` means that the user's own batch options already set that resource.
+        // The request then leaves the resource at 0.
         let (task, user_options) = (&tasks.resources, definition.job_shape());
         // Tasks that share a GPU run in one job.
         let tasks_per_gpu = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu())
             .min(tasks.count)
             .max(1);
-        // Without GPUs, the job gets extra cores only if the batch system adds them by default.
+        // A GPU job requests cores for all its concurrent tasks. Any other job requests cores for
+        // one task, and runs more tasks only if it is given more cores anyway.
         let tasks_needing_cores = if task.gpus > 0 {
             tasks_per_gpu.max(concurrency)
         } else {
@@ -57,6 +60,7 @@ impl JobRequest {
             } else {
                 needed_cores_milli
             });
+        // The number of tasks that will run at once, each of which needs its own memory and disk.
         let parallel_tasks = u64::from(
             cores_milli
                 .checked_div(task.cores_milli)

@@ -1,4 +1,9 @@
-//! Updates a pool from the batch system's job list.
+//! Updates a pool from a *listing*: the batch system's list of jobs, such as the output of
+//! `squeue`.
+//!
+//! A job has a *number*, which the pool assigns and puts in the job's name, and an *id*, which the
+//! batch system assigns. Listings can be incomplete, so a job counts as ended only after several
+//! listings have omitted it.
 
 use std::collections::BTreeSet;
 
@@ -90,6 +95,8 @@ impl Pool {
         }
         for (number, reason) in ended_jobs {
             let is_connected = |job: &Job| job.connected_ms.is_some();
+            // End a tracked job only if no other entry shows it alive and its worker is
+            // disconnected.
             if !present.contains(&number) && !self.jobs.get(&number).is_none_or(is_connected) {
                 self.end(now, definition, number, reason);
             }
@@ -174,6 +181,8 @@ impl Pool {
                 continue;
             }
             job.missing += 1;
+            // Two listings suffice if the absence is plausible: the submission was never confirmed,
+            // the worker has come and gone, or the job was cancelled.
             let threshold = match (job.state, job.has_connected || job.cancelled_ms.is_some()) {
                 (JobState::Submitting, _) | (_, true) => 2,
                 (JobState::Waiting | JobState::Running, false) => MISSING_MAX,
@@ -191,6 +200,8 @@ impl Pool {
         }
         for number in missing_jobs {
             let job = self.jobs.get(&number);
+            // A job that never got past `Submitting` was refused. Back off only if there is an
+            // error message.
             let refusal = job.filter(|job| job.state == JobState::Submitting);
             match refusal.map(|job| job.reason.clone()) {
                 Some(reason) if reason.is_empty() => {

@@ -43,6 +43,7 @@ impl Pool {
     ) -> PoolPlan {
         self.reset_if_resumed(definition.resumed);
         self.record_idle_workers(now, definition, waiting);
+        // Keep the first reason why the pool cannot serve some tasks, to show it to the user.
         let mut misfits = waiting
             .iter()
             .filter(|tasks| tasks.count > 0)
@@ -119,6 +120,8 @@ impl Pool {
             let should_cancel = match definition.desired {
                 Desired::Removed => true,
                 Desired::RemovedWithoutJobs => false,
+                // The site's budget is used up, so cancel queued jobs and connected jobs that are
+                // idle.
                 Desired::Paused | Desired::Running if self.is_spent => {
                     job.is_queued() || job.connected_ms.and(job.live.idle_since_ms).is_some()
                 }
@@ -177,6 +180,8 @@ impl Pool {
         {
             return;
         }
+        // Add jobs for each group of tasks until the group is covered, a limit is reached, or a new
+        // job would take no task.
         for index in 0..waiting.len() {
             while waiting[index].count > 0
                 && self.can_submit(now, definition, queued_max)
@@ -235,6 +240,7 @@ impl Pool {
     /// returns `None` while another job with the same request is still starting.
     fn job_for(&self, now: WallMs, definition: &Definition, tasks: &WaitingTasks) -> Option<Job> {
         let proposal = self.propose(now, definition, tasks).ok()?;
+        // Whether a job has the same request, and its worker's real size is not known yet.
         let is_unconfirmed = |job: &Job| {
             let is_new = job.connected_ms.map_or(!job.has_connected, |since| {
                 job.needs_sample && now.saturating_sub(since) < SETTLE_MS
@@ -386,6 +392,8 @@ impl Job {
                 && !self.stays_when_idle
                 && idle_ms >= Some(definition.idle_ms);
         }
+        // Without a worker, a job is useless if it is known to have failed while queued or
+        // connecting. So is an EC2 instance that should have connected or shut down by now.
         let is_instance = matches!(definition.system, BatchSystem::Ec2(_));
         (self.is_queued() || !self.connect_error.is_empty()) && !self.failure.is_empty()
             || is_instance && idle_ms >= Some(definition.parent_timeout_ms() + INSTANCE_START_MS)
@@ -402,6 +410,7 @@ fn fill_worker(groups: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
         let capacity = request.times_in(&worker.shape.minus(&used), &counted);
         let count = capacity.min(u32::try_from(tasks.count).unwrap_or(u32::MAX));
         let mut occupied = scale_resources(&request.resources, count.into());
+        // Tasks that each use a fraction of a GPU share whole GPUs.
         occupied.gpus = occupied
             .gpus
             .div_ceil(WHOLE_GPU / request.milli_of_each_gpu());

@@ -1,4 +1,8 @@
 //! The state of a pool of batch jobs, and how worker connections and submission results update it.
+//!
+//! A *listing* is the batch system's list of jobs. A *hold* is a back-off: a growing pause in
+//! submissions after the batch system has refused a job. The pool identifies a job by the number in
+//! the job's name, which differs from the id that the batch system assigns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -168,6 +172,7 @@ impl Pool {
         workers: &BTreeMap<String, WorkerUse>,
     ) {
         self.ends.expire(now);
+        // `lost` collects `(number, job, connected time in ms)` for the jobs to investigate.
         let (mut changes, mut lost) = (Vec::new(), Vec::new());
         for (number, job) in &mut self.jobs {
             let worker = job.observe_workers(now, &definition.job_name(*number), workers);
@@ -201,6 +206,7 @@ impl Pool {
             if !was_connected || worker.tasks > 0 {
                 job.live.active_ms = now;
             }
+            // The job's first connection shows that jobs work, so forget earlier failures.
             if !job.has_connected {
                 self.working_job = Some(WorkingJob::of(job));
                 self.failed_starts = 0;
@@ -341,6 +347,7 @@ impl Pool {
         without_time(self) == without_time(other)
     }
 
+    /// Moves a job to `ended`, and counts a failed start if its worker never connected.
     pub(crate) fn end(
         &mut self,
         now: WallMs,
@@ -370,8 +377,12 @@ impl Pool {
                 job.failure.clone_from(&job.connect_error);
             }
         }
+        // Without an error message, a job is not blamed if the pool cancelled it or may have missed
+        // its worker.
         let has_failed =
             !job.failure.is_empty() || !job.was_unobserved && job.cancelled_ms.is_none();
+        // A failed job that never left the queue may have asked for too much. Back off only that
+        // request.
         let is_too_large = job.is_queued() && job.cancelled_ms.is_some();
         if !job.has_connected
             && has_failed
@@ -407,6 +418,8 @@ impl Pool {
         }
         self.working_job = None;
         self.failed_starts += 1;
+        // After a back-off, one failure is enough, but only of a job submitted since the back-off
+        // ended.
         let should_back_off = if self.hold.is_probing() {
             job.submitted_ms >= self.hold.until_ms
         } else {
@@ -448,7 +461,8 @@ impl Job {
         name: &str,
         workers: &BTreeMap<String, WorkerUse>,
     ) -> Option<WorkerUse> {
-        // `/` sorts right after `.`, so this range covers all names with the prefix `NAME.`.
+        // The workers of a multi-node job have names that start with `NAME.`. This range covers
+        // exactly those names, because `/` sorts right after `.`.
         let node_workers = workers
             .range(format!("{name}.")..format!("{name}/"))
             .map(|(_, worker)| worker);

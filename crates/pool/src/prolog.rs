@@ -26,6 +26,8 @@ fi
 /// Returns shell code that runs `prolog`. The code reports a failure, and also exits if
 /// `definition.checks_prolog` is set.
 pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
+    // In a bash login shell, `prolog.bash` runs the prolog. `plain_sh_code` is for nodes without
+    // bash.
     let (on_failure, plain_sh_code) = if definition.checks_prolog {
         (
             "exit 1",

@@ -1,7 +1,10 @@
 //! Proposes a batch job for a group of waiting tasks, or explains why the pool cannot serve them.
 //!
-//! Requests that the batch system has refused are remembered in `Pool::request_holds`, so that
-//! smaller or shorter jobs are tried instead.
+//! The pool does not know the cluster's limits, so it learns them from refusals. For example, if a
+//! job with memory for 16 tasks is refused, the pool tries one for 8 tasks. Each refused request is
+//! stored in `Pool::request_holds` with its *hold*, the back-off before it is tried again.
+//!
+//! The messages in this file are shown after the pool's name, so "it" in a message is the pool.
 
 use muster_proto::Resources;
 use muster_proto::Span;
@@ -72,9 +75,9 @@ impl Pool {
             .map(|hold| hold.reason.as_str())
     }
 
-    /// Returns a copy of `tasks`, enlarged so that a job sized for it can also run the `waiting`
-    /// tasks of similar size. Sizes are similar if they round to the same `step()`. Ignores sizes
-    /// that the pool cannot provide.
+    /// Returns a copy of `tasks` with a larger request, so that one kind of job can also run the
+    /// `waiting` tasks of similar size. Two sizes are in the same class if `step()` rounds them to
+    /// the same value. Ignores sizes that the pool cannot provide.
     pub(crate) fn largest_in_size_class(
         &self,
         now: WallMs,
@@ -107,6 +110,8 @@ impl Pool {
                 continue;
             }
             let larger = tasks.with_size(largest.size().max_each(other.size()));
+            // A request is hopeless if a request that is no larger and no longer was already
+            // refused.
             let may_be_granted = |ProposedJob { request, .. }| {
                 let mut refused = self
                     .request_holds
@@ -213,8 +218,9 @@ impl Pool {
     ) -> Result<JobRequest, String> {
         let mut reason = "";
         for request in base_request.with_longer_times(required.0.div_ceil(1_000)) {
-            // Keep a rejection in effect beyond its back-off, so that there is time to try all
-            // shorter limits.
+            // A refusal rules out requests with the same resources and at least the same time
+            // limit. A refused time limit stays in effect beyond its back-off, so that there is
+            // time to try all shorter limits.
             let rules_out = |(refused_request, hold): &&(JobRequest, SubmitBackoff)| {
                 refused_request.shape == request.shape
                     && refused_request.time_limit_ms <= request.time_limit_ms

@@ -17,12 +17,14 @@ use crate::{Effect, Worker};
 #[derive(Debug, Default)]
 pub(crate) struct ActivityReports {
     batch_job: String,
+    /// The cores of the batch job that the worker does not offer to tasks.
     unoffered_cores: u32,
     pub debounce: Debounce,
     /// The link that the last report went to, and the tasks that it listed.
     last_sent: Option<(LinkId, Vec<ReportedTask>)>,
     /// The last reported size of the input copies that slots keep for later tasks.
     copies_bytes: u64,
+    /// The disks that were not responding at `stalls_noted_at`.
     stalled_disks: Vec<StalledDisk>,
     stalls_noted_at: Time,
     /// The accounting data of finished attempts, which is reported until the parent acknowledges
@@ -31,6 +33,7 @@ pub(crate) struct ActivityReports {
 }
 
 impl ActivityReports {
+    /// Stores the disks that are not responding, and forces the next report to be sent.
     pub fn set_stalled_disks(&mut self, now: Time, disks: Vec<StalledDisk>) {
         (self.stalled_disks, self.stalls_noted_at, self.last_sent) = (disks, now, None);
     }

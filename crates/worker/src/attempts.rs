@@ -11,8 +11,8 @@
 //! 4. `finish_run` reports its end. An attempt that was recalled from a slot's queue, or found the
 //!    disk full (`full_disk`), waits again and keeps its attempt number.
 //!
-//! Its inputs are pinned in the cache from step 1 until `end_attempt`, except while it is *parked*,
-//! that is, waiting for disk space.
+//! An attempt's inputs are pinned in the cache from step 1 until `end_attempt`. The exception is a
+//! *parked* attempt, which waits for disk space without holding its inputs.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -103,6 +103,8 @@ impl Worker {
             }
             self.drop_attempt(key, out);
         }
+        // The worker must have the task's required features, and enough of each counted resource
+        // (such as licences) for one run.
         let meets_requirements = suffice(&self.config.features, &template)
             && template.counted.times_in(&self.devices.counted) > 0;
         if !self.config.people.allow(&template) || !meets_requirements {
@@ -307,7 +309,8 @@ impl Worker {
         }
     }
 
-    /// Hands an attempt to the task runner.
+    /// Hands an attempt to the task runner. If `after` is set, the new run is queued behind that
+    /// run.
     fn send_to_runner(
         &mut self,
         now: Time,
@@ -357,6 +360,8 @@ impl Worker {
         let abandoned = self.abandoned_in_place.remove(&run);
         let Some(key) = self.slots.remove(now, run) else {
             if let Some(AttemptEnd::Ran(run_result)) = end {
+                // Report even a dropped attempt if it shared its directory with another attempt,
+                // because the task's files may be corrupt.
                 if let Some(attempt) = abandoned
                     && run_result.has_overlapped()
                 {
@@ -375,6 +380,7 @@ impl Worker {
         };
         let id = attempt.id(key);
         let stop = attempt.stop;
+        // If the options of a recalled run have changed, give the attempt back to the parent.
         let end = end.or(attempt
             .is_revised
             .then_some(AttemptEnd::Lost(Loss::Returned)));
@@ -592,6 +598,8 @@ impl ActiveAttempt {
     fn start_run(&self, key: TaskKey, run: RunId, after: Option<RunId>) -> StartRun {
         let template = &self.template;
         let task_specific = &self.body.argv;
+        // For a function call, the command starts the server and the task's arguments are the call.
+        // Otherwise the task's own command line, if any, replaces the template's.
         let (argv, call) = match &template.command {
             Command::Call(server) => (server.clone(), Some(task_specific.clone())),
             command if task_specific.is_empty() => {
@@ -612,6 +620,8 @@ impl ActiveAttempt {
         let received = self.body.made_inputs();
         let received_names: BTreeSet<&str> =
             received.iter().map(|input| input.name.as_str()).collect();
+        // Whether another task's output has this input's path, or the path of one of its parent
+        // directories.
         let is_shadowed = |input: &&InputFile| {
             let name = input.name.as_str();
             let mut prefixes = name

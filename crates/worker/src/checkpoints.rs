@@ -83,9 +83,11 @@ impl Worker {
             .map(|configured| previous.next_interval(configured));
         // Stop the attempt one grace time before the worker exits, so that it can save its state.
         //
-        // An attempt that would run for less than its grace time is not stopped early, because the
-        // task would then be stopped over and over. Neither is a task that is a batch job, because
-        // it has nothing to save and may still finish.
+        // There is no early stop in three cases:
+        // - The attempt would run for less than its grace time, so it would be stopped over and
+        //   over.
+        // - The task is a batch job, which has nothing to save and may still finish.
+        // - The grace time is at most `LEAVING_GRACE_MAX`, which an exiting worker allows anyway.
         let grace = template.grace_time();
         let time_left = self
             .config

@@ -19,6 +19,7 @@ pub(crate) struct Devices {
     topology: Topology,
     /// For each busy CPU, the number of runs pinned to it: one running, and any queued behind it.
     cpu_use: BTreeMap<u32, u32>,
+    /// The worker's total amount of each counted resource.
     pub counted: Counted,
     counted_use: Counted,
     grants: BTreeMap<RunId, DeviceGrant>,
@@ -29,6 +30,7 @@ pub(crate) struct Devices {
 pub(crate) struct DeviceGrant {
     cpus: Vec<u32>,
     gpus: Vec<u32>,
+    /// The share of each GPU in `gpus`, in thousandths.
     gpu_share: u32,
     counted: Counted,
 }
@@ -54,6 +56,8 @@ impl Devices {
             inherits_binding,
             ..
         } = &self.topology;
+        // Pin if the worker always pins, or if the task's OpenMP variables ask for thread binding.
+        // A task that sets none of them inherits the worker's setting.
         let is_pinned = !cpus.is_empty()
             && (*pinning == Pinning::Always
                 || binding::is_requested(&template.environment).unwrap_or(*inherits_binding));
@@ -81,6 +85,7 @@ impl Devices {
             .max_by_key(|(_, used)| **used)
             .map(|(gpu, _)| *gpu);
         let idle = (0..self.gpus).filter(|gpu| !self.gpu_use.contains_key(gpu));
+        // Among idle GPUs, prefer those whose NUMA node has enough free CPUs for the task.
         let (near, far): (Vec<u32>, Vec<u32>) =
             idle.partition(|gpu| cpu_count == 0 || self.free_cpus_near(*gpu) >= cpu_count);
         let gpus: Vec<u32> = fullest
@@ -214,6 +219,7 @@ mod tests {
         }
     }
 
+    /// Starts a run and returns its GPUs, or `None` if it must wait. A share of 0 means whole GPUs.
     fn start(devices: &mut Devices, run: u64, gpus: u32, gpu_share_milli: u32) -> Option<Vec<u32>> {
         let grant = devices.take(&request(gpus, gpu_share_milli), 0)?;
         devices.assign(RunId(run), grant);
@@ -261,6 +267,7 @@ mod tests {
             let nodes = host.gpu_nodes.len() as u32;
             let mut devices = Devices::new(nodes);
             devices.set_topology(host.clone());
+            // Each run with its CPUs and its GPUs.
             let mut running: Vec<(RunId, Vec<u32>, Vec<u32>)> = Vec::new();
             for run in (0..60).map(RunId) {
                 if !running.is_empty() && rng.permille(600) {
@@ -299,6 +306,8 @@ mod tests {
                     "seed {seed}"
                 );
                 let fits = |node: u32| free.iter().filter(|cpu| cpu.node == node).count() >= count;
+                // If one NUMA node can hold the task, the task gets a single node and as many whole
+                // cores as possible.
                 if (0..nodes).any(fits) {
                     let node = granted_cpus[0].node;
                     assert!(
@@ -312,6 +321,7 @@ mod tests {
                         "seed {seed}"
                     );
                 }
+                // If the task fits on an idle GPU's node, its CPUs and GPU share a node.
                 if gpus > 0
                     && idle
                         .iter()

@@ -39,6 +39,7 @@ impl Worker {
     pub(crate) fn set_copies(&mut self, slot: u32, bytes: u64, out: &mut Vec<Effect>) {
         let has_grown = self.copies.insert(slot, bytes).unwrap_or(0) < bytes;
         let total_bytes = self.copies_bytes();
+        // `bytes` is added once more to allow for the originals of this slot's copies.
         if total_bytes.saturating_add(bytes) <= self.cache.configured_bytes() {
             self.cache.set_other_bytes(total_bytes);
         } else if has_grown {
@@ -115,6 +116,8 @@ impl Worker {
             space.total_bytes,
             space.free_bytes + self.cache.bytes_stored(),
         );
+        // The inputs exceed the worker's disk allowance, the whole disk, or the space that an empty
+        // cache would leave. The last test is skipped if other files have nearly filled the disk.
         bytes > self.config.shape.disk_bytes
             || space.is_too_small_for(bytes)
             || !without_cache.is_short() && bytes > without_cache.free_bytes
@@ -127,6 +130,7 @@ impl Worker {
             .admission
             .first()
             .filter(|_| !self.slots.is_empty() && self.link().is_some());
+        // `parked_until` is `(task, deadline)`. Restart the timer when another attempt comes first.
         self.parked_until = first.map(|first| {
             self.parked_until
                 .filter(|parked| parked.0 == first.key)

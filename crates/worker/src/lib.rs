@@ -117,6 +117,7 @@ pub struct Worker {
     /// Results that the parent has not acknowledged.
     results: BTreeMap<AttemptId, Arc<RunResult>>,
     cache: Cache,
+    /// The parked attempts, which wait for disk space, and the limit on requested input bytes.
     admission: Admission<StartPosition>,
     /// The first attempt that waits for disk space, and when to give it back to the parent.
     parked_until: Option<(TaskKey, Time)>,
@@ -124,7 +125,7 @@ pub struct Worker {
     full_disk_retries: u32,
     /// The task whose run last found the disk full. While this is set, no runs are queued in slots.
     short_of_space: Option<TaskKey>,
-    /// The total size of the input copies that each slot keeps.
+    /// The total size in bytes of the input copies that each slot keeps, by slot number.
     copies: BTreeMap<u32, u64>,
     /// The limit on concurrent runs. It is `usize::MAX` unless the disk was full.
     concurrent_max: usize,
@@ -139,6 +140,7 @@ pub struct Worker {
     is_stalled: bool,
     /// The tasks that were given back to the parent during the current disk stall.
     returned_in_stall: BTreeSet<TaskKey>,
+    /// The masters that have been this worker's parent, used to detect a recreated project.
     direct_masters: replaced_project::DirectMasters,
     /// How well this worker shields private keys from tasks, as reported to its parent.
     protection: ProtectionCounts,
@@ -429,6 +431,8 @@ impl Worker {
         };
         let host = self.config.host.clone();
         let processor_level = processor_level(&self.config.features);
+        // An offer lists workers with features, and workers with counted resources, separately.
+        // Each `1` in this function is the number of workers.
         let featured = FeaturedWorker {
             features: self.config.features.clone(),
             shape: self.config.shape,

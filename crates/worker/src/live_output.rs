@@ -20,8 +20,9 @@ impl Worker {
         let task = read.task;
         let key = read.master.map(|master| TaskKey { master, task });
         let attempt = key.and_then(|key| Some((key, self.attempts.get(&key)?)));
-        // Short tasks can be queued in one slot, and then start without notice. Read only if the
-        // slot has no such queue, because the output could otherwise belong to another task.
+        // Output is read from the slot in which the task runs. Short tasks can be queued in that
+        // slot, and the next one starts without telling the worker. Read only if nothing can be
+        // queued there, because the output could otherwise belong to another task.
         let run = attempt.and_then(|(key, attempt)| match attempt.stage {
             AttemptStage::Running { run } if self.slots.is_exclusive(now, run) => {
                 let attempt_no = attempt.attempt_no;

@@ -51,6 +51,7 @@ impl Worker {
                 Span::ZERO
             },
         });
+        // `true` marks the list as final, because a worker has no children to wait for.
         send_inventory(link, held, true, Gate::Now, out);
         self.cache.resume_fetches(link, |_| true, out);
     }
@@ -97,6 +98,7 @@ impl Worker {
     /// Records a master's epoch, the number that fences off earlier instances of that master.
     /// Returns `false` if a higher epoch is already known.
     fn note_epoch(&mut self, now: Time, master: MasterId, epoch: Epoch) -> bool {
+        // `latest` is `(highest epoch, when it was first seen)`.
         let latest = self.epochs.or_insert_with(master, || (epoch, now));
         if latest.0 < epoch {
             *latest = (epoch, now);
@@ -138,6 +140,9 @@ impl Worker {
     }
 
     /// Cancels attempts, whether they are waiting, running or already finished.
+    ///
+    /// A result is kept if its attempt *overlapped*, that is, shared its directory with another
+    /// running attempt. The parent must learn that the task's files may be corrupt.
     pub(crate) fn cancel_attempts(&mut self, cancel: &Cancel, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &cancel.attempts {
             let id = AttemptId::new(cancel.master, *task, *attempt_no);
@@ -205,6 +210,8 @@ impl Worker {
             };
             if let AttemptStage::Running { run } = attempt.stage {
                 attempt.is_revised = true;
+                // All attempts of a task share one time limit, so subtract what earlier attempts
+                // used.
                 let charged = attempt
                     .body
                     .checkpoint()

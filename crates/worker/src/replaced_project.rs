@@ -11,7 +11,7 @@ use crate::{Effect, Worker};
 /// The masters to which this worker has been connected directly.
 #[derive(Debug, Default)]
 pub(crate) struct DirectMasters {
-    /// The master that last assigned tasks.
+    /// The name and ID of the master that last assigned tasks.
     last: Option<(Peer, MasterId)>,
     /// The masters that were replaced by another master with the same name, but still have attempts
     /// here.
@@ -34,6 +34,8 @@ impl Worker {
             .as_ref()
             .is_none_or(|(_, last)| *last != master)
         {
+            // The master has changed. If the previous master had the same name, its project was
+            // recreated.
             let last = self
                 .direct_masters
                 .last
@@ -74,6 +76,7 @@ impl Worker {
                 resources.disk_bytes,
             ]
         };
+        // An amount becomes `None` once the attempts need more of that resource than there is.
         let mut remaining = amounts(self.config.shape).map(Some);
         for (_, attempt) in self.attempts.iter() {
             for (remaining, needed) in remaining

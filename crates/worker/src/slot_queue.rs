@@ -29,6 +29,7 @@ const QUEUE_WAIT_MAX: Span = Span::millis(20);
 /// A worker's runs and its free resources.
 #[derive(Debug)]
 pub(crate) struct SlotQueues {
+    /// The worker's total resources.
     shape: Resources,
     free: Resources,
     runs: SmallMap<RunId, Box<Run>>,

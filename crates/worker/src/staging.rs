@@ -17,8 +17,8 @@ impl Worker {
         if !self.admission.is_limited() {
             return self.stage(key, out);
         }
-        // Park it even if it would fit, so that it cannot overtake parked attempts that come before
-        // it.
+        // Park the attempt even if its inputs would fit, so that it cannot overtake earlier parked
+        // attempts.
         self.park(key);
         self.admit_parked(out);
     }
@@ -77,6 +77,7 @@ impl Worker {
         });
         others.retain(|position| position.key != key);
         self.free_space(&others, out);
+        // The counter wraps to 0 after the last try, which ends the retries.
         self.full_disk_retries = (self.full_disk_retries + 1) % FULL_DISK_RETRIES_MAX;
         self.full_disk_retries > 0
     }

@@ -38,6 +38,7 @@ pub enum Pinning {
 /// The free threads of one core.
 struct FreeCore {
     threads: Vec<u32>,
+    /// Whether all threads of the core are free.
     is_whole: bool,
 }
 
@@ -85,8 +86,9 @@ impl Topology {
                 let is_far_from_gpus = gpus
                     .iter()
                     .all(|gpu| self.node_of_gpu(*gpu) != Some(**node));
-                // Break ties towards the emptiest node, which has the most memory bandwidth left.
-                // This also keeps CPUs free near each GPU.
+                // The lowest key wins, and `false` sorts first. The last field breaks ties towards
+                // the emptiest node, which has the most memory bandwidth left. This also keeps CPUs
+                // free near each GPU.
                 (
                     free < missing,
                     is_far_from_gpus,

@@ -32,7 +32,8 @@ pub(crate) struct SiteArrivals {
 }
 
 impl SiteArrivals {
-    /// Adds a result and starts to fetch its `files`. Returns the earlier report that it replaces.
+    /// Adds a result and starts to fetch its `files`, given as sizes in bytes by digest. If the
+    /// attempt was reported before, returns the replaced result.
     pub fn insert(
         &mut self,
         attempt: AttemptId,
@@ -107,6 +108,7 @@ impl SiteArrivals {
             .and_then(|attempt| self.results.get(attempt));
         let run_time = first.map_or(0, |result| result.ran.measured.wall.0);
         let delay = (run_time / 8).min(SITE_LINGER_MAX.0);
+        // With `leased` tasks running, a result arrives about every `run_time / leased`.
         let is_delay_useful = counts.ready > 0 && counts.leased.saturating_mul(delay) > run_time;
         let min_delay = Span(if is_delay_useful { delay } else { 0 });
         self.linger
@@ -147,6 +149,8 @@ impl SiteArrivals {
         for attempt in self.fetches.defer() {
             if let Some(result) = self.results.get_mut(&attempt) {
                 let files = result.ran.files().map(|file| file.digest);
+                // Mark every file as missing again. `insert` is true for the files that had
+                // arrived.
                 dropped.extend(files.filter(|digest| result.missing.insert(*digest)));
             }
         }
@@ -188,6 +192,7 @@ impl SiteArrivals {
 
     /// Returns whether a result for any attempt at the task is arriving from `child`.
     pub fn has_task_from(&self, key: TaskKey, child: ChildId) -> bool {
+        // The lowest possible number, so that the range starts at the task's first attempt.
         let attempt_no = AttemptNo {
             epoch: Epoch(0),
             n: 0,

@@ -49,9 +49,9 @@ impl BacklogReports {
         }
     }
 
-    /// Forces a new report to a parent that has just assigned tasks. The parent subtracts those
-    /// tasks from its copy of the last report, so it needs the shapes again even if they are
-    /// unchanged here.
+    /// Forces a new report to a parent that has just assigned tasks. The parent has subtracted
+    /// those tasks from its copy of the free shapes. That copy must be refreshed even if the shapes
+    /// at this site are unchanged.
     pub fn note_assignment(&mut self, master: MasterId, link: LinkId) {
         if self
             .sent
@@ -72,6 +72,8 @@ impl BacklogReports {
     }
 
     fn report(&mut self, leases: &mut SiteLeases, parents: &ParentLinks, out: &mut Vec<Effect>) {
+        // A class is the scheduler's ID for a task template. An unfit class cannot use the free
+        // shapes.
         let (mut free, unfit_classes) = leases.sched.free_shapes(leases.classes.values().copied());
         subtract_staging(leases, &mut free);
         let shapes = free.largest();
@@ -137,6 +139,7 @@ fn parked_tasks(leases: &SiteLeases) -> Vec<TaskKey> {
 /// they are about to take a slot.
 fn subtract_staging(leases: &SiteLeases, free: &mut FreeShapes) {
     let counts = leases.sched.counts();
+    // If the scheduler knows every lease, then no task is waiting for inputs.
     if free.is_empty() || leases.by_task.len() as u64 == counts.ready + counts.leased {
         return;
     }

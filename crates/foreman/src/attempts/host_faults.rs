@@ -57,6 +57,7 @@ pub(crate) fn move_if_host_fails(
         leases.enqueue(cache, key, None);
         return true;
     }
+    // Tell the parent how often the task changed hosts, and whether similar tasks succeed here.
     if run_result.result.is_err() {
         let run_result = Arc::make_mut(run_result);
         run_result.moves = run_result.moves.max(leases.sched.moves_of(key));

@@ -2,9 +2,15 @@
 //! right to run one attempt of a task. A parent (a master or another foreman) grants the lease, and
 //! this foreman passes it on to a child.
 //!
-//! A lease is *adopted* if the foreman learned of it from a child that was already running it. A
-//! *lease ahead* was granted before the task's predecessors finished. A *speculative run* is a
-//! second copy of a slow attempt. A scheduler *class* groups tasks with the same requirements.
+//! Terms used in this file:
+//!
+//! - An *adopted* lease was learned from a child that was already running the attempt, for example
+//!   after this foreman restarted. The task's definition is unknown.
+//! - A *lease ahead* was granted before the task's predecessors finished.
+//! - A *speculative run* is a second copy of a slow attempt.
+//! - A *template* holds the options that many tasks share. A *class* is the scheduler's group for
+//!   tasks with the same requirements.
+//! - The *spool* is the foreman's durable store of results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,11 +68,11 @@ pub(crate) struct SiteLeases {
 /// lookups. Code that iterates over it must sort the results to stay deterministic.
 pub(crate) type LeaseMap = FxHashMap<TaskKey, Lease>;
 
-/// How a run ended without finishing its task.
+/// How an attempt ended without finishing its task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EarlyEnd {
     Lost(Loss),
-    /// The spool has the run's result, which may include a checkpoint.
+    /// The spool has the attempt's result, which may include a checkpoint.
     Interrupted,
 }
 
@@ -109,7 +115,7 @@ pub(crate) struct AssignedTask {
 /// The state of a leased task.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LeaseStage {
-    /// Waiting for space: the disk is full, and its inputs are not requested.
+    /// Waiting for disk space. The task's inputs have not been requested.
     Parked,
     /// Waiting for inputs that are being fetched.
     Staging { missing: u32 },
@@ -120,7 +126,7 @@ pub(crate) enum LeaseStage {
     Ready,
     /// Held by a child.
     Leased { child: ChildId },
-    /// Ended. The files of its result are being fetched.
+    /// The attempt has ended, and its result files are being fetched.
     Arriving,
 }
 
@@ -178,7 +184,7 @@ impl Lease {
         }
     }
 
-    /// Returns the inventory entry for this lease.
+    /// Describes this lease for the inventory, which tells a parent what the site still holds.
     pub fn to_held(&self, now: Time, key: TaskKey) -> HeldAttempt {
         HeldAttempt {
             attempt: AttemptId {
@@ -324,6 +330,7 @@ impl SiteLeases {
     /// Creates a lease for an attempt that `child` is already running.
     pub fn adopt(&mut self, child: ChildId, held: &HeldAttempt, clock: RunClock) {
         let (AttemptId { key, attempt_no }, resources) = (held.attempt, held.resources);
+        // Only the attempt's resources are known, so every other requirement is left empty.
         let class = self.sched.acquire_class(ClassSpec {
             owner: key.master,
             request: resources.into(),
@@ -418,7 +425,7 @@ impl SiteLeases {
     pub fn end(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey) -> Option<Lease> {
         self.sched.remove(key);
         self.sched.forget_moves(key);
-        // The next two calls read the lease, so it is removed after them.
+        // Keep the lease in `by_task` for now, because the next two calls look it up.
         self.end_speculative_run(links, key);
         self.unpin_inputs(cache, key);
         if self.too_large.remove(&key).is_some() {
@@ -455,6 +462,8 @@ impl SiteLeases {
             self.counts.add_loss(loss);
         }
         links.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
+        // Remember a started attempt in case the report never reaches the master. The exception is
+        // an attempt that was merely returned to a connected parent.
         if has_started && (loss != Loss::Returned || links.parents.link_to(key.master).is_none()) {
             self.unconfirmed_ends
                 .push((key, lease, EarlyEnd::Lost(loss)));

@@ -1,9 +1,10 @@
 //! Leases ahead: tasks that are leased to the site before their predecessors have finished. They
 //! let the site continue a chain of tasks without the master (guarantee F8).
 //!
-//! A lease ahead starts when all predecessors have succeeded at this site and their results are in
-//! the spool, the foreman's durable store. The predecessors' outputs become inputs of the task,
-//! called *made inputs*.
+//! For example, task B reads the output of task A. A is the *predecessor* and B the *successor*.
+//! The master leases both tasks to the site at once. B starts when A has succeeded here and A's
+//! result is in the spool, the foreman's durable store. A's outputs then become inputs of B, called
+//! *made inputs*. If A was assigned to a child foreman, B may be *forwarded* to wait there.
 //!
 //! If a predecessor does not succeed here, the lease ahead goes back to the parent. The site
 //! therefore always holds a lease for each unfinished predecessor. The master decides whether to
@@ -232,6 +233,7 @@ fn apply_predecessor_result(
     let consumers = leases.successors.result_consumers.entry(predecessor.key);
     consumers.or_default().push(AttemptId { key, attempt_no });
     leases.successors.has_used_result = true;
+    // The lease was forwarded, so the child foreman starts the task. Only track it here.
     if let Some(child) = holder {
         let link = links.parents.link_to(key.master);
         cache.request_inputs(key, &task.template, &task.body, link, out);
@@ -240,13 +242,14 @@ fn apply_predecessor_result(
         }
         return;
     }
+    // Prefer the child that ran the predecessor, because it already has the new inputs.
     if let Some(child) = child_with_outputs {
         leases.sched.prefer(key, child);
     }
     staging::stage(leases, cache, &links.parents, key, out);
 }
 
-/// Gives back the leases whose predecessors are gone, along with their dependents.
+/// Gives back the leases whose predecessors are gone, along with their own successors.
 pub(crate) fn return_orphaned(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
     while let Some(attempt) = leases.successors.orphaned.pop() {
         if leases.has_lease(attempt) && !leases.by_task[&attempt.key].dependencies().is_empty() {

@@ -94,6 +94,8 @@ pub(crate) fn is_worth_adopting(
     let HeldAttempt {
         attempt, run_time, ..
     } = *held;
+    // Whether the current lease is for another attempt that has made less progress and may be
+    // replaced.
     let is_behind = |lease: &Lease| {
         lease.attempt_no != attempt.attempt_no
             && lease.stage != LeaseStage::Arriving
@@ -111,8 +113,8 @@ pub(crate) fn is_worth_adopting(
 /// Decides whether the newly assigned attempt `new` replaces the attempt that is already leased.
 /// `saved` is the run time in the new attempt's checkpoint.
 ///
-/// The losing attempt is always reported as evicted, because the parent may be adopting the earlier
-/// attempt at this moment.
+/// Whichever attempt does not continue is reported as evicted. This includes the earlier attempt,
+/// because the parent may be adopting it at this moment.
 pub(crate) fn resolve_precedence(
     now: Time,
     leases: &mut SiteLeases,
@@ -130,6 +132,7 @@ pub(crate) fn resolve_precedence(
         return Precedence::Stale;
     }
     let evicted = AttemptEnd::Lost(Loss::Evicted);
+    // Keep the earlier attempt if it is well ahead of the checkpoint that the new one starts from.
     if !lease.is_revoked
         && may_prefer_earlier(lease)
         && held.run_time >= saved + ADOPTION_RUN_TIME_MIN

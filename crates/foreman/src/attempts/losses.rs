@@ -1,5 +1,6 @@
-//! Handles attempts that end without a result: the site either retries them or returns them to the
-//! parent.
+//! Handles attempts that end without a result. The foreman either retries such an attempt on
+//! another child (a worker or nested foreman), or gives the lease back to the parent that assigned
+//! the task.
 
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::{AttemptId, LinkId, TaskKey};
@@ -26,6 +27,7 @@ pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Lo
     } else {
         loss
     };
+    // The child reports an eviction when this foreman aborts an attempt for being too slow.
     let is_aborted = loss == Loss::Evicted && leases.sched.is_aborted(key);
     if is_aborted { Loss::FastAbort } else { loss }
 }
@@ -41,12 +43,13 @@ pub(crate) fn retry_or_return(
     key: TaskKey,
     loss: Loss,
 ) {
+    // If a second copy of the attempt is running on another child, that copy takes over.
     if leases.promote_speculative_run(key) {
         leases.counts.add_loss(loss);
         return;
     }
-    // A task submitted with `--delay` is not retried here once it may have started, because only
-    // the master may schedule another start.
+    // A *paced* task was submitted with `--delay`. Once it may have started, it is not retried
+    // here, because only the master may schedule another start.
     let is_paced = leases.by_task.get(&key).is_some_and(Lease::is_paced);
     let should_retry_here = match loss {
         // This child refuses the task. Exclude it, and check later whether any child is left that
@@ -93,6 +96,7 @@ pub(crate) fn give_up_held(
         .arrivals
         .iter()
         .filter(|(attempt, result)| attempt.key == key && result.child == child);
+    // A result is stale if the child reported it over an earlier connection.
     let (current, stale): (Vec<_>, Vec<_>) = child_results
         .map(|(attempt, result)| (*attempt, result.link))
         .partition(|(_, result_link)| Some(*result_link) == link);
@@ -107,6 +111,7 @@ pub(crate) fn give_up_held(
         links.children.hold_without_slot(child, key);
     }
     let lease = leases.by_task.get(&key);
+    // The lease is affected if `child` held it, or if its result was dropped above.
     let is_held = match lease.map(|lease| (&lease.stage, lease.attempt_no)) {
         Some((LeaseStage::Leased { child: holder }, _)) => *holder == child,
         Some((LeaseStage::Waiting { child: holder }, _)) => *holder == Some(child),

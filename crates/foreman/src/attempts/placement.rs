@@ -73,6 +73,8 @@ pub(crate) fn assign(
         let lease = by_task.get(key)?;
         let task = lease.assigned()?;
         let mut body = task.body.clone();
+        // Tell the child whether other tasks wait for this one, how often it has moved between
+        // hosts, and whether to report its start.
         if leases.successors.is_awaited(*key) {
             body.progress.get_or_insert_default().is_awaited = true;
         }
@@ -89,6 +91,7 @@ pub(crate) fn assign(
             body,
         })
     };
+    // A task is *scarce* if few workers can run it. A child foreman queues such tasks first.
     let is_foreman = leases.sched.is_foreman(child);
     let is_scarce = |key: &&TaskKey| {
         is_foreman
@@ -112,6 +115,7 @@ pub(crate) fn assign(
         let lease = by_task.get(&TaskKey { master, task })?;
         Some(Arc::clone(&lease.assigned()?.template))
     };
+    // The assignment is sent only when this journal record is durable.
     let gate_lsn = journal.assign_after();
     links
         .children

@@ -64,8 +64,8 @@ impl PendingRecalls {
     /// If a child holds the attempt, the recall is forwarded to that child. When a worker then
     /// returns the task, the task stays queued at this site until the parent recalls it again.
     ///
-    /// If an attempt has already ended, the recall applies to the successors that have used its
-    /// result.
+    /// If an attempt has already ended, the tasks that depend on it and have used its result are
+    /// recalled instead.
     pub fn return_recalled(
         &mut self,
         leases: &mut SiteLeases,
@@ -108,6 +108,7 @@ impl PendingRecalls {
                 {
                     leases.lose(cache, links, key, Loss::Evicted);
                 }
+                // A worker holds the task. Recall the similar tasks that have not started.
                 Some(child) if !worker_placements.contains(&Placement { key, child }) => {
                     worker_placements.extend(leases.sched.unstarted_like(key));
                 }
@@ -169,6 +170,7 @@ fn send_recalls(
         let Some(link) = children.link_of(child) else {
             continue;
         };
+        // Split the list into frames by count alone: each entry is given a weight of zero.
         for attempts in cut(attempts, |_| 0) {
             let gate_lsn = journal.assign_after();
             out.push(send_after(gate_lsn, link, Recall { master, attempts }));

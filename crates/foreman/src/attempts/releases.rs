@@ -38,7 +38,10 @@ pub(crate) fn release_acknowledged(
     release_results(leases, cache, journal, spooled.collect(), out);
 }
 
-/// Cancels attempts, whether they are leased, arriving or spooled.
+/// Cancels attempts, whether they are leased, being downloaded or spooled.
+///
+/// A result is kept if its attempt *overlapped*, that is, ran in the same directory at the same
+/// time as another attempt. The master must learn that the task's files may be corrupt.
 pub(crate) fn cancel_attempts(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -80,7 +83,8 @@ pub(crate) fn cancel_attempts(
     release_results(leases, cache, journal, spooled, out);
 }
 
-/// Stops attempts. An attempt that a child holds is reported after it has stopped.
+/// Stops attempts. If a connected child holds the attempt, the child stops it and then reports it.
+/// Other attempts are reported as evicted at once.
 pub(crate) fn stop_attempts(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -143,7 +147,8 @@ pub(crate) fn return_unstarted(
             .is_some_and(|task| is_barred(key.master, &task.template))
     });
     for key in BTreeSet::from_iter(barred.map(|(key, _)| *key)) {
-        // A revision can only extend a time limit, so zero leaves running attempts unchanged.
+        // The `Revise` frame sent to the child can only extend a time limit, so a limit of zero
+        // leaves running attempts unchanged.
         return_unless_started(leases, cache, links, key, Some(Span::ZERO));
     }
 }

@@ -1,6 +1,13 @@
-//! Handles children's reports of finished attempts. For each result, the foreman fetches its files,
-//! writes it to the spool (its durable store of results), acknowledges it to the child, and reports
-//! it to the parent.
+//! Handles the reports in which children (workers and nested foremen) announce finished or lost
+//! attempts.
+//!
+//! A result takes these steps:
+//!
+//! 1. `accept_run` starts to fetch its files. During the download, the result is *arriving*.
+//! 2. `spool_complete` writes it to the *spool*, the foreman's durable store of results.
+//! 3. The foreman acknowledges the result to the child and reports it to the parent.
+//!
+//! In a large batch of reports, results without files skip the first step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -300,6 +307,7 @@ impl Foreman {
         let is_busy = counts.leased + counts.ready > 0 && !self.policy.is_draining;
         let is_awaited =
             { leases.arrivals.complete() }.any(|attempt| leases.successors.is_awaited(attempt.key));
+        // Wait for a larger batch only if more results are coming and no task depends on these.
         if !leases.arrivals.is_batch_due(now, counts) && is_busy && !is_awaited {
             return;
         }
@@ -401,7 +409,8 @@ impl Foreman {
         if !self.leases.has_lease(attempt) {
             return None;
         }
-        // Skip attempts on this site's own workers if the usage ledger has already logged them.
+        // Avoid logging twice. If there is a usage ledger, it has already logged the attempts of
+        // this site's own workers. `run_result.site` is set only for results from a nested site.
         if self.config.has_task_log && (self.ledger.is_none() || run_result.site.is_some()) {
             task_log::log_task(
                 &self.leases.by_task,
@@ -430,8 +439,8 @@ fn note_run(
     }
 }
 
-/// Ends the lease of an attempt in the scheduler. An interrupted task may be assigned to this site
-/// again.
+/// Frees the slot of an ended attempt. The scheduler is told whether the task finished or was
+/// interrupted, because an interrupted task may be assigned to this site again.
 fn free_slot(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey, run_result: &RunResult) {
     let task = leases.by_task.get(&key).and_then(Lease::assigned);
     if let Some(task) = task {

@@ -35,6 +35,7 @@ pub(crate) fn handle_stragglers(
             leases.sched.end_speculative_run(speculative_run.key);
         }
     }
+    // These stragglers need the master's permission for a speculative run, so ask for it.
     for key in stragglers.requests {
         if let Some((lease, link)) = leases
             .by_task
@@ -99,6 +100,8 @@ fn use_permit(
     {
         assign_speculative_run(leases, links, journal, speculative_run, out);
     } else if leases.sched.speculative_child_of(attempt.key).is_none() {
+        // The permit goes unused. For a task submitted with `--delay`, report a start anyway,
+        // because the master waits for that report before it starts the next task.
         placement::report_paced_start(&leases.by_task, links, attempt.key);
     }
 }

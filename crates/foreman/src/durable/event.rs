@@ -57,6 +57,7 @@ pub struct SpooledResult {
 impl SpooledResult {
     /// Returns an upper bound of the encoded size in bytes.
     pub(crate) fn weight(&self) -> usize {
+        // The 40 bytes allow for the attempt ID.
         self.ran.weight() + 40
     }
 }

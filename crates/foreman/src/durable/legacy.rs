@@ -10,6 +10,7 @@ use crate::durable::event::{SpoolEvent, SpooledResult};
 /// Decodes a record written by an earlier release. An unknown kind or schema is assumed to come
 /// from a newer release.
 pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<SpoolEvent, InvalidRecord> {
+    // Only kind 2, `SpoolEvent::Spooled`, has older formats.
     let (2, 1..=RESULT_SCHEMA) = (kind, schema) else {
         return Err(InvalidRecord::Newer { kind, schema });
     };

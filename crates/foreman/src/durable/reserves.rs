@@ -1,6 +1,9 @@
-//! The durable state of reserves. A reserve is a set of waiting tasks that the site may start while
-//! their master is unreachable. This file stores those tasks, and the runs that were lost or
-//! interrupted while the master was disconnected.
+//! The durable state of reserves. A *reserve* is a set of waiting tasks that the site may start
+//! while their master is unreachable.
+//!
+//! Only the master numbers attempts. If a worker is lost while the master is unreachable, the site
+//! therefore starts the same attempt again. Each such start is a *run*. Besides the reserves, this
+//! file stores the lost and interrupted runs until the master has been told of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +30,7 @@ pub enum ReserveEvent {
     Added(ReserveBatch),
     /// Tasks leave the reserve.
     Removed(Vec<TaskId>),
-    /// Replaces the master's drain windows.
+    /// Replaces the master's drain windows: periods in which a host or site must not get its tasks.
     Drained(Vec<DrainWindow>),
     /// A run has lost its worker.
     Lost(TaskId, AttemptNo, Loss),
@@ -52,15 +55,19 @@ pub struct SavedRun {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredReserves {
     pub by_master: BTreeMap<MasterId, StoredReserve>,
-    /// Losses and checkpoints outlive their reserve, because the master still needs them.
+    /// Why each lost run ended. Kept after the reserve is dropped, because the master still needs
+    /// it.
     pub losses: BTreeMap<AttemptId, Vec<Loss>>,
+    /// The latest checkpoint of each attempt. Like `losses`, it outlives the reserve.
     pub saved: BTreeMap<AttemptId, SavedRun>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredReserve {
+    /// When the master was last connected, in Unix milliseconds.
     pub contact_ms: u64,
     pub drains: Vec<DrainWindow>,
+    /// The number of failures counted against each limit.
     pub failures: BTreeMap<FailureLimit, u64>,
     pub entries: BTreeMap<TaskId, ReserveEntry>,
 }

@@ -30,7 +30,7 @@ pub struct Spool {
     pub projects: BTreeMap<MasterId, ProjectInfo>,
     /// Children that may hold leases.
     pub lessees: HashSet<Peer>,
-    /// Files that are retained for a master, with their lengths.
+    /// Files that stay at this site until their master frees them, with their sizes in bytes.
     pub retained: BTreeMap<(MasterId, Digest), u64>,
     /// The core time used at this site and its child sites.
     pub usage: UsageTable,
@@ -96,6 +96,7 @@ impl Spool {
             SpoolEvent::Reserve(master, event) => self.reserves.apply(*master, event),
             SpoolEvent::Spooled(results) => {
                 for result in results {
+                    // The result supersedes any checkpoint of the attempt.
                     self.reserves.saved.remove(&result.attempt);
                     self.results.insert(result.attempt, result.ran.clone());
                 }

@@ -1,8 +1,12 @@
 //! Handles requests to write task outputs to the storage of this site or of a child site.
 //!
-//! The file to write stays pinned in the cache until the request is answered. Meanwhile, either the
-//! driver (the foreman's IO layer) writes the file, or a child foreman fetches it. Requests are not
+//! A request comes from a parent. For this site's storage, the driver (the foreman's IO layer)
+//! writes the file. Otherwise the request is forwarded to a child foreman, which fetches the file.
+//! Either way, the file stays pinned in the cache until the request is answered. Requests are not
 //! journaled, because the master retries any that go unanswered.
+//!
+//! A frame's `ask` field is its request number. The foreman replaces the parent's number with a
+//! local number, and restores the parent's number in the answer.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +35,9 @@ pub struct WriteRequest {
 #[derive(Debug, Default)]
 pub(crate) struct SiteWrites {
     accepted_count: u64,
+    /// The requests by local request number.
     pending: BTreeMap<u64, PendingWrite>,
-    /// The requests whose files are still being fetched from the parent.
+    /// The files that are still being fetched from the parent, by local request number.
     fetching: BTreeMap<u64, FileRef>,
 }
 
@@ -44,6 +49,7 @@ struct PendingWrite {
     /// The link to the child site, or `None` if the destination is this site.
     child: Option<LinkId>,
     request: WriteRequest,
+    /// The file that this request has pinned in the cache.
     pinned: Option<Digest>,
 }
 
@@ -116,8 +122,8 @@ impl SiteWrites {
         None
     }
 
-    /// Fetches the file of a new request if the parent has the file. Otherwise, forwards the
-    /// request.
+    /// Starts a new request. If the parent has the file, fetches the file first. Otherwise
+    /// dispatches the request at once, with the cached copy if there is one.
     pub fn begin(&mut self, cache: &mut Cache, number: u64, out: &mut Vec<Effect>) {
         let Some(pending) = self.pending.get_mut(&number) else {
             return;

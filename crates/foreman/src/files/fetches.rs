@@ -33,6 +33,7 @@ impl Foreman {
                 &mut self.links,
                 self.journal.spool(),
             );
+            // No file could be stored for a while, so use the more costly ways to free space.
             if self.disk.take_stall(now) {
                 self.writes.refuse_fetching(&mut self.cache, out);
                 retention::free_outputs_of_absent_masters(
@@ -86,9 +87,9 @@ impl Foreman {
             }
             FetchCompletion::Failed(tasks) => {
                 for key in tasks {
-                    // An answer of "file not found" is final only if it comes from the task's
-                    // master. Even the master cannot know a checkpoint that was saved while it was
-                    // disconnected.
+                    // "File not found" fails the task only if the answer comes from the task's
+                    // master. The exception is a checkpoint that this site saved while the master
+                    // was disconnected, because the master cannot have that file.
                     let is_conclusive = inputs::is_authoritative(&links.parents, link, key)
                         && !self
                             .journal

@@ -119,6 +119,7 @@ impl DiskPressure {
         if !self.is_full() {
             self.stalled_since = None;
             if leases.by_task.is_empty() {
+                // No lease is left, so lift the limit on how many input bytes may be requested.
                 leases.admission = Admission::default();
             }
         }
@@ -164,6 +165,7 @@ pub(crate) fn try_larger_disk(
     leases.sched.note_too_large(key);
     let needed = leases.too_large.entry(key).or_default();
     *needed = bytes.max(*needed);
+    // A paced task (`--delay`) is not requeued, because only the master may schedule its starts.
     let (needed, is_paced) = (*needed, leases.by_task[&key].is_paced());
     if leases.sched.may_fit_another_disk(key) && leases.may_place_again(policy, key) && !is_paced {
         leases.sched.remove(key);
@@ -248,8 +250,8 @@ pub(crate) fn end_stall(
             .assigned()
             .map_or(0, |task| input_bytes(&task.template, &task.body))
     };
-    // Estimate from the elapsed time whether a worker has its inputs, because workers do not report
-    // it. If the estimate is wrong, the worker gives the lease back.
+    // Unpin the inputs that workers have already downloaded. Workers do not report this, so
+    // estimate it from the elapsed time. If the estimate is wrong, the worker gives the lease back.
     let has_staged = |lease: &Lease| {
         lease.unsaved_time(now) > STAGING_TIME + Span::secs(bytes_of(lease) / STAGING_BYTES_PER_S)
     };

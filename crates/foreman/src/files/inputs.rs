@@ -1,4 +1,8 @@
-//! Handles inputs that have arrived from a parent or are unavailable.
+//! Updates the leases that wait for an input file when its download from a parent begins, completes
+//! or fails.
+//!
+//! A file can be *streamed*: passed on to children while the foreman is still downloading it. A
+//! task may therefore be assigned to a child before its inputs are complete.
 
 use std::sync::Arc;
 
@@ -112,8 +116,8 @@ pub(crate) fn fail_input(
         return;
     };
     let (attempt_no, name) = (lease.attempt_no, task.input_name(digest));
-    // Do not fail a task that was leased before its predecessors finished, because the master may
-    // simply not have received their outputs yet.
+    // A missing file fails the task, unless the task was leased before its predecessors finished.
+    // In that case the master may simply not have received the predecessors' outputs yet.
     let is_permanent = result == FetchResult::Absent && !lease.is_ahead();
     leases.sched.forget(key);
     match name {

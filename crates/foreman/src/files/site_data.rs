@@ -1,5 +1,6 @@
-//! Serves site data: task inputs that come from directories that a site exports, instead of from
-//! the master. A request for a child site's data is forwarded to that site.
+//! Serves *site data*: task inputs that come from directories that a site exports, instead of from
+//! the master. A parent sends `FindData` and gets `FoundData`, with the same request number in the
+//! `ask` field. A request for a child site's data is forwarded to that site.
 //!
 //! Also defines `ForemanInput`, through which the driver (the IO layer) passes lookup results and
 //! other local events to the foreman.
@@ -56,6 +57,7 @@ pub struct DataRequest {
 #[derive(Debug, Default)]
 pub(crate) struct ForwardedData {
     forwarded_count: u64,
+    /// The unanswered requests, by the number under which they were forwarded.
     pending: BTreeMap<u64, ForwardedRequest>,
 }
 

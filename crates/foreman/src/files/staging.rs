@@ -82,7 +82,8 @@ pub(crate) fn stage(
     }
 }
 
-/// Parks every staging lease except the first. Called when the disk is full.
+/// Parks every staging lease except the first, so that one task gets all the remaining space. Also
+/// gives back the leases that wait for predecessors. Called when the disk is full.
 pub(crate) fn park_all_but_first(
     leases: &mut SiteLeases,
     cache: &mut Cache,

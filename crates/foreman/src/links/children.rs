@@ -1,6 +1,9 @@
 //! Handles the foreman's children (workers and other foremen): connections, disconnections, offers
-//! and inventories. An *offer* lists a child's resources. An *inventory* lists the attempts that it
-//! holds, and is sent after each reconnect.
+//! and inventories.
+//!
+//! An *offer* lists a child's resources. An *inventory* lists the attempts that the child holds,
+//! and is sent after each reconnect. If the foreman has no lease for a listed attempt, it either
+//! cancels the attempt or *adopts* it by creating a lease.
 
 use muster_proto::machine::Output;
 use muster_proto::outcome::Loss;
@@ -120,6 +123,8 @@ impl Foreman {
                 long_runs::vacate(leases, cache, links, attempt.key, Loss::Evicted);
             }
         }
+        // An inventory may span several frames. Only after the last one is it clear what is
+        // missing.
         if !inventory.last {
             return;
         }
@@ -129,6 +134,8 @@ impl Foreman {
         for key in missing {
             losses::give_up_held(leases, cache, links, key, child, Loss::Forgotten);
         }
+        // An inventory is `settled` unless the child is still waiting for its own children's
+        // inventories.
         if inventory.settled
             && let (Some(awaited), Some(peer)) =
                 (self.awaited.as_mut(), links.children.peer_of(child))
@@ -170,6 +177,8 @@ impl Foreman {
                 .awaited
                 .as_ref()
                 .is_some_and(|awaited| awaited.contains(&expired.peer));
+            // Journal that the child holds no leases, so that a restarted foreman does not wait for
+            // it.
             if expired.is_removed && !is_awaited && journal.spool().lessees.contains(&expired.peer)
             {
                 journal.record(SpoolEvent::Cleared(expired.peer), out);
@@ -206,6 +215,8 @@ impl Foreman {
         if offer.shapes.is_empty() {
             self.note_departure(now, link, Departure::Announced);
         }
+        // Without a core limit, apply the offer as it is. With a limit, all offers are trimmed
+        // below.
         if self.policy.rules.cores_milli_max.is_none() {
             site_rules::set_offer(
                 &mut self.offers,

@@ -81,9 +81,10 @@ impl MasterCopies {
             SpoolEvent::Process(announced.master, announced.epoch, announced.process),
             out,
         );
-        // Hold assignments until the new epoch is durable. Otherwise a worker could see the new
-        // epoch, while this foreman crashes and reverts to the old epoch. The worker would then
-        // ignore the tasks that the site starts while the master is unreachable.
+        // If the site may start this master's tasks on its own (it has a reserve), hold assignments
+        // until the new epoch is durable. Otherwise a worker could see the new epoch just before a
+        // crash reverts this foreman to the old one. The worker would then reject the reserve's
+        // tasks as stale.
         if journal
             .spool()
             .reserves

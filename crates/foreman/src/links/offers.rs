@@ -39,10 +39,13 @@ pub(crate) struct ChildOffers {
 
 #[derive(Debug, Default)]
 struct ChildOffer {
+    /// Each shape with its number of workers.
     shapes: Vec<(Resources, u32)>,
     processor_level: u8,
     capabilities: Capabilities,
+    /// The workers that have features, which are labels that a task can require.
     featured: Vec<FeaturedWorker>,
+    /// The kinds of worker that have user-defined resources, each with its number of workers.
     counted: Vec<(CountedWorker, u32)>,
     is_connected: bool,
     is_quarantined: bool,
@@ -117,7 +120,7 @@ impl ChildOffers {
             .collect()
     }
 
-    /// Returns the highest CPU level among the connected children.
+    /// Returns the highest CPU instruction set level among the connected children.
     fn processor_level(&self) -> u8 {
         let connected = self.children.values().filter(|child| child.is_connected);
         let levels = connected.map(|child| child.processor_level);
@@ -177,8 +180,9 @@ impl ChildOffers {
             .filter(|child| child.is_connected && !child.shapes.is_empty());
         let mut child_capabilities = offering.map(|child| child.capabilities);
         let supported = Capabilities::ALL.within(child_capabilities.clone().collect());
-        // Advertise `LEASES_AHEAD` only if every child supports it. Any child may get such a lease,
-        // and its run on an older release would be wasted.
+        // Advertise `LEASES_AHEAD` (leasing a task before its predecessors finish) only if every
+        // child supports it. Any child may get such a task, and running it on an older release
+        // would be wasted.
         let ahead = Capabilities::LEASES_AHEAD;
         if child_capabilities.all(|capabilities| capabilities.contains(ahead)) {
             supported

@@ -1,7 +1,12 @@
 //! Handles the foreman's parents (masters and other foremen): accepts their assignments, and
 //! resends the site's results and leases after a reconnect.
 //!
-//! A master's *reserve* is a set of tasks that the site may start while that master is unreachable.
+//! Terms used in this file:
+//!
+//! - A *lease* is the right to run one attempt of a task.
+//! - The *spool* is the foreman's durable state, which includes the unacknowledged results.
+//! - A master's *reserve* is a set of tasks that the site may start while that master is
+//!   unreachable.
 
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
@@ -18,7 +23,7 @@ use crate::links::{masters, projects};
 use crate::{Effect, Foreman, Spool, SpoolEvent};
 
 impl Foreman {
-    /// Adds a parent's link, and sends it all results and attempts that are held for it.
+    /// Adds a parent's link, and sends the parent the results and leases of its tasks.
     pub(crate) fn connect_parent(
         &mut self,
         now: Time,
@@ -89,6 +94,7 @@ impl Foreman {
         let held = parent_leases.map(|(key, lease)| lease.to_held(now, *key));
         let mut held: Vec<HeldAttempt> = held.collect();
         held.sort_unstable_by_key(|held| held.attempt);
+        // The list is not final while a restarted foreman still waits to hear from its children.
         let settled = self.awaited.is_none();
         muster_sched::send_inventory(link, held, settled, Gate::Durable(self.journal.last()), out);
     }
@@ -140,6 +146,7 @@ impl Foreman {
             {
                 continue;
             }
+            // A task is scarce if few workers can run it. Such a task is queued first.
             let is_scarce = scarce.contains(&task.task);
             self.take_lease(now, master, task, is_scarce, out);
         }
@@ -179,8 +186,8 @@ impl Foreman {
             self.policy
                 .set_weight(&mut self.leases.sched, self.journal.spool(), master);
             projects::forward_project(&self.links.children, self.journal.spool(), master, out);
-            // Hold assignments until the `Met` record is durable. Otherwise the foreman would not
-            // know this master after a crash, and would refuse its results.
+            // Hold assignments until the new route (the `Met` record) is durable. Otherwise the
+            // foreman would not know this master after a crash, and would refuse its results.
             self.journal.hold_assignments();
             // Earlier attempts may have arrived through another parent. Their results now go to the
             // new parent.
@@ -249,6 +256,7 @@ impl Foreman {
         if !policy.is_open() {
             return links.report(key, attempt_no, refusal(Loss::Evicted));
         }
+        // How often the task has already been moved away from a suspect host.
         let moves = body.progress.as_ref().map_or(0, |progress| progress.moves);
         leases.sched.note_moves(key, moves);
         let task = AssignedTask {
@@ -281,6 +289,7 @@ impl Foreman {
         let Some(parent) = links.parents.peer_at(link) else {
             return;
         };
+        // A project that its owner has recreated replaces the old project of the same name.
         let replaced = projects::replaced_projects(journal.spool(), parent, &project);
         for project in replaced.into_iter().chain([project]) {
             if journal.spool().projects.get(&project.master) != Some(&project) {

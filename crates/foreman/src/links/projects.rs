@@ -126,12 +126,14 @@ pub(crate) fn evict_replaced_projects(
     let mut replaced: Vec<(bool, TaskKey)> = replaced
         .map(|(key, lease)| (!matches!(lease.stage, LeaseStage::Leased { .. }), *key))
         .collect();
-    // Sort so that the reverse loop below drops waiting leases first, and then the newest tasks.
+    // The pairs are `(is_waiting, task)`. Sort them so that the reverse loop below drops waiting
+    // leases first, and then the newest tasks.
     replaced.sort_unstable();
     // Keep checking while children's inventories are outstanding after a restart, because they may
     // list more leases of replaced projects.
     leases.may_have_replaced = !replaced.is_empty() || awaited.is_some();
     for (is_waiting, key) in replaced.into_iter().rev() {
+        // Fill the slots freed so far. Evict this running task only if tasks are still queued.
         if !is_waiting {
             placement::place_tasks(now, leases, links, journal, out);
             if leases.sched.counts().ready == 0 {

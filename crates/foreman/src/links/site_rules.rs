@@ -42,7 +42,7 @@ pub struct SiteRules {
     pub projects: Option<ServedProjects>,
     /// The fair-share weight of each project, in thousandths. The default is 1000.
     pub weights: BTreeMap<String, u32>,
-    /// The drain windows that apply to all projects.
+    /// The periods in which a host or the site gets no tasks from any project.
     pub drains: Vec<DrainWindow>,
     /// The notice shown to users while the site is not open, including whom to contact.
     pub note: Option<NoteKind>,
@@ -210,6 +210,8 @@ pub(crate) fn vacate_forbidden(
     spool: &Spool,
     policy: &SitePolicy,
 ) {
+    // Returns why a lease must end, or `None` if it may stay. A closed site keeps the leases that
+    // children already hold.
     let loss_of = |key: &TaskKey, lease: &Lease| match policy.rules.state {
         _ if { lease.assigned() }
             .is_some_and(|task| !policy.serves(spool, key.master, &task.template)) =>
@@ -271,6 +273,8 @@ pub(crate) fn limit_offers(
     let mut millicores_left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
     for (child, link, mut offer) in offers.full_offers() {
         offer.shapes = trim_shapes(&offer.shapes, &mut millicores_left);
+        // Workers with user-defined (counted) resources are listed separately. Cap their cores at
+        // those of the largest remaining worker, or drop them if no worker remains.
         let largest = offer
             .shapes
             .iter()
@@ -313,6 +317,7 @@ fn trim_shapes(shapes: &[(Resources, u32)], millicores_left: &mut u64) -> Vec<(R
         if whole_workers > 0 {
             *trimmed.entry(*shape).or_default() += whole_workers;
         }
+        // Offer the remainder as one worker with fewer cores.
         if whole_workers < *workers && *millicores_left > 0 {
             let cores_milli = u32::try_from(*millicores_left).unwrap_or(u32::MAX);
             let partial_worker = Resources {

@@ -30,7 +30,10 @@ impl Foreman {
         }
     }
 
-    /// Records the last contact with a master, and returns whether its reserve is no longer valid.
+    /// Returns whether a master's reserve is no longer valid. That is the case if the project was
+    /// recreated, or if the master has been disconnected for `RESERVE_LIFETIME`.
+    ///
+    /// Also journals the time of the last contact with the master, and schedules the next check.
     fn has_expired(&mut self, now: Time, master: MasterId, out: &mut Vec<Effect>) -> bool {
         let is_connected = self.links.parents.link_to(master).is_some();
         let live = self.reserves.by_master.entry(master).or_default();
@@ -46,6 +49,7 @@ impl Foreman {
             .is_some_and(|project| project.is_replaced);
         let has_entries = !stored.entries.is_empty();
         let mut age = Span::millis(wall.ms_at(now).saturating_sub(stored.contact_ms));
+        // Journal the contact when the link is lost, and periodically while the link is up.
         if has_just_disconnected || is_connected && has_entries && age >= CONTACT_INTERVAL {
             self.record_contact(now, master, out);
             age = Span::ZERO;
@@ -102,8 +106,9 @@ impl Foreman {
             // Clear the fair-share usage from other sites, which cannot be updated without the
             // master.
             self.leases.sched.set_usage_elsewhere(master, Vec::new());
-            // Interleave the tasks of different people, because the first leases may get slots
-            // immediately.
+            // Within each priority, order the tasks round-robin by submitter: everyone's first
+            // task, then everyone's second, and so on. The order matters because the first leases
+            // may get slots immediately.
             let mut counts = BTreeMap::new();
             let sort_keys = stored.entries.iter().map(|(task, entry)| {
                 let priority = Reverse(entry.template.policy.priority);
@@ -212,8 +217,8 @@ impl Foreman {
                 leases.cancel(cache, links, attempt.key);
             }
         }
-        // Release the scheduler classes here, because the master only retires the templates of
-        // tasks that it assigned itself.
+        // Release the scheduler's state for these tasks' templates here. The master only tells the
+        // site to drop the templates of tasks that it assigned in the ordinary way.
         leases.release_classes(master);
         leases.may_have_stranded = true;
     }

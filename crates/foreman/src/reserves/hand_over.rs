@@ -10,8 +10,9 @@ use crate::durable::reserves::ReserveEvent;
 use crate::{Effect, Foreman};
 
 impl Foreman {
-    /// Deactivates the reserves of the masters that are reached through `link`, and reports their
-    /// lost runs and unstarted tasks. The caller then sends the results and the leases.
+    /// Stops starting reserve tasks for the masters that are reached through `link`. Reports which
+    /// runs were lost and which tasks never started. The caller then sends the results and the
+    /// leases.
     pub(crate) fn hand_over_reserves(&mut self, link: LinkId, out: &mut Vec<Effect>) {
         let routes = self
             .links
@@ -27,6 +28,7 @@ impl Foreman {
                 reserve.inputs.resume();
             }
             let stored = self.stored_reserves();
+            // A task that has run or is under way leaves the reserve. The other tasks stay in it.
             let (used, unused): (Vec<_>, Vec<_>) = stored
                 .entries(master)
                 .map(|(attempt, _)| attempt)
@@ -40,6 +42,8 @@ impl Foreman {
             // After a restart, do not report tasks as unstarted until all workers have listed their
             // attempts, because any of the tasks may turn out to be running.
             if self.awaited.is_none() {
+                // `cut` splits a list into frames. With a weight of zero, only the count limits a
+                // frame.
                 for reserved in cut(unused, |_| 0) {
                     out.push(send_after(
                         self.journal.last(),

@@ -27,6 +27,7 @@ pub(super) struct ReserveInputs {
     pinned: BTreeSet<QueuedFile>,
     /// The pinned files that are being downloaded.
     fetching: BTreeSet<QueuedFile>,
+    /// The sequence number of the most recently added file.
     last_number: u64,
     /// No download starts before this time, because one has failed or the cache was full.
     paused_until: Time,
@@ -40,6 +41,7 @@ struct QueuedFile {
     /// Files that could not be downloaded go last, so that they do not hold up the others.
     has_failed: bool,
     priority: Reverse<i32>,
+    /// A sequence number, so that files of equal priority are downloaded in the order added.
     number: u64,
     file: FileRef,
 }
@@ -91,6 +93,7 @@ pub(super) fn entries_with_inputs<'a>(
     cache: &Cache,
     entries: impl IntoIterator<Item = &'a ReserveEntry>,
 ) -> impl Iterator<Item = &'a ReserveEntry> {
+    // Remembers whether each template's files are stored, so that they are checked only once.
     let mut by_template = BTreeMap::new();
     entries.into_iter().filter(move |entry| {
         let has_template_files = || {
@@ -115,6 +118,7 @@ impl ReserveInputs {
     pub fn add(&mut self, cache: &mut Cache, task: &Assigned, template: &Template) {
         let entries = self.templates.entry(task.template).or_default();
         *entries += 1;
+        // Only the first entry that uses a template adds the template's files.
         let template_files = (*entries == 1)
             .then_some(template)
             .into_iter()
@@ -149,6 +153,7 @@ impl ReserveInputs {
         if entries > 1 {
             self.templates.insert(entry.assigned.template, entries - 1);
         }
+        // Only the last entry that uses a template removes the template's files.
         let template_files = (entries == 1)
             .then_some(&*entry.template)
             .into_iter()
@@ -214,6 +219,7 @@ impl ReserveInputs {
                 && let Some((tracked, _)) = self.files.get_mut(&digest)
             {
                 cache.unpin(digest);
+                // Pause all downloads if this file has failed before.
                 if std::mem::replace(&mut tracked.has_failed, true) {
                     self.paused_until = now + DOWNLOAD_PAUSE;
                 }

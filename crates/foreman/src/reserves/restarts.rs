@@ -3,9 +3,12 @@
 //! start on its own.
 //!
 //! A *run* is one execution of a task on a worker. Only the master can create attempts, so a
-//! restart at the site is another run of the same attempt. The master expects one result per
-//! attempt. An interrupted run's checkpoint is therefore kept out of the spool of final results
-//! while the site may still resume from it.
+//! restart at the site is another run of the same attempt.
+//!
+//! For example, a worker's batch job ends and its task saves a checkpoint. The site resumes the
+//! task on another worker. The master expects one result per attempt, so the checkpoint does not go
+//! into the *spool*, the durable store of results for the master. It is kept as a `SavedRun`, and
+//! later merged into the result of the last run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,8 +49,8 @@ pub(crate) fn is_kept_at_site(
 }
 
 impl Foreman {
-    /// Requeues the tasks whose runs have ended early, if their master disconnected before
-    /// confirming the report.
+    /// Requeues the tasks whose runs were lost or interrupted, if their master disconnected before
+    /// confirming that it knows.
     pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
         for (key, lease, end) in std::mem::take(&mut self.leases.unconfirmed_ends) {
             let attempt = AttemptId {
@@ -55,6 +58,7 @@ impl Foreman {
                 attempt_no: lease.attempt_no,
             };
             let spooled = self.journal.spool().results.get(&attempt).cloned();
+            // An interrupted run's result leaves the spool when the master acknowledges it.
             let is_confirmed = end == EarlyEnd::Interrupted && spooled.is_none();
             let has_later_entry = self
                 .stored_reserves()
@@ -68,6 +72,7 @@ impl Foreman {
                 continue;
             }
             if self.links.parents.link_to(key.master).is_some() {
+                // The master may still confirm the report, so keep waiting.
                 self.leases.unconfirmed_ends.push((key, lease, end));
             } else if let Some(entry) = self.entry_to_restart(attempt, Some(&lease)) {
                 if let EarlyEnd::Lost(loss) = end {
@@ -204,6 +209,8 @@ impl Foreman {
             saved_time(run_result) - previous.run_time,
             entry.template.checkpoint_interval,
         );
+        // A planned stop does not count as a loss. It is either a periodic checkpoint, or the task
+        // made progress and asked to be restarted.
         let is_planned = previous.is_periodic_stop(interval, run_result)
             || gained_time > Span::ZERO
                 && run_result.result == Err(Failure::Exit(EXIT_CODE_RESTART));
@@ -220,6 +227,7 @@ impl Foreman {
             (!is_planned).then_some(Loss::Evicted),
             out,
         );
+        // Keep the checkpoint with more progress, and unpin the files of the other one.
         let mut superseded_run = Some(Arc::clone(run_result));
         let earlier = self.stored_reserves().saved.get(&attempt);
         // The entry and the `Saved` record are journaled separately, so a crash may have lost only
@@ -246,7 +254,9 @@ impl Foreman {
         true
     }
 
-    /// Merges the earlier runs of an attempt at this site into the result of its last run.
+    /// Merges the earlier runs of an attempt at this site into the result of its last run. A
+    /// finished result gains their run time. An interrupted result is replaced by the saved run if
+    /// that run had made more progress.
     fn merge_saved(&mut self, result: &mut SpooledResult) {
         let Some(mut saved) = self.stored_reserves().saved.get(&result.attempt).cloned() else {
             return;

@@ -78,6 +78,7 @@ impl SiteReports {
     pub fn summary(&self, leases: &SiteLeases, links: &SiteLinks) -> Box<ActivitySummary> {
         let mut sites = self.site_activities(leases, links);
         for site in &mut sites {
+            // `MasterId(0)` is a placeholder, because the sum belongs to no single master.
             site.loads = vec![(MasterId(0), site.load())];
         }
         let is_dependent = |lease: &&Lease| matches!(lease.stage, LeaseStage::Waiting { .. });

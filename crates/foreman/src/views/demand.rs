@@ -54,6 +54,8 @@ pub(crate) fn current_demand(
     let mut waiting = sched.waiting_tasks(links.children.child_at(link));
     waiting.extend(links.parents.demand().cloned());
     let cores_left = policy.cores_milli_left(offers);
+    // Keep the tasks that could run here: they do not exclude this site, their submitter is allowed
+    // and has budget left, and they fit under the site's core limit.
     waiting.retain(|tasks| {
         !links.site.iter().any(|site| tasks.excluded.contains(site))
             && policy.serves_waiting(tasks)

@@ -68,6 +68,9 @@ impl Foreman {
         let spooled_count = self.journal.spool().results.len() as u64;
         let leased = self.leases.sched.counts().leased + self.leases.arrivals.len() as u64;
         let lease_count = self.leases.by_task.len() as u64;
+        // The fields are named for a master. A foreman counts every task that it holds as
+        // submitted, and its spooled (stored but unacknowledged) results as accounted and
+        // undelivered.
         let tasks = TaskCounts {
             submitted: lease_count + spooled_count,
             waiting: lease_count.saturating_sub(leased),

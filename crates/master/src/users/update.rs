@@ -1,5 +1,8 @@
 //! Handles requests to change the options of unfinished tasks, or to hold or release them. A large
 //! request is applied in batches, one per tick.
+//!
+//! A task's options are stored in a *template*, which many tasks share. To change the options of
+//! only some tasks, the master makes a changed copy of the template and *moves* those tasks to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +26,8 @@ pub(crate) struct Updates(VecDeque<(LinkId, Update)>);
 #[derive(Debug, Default)]
 struct Update {
     request: UpdateTasks,
-    /// If set, the changed tasks move to this submit, and share its `--jobs` limit.
+    /// If set, the changed tasks join this submit (a group of tasks submitted together), and share
+    /// its `--jobs` limit.
     submit: Option<SubmitKey>,
     remaining: TaskSet,
     /// The template that has replaced each old template.
@@ -93,9 +97,9 @@ pub(crate) fn update_keyed(
     .apply(journal, attempts, tasks, out);
 }
 
-/// Returns the *followers* of the `selected` tasks. A follower has an `Ended` dependency on a
-/// selected task or on one of its successors. It therefore starts even if that task fails or is
-/// cancelled.
+/// Returns the *followers* of the `selected` tasks: the downstream tasks that start even if a
+/// selected task fails or is cancelled. A follower has an `Ended` dependency on a selected task or
+/// on a successor of one. Both lists hold inclusive `(first, last)` ranges.
 fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(TaskId, TaskId)> {
     let (mut affected, mut followers) = (
         TaskSet::from_iter(selected.iter().copied()),
@@ -104,6 +108,7 @@ fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(T
     for (task, open_task) in state.open.range(TaskId(1)..) {
         for dependency in &open_task.body.dependencies {
             let range = (dependency.first, dependency.last);
+            // True if at least one task in `range` is affected.
             if affected.absent_in(range).into_iter().next() != Some(range) {
                 affected.insert(task);
                 if dependency.kind == DependencyKind::Ended {
@@ -147,6 +152,7 @@ impl Update {
                 .entry(open_task.template)
                 .or_default()
                 .push(task);
+            // The request holds a task that is not on hold, or releases one that is.
             if self.request.hold == Some(!journal.state().held.contains(task)) {
                 toggled.insert(task);
             }
@@ -171,6 +177,7 @@ impl Update {
                 if has_moved {
                     attempts.forget_options(journal.state(), task, &old_template);
                 }
+                // List the sites that the update cannot reach in the reply.
                 if let Some(site) = attempts.follow_update(journal.state(), task)
                     && !self.reply.unreached.contains(&site)
                     && self.reply.unreached.len() < SITES_LISTED_MAX
@@ -204,6 +211,7 @@ impl Update {
         if changed.submit.is_none() {
             changed.first_template.get_or_insert(old);
         }
+        // Reuse the copy that an earlier batch made, if that template still exists.
         let existing = self
             .replacements
             .get(&old)

@@ -18,6 +18,7 @@ pub(crate) struct CallingTasks {
 }
 
 impl CallingTasks {
+    /// Returns a status note if the project appears to be deadlocked.
     pub fn deadlock_note(
         &self,
         now: Time,
@@ -30,6 +31,7 @@ impl CallingTasks {
         let waiting = BTreeSet::from_iter(waiting.map(|(_, task)| *task));
         let (first, tasks) = (*waiting.first()?, waiting.len() as u64);
         let phases = view.activity_summary()?.phases;
+        // Tasks are queued, but every task that occupies a slot is waiting for its subtasks.
         let is_stuck = now.since(self.last_progress) >= DEADLOCK_TIMEOUT
             && phases.running + phases.staging <= tasks
             && phases.queued > 0;

@@ -7,8 +7,8 @@ use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
 
 use crate::Effect;
 
-/// Tells a pool which tasks are waiting. The pool has said that it can start `workers` more
-/// workers. A drained site gets an empty answer.
+/// Tells a pool which tasks are waiting. `workers` is the number of additional workers that the
+/// pool can start. A drained site gets an empty answer.
 pub(crate) fn answer_demand(
     pools: &mut PoolTracker,
     sched: &mut Scheduler,
@@ -55,6 +55,7 @@ pub(crate) fn announce_demand(
 /// Returns status notes about tasks that no connected worker can run. The notes explain why no
 /// suitable workers are being started.
 pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence<Note>> {
+    // A task may request more of a project-wide resource than the project has in total.
     let excess = sched.excessive_request().map(|request| {
         Sentence::from(NoteKind::ProjectHasTooFew {
             needed: request.clone(),

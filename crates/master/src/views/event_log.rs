@@ -62,8 +62,8 @@ impl LoggedSlots {
     }
 }
 
-/// Groups workers by cores, memory and GPUs. Disk is ignored, because free space varies between
-/// otherwise identical workers.
+/// Groups workers by cores, memory and GPUs. `shapes` holds `(resources, worker count)` pairs. Disk
+/// is ignored, because free space varies between otherwise identical workers.
 fn group_by_size(shapes: &[(Resources, u32)]) -> Vec<LoggedWorkers> {
     let mut counts = BTreeMap::new();
     for (shape, count) in shapes {

@@ -52,6 +52,7 @@ impl Explainer<'_> {
         lines.extend(explain_submit(self.wall.ms_at(now), self.state, task));
         lines.extend(self.explain_allocation(task));
         lines.extend(self.explain_checkpoint(task));
+        // Mention a recomputed file of which different tasks have read different versions.
         let mut mixed = self.state.recomputed.mixed();
         let mixed = mixed.find(|mixed| mixed.producer == task || mixed.earlier_reader == task);
         lines.extend(mixed.map(Explanation::MixedInput));
@@ -74,10 +75,12 @@ impl Explainer<'_> {
     /// Describes a task's allocation, if it differs from the submitted request.
     fn explain_allocation(&self, task: TaskId) -> Option<Explanation> {
         let submitted = self.state.open.get(&task)?.template;
+        // A variant is a copy of the submitted template with an adjusted request.
         let task_variant = self.leases.tasks().variant_of(task);
         let variant = task_variant.unwrap_or_else(|| self.queues.variants.first(submitted));
         let variant = self.queues.variants.get(variant)?;
         let (submitted, _) = self.state.described(task)?;
+        // This variant only adjusts the required time, so the allocation is as submitted.
         if variant.time_need.is_some() && variant.resources == submitted.resources {
             return None;
         }
@@ -136,6 +139,7 @@ impl Explainer<'_> {
             },
             Some(TaskStage::Arriving { result, .. }) => {
                 let child = self.peer_of(result.child);
+                // All files have arrived, but an output has yet to be written to its destination.
                 if result.missing.is_empty()
                     && !self.state.is_dependent(task)
                     && let [first, ..] = unwritten_destinations(self.state, task, &result.ran)

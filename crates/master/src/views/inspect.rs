@@ -38,9 +38,9 @@ pub(crate) fn overview(now: Time, status: &StatusView<'_>, explainer: &Explainer
     }
 }
 
-/// Returns the first few queues, and all later queues that are blocked. Later queues matter because
-/// a task that fits no worker is often near the end. Costs O(children + queues) per queue,
-/// regardless of its length.
+/// Returns the first few queues, and all later queues that are blocked. A queue is a group of
+/// similar waiting tasks in the scheduler. Later queues matter because a task that fits no worker
+/// is often near the end. Costs O(children + queues) per queue, regardless of its length.
 fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
     let sched = &explainer.leases.sched;
     let queues = sched.queues().take(QUEUES_EXAMINED_MAX).enumerate();

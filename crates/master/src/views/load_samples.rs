@@ -1,4 +1,7 @@
-//! Tracks the activity of children, and writes load samples to the event log.
+//! Tracks the activity of children (workers and foremen), and writes load samples to the event log.
+//!
+//! A *load sample* covers an interval of 1 to 60 seconds. It holds the total run time of the tasks
+//! at each site in that interval, and the number of tasks in each phase at its end.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +67,7 @@ impl ProjectActivity {
         if std::mem::replace(&mut self.counts, counts) != counts {
             self.debounce.note_change(now);
         }
+        // A sample is complete once its end time (the third field) has passed.
         let is_complete = |sample: &(LoadSample, Time, Time)| sample.2 <= now;
         if !self.debounce.take_due(now) && !self.sample.as_ref().is_some_and(is_complete) {
             return None;
@@ -90,9 +94,11 @@ impl ProjectActivity {
         self.running = running
             .filter(|(_, count)| has_open_tasks && *count > 0)
             .collect();
+        // While tasks run, start the next sample at once so that there is no gap.
         if !self.running.is_empty() {
             self.measure(now, has_open_tasks);
         }
+        // Drop a sample in which nothing ran and no count changed.
         let mut sample = sample.filter(|sample| {
             sample.phases != self.last_logged_phases || !sample.run_ms.is_empty()
         })?;

@@ -49,6 +49,8 @@ impl PhaseView<'_> {
             site.loads
                 .retain(|(master, _)| *master == self.state.master);
         }
+        // Count tasks whose results are being downloaded as staging. Skip the scan if there are
+        // none.
         let has_arriving = self.leases.arrivals.count() > 0;
         for (_, live) in self.leases.tasks().iter().take_while(|_| has_arriving) {
             if let TaskStage::Arriving { result, .. } = &live.stage
@@ -88,8 +90,9 @@ impl PhaseView<'_> {
 
     /// Returns an unfinished task's phase as far as the master knows it.
     ///
-    /// Only the worker knows whether a leased task has started. The task counts as queued if its
-    /// child sends activity reports, which have that detail, and as running otherwise.
+    /// Only the worker knows whether a leased task has started. If the child that holds the task
+    /// sends activity reports, this returns `Queued` and leaves the exact phase to those reports.
+    /// Otherwise the task is assumed to be running.
     pub(crate) fn open_phase(&self, task: TaskId) -> Phase {
         match self.leases.tasks().stage_of(task) {
             Some(TaskStage::Arriving { .. }) => Phase::Staging,

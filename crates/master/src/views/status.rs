@@ -29,6 +29,7 @@ use crate::views::phases::PhaseView;
 pub(crate) struct StatusView<'a> {
     pub phases: PhaseView<'a>,
     pub recovery: Option<&'a RecoveryWait>,
+    /// The tasks that were interrupted by the end of a worker's batch job.
     pub cut_tasks: &'a JobEndTracker,
     pub pools: &'a PoolTracker,
     pub owner: Option<&'a str>,
@@ -154,8 +155,8 @@ impl StatusView<'_> {
     fn people(&self) -> Vec<PersonUsage> {
         let ledger = ledger_times(self.phases.state);
         let mut people: BTreeMap<&str, PersonUsage> = BTreeMap::new();
-        // Take the larger of the two totals, because only the event log covers tasks that ran under
-        // releases without a ledger.
+        // Both the usage ledger and the event log (`core_times`) have a total. Take the larger one,
+        // because earlier Muster releases had no ledger and only wrote the event log.
         for (name, time) in ledger.iter().chain(self.core_times.iter()) {
             let person = people.entry(name).or_default();
             person.core_time = person.core_time.max(time);
@@ -177,7 +178,7 @@ impl StatusView<'_> {
     }
 }
 
-/// Returns each person's core time in the ledger.
+/// Returns each person's core time according to the ledger, the durable record of resource usage.
 pub(crate) fn ledger_times(state: &DurableState) -> CoreTimes {
     let mut times = CoreTimes::default();
     for (account, usage) in state

@@ -1,8 +1,9 @@
 //! Builds task lists for users, and defines the master's interface to the event log.
 //!
-//! Open (unfinished) tasks come from the master's state, and finished tasks come from the event
-//! log, which the driver keeps. If the log has dropped an unsuccessful or undelivered task, the
-//! state supplies the details that it still has.
+//! Open (unfinished) tasks come from the master's state. Ended tasks come from the event log, a
+//! file of limited size that the driver (the master's IO layer) keeps. The log may already have
+//! dropped an ended task. If that task was unsuccessful, or the user has not fetched its outcome
+//! yet, the master's state supplies the details that it still has.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -281,7 +282,7 @@ impl LogEntry {
 }
 
 impl DurableState {
-    /// Returns the description of an open task's batch job, if the task is one.
+    /// Returns the job description of an open task that was submitted as a batch job.
     pub(crate) fn batch_job(&self, task: TaskId) -> Option<&str> {
         self.templates
             .get(&self.open.get(&task)?.template)?
@@ -392,7 +393,8 @@ pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) ->
         state: TaskState::Running,
         site,
         host,
-        // Report at least one attempt, because one that started before a restart is not counted.
+        // Report at least one attempt. The counter misses attempts from before the master's last
+        // restart.
         attempts: live.map_or(0, LiveTask::begun_attempts).max(1),
         ..record
     }
