@@ -22,13 +22,13 @@ pub(crate) struct MasterJournal {
     has_event_log: bool,
     /// The core time of the tasks in the event log.
     pub core_times: CoreTimes,
-    /// Entries missing from the event log, because the previous process was killed before writing
-    /// them.
+    /// Entries missing from the event log, because the master was killed before writing them.
     unlogged: VecDeque<LogEntry>,
 }
 
 impl MasterJournal {
-    /// Rebuilds the state from the records of earlier processes.
+    /// Rebuilds the state by replaying the journal at startup. Also collects the entries that the
+    /// event log lacks: `config.logged` is the last record that reached the event log.
     pub fn replay(
         config: &MasterConfig,
         events: impl IntoIterator<Item = MasterEvent>,
@@ -113,7 +113,7 @@ impl MasterJournal {
         }
     }
 
-    /// Logs the entries that the last process did not write.
+    /// Writes the entries that were missing from the event log at startup.
     pub fn log_replayed(&mut self, out: &mut Vec<Effect>) {
         let unlogged = std::mem::take(&mut self.unlogged).into_iter();
         out.extend(unlogged.map(|entry| {

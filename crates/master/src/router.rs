@@ -65,7 +65,9 @@ pub struct Master {
     attempts: Attempts,
     files: Files,
     views: Views,
+    /// Meters the core time of directly connected workers, if usage accounting is enabled.
     ledger: Option<Box<Ledger>>,
+    /// Whether the master is shutting down.
     is_draining: bool,
     /// Whether a disk has stalled or the journal is behind. No tasks are leased meanwhile, because
     /// their results would pile up in memory.
@@ -154,7 +156,7 @@ impl Master {
         self
     }
 
-    /// Adds the core time that earlier processes recorded in the event log.
+    /// Adds the core time that the event log recorded before this start of the master.
     pub fn add_logged_core_times(&mut self, logged: &CoreTimes) {
         self.journal.core_times.merge(logged);
     }

@@ -99,11 +99,14 @@ impl Arrivals {
             if let Some(TaskStage::Arriving { result, .. }) =
                 tasks.get_mut(task).map(|live| &mut live.stage)
             {
+                // A foreman may keep some outputs at its site. From a worker, all files are
+                // downloaded.
                 let files: Vec<_> = match foreman_peer(children, result.child) {
                     Some(_) => result.ran.travelling().collect(),
                     None => result.ran.files().collect(),
                 };
                 let digests = files.iter().map(|file| file.digest);
+                // `insert` returns `true` for a file that had already been downloaded.
                 dropped.extend(digests.filter(|digest| result.missing.insert(*digest)));
             }
         }

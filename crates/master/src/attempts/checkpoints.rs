@@ -4,8 +4,9 @@
 //! A program can request a restart by exiting with [`EXIT_CODE_RESTART`]. It is also interrupted
 //! when its worker or site stops it, when it is too slow, and at each checkpoint interval.
 //!
-//! The worker then reports a snapshot of the task's files, which becomes the new checkpoint. The
-//! task keeps its slot while the files are downloaded, and runs again without using up a retry.
+//! The worker then reports a *snapshot* of the task's files. The master journals the latest
+//! snapshot as the task's *checkpoint*, from which the next attempt starts. The task keeps its slot
+//! while the files are downloaded, and runs again without using up a retry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -135,7 +136,7 @@ pub(crate) fn keep_for_retry(
     let Some((_, open_task)) = journal.state().described(task) else {
         return;
     };
-    // Reset the charged time, so that the next attempt gets the whole time limit.
+    // Reset the time counted against the time limit, so that the next attempt gets the whole limit.
     let next = newer_checkpoint(open_task, run_result).or(open_task.body.checkpoint());
     if let Some(next) = next.map(|checkpoint| Checkpoint {
         charged_time: Span::ZERO,
@@ -210,6 +211,7 @@ fn cancelled_run(saved: &Checkpoint) -> RunResult {
         tail: Vec::new(),
         file: part.as_ref().map(|input| input.file.digest),
     };
+    // The last `withheld` files of the snapshot are not returned to the user.
     let returned_count = saved.files.len().saturating_sub(saved.withheld as usize);
     let mut run_result =
         RunResult::without_run(CHECKPOINT_WORKER_NAME.to_owned(), Err(Failure::Cancelled));

@@ -1,6 +1,9 @@
 //! Handles children (workers and foremen) that disconnect and reconnect. A reconnecting child sends
-//! an *inventory* of the attempts that it holds. The master keeps each attempt, cancels it, or
-//! *adopts* it by making it the task's current lease.
+//! an *inventory* of the attempts that it holds. The master keeps each attempt, *refuses* (cancels)
+//! it, or *adopts* it by making it the task's current lease.
+//!
+//! A task is *leased ahead* if a child holds it while its predecessors are unfinished. A *lessee*
+//! is a child that may hold leases, according to the journal.
 
 use muster_proto::wire::HeldAttempt;
 use muster_proto::{AttemptId, LinkId, Peer, Span, TaskKey, Time};
@@ -35,6 +38,7 @@ impl Attempts {
             // readopted it from a worker.
             return leases.refuse(state, link, attempt);
         }
+        // The basis identifies the predecessors' runs whose outputs the attempt used.
         if !state.accepts_basis(task, attempt.attempt_no, held.basis) {
             if is_current {
                 return self.discard_attempt(now, journal, attempt, out);

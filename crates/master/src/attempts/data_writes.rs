@@ -45,7 +45,7 @@ pub(crate) struct DataWrites {
     sites: BTreeMap<String, SiteWrites>,
     /// The task and the file index of each unanswered request.
     pending_requests: BTreeMap<u64, (TaskId, usize)>,
-    /// A counter that numbers both the requests and the results.
+    /// The last sequence number used. Request ids and the ordering of results share this sequence.
     count: u64,
     next_request_at: Option<Time>,
 }
@@ -149,8 +149,8 @@ impl DataWrites {
         }
     }
 
-    /// Returns the last failure of the task's writes to `site`. If the task is still queued,
-    /// returns the last failure of the first task that is being written.
+    /// Returns why the task's writes to `site` are delayed, which is their last failure. For a task
+    /// that is still queued, returns the last failure of the first active task instead.
     pub fn obstacle(&self, task: TaskId, site: &str) -> Option<WriteFailure> {
         let active = &self.sites.get(site)?.active;
         let files = active.get(&task).or_else(|| active.values().next())?;
@@ -390,9 +390,11 @@ impl OutputWrite {
         self.step = match (self.step, result) {
             (Step::Locate, Ok(StorageKind::Bucket(bucket))) => Step::WriteAtSource(bucket),
             (Step::Locate, Ok(StorageKind::Directory)) => Step::Write,
+            // Whether or not the direct write succeeded, the destination site does the last step.
             _ if is_at_source => Step::Write,
             (_, Err(NoContents)) if !self.write.sender_has_file => Step::Relay,
-            // These failures are transient or end with the attempt, so retries are not limited.
+            // Retry without limit: either the site or the file becomes available, or the attempt
+            // ends.
             (step, Err(cause @ (NoSite | NoContents))) => {
                 (self.not_before, self.last_failure) = (now + WAIT_INTERVAL, Some(cause));
                 if cause == NoContents {

@@ -1,5 +1,6 @@
-//! Handles tasks that were interrupted because their worker's batch job ended. The master requests
-//! a larger job, and fails a task that no job can finish (guarantee S2).
+//! Handles tasks that were interrupted because their worker's batch job ended. For example, a
+//! three-hour task without checkpoints would restart forever in one-hour Slurm jobs. The master
+//! therefore requests a larger job, and fails a task that no job can finish (guarantee S2).
 //!
 //! ```text
 //!         uses up a job                            uses up a job                no worker has more
@@ -7,10 +8,10 @@
 //!                           pool may ask for one
 //! ```
 //!
-//! A task "uses up" a job if it saved no new checkpoint although it had the whole job. That means
-//! most of the job's time, or all of its memory. A task that had only part of the job is first
-//! retried on a worker with more time or memory. The higher requirement is stored in a *variant*, a
-//! modified copy of the task's template.
+//! A task *uses up* (exhausts) a job if it saved no new checkpoint although it had the whole job.
+//! That means most of the job's time, or all of its memory. A task that had only part of the job is
+//! first retried on a worker with more time or memory. The higher requirement is stored in a
+//! *variant*, a modified copy of the task's template.
 //!
 //! An in-place task (one that runs in the user's own directory) is never failed this way, because
 //! it may keep checkpoints that Muster cannot see. The master only warns.
@@ -173,6 +174,7 @@ impl JobEndTracker {
     ) -> NextJob {
         let CutAttempt { task, saved, .. } = interruption.attempt;
         let earlier = self.exhausted_jobs.get(&task);
+        // An earlier job counts only if it ended for the same cause and nothing was saved since.
         let earlier = earlier.filter(|earlier| {
             earlier.saved == saved && earlier.job.cause == interruption.end.cause
         });
@@ -249,6 +251,7 @@ impl Attempts {
         let run_time = interruption.attempt.run_time;
         let next = match end.cause {
             JobEndCause::Preempted | JobEndCause::NodeFailure => return None,
+            // The task started late in the job, so its requirements stay as they are.
             JobEndCause::TimeLimit if run_time < quarters(end.time, 1) => return None,
             JobEndCause::TimeLimit if run_time < quarters(end.time, 3) => {
                 let need = TimeNeed::Preferred(rounded_down(run_time));
@@ -258,7 +261,8 @@ impl Attempts {
                 return None;
             }
             // Several tasks shared the job, and any of them may have used too much memory. Raise
-            // each task's request so that only half as many tasks fit in a job.
+            // each task's request so that only half as many tasks fit in a job. The shifts round
+            // down to whole MiB.
             JobEndCause::Memory if interruption.running > 1 => {
                 let share = (end.memory_bytes / u64::from(interruption.running / 2)) >> 20 << 20;
                 self.change_variant(state, task, |settings| {
@@ -340,7 +344,8 @@ impl Attempts {
                         .saturating_add(last_job.memory_bytes / 8),
                 };
             } else if next == NextJob::Same {
-                // Ask for nearly the whole job, because the task fails if it uses up this one too.
+                // Ask for nearly the whole job, because the task fails if it uses up this job too.
+                // The margin is 1/32 of the job, or `LATE_START` if that is longer.
                 let nearly_all = last_job.time - Span(last_job.time.0 / 32).max(LATE_START);
                 settings.time_need = Some(TimeNeed::Preferred(
                     whole_minutes(nearly_all).max(rounded_down(quarters(last_job.time, 3))),
@@ -386,6 +391,7 @@ pub(super) fn is_in_place(state: &DurableState, task: TaskId) -> bool {
     described.is_some_and(|(template, _)| template.in_place.is_some())
 }
 
+/// Returns `count / 4` of `span`.
 fn quarters(span: Span, count: u64) -> Span {
     Span((span.0 / 4).saturating_mul(count))
 }

@@ -175,6 +175,7 @@ impl Leases {
             task: attempt.key.task,
             attempt_no: attempt.attempt_no,
             template: variant
+                // Ignore a variant that is not derived from the task's current template.
                 .filter(|variant| variants.origin(*variant) == open_task.template)
                 .unwrap_or(open_task.template),
             body,
@@ -300,6 +301,7 @@ impl Leases {
                 self.ahead.remove(task, *child);
                 self.children.release_without_slot(*child, state.key(task));
                 if let Some(live) = self.tasks.get_mut(task) {
+                    // The attempt never started. The counters cover only the current epoch.
                     live.returned += u32::from(attempt_no.epoch == state.epoch);
                 }
             }

@@ -20,7 +20,7 @@ pub(crate) struct LiveTask {
     pub attempts: u32,
     /// How many of `attempts` were created before the task's options were last updated.
     pub outdated_attempts: u32,
-    /// The millicores of the last outdated attempt.
+    /// The CPU request, in millicores, of the last attempt before that update.
     pub outdated_cores_milli: u32,
     /// How many of `attempts` a child returned without starting them.
     pub returned: u32,
@@ -129,6 +129,7 @@ impl LiveTasks {
                     epoch: state.epoch,
                     n: attempts,
                 };
+        // Once a newer attempt exists, an older attempt is valid only if the template allows it.
         if is_superseded
             && state
                 .described(key.task)

@@ -1,4 +1,6 @@
-//! Handles attempts that end without a result, by requeuing the task or giving up on it.
+//! Handles attempts that end without a result, by requeuing the task or, after too many losses,
+//! failing it. A *child* is a worker or foreman. A task is *leased ahead* if a child holds it while
+//! its predecessors are unfinished. A *speculative run* is a duplicate of a slow attempt.
 
 use std::sync::Arc;
 
@@ -111,6 +113,7 @@ impl Attempts {
         let stage = std::mem::take(&mut live.stage);
         live.losses += u32::from(loss.is_charged());
         let attempts = live.begun_attempts();
+        // Give up on a task that was lost too often, or that evidently crashes its workers.
         let is_exhausted = live.losses >= LOSSES_PER_TASK_MAX || live.worker_ends.is_to_blame();
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
@@ -185,6 +188,7 @@ impl Attempts {
         let (key, leases) = (state.key(task), &mut self.leases);
         let timer = &mut leases.recall_timer;
         if !timer.is_returned(child, key, loss, &leases.sched) {
+            // The child returned the task on its own, without a recall.
             if loss == Loss::Returned && leases.sched.speculative_child_of(key).is_none() {
                 self.take_back_successor(now, state, task);
                 return true;

@@ -1,8 +1,11 @@
 //! Puts open (unfinished) tasks into the scheduler's queues, and holds back those that must wait.
 //!
-//! Each queue belongs to a *class* of tasks with equal requirements. A *variant* is a copy of a
-//! template with adjusted resources. A *second try* reruns a task with more of a resource that it
-//! exhausted. A *suspect* is a task that may have crashed its workers; suspects run one at a time.
+//! Each queue belongs to a *class* of tasks with equal requirements. A *category* is a group of
+//! tasks whose measured resource usage is pooled. A *variant* is a copy of a template with adjusted
+//! resources.
+//!
+//! A *second try* reruns a task with more of a resource that it exhausted. A *suspect* is a task
+//! that may have crashed its workers; suspects run one at a time. A *child* is a worker or foreman.
 
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Outcome, RunResult};
@@ -110,7 +113,8 @@ impl Queues {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Puts an open task back into its queue, unless it has to wait for something else.
+    /// Puts an open task back into its queue, unless it has to wait for something else. `avoid` is
+    /// a child that should preferably not get the task again.
     pub fn requeue(
         &mut self,
         state: &DurableState,

@@ -16,7 +16,7 @@ use crate::DurableState;
 /// Tracks the tasks from before the restart that are not requeued yet.
 #[derive(Debug)]
 pub(crate) struct RecoveryWait {
-    /// The inventories that may list attempts at these tasks.
+    /// The children whose inventories have not arrived yet.
     pub(super) awaited: AwaitedInventories,
     /// The last task that was requeued. Later tasks, up to `last`, are still waiting.
     cursor: TaskId,

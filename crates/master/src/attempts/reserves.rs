@@ -1,10 +1,12 @@
 //! Gives each site a *reserve*: waiting tasks that the site may start while the master is
 //! unreachable (guarantee F8). Each task in a reserve is an *entry*.
 //!
-//! This module tracks the sites. After a reconnect, it reconciles a site's reserve with the site's
-//! inventory, the list of what it holds. `plan` decides which site should hold which task, `deal`
-//! records and sends the changes, and `started` turns an entry into an ordinary attempt once its
-//! site has run it. The table of entries is in `durable::reserves`.
+//! This module tracks the sites. The journaled list of all entries, called *the table* here, is in
+//! `durable::reserves`. After a reconnect, a site sends an *inventory* of what it holds, and the
+//! master reconciles the table with that inventory.
+//!
+//! There are three submodules. `plan` decides which site should hold which task. `deal` records and
+//! sends the changes. `started` turns an entry into an ordinary attempt once its site has run it.
 //!
 //! Correctness does not depend on that table. A result from a reserve is treated like any other
 //! late result, so a master that has forgotten an entry still records exactly one outcome.
@@ -56,10 +58,12 @@ struct ReserveSite {
     connection: Option<(ChildId, LinkId)>,
     /// When the link was lost. It is `None` once the reserve is reconciled with a new inventory.
     absent_since: Option<Time>,
+    /// The reserve size and limits that the site requests.
     offer: Option<ReserveOffer>,
     /// The entries that the site's inventory has listed so far.
     inventory_entries: BTreeSet<(TaskId, AttemptNo)>,
-    /// The last `is_enabled` value sent to the site over its current link.
+    /// Whether the site was last told that it may hold a reserve. `None` until it is told on this
+    /// link.
     sent_enabled: Option<bool>,
     /// Withdrawals to send on the next tick.
     withdrawn: Vec<TaskId>,
@@ -168,12 +172,14 @@ impl Reserves {
             .reserved
             .iter()
             .filter(|attempt| attempt.key.master == state.master);
+        // Bound the memory that a site's inventory can take.
         let capacity_left = (2 * RESERVED_TASKS_MAX).saturating_sub(site.inventory_entries.len());
         site.inventory_entries.extend(
             our_entries
                 .take(capacity_left)
                 .map(|attempt| (attempt.key.task, attempt.attempt_no)),
         );
+        // An inventory comes in several frames. Compare only when it is complete.
         if !(inventory.last && inventory.settled) {
             return;
         }
@@ -332,6 +338,7 @@ impl Reserves {
         })
     }
 
+    /// Ends an expired suspension, and forgets the sites that have been away too long.
     fn expire(&mut self, now: Time, state: &DurableState) {
         self.suspended_until.take_if(|until| *until <= now);
         self.forget_absent(state, |_, since| now.since(since) >= RESERVE_LIFETIME);

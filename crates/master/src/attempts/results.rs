@@ -1,6 +1,7 @@
-//! Handles results from children: decides whether to accept them, downloads their files, and
-//! creates outcomes. A reported result is called a *run* here. A run is *late* if its attempt is
-//! not the task's current lease.
+//! Handles results from children (workers and foremen): decides whether to accept them, downloads
+//! their files, and creates outcomes. A reported result is called a *run* here. A run is *late* if
+//! its attempt is not the task's current lease, and *arriving* while it waits for its files or
+//! predecessors.
 //!
 //! ```text
 //!              counts             files written, predecessors ended           last attempt
@@ -344,6 +345,7 @@ impl Attempts {
             let Attempts { leases, queues } = self;
             let continued = continue_task(now, journal, leases, queues, run, out);
             leases.tasks.close_attempt(journal.state(), attempt);
+            // Return `None` if the task continues. Otherwise the error becomes the run's result.
             Arc::make_mut(&mut run.ran).result = Err(continued.err()?);
         }
         if run.ran.result.is_err() && self.repeat_failed(now, journal, run, out) {
@@ -452,6 +454,7 @@ fn files_to_fetch(
     }
 }
 
+/// Classifies a run as a success, a failure, or one of the kinds of missing input.
 fn end_of_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) -> RunEnd {
     let task = attempt.key.task;
     let is_outdated = || {
@@ -473,6 +476,7 @@ fn end_of_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) 
     }
 }
 
+/// Collects the facts needed to judge a late run, including the work that competes with it.
 fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &ReportedRun) -> LateFacts {
     let (attempt, child, run_result) = (run.attempt, run.child, &*run.ran);
     let task = run.task();
@@ -481,6 +485,7 @@ fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &Reported
             .checkpoint()
             .map(|checkpoint| checkpoint.run_time)
     };
+    // `other` loses if it was interrupted, and this run has succeeded or saved more progress.
     let is_behind = |other: &RunResult| {
         is_interruption(state, task, other)
             && (run_result.result.is_ok() || saved(other) < saved(run_result))

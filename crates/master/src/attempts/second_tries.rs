@@ -178,6 +178,8 @@ fn require_newer_cpu(
 ) -> Option<()> {
     let (origin, submitted) = submitted_template(state, task)?;
     let mut settings = variants.current_settings(tasks.variant_of(task), origin, submitted);
+    // Give up if the CPU's level is unknown (0), a higher level is already required, or no worker
+    // has a newer CPU.
     if level == 0 || level < settings.processor_level || workers.children.processor_level() <= level
     {
         return None;

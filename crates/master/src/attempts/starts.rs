@@ -22,7 +22,9 @@ use crate::{DurableState, Effect, MasterConfig, MasterEvent, NewIncarnation, Ope
 /// The identifiers that this master process chose at startup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Start {
+    /// The master's id and its new epoch.
     pub opened: Opened,
+    /// A random id for this start, the state's location, and the numbers that were skipped.
     pub incarnation: NewIncarnation,
     /// Whether `opened` and `incarnation` have been written to the journal.
     is_recorded: bool,
@@ -41,6 +43,7 @@ impl Start {
             Some(replaced) => take_over_epoch(state.epoch.max(replaced), config.wall.ms),
             None => Epoch(state.epoch.0.saturating_add(1)),
         };
+        // A state found at a new location may be a copy, unless this master is a promoted standby.
         let has_moved = !config.is_promoted
             && state
                 .starts
@@ -99,6 +102,7 @@ impl Start {
     ) {
         let (master, epoch, process) =
             (journal.state().master, journal.state().epoch, self.process);
+        // Task numbers are skipped only when the master starts from a copied state.
         if self.incarnation.skipped_tasks > 0 {
             let take_over_age = self.took_over_at.map(|at| now.since(at));
             let copy = CopyStarted {

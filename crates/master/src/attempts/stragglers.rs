@@ -1,4 +1,5 @@
-//! Speculative execution: starts a copy of an unusually slow attempt on a second child.
+//! Speculative execution: starts a copy of an unusually slow attempt on a second child (worker or
+//! foreman). The code calls this copy the *speculative run*.
 //!
 //! Both copies have the same attempt number, and the first result is accepted. If a task asks for
 //! fast abort instead, `losses` aborts the slow attempt.
@@ -51,9 +52,9 @@ impl Leases {
         let is_ahead = open_task.is_some_and(|open_task| open_task.body.lease_ahead().is_some());
         // Do not copy a task with unfinished predecessors, because only their site has its inputs.
         //
-        // A task that was leased before its predecessors finished (`is_ahead`) can be copied only
-        // to a recent child. The child must report which predecessor results the task used, which
-        // older releases do not.
+        // A task that was leased before its predecessors finished (`is_ahead`) needs a child that
+        // reports which predecessor results the task used. Children of older releases do not report
+        // that.
         if state.is_dependent(task)
             || self.is_result_in_use(state, placement.key)
             || is_ahead && !self.sched.is_capable(child, Capabilities::LEASES_AHEAD)
@@ -94,6 +95,8 @@ impl Leases {
             self.tasks.stage_of(key.task).and_then(TaskStage::attempt)
             && (attempt_no, speculative_child) == (attempt.attempt_no, run.child)
         {
+            // The copy has reported. If the original holds no slot, it has already succeeded and is
+            // uploading. Keep the original if the copy failed or the original's result is in use.
             let has_succeeded = self.sched.child_of(key).is_none();
             if has_succeeded && (run.ran.result.is_err() || self.is_result_in_use(state, key)) {
                 return self.end_speculative_run(key);

@@ -97,8 +97,9 @@ impl Leases {
 }
 
 impl Attempts {
-    /// Gives slots to the leases ahead that may have started. If a site then has more leases than
-    /// slots, recalls these leases. The site returns the ones that it has not started.
+    /// Counts a slot for each task that was leased ahead and whose predecessors have now succeeded.
+    /// If a site then has more leases than slots, recalls these tasks. The site returns the tasks
+    /// that it has not started.
     pub fn start_successors(&mut self, now: Time, journal: &MasterJournal, out: &mut Vec<Effect>) {
         let state = journal.state();
         let mut surplus: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();
@@ -124,7 +125,8 @@ impl Attempts {
         }
     }
 
-    /// Makes a lease ahead an ordinary lease. Returns its child, if the task had such a lease.
+    /// Turns an attempt that was leased ahead into an ordinary lease. Returns the child that holds
+    /// the attempt, or `None` if the task was not leased ahead.
     pub fn promote_lease_ahead(
         &mut self,
         now: Time,

@@ -49,7 +49,9 @@ pub(crate) struct WorkerDeaths {
 }
 
 impl WorkerDeaths {
-    /// Returns whether enough workers have died with the isolated task to fail it.
+    /// Returns whether enough workers have died with the isolated task to fail the task. The
+    /// threshold grows with the logarithm of the earlier, unrelated deaths: it is 2 after none, and
+    /// 5 after seven.
     pub fn is_to_blame(self) -> bool {
         u32::from(self.alone) >= ISOLATED_DEATHS_MIN + self.before.saturating_add(1).ilog2()
     }
@@ -78,6 +80,7 @@ impl Suspects {
     ) {
         let (current, deaths_before) = (self.current, self.total_deaths);
         for task in tasks {
+            // Count the death once, and only if the worker held a task.
             self.total_deaths = deaths_before + 1;
             let Some(live) = live_tasks.get_mut(task) else {
                 continue;

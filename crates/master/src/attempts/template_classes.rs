@@ -47,11 +47,14 @@ impl TemplateClasses {
             state.master,
             &without_project_resources(definition, project_resources),
         );
+        // Project-wide resources, such as licences, are counted apart from a worker's resources.
         (spec.of_project, _) = definition.counted.split_by(project_resources);
         let origin = variants.origin(template);
         if self.near_outputs.contains(&origin) && spec.policy.algorithm == Algorithm::FirstCome {
             spec.policy.algorithm = Algorithm::CachedFiles;
         }
+        // The master enforces the concurrency and rate limits itself. They apply to the whole
+        // submit or, without a submit, to the original template.
         if std::mem::take(&mut spec.needs_permits) {
             (spec.leased_max, spec.start_interval) =
                 (definition.running_max, definition.start_interval);

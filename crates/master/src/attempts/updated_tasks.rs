@@ -102,7 +102,7 @@ impl Leases {
         }
     }
 
-    /// Notes in a result the cores that its attempt had, if an update has changed them since.
+    /// Records in a result how many cores its attempt had, if the task's request has changed since.
     pub(super) fn note_old_cores(&self, state: &DurableState, run: &mut ReportedRun) {
         if let Some(live) = self.tasks.get(run.task())
             && run.attempt.attempt_no.n == live.outdated_attempts
@@ -118,10 +118,12 @@ impl Leases {
         let Some((template, open_task)) = state.described(run.task()) else {
             return false;
         };
+        // A new limit of 0 means no limit.
         let is_raised = |old: u64, new: u64| new == 0 || old < new;
         self.is_outdated(state, run.task(), run.attempt.attempt_no)
             && match run.ran.result {
                 Err(Failure::TimeLimit) => {
+                    // Earlier attempts may have used part of the time limit.
                     let charged = open_task
                         .body
                         .checkpoint()

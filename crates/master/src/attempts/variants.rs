@@ -1,8 +1,9 @@
-//! Variants: copies of a submitted template that differ in resources, required time or CPU level.
+//! Variants: copies of a template (settings that many tasks share) that differ in resources,
+//! required time or CPU level. A variant's *origin* is the template as the user submitted it.
 //!
 //! A task that ran out of a resource is rerun with a larger variant (see `second_tries`). A task
-//! with automatic allocation starts with a variant based on what other tasks of its category have
-//! used.
+//! with automatic allocation starts with a variant based on what other tasks of its *category*, a
+//! named group of similar tasks, have used.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use crate::{DurableState, Effect, MasterEvent};
 pub(crate) struct Variants {
     counter: TemplateNumbers,
     variants: BTreeMap<TemplateId, Variant>,
+    /// The number of each variant, by origin and settings.
     numbers: BTreeMap<(TemplateId, VariantSettings), TemplateId>,
     /// For each submitted template with automatic allocation, the variant that first attempts use.
     first: BTreeMap<TemplateId, TemplateId>,
@@ -131,6 +133,8 @@ impl Variants {
             return Some(task_variant.unwrap_or(origin));
         }
         let submitted = &state.templates.get(&origin)?.template;
+        // A task that has grown, or received archives or overlays from other tasks, may need
+        // protocol capabilities that older workers and foremen lack.
         let mut needs = Capabilities::of_weight(submitted.weight() + open_task.body.weight());
         if has_pack {
             needs = needs | Capabilities::PACKED_INPUTS;
@@ -290,6 +294,7 @@ impl<'a> KnownWorkers<'a> {
     /// Returns the resources of each kind of worker that can run a template's tasks. Workers from
     /// older releases do not report their features, and are assumed to have all of them.
     pub fn shapes_for(self, template: &'a Template) -> impl Iterator<Item = &'a Resources> {
+        // Support for `SNAPSHOTS` identifies a release that also reports its features.
         let can_check_features = |capabilities: Capabilities| {
             !template.features.is_empty() && capabilities.contains(Capabilities::SNAPSHOTS)
         };
@@ -298,6 +303,8 @@ impl<'a> KnownWorkers<'a> {
             .shapes(&template.excluded)
             .filter(move |(_, capabilities)| !can_check_features(*capabilities))
             .map(|(shape, _)| shape);
+        // A worker must also have the template's counted resources, except the project-wide ones.
+        // `a.times_in(b)` is how many times `a` fits in `b`.
         let (_, counted) = template.counted.split_by(self.sched.project_resources());
         let needed = counted.clone();
         let featured = self

@@ -64,6 +64,7 @@ impl AwaitedOutputs {
             // Measure from when the site was first found to be disconnected. In a chain of tasks,
             // missing outputs are discovered one by one, and their timeouts should not add up.
             let since = self.absent_since(output.holder.clone(), now);
+            // Wait as long as recomputing would take, but at least a foreman's grace period.
             let due = since + producer.wall.max(FOREMAN_GRACE);
             self.start_timeout(due.max(now), digest);
         }

@@ -5,6 +5,9 @@
 //! the task is queued. If a dependency can no longer be met, the task fails, and so do its
 //! dependents.
 //!
+//! For example, task 101 may wait for tasks 1 to 100, its *predecessors*. The master *watches* only
+//! the first open task in that range, and checks the dependency again when that task ends.
+//!
 //! A retried task replaces the failed task in the dependencies of other tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,6 +137,8 @@ impl Dependents {
         let (mut split, mut names) = (BTreeSet::new(), BTreeSet::new());
         for dependency in BTreeSet::from_iter(state.dependencies(task)) {
             let is_met = !self.waiting.contains_key(dependency);
+            // A site can evaluate two kinds of dependency: on success, and on a single task's
+            // output that gets a unique input name.
             let is_possible = match dependency.input_name() {
                 Some(name) => names.insert(name) && dependency.first == dependency.last,
                 None => dependency.kind == DependencyKind::Succeeded,
@@ -374,6 +379,8 @@ pub(crate) fn give_outputs(
         met_weight += dependency.weight();
     }
     let weight: usize = new_inputs.iter().map(MadeInput::weight).sum();
+    // Enforce the task size limit; a weight is a size in bytes. The new inputs replace the met
+    // dependencies, so those no longer count.
     if template.weight() + index.weight + weight > TASK_BYTES_MAX - PROGRESS_BYTES + met_weight {
         return Err(Failure::TooMuchOutput);
     }

@@ -1,5 +1,7 @@
 //! Leases tasks *ahead*: sends a task to the site that holds all its open (unfinished)
-//! predecessors, so that the site can continue the chain without the master (guarantee F8).
+//! predecessors, so that the site can continue the chain without the master (guarantee F8). For
+//! example, if task B needs the output of task A, the site receives B while A is still running
+//! there.
 //!
 //! ```text
 //!             lease ahead          predecessors reported           report
@@ -146,7 +148,7 @@ fn as_successor(
         })
 }
 
-/// Records a lease ahead. Returns the assignment to send to the site.
+/// Journals that a task is leased ahead. Returns the assignment to send to the site.
 fn grant(
     now: Time,
     journal: &mut MasterJournal,

@@ -31,6 +31,8 @@ impl DurableState {
         let is_at_site = outputs.iter().any(|returned| {
             returned.location.is_at_site() && returned.name.below(&last_part.output).is_some()
         });
+        // A file that was left at a site is obtainable if a site still keeps it, if it can be or is
+        // being recomputed, or if the master's state still refers to it.
         let exists = |input: &InputFile| {
             let digest = input.file.digest;
             self.site_outputs.contains_key(&digest)

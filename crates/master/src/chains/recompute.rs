@@ -1,6 +1,9 @@
 //! Recomputes lost site outputs, which are files that a task left at its site for later tasks. The
 //! master reruns the file's *maker*, the task that produced it.
 //!
+//! A rerun may produce different contents. If some tasks read the old version of a file and others
+//! the new version, the file is reported as a *mixed input*.
+//!
 //! A disconnected site may still reconnect with its outputs, so the master waits before it
 //! recomputes them. It waits as long as the recomputation would take, so that waiting at most
 //! doubles the delay. The minimum wait is the grace period of a foreman's leases.
@@ -58,8 +61,8 @@ impl DurableState {
     }
 }
 
-/// Returns a submission that recomputes a lost output, if its producer is known and task numbers
-/// are left.
+/// Returns a submission that recomputes a lost output. Returns `None` if the output's maker is
+/// unknown or the task numbers have run out.
 pub(crate) fn plan_recomputation(
     state: &DurableState,
     variants: &mut Variants,

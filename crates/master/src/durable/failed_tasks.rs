@@ -24,6 +24,7 @@ pub struct FailedTasks {
     retried: BTreeMap<u64, RetriedRange>,
 }
 
+/// `count` consecutive tasks whose retries have consecutive numbers, starting at `new`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RetriedRange {
     new: u64,
@@ -115,6 +116,7 @@ impl FailedTasks {
         Some(failed)
     }
 
+    /// Returns the retried range that contains `task`, with the range's first old number.
     fn range_of(&self, task: u64) -> Option<(u64, RetriedRange)> {
         let (first, range) = self.retried.range(..=task).next_back()?;
         (task - first < range.count).then_some((*first, *range))
@@ -158,6 +160,7 @@ impl FailedTasks {
     }
 }
 
+/// Returns the tasks whose outputs `task` still waits for.
 fn producers(task: &OpenTask) -> impl Iterator<Item = TaskId> {
     let dependencies = task.body.dependencies.iter();
     dependencies.filter_map(|dependency| dependency.output().map(|_| dependency.last))

@@ -1,5 +1,5 @@
-//! Indexes the dependencies of tasks that wait for many outputs, so that each arriving output costs
-//! O(log n).
+//! Indexes the dependencies of tasks that wait for many outputs, such as a task that merges the
+//! results of 10,000 others. With the index, each arriving output costs O(log n).
 //!
 //! An index is derived from its task's body. It is updated when the task receives an output, and
 //! dropped if the task changes in any other way.

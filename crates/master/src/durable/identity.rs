@@ -1,10 +1,10 @@
 //! The durable history that keeps task and attempt numbers unambiguous across restarts and restores
 //! (guarantee M11).
 //!
-//! Each start of a master has a number, its *epoch*. A master may start from a copy of the state,
-//! and then does not know what the original master did after the copy was made. Workers and foremen
-//! may hold attempts from either master. `attempts::starts` chooses numbers that keep the two
-//! apart.
+//! Each start of a master is an *incarnation*, and has an increasing number, its *epoch*. A master
+//! may start from a copy of the state, for example a backup. It then does not know what the
+//! original master did after the copy was made. Workers and foremen may hold attempts from either
+//! master, so `attempts::starts` skips epochs and task numbers to keep the two apart.
 
 use muster_proto::limits::{ISSUED_RANGES_MAX, TAKE_OVER_EPOCHS};
 use muster_proto::numbering::Numbering;
@@ -98,6 +98,7 @@ impl DurableState {
             foreign.push((first_foreign, Epoch(epoch.0 - 1)));
         }
         if foreign.len() > ISSUED_RANGES_MAX {
+            // Bound the list by merging the two oldest `(first, last)` ranges.
             foreign[0].1 = foreign.remove(1).1;
         }
         self.epoch = epoch;
@@ -108,6 +109,9 @@ impl DurableState {
         self.numbering.last_used.0 += new.skipped_tasks;
         self.template_count = new.template_count;
         self.starts.location = Some(new.location);
+        // `dependent_in_copy` lists the tasks whose inputs were not final when the state was
+        // copied. Drop the ranges that have finished. If this start is from a copy, add the tasks
+        // whose inputs are not final now.
         let earlier = self.dependent_in_copy.ranges();
         let open = earlier.filter(|(first, last)| self.open.count(*first..=*last) > 0);
         let mut dependent: TaskSet = open.collect();

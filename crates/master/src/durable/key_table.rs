@@ -182,6 +182,8 @@ impl DurableState {
         let Some(entry) = self.keys.get(earlier) else {
             return false;
         };
+        // The digest of the earlier task's inputs. It is `None` if that task ended without success,
+        // or is unfinished and differs in options that cannot be changed.
         let inputs = match self.described(earlier) {
             Some((earlier_template, open_task)) => (entry.key.options == key.options
                 || fixed_options(earlier_template) == fixed_options(template))
@@ -204,6 +206,7 @@ impl DurableState {
             (false, false) if inputs.is_some() => EarlierTask::OlderInput,
             (false, false) => EarlierTask::Failed,
         };
+        // Apply the rule for resuming a run: reuse a task that would not have to run again.
         !runs_again(state, Resumed::Unchanged)
     }
 

@@ -35,7 +35,9 @@ type OpenTasks = Vec<(TaskId, TemplateId, TaskBody)>;
 /// The last legacy schema version for records that contain tasks.
 const TASK_SCHEMA: u8 = 4;
 
-/// Decodes a record in a legacy format. An unknown kind or schema must come from a later release.
+/// Decodes a record in a legacy format. `kind` is the event's number in `durable::event`, and
+/// `schema` is the version of its encoding. An unknown kind or schema must come from a later
+/// release.
 pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent, InvalidRecord> {
     Ok(match (kind, schema) {
         (2, 1..=TASK_SCHEMA) => {

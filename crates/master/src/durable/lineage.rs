@@ -4,10 +4,15 @@
 //!
 //! The lineage is part of the durable state, so replaying the journal restores it.
 //!
-//! A task may *pass on* a file: one of its inputs is also one of its outputs, unchanged. Several
-//! tasks can therefore have the same output, and each has its own entry. If the file is lost, the
-//! task that first produced it runs again. The tasks that passed it on run again only if the
-//! recomputed file has different contents.
+//! A task may *pass on* a file: one of its inputs is also one of its outputs, unchanged. A file can
+//! therefore have several makers, each with its own *entry*, a pair of the file and the task. The
+//! maker that really created the file is its *source*.
+//!
+//! For example, task A writes `mesh.dat`, and task B returns that file unchanged. If the file is
+//! lost, A runs again. B runs again only if the recomputed file has different contents.
+//!
+//! The lineage also remembers each file's first *reader*, to detect that tasks have used two
+//! different versions of the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -171,6 +176,8 @@ impl Lineage {
             }
             return wanted.map(|_| Recomputed::default());
         };
+        // Count only a user's task that got its inputs as a reader. Skip this if the lineage is
+        // empty.
         let tracks_reads = wanted.is_none()
             && !(self.makers.is_empty() && self.pending.is_empty())
             && !matches!(run_result.result, Err(Failure::InputMissing(_)));
@@ -180,8 +187,9 @@ impl Lineage {
             }
         }
         // A rerun replaces only the site outputs. Outputs that went to the master, including
-        // symbolic links and empty directories, still come from the original run. They go with the
-        // old contents, so count the original task as a reader of those contents.
+        // symbolic links and empty directories, still come from the original run, and may not match
+        // the new site outputs. To report this, count the original task as a reader of the lost
+        // version.
         let is_sent_to_master = |output: &ReturnedFile| output.is_archive() || output.is_for_user();
         let origin = body
             .progress
@@ -241,8 +249,8 @@ impl Lineage {
         }
     }
 
-    /// Records a task as the producer of its kept outputs. `wanted` lists the outputs that it
-    /// recomputed.
+    /// Records a task as the maker of its kept outputs. `wanted` lists the outputs that the task
+    /// was meant to recompute.
     fn add_maker(&mut self, task: TaskId, mut maker: Maker, wanted: &[Digest]) {
         let inputs: BTreeSet<Digest> = maker.inputs().collect();
         for digest in &maker.outputs {
@@ -298,8 +306,9 @@ impl Lineage {
     }
 
     /// Forgets that `origin` produced a file, because its rerun did not reproduce the file. Later
-    /// steps that passed the file on keep their entries.
+    /// tasks that passed the file on keep their entries.
     fn forget_for_origin(&mut self, digest: Digest, origin: TaskId) {
+        // Select the file's source, `origin` itself, and the reruns of `origin`.
         let belongs_to_origin = |(_, task): &(Digest, TaskId)| {
             let progress = self
                 .makers
@@ -351,6 +360,7 @@ impl Lineage {
             let Some(mut maker) = self.makers.remove(&task) else {
                 continue;
             };
+            // The needed inputs depend on the outputs. Count the new set, then release the old set.
             let old_inputs = maker.needed_inputs();
             maker.outputs.retain(|output| *output != digest);
             for input in maker.needed_inputs() {
@@ -457,9 +467,9 @@ impl Lineage {
 }
 
 impl Maker {
-    /// Returns the inputs that must stay available or computable to recompute the outputs. If all
-    /// outputs are just passed on, these files are excluded. Otherwise each would count as needed
-    /// for itself and never be freed.
+    /// Returns the inputs that are needed to recompute this maker's outputs. If the maker only
+    /// passes files on, those files are left out. Otherwise each file would be needed to recompute
+    /// itself, and would never be freed.
     fn needed_inputs(&self) -> BTreeSet<Digest> {
         let mut inputs: BTreeSet<Digest> =
             self.inputs().filter(|_| !self.outputs.is_empty()).collect();

@@ -21,8 +21,9 @@ pub struct LeasedAhead {
 }
 
 impl DurableState {
-    /// Returns whether an attempt used the accepted results of its predecessors. An attempt that
-    /// was leased ahead passes as long as any predecessor is still open.
+    /// Returns whether an attempt used the accepted results of its predecessors. For an attempt
+    /// that was leased ahead, this cannot be decided while a predecessor is open, so the answer is
+    /// `true` until then.
     ///
     /// The check also fails if a foreman or worker left the `basis` out of its report.
     pub(crate) fn accepts_basis(&self, task: TaskId, attempt_no: AttemptNo, basis: Basis) -> bool {
@@ -32,6 +33,7 @@ impl DurableState {
         let lease = open_task.body.lease_ahead();
         match lease.filter(|lease| attempt_no <= lease.attempt_no) {
             Some(lease) => !lease.awaited.is_empty() || basis == lease.basis,
+            // The attempt was not leased ahead, so it is valid only if all dependencies are met.
             None => open_task.body.dependencies.is_empty(),
         }
     }

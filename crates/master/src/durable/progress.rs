@@ -93,7 +93,8 @@ impl DurableState {
         });
     }
 
-    /// Makes a retried task wait for any predecessors that are also being retried.
+    /// Makes `task`, the retry of `failed_task`, wait for any predecessors that are also being
+    /// retried.
     pub(crate) fn wait_for_retries(&mut self, failed_task: TaskId, task: TaskId) {
         let Some(progress) = self
             .open
@@ -110,6 +111,8 @@ impl DurableState {
             .chain(made_inputs)
             .filter(|dependency| {
                 let mut retried = self.failed.retried_in(dependency.first, dependency.last);
+                // A higher number means that the predecessor was retried after `failed_task` was
+                // created.
                 retried.any(|predecessor| self.newest(predecessor) > failed_task)
             });
         let reopened: BTreeSet<_> = reopened.collect();

@@ -1,6 +1,9 @@
-//! Tracks lost outputs that were recomputed with different contents. Tasks that still need such an
-//! output get the new version, and the user is told if both versions were used (guarantee M10).
-//! This is part of the durable state.
+//! Tracks lost outputs that were recomputed with different contents, for example by a program that
+//! uses random numbers. Tasks that still need such an output get the new version. If both versions
+//! were used, the user is told of a *mixed input* (guarantee M10).
+//!
+//! A *made input* is an input that another task, its producer, created. This table is part of the
+//! durable state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,6 +68,7 @@ impl RecomputedOutputs {
         }
         let names = BTreeSet::from_iter(files.iter().map(|input| input.name.clone()));
         let digests = BTreeSet::from_iter(files.iter().map(|input| input.file.digest));
+        // Keep the files that the rerun did not replace. They went to the master and were not lost.
         let is_sent_to_master = |input: &&InputFile| {
             !is_lost(input) && !names.contains(&input.name) && !digests.contains(&input.file.digest)
         };

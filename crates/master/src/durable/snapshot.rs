@@ -1,6 +1,8 @@
 //! Encodes the durable state as a few records, which replace the journal during compaction.
 //!
-//! Derived data, such as the reference counts of files, is not written.
+//! Derived data, such as the reference counts of files, is not written. Long lists are split into
+//! records of bounded size with `cut`, which takes each item's *weight*, its estimated size in
+//! bytes.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -35,9 +37,9 @@ pub enum StatePart {
     Undelivered(Vec<Outcome>),
     /// Failed tasks that can run again.
     Failed(Vec<(TaskId, OpenTask)>),
-    /// The new numbers of failed tasks that were submitted again.
+    /// The `(old, new)` numbers of failed tasks that were retried.
     Retried(Vec<(TaskId, TaskId)>),
-    /// The last submits of recent sessions.
+    /// The last submit of each recent client session, by session id.
     Sessions(Vec<(u64, Session)>),
     /// Site outputs: files that stay at the site that produced them.
     SiteOutputs(Vec<(Digest, SiteOutput)>),
@@ -129,6 +131,7 @@ impl DurableState {
         let templates = templates.map(|(id, shared)| (*id, Arc::clone(&shared.template)));
         let batches = cut(templates, |(_, template)| template.weight() + ITEM_BYTES);
         parts.extend(batches.into_iter().map(StatePart::Templates));
+        // The tasks, which are encoded lazily, go between these parts and the following ones.
         let first_parts = std::mem::take(&mut parts).into_iter();
         let batches = cut(self.failed.retried(), |_| ITEM_BYTES).into_iter();
         parts.extend(batches.map(StatePart::Retried));
@@ -210,6 +213,7 @@ impl DurableState {
         )
     }
 
+    /// Returns the records of the files that sites have read from their data directories.
     fn data_records(&self) -> impl Iterator<Item = MasterEvent> {
         let (paths, sites) = (self.data_paths.iter(), self.data_sites.iter());
         let paths = paths.map(|(digest, path)| MasterEvent::DataRead(*digest, path.clone()));
@@ -248,6 +252,7 @@ impl DurableState {
             }
             StatePart::Open(tasks) => {
                 for (task, open) in tasks {
+                    // A template's users are the tasks and sessions that refer to it.
                     self.add_users(open.template, 1);
                     self.add_task(*task, open.clone());
                 }

@@ -44,7 +44,7 @@ use crate::views::task_states::state_of;
 pub struct DurableState {
     /// The master's id, chosen at random when the journal was created.
     pub master: MasterId,
-    /// The epoch of the last start.
+    /// The number of the master's last start.
     pub epoch: Epoch,
     /// The task numbers that were issued.
     pub numbering: Numbering,
@@ -62,7 +62,7 @@ pub struct DurableState {
     pub sessions: BTreeMap<u64, Session>,
     /// The disconnected sessions, which no longer keep their templates.
     pub(crate) ended_sessions: BTreeSet<u64>,
-    /// Children that may hold leases.
+    /// The workers and foremen that may hold leases.
     pub lessees: BTreeSet<Peer>,
     pub(crate) reserves: super::reserves::ReserveTable,
     /// Outputs that stay at their site.
@@ -99,6 +99,7 @@ pub struct DurableState {
     pub submitters: Submitters,
     /// Which tasks were submitted together.
     pub(crate) submits: Submits,
+    /// The idempotency keys, with which resubmitting a task returns the existing task.
     pub(crate) keys: KeyTable,
     /// For each outcome whose stdout and stderr were moved out of memory, the file that holds them.
     pub(crate) packed_streams: BTreeMap<TaskId, Digest>,
@@ -267,7 +268,7 @@ impl DurableState {
         QueueSize::of(self.open.len() as u64, self.open_weight as u64)
     }
 
-    /// Returns a task's key, which is unique across all masters.
+    /// Returns a task's identifier across all masters. This is unrelated to idempotency keys.
     pub(crate) fn key(&self, task: TaskId) -> TaskKey {
         TaskKey {
             master: self.master,
@@ -398,6 +399,8 @@ impl DurableState {
                 .extend(directory.map(|directory| (task, directory)));
             self.bind_key(task, entry);
         }
+        // The master submitted this task itself, to recompute lost outputs. `sequence` then holds
+        // the number of the task that is rerun.
         if *session == RECOMPUTE_SESSION {
             self.add_users(*template, tasks.len() as u64);
             return self.lineage.begin(*first, TaskId(*sequence), tasks);
@@ -547,6 +550,7 @@ impl DurableState {
         if let Some(mixed) = &outcome.mixed_input {
             self.recomputed.add_reader(**mixed);
         }
+        // If this task is a recomputation, `producer` is the user's task that it reruns.
         let producer = task
             .body
             .progress
@@ -560,6 +564,7 @@ impl DurableState {
         // Drop the destinations, so that a recomputation does not overwrite files in site storage.
         body.destinations.clear();
         let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
+        // The lineage returns `Some` only for a recomputation.
         if let Some(changed) = self.lineage.end(outcome, &shared.template, body, is_kept) {
             self.replace_outputs(producer, changed);
             // Count a recomputation as delivered, because no user is waiting for it.

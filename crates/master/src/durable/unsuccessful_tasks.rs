@@ -1,5 +1,5 @@
 //! The numbers of failed and cancelled tasks, which are kept after all other data about the tasks
-//! is dropped.
+//! is dropped. They are stored as ranges; a `TaskRange` is an inclusive `(first, last)` pair.
 
 use muster_proto::TaskId;
 use muster_proto::limits::UNSUCCESSFUL_RANGES_MAX;

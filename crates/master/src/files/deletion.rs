@@ -51,6 +51,7 @@ impl Files {
         digests: Vec<Digest>,
         out: &mut Vec<Effect>,
     ) {
+        // A reference count of 1 means that only the postponed result refers to the file.
         for digest in digests {
             if !needs_file(journal.state(), digest)
                 && arrivals.reference_count(digest) == 1
@@ -83,6 +84,7 @@ impl Files {
         for digest in self.intermediate_outputs.take_at_full_sites(holder_of) {
             collector.schedule_at_site(now, digest);
         }
+        // These files were kept only in case an output had to be recomputed.
         for digest in journal.take_unneeded() {
             collector.schedule_in_store(now, digest);
             // A site output without a timer has already had its grace period, so it is due now.
@@ -107,6 +109,7 @@ impl Files {
         let Some(output) = journal.state().site_outputs.get(&digest) else {
             return false;
         };
+        // If the holder is not a foreman, the file is in the master's own store.
         if !retains_outputs(&output.holder) {
             self.collector.add_candidates([digest]);
         } else if let Some((_, link)) = sites.children.find(&output.holder) {

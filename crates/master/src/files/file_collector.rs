@@ -16,7 +16,7 @@ use crate::files::file_timers::FileTimers;
 pub(crate) struct FileCollector {
     /// Files that were announced for a future submit, with the time until which they are kept.
     announced: FileTimers,
-    /// The announced files, each with the open connections that have announced it.
+    /// Pairs of an announced file and the id of an open connection (a *sender*) that announced it.
     senders: BTreeSet<(Digest, u64)>,
     /// The announced files whose last connection has broken.
     orphaned: BTreeSet<Digest>,

@@ -64,6 +64,8 @@ impl OwnDisk {
         if is_full {
             collector.release_orphaned();
         }
+        // Space is low below `LOW_SPACE_BYTES` or, on a small disk, once a quarter of the disk is
+        // used.
         let is_low = space.free_bytes < (space.total_bytes / 4 * 3).min(LOW_SPACE_BYTES);
         let use_short_grace = is_full || is_low;
         collector.set_grace(if use_short_grace {

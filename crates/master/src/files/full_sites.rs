@@ -57,8 +57,8 @@ impl FullSites {
         let (data, outputs): (Vec<_>, Vec<_>) =
             outputs_at(state, site).partition(|file| state.data_paths.contains_key(&file.digest));
         // Copies from the site's data directories need not be moved, because the site can reread
-        // the originals. Copies that tasks still need are freed only when no outputs are left to
-        // move, because a task fails if the original has changed.
+        // the originals. Free the copies that no task needs. Free the others only when no outputs
+        // are left to move, because a task fails if the original has changed.
         let data = data.iter().map(|file| file.digest);
         let unused = Vec::from_iter(
             data.filter(|digest| outputs.is_empty() || !state.is_referenced(*digest)),

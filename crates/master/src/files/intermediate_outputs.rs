@@ -117,6 +117,8 @@ mod tests {
     #[test]
     fn least_recently_used_output_is_evicted_first() {
         let mut outputs = IntermediateOutputs::default();
+        // Simulates a task that reads file `n` and finishes, and returns the evicted files. The
+        // cache holds two blocks.
         let mut read = |n: u8, blocks: u64| {
             let (digest, bytes) = (Digest([n; 32]), blocks * DISK_BLOCK_BYTES);
             outputs.add_reader(digest);
@@ -136,6 +138,7 @@ mod tests {
             name: "f".to_owned(),
         };
         let sites = [site("full"), site("other")];
+        // Even-numbered files are at the site "full", and odd-numbered files at "other".
         let holder_of = |digest: Digest| Some(&sites[usize::from(digest.0[0] % 2)]);
         let read = |outputs: &mut IntermediateOutputs, n| {
             outputs.add_reader(Digest([n; 32]));

@@ -32,7 +32,7 @@ pub(crate) struct CacheEviction {
     due: VecDeque<(Time, TaskId)>,
     /// Tasks whose outputs are due for eviction, but are kept because a failed task needs them.
     pinned: BTreeSet<TaskId>,
-    /// The file count and the bytes of the pinned outputs, which do not count against the limits.
+    /// The `(file count, bytes)` of the pinned outputs, which do not count against the limits.
     pinned_size: (usize, u64),
     /// Tasks with an output that was missing from the store at startup.
     incomplete: BTreeSet<TaskId>,
@@ -146,6 +146,7 @@ impl CacheEviction {
             files = files.saturating_sub(outputs.len());
             bytes = bytes.saturating_sub(disk_bytes(outputs));
             let awaited = awaited.get_or_insert_with(|| state.awaited_by_failed());
+            // Pin the outputs that a retry needs, unless some of their files are already missing.
             if !awaited.contains(&task) || self.incomplete.remove(&task) {
                 dropped.push(task);
             } else if self.pinned.insert(task) {
@@ -198,6 +199,7 @@ impl DurableState {
     }
 }
 
+/// Returns the outputs that are in the master's own store.
 fn stored_files(outputs: &[ReturnedFile]) -> impl Iterator<Item = FileRef> {
     outputs
         .iter()

@@ -1,5 +1,9 @@
 //! Forwards requests for data files, which live in a site's own storage, to the site's foreman. A
-//! file that the foreman finds is then tracked like a task output that is kept at that site.
+//! file that the foreman finds is then tracked like a task output that is kept at that site, and
+//! the foreman is the file's *holder*.
+//!
+//! This module also forwards checks of whether a path is writable, and tells foremen the paths of
+//! their tasks' data files. In all frames, the `ask` field is the request id.
 
 use std::collections::BTreeMap;
 

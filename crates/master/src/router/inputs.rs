@@ -102,7 +102,8 @@ impl Machine for Master {
 }
 
 impl Master {
-    /// Cleans up after the previous process, before the first input is handled.
+    /// Finishes startup before the first input is handled: ends old sessions, completes the event
+    /// log, and evicts cached outputs.
     fn finish_start(&mut self, now: Time, out: &mut Vec<Effect>) {
         // No connection survives a restart, so all sessions have ended.
         let sessions = self.state().sessions.keys().copied().collect();
@@ -124,6 +125,7 @@ impl Master {
         } = self;
         let (state, leases) = (journal.state(), &mut self.attempts.leases);
         let (person, name) = (users.watchers.person(link), users.watchers.name(link));
+        // A user with limited rights may act only on their own tasks, so filter the frame first.
         match limit_to_own(now, state, &mut leases.history, person, frame) {
             Frame::Offer(offer) => self.accept_offer(now, link, &offer),
             Frame::ForgetSite(frame) => {
@@ -195,6 +197,7 @@ impl Master {
             Frame::QueryStates(query) => {
                 let watchers = &self.users.watchers;
                 let mut caller_names = vec![watchers.name(link)];
+                // For a deputy, the tasks of the project's owner count as their own too.
                 if watchers.person(link).is_some_and(|person| person.is_deputy) {
                     caller_names.push(
                         self.owner()
@@ -333,13 +336,15 @@ impl Master {
                 files.full_sites.mark_stale();
             }
             StoreEvent::Stalls(stalls) => self.is_stalled = stalls.holds_work,
-            // Nothing can be cleaned, because a master cannot fetch its files again.
+            // Nothing can be cleaned: the master's store is not a cache, so a deleted file could
+            // not be fetched again.
             StoreEvent::CleanRequested => {}
             StoreEvent::SenderGone { sender, may_return } => {
                 files.collector.end_sender(sender, may_return)
             }
             StoreEvent::Saved(pack) => {
-                // All outcomes in the pack may have been delivered while it was being saved.
+                // A pack holds the stdout and stderr of undelivered outcomes. It may already be
+                // garbage, if they were all delivered while it was being saved.
                 files.collector.add_candidates(pack.map(|file| file.digest));
                 users.streams.record_pack(now, journal, pack, out);
             }

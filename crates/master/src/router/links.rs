@@ -1,6 +1,6 @@
-//! Handles connections and disconnections, and children's offers and inventories. An *offer* lists
-//! a child's resources. An *inventory* lists the attempts that it holds, and is sent after each
-//! reconnect.
+//! Handles connections and disconnections, and the offers and inventories of children (workers and
+//! foremen). An *offer* lists a child's resources. An *inventory* lists the attempts that the child
+//! holds, and is sent after each reconnect.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Inventory, Offer};
@@ -61,6 +61,7 @@ impl Master {
         job_ends.note_departure(now, state, leases, link, Departure::LinkLost);
         let child = disconnect_child(now, state, leases, link);
         if let Some(peer) = child.and_then(|child| foreman_peer(&leases.children, child)) {
+            // Record when the foreman disconnected.
             awaited_outputs.absent_since(peer.clone(), now);
         }
         // Start the recomputation timeout for each awaited file that this site holds.
@@ -88,6 +89,7 @@ impl Master {
             .set_offer(link, offer.reserve.as_deref());
         let (leases, job_ends) = (&self.attempts.leases, &mut self.attempts.queues.cut_tasks);
         (job_ends.workers).note_offer(now, link, offer, &leases.children);
+        // An offer without resources announces that the child is leaving.
         if offer.shapes.is_empty() {
             let state = self.journal.state();
             job_ends.note_departure(now, state, leases, link, Departure::Announced);
@@ -168,6 +170,7 @@ impl Master {
             sched, children, ..
         } = &mut attempts.leases;
         let missing = children.finish_inventory(child, inventory.settled, sched);
+        // A worker that comes back without its tasks counts as having died with them.
         if foreman_peer(children, child).is_none() {
             attempts.note_worker_end(missing.iter().map(|key| key.task));
         }

@@ -27,9 +27,9 @@ impl Master {
         // One frame may report two attempts at a task. Only the first outcome is accepted.
         let mut seen_tasks = BTreeSet::new();
         outcomes.retain(|outcome| seen_tasks.insert(outcome.task));
-        // Record the outputs that stay at sites before the outcomes. When an outcome is applied,
-        // the state saves how to recompute the task's site outputs. It skips outputs that are not
-        // recorded yet.
+        // Record the outputs that stay at sites before the outcomes. Recording an outcome saves how
+        // to recompute the task's site outputs, but only for the outputs that are already in the
+        // state.
         self.record_site_outputs(out);
         let state = self.journal.state();
         mark_mixed_inputs(state, &mut outcomes);
@@ -73,6 +73,7 @@ impl Master {
         self.users.streams.add(outcome);
         self.users.watchers.add_outcome(task);
         if !outcome.is_done() {
+            // The next tick checks whether this failure exceeds `--max-fails`.
             self.needs_tick |= self
                 .state()
                 .described(task)

@@ -219,4 +219,5 @@ impl Master {
     }
 }
 
+/// The maximum number of usage totals in one reply.
 const ACCOUNTS_PER_PAGE: usize = 500;

@@ -28,7 +28,7 @@ impl Master {
         if frame.master != self.state().master {
             return;
         }
-        // This must come first, while the leases still show which tasks the lost worker had.
+        // Note lost workers first, while the leases still show which tasks those workers had.
         self.attempts
             .note_lost_workers(self.journal.state(), child, &frame.reports);
         // Collect the outcomes, so that the whole frame needs only one journal record.
@@ -49,6 +49,7 @@ impl Master {
                     .promote_lease_ahead(now, &self.journal, task, out);
             }
             let loss = match end {
+                // Two attempts ran in the user's directory at once, so the files may be corrupt.
                 AttemptEnd::Ran(run_result) if run_result.has_overlapped() => {
                     self.record_outcomes(now, std::mem::take(&mut outcomes), out);
                     self.note_overlap(now, attempt, out);

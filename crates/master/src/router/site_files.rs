@@ -36,8 +36,8 @@ impl Master {
     }
 
     /// Handles a child's reconnect. If the child is a foreman, its outputs become available again.
-    /// It may also be asked to read the data files that a disconnected foreman of the same site was
-    /// holding.
+    /// The foreman may also be asked to read data files in place of a disconnected foreman of the
+    /// same site.
     pub(super) fn restore_site_outputs(&mut self, child: ChildId, out: &mut Vec<Effect>) {
         let (state, attempts) = (self.journal.state(), &mut self.attempts);
         let awaited_outputs = &mut self.chains.awaited_outputs;
@@ -212,6 +212,8 @@ impl Master {
         if reply.ask < FIRST_DATA_REQUEST {
             return self.views.queries.forward_output(link, reply, out);
         }
+        // The foreman is too old for the request, which was either a lookup or a write. Fail both;
+        // only the handler that knows the request id acts.
         let (request_id, found) = (reply.ask, Err(DataUnavailable::NotOffered));
         self.answer_data(
             now,
@@ -269,6 +271,7 @@ impl Master {
         let Some((file, place)) = leases.writes.accept_answer(now, link, answer) else {
             return;
         };
+        // A file that is already tracked as a task's site output does not become a data file.
         let is_in_cache = state.site_outputs.contains_key(&file.digest)
             && !state.data_paths.contains_key(&file.digest);
         if !is_in_cache

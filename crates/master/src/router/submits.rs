@@ -64,6 +64,7 @@ impl Master {
             },
         };
         let (template, tasks, mut groups) = (submit.template, submit.tasks, submit.groups);
+        // An amendment adds no tasks. It replaces the files of failed tasks before their retry.
         if !submit.amends.is_empty() {
             let (journal, variants) = (&mut self.journal, &mut self.attempts.queues.variants);
             let (person, tasks) = (
@@ -185,6 +186,7 @@ impl Master {
         self.journal
             .record(MasterEvent::KeysReleased(vec![earlier]), out);
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        // An in-place task writes to the user's directory, so its replacement waits until it exits.
         if is_in_place
             && (leases.stopping().contains(earlier) || leases.stop_attempt(now, state, earlier))
         {

@@ -23,6 +23,7 @@ impl Master {
             && self.views.pools.is_operator(link)
             && let Some(first) = frame.pools.first()
         {
+            // `paid` has the total batch job time of each pool.
             for (pool, total) in &frame.paid {
                 ledger.add_jobs(now, &state.usage, &first.site, pool, *total);
             }
@@ -47,6 +48,7 @@ impl Master {
                 .filter(|report| state.open.contains_key(&report.task))
             {
                 let attempt = state.attempt(report.task, report.attempt_no);
+                // Pass the task's cost only if this worker holds the current lease.
                 let lease_cost = if leases.tasks().is_leased(attempt, child) {
                     cost_of(attempt.key)
                 } else {

@@ -178,6 +178,8 @@ pub(crate) fn end_sessions(
 
 /// Fills in a template's submitter and required capabilities, which only the master may set.
 fn complete_template(template: &mut Arc<Template>, person: Option<&str>, tasks: &[TaskBody]) {
+    // Collect the protocol features that a worker or foreman needs for these tasks, including
+    // support for large descriptions. Features that only concern the master are left out.
     let needs: Capabilities = tasks.iter().map(TaskBody::needs).collect();
     let max_body_weight = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
     let needs = needs | Capabilities::of_weight(template.weight() + max_body_weight);

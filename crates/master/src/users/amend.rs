@@ -1,5 +1,9 @@
 //! Replaces the input files or options of failed tasks before a retry, for example with a corrected
-//! script. A file that the failed task itself may have written is not replaced.
+//! script.
+//!
+//! The user's directory may by then also contain files that the failed task returned, such as a
+//! half-written `state.dat`. These files are not corrections, so the task keeps its recorded inputs
+//! for those names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +21,7 @@ use crate::journal::MasterJournal;
 use crate::{Amended, DurableState, Effect, MasterEvent};
 
 /// Replaces the inputs of `person`'s failed tasks. `files` has the new shared inputs, and `tasks`
-/// has each task's own.
+/// has the new inputs of each task.
 pub(crate) fn amend_tasks(
     journal: &mut MasterJournal,
     variants: &mut Variants,
@@ -130,6 +134,7 @@ impl DurableState {
     }
 }
 
+/// Returns the `recorded` body with the user's corrected inputs and software from `new`.
 fn amended_body(
     template: &Template,
     recorded: &TaskBody,
@@ -212,6 +217,7 @@ fn returned_inputs(
         .collect()
 }
 
+/// Takes the `recorded` inputs whose names satisfy `is_kept`, and the `new` inputs otherwise.
 fn merge_inputs(
     recorded: &[InputFile],
     new: &[InputFile],

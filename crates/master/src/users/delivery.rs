@@ -243,6 +243,7 @@ impl Watchers {
             }
             for outcomes in batches {
                 unsent -= outcomes.len() as u64;
+                // Tell the user how many outcomes are still to come.
                 let open = watcher.open + unsent;
                 // Wait until the outcomes are durable, so that a user never acts on one that a
                 // crash could undo.

@@ -42,7 +42,8 @@ impl LiveKeys {
         self.due.push_back((now + KEY_AGE_MAX, task));
     }
 
-    /// Makes `body` wait for the task that it replaces, because both may write the same files.
+    /// Makes the new task `body` wait for `earlier`, which it replaces, because both may write the
+    /// same files.
     pub fn await_exit(&mut self, earlier: TaskId, body: &mut TaskBody) {
         body.dependencies.push(Dependency {
             first: earlier,
@@ -52,7 +53,7 @@ impl LiveKeys {
         self.replaced.insert(earlier);
     }
 
-    /// Returns whether a task that has ended was replaced, and forgets it.
+    /// Returns whether a finished task was replaced by a resubmission, and clears that mark.
     pub fn take_replaced(&mut self, task: TaskId) -> bool {
         self.replaced.remove(&task)
     }

@@ -22,6 +22,7 @@ pub struct Submitters {
 impl Submitters {
     /// Adds a person's tasks, which must have higher numbers than all known tasks.
     pub(crate) fn add(&mut self, first: TaskId, last: TaskId, name: &str) {
+        // Extend the last range if it ends just before `first` and has the same submitter.
         if let Some(mut last_range) = self.ranges.last_entry()
             && last_range.get().0.0 + 1 == first.0
             && last_range.get().1 == name
@@ -108,13 +109,14 @@ pub(crate) struct Person {
     pub name: Option<String>,
     /// Whether the person may only act on their own tasks.
     pub is_limited: bool,
-    /// Whether the results of the project's owner count as this person's own too.
+    /// Whether the person is a deputy, who may treat the project owner's results as their own.
     pub is_deputy: bool,
 }
 
 impl Person {
     /// Derives the person and their permissions from a peer's identity.
     pub(crate) fn of(peer: &Peer) -> Person {
+        // For a user, `peer.site` names a group, such as `PEOPLE` or `DEPUTIES`, instead of a site.
         let is_deputy = peer.role == Role::User && peer.site == DEPUTIES;
         Person {
             name: (peer.site == PEOPLE || is_deputy || peer.role != Role::User)

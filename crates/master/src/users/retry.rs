@@ -162,6 +162,7 @@ pub(crate) fn record_retried(
     }
 
     for &(task, new) in tasks {
+        // The user submitted this replacement separately, so it needs no queueing here.
         if new < first_new {
             continue;
         }

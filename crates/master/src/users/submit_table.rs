@@ -2,7 +2,9 @@
 //! queries about submits and their progress.
 //!
 //! A *row* is a task's position in its submit. Rows are run-length encoded, so a *run* here is a
-//! range of consecutive tasks with consecutive rows, not an execution.
+//! range of consecutive tasks with consecutive rows, not an execution. For example, tasks 101 to
+//! 150 with rows 0 to 49 are one run. If task 103 is retried as task 200, that adds a second run
+//! with only row 2.
 //!
 //! A client identifies its submit by a key in the template. A submit is kept while any of its tasks
 //! is unfinished, undelivered or kept for a retry. Other submits are evicted oldest first.
@@ -57,7 +59,7 @@ pub(crate) struct Submits {
     sweep_bytes: usize,
 }
 
-/// Identifies a submit by its key and its submitter.
+/// Identifies a submit as `(key, submitter)`. The submitter is `None` for the project's owner.
 type SubmitName = (SubmitKey, Option<String>);
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -95,6 +97,7 @@ pub(crate) fn submit_progress(state: &DurableState, owner: Option<&str>) -> Vec<
     let submits = &state.submits;
     let mut shown: BTreeSet<&SubmitName> = BTreeSet::new();
     let mut next = TaskId(0);
+    // Jump from each open task to the end of its run, collecting the submits on the way.
     for _ in 0..RUNS_SEARCHED_MAX {
         let open = state.open.range(next..).next();
         let run = open.and_then(|(task, _)| submits.runs_in((task, TaskId(u64::MAX))).next());
@@ -136,6 +139,7 @@ fn progress_of(state: &DurableState, owner: Option<&str>, name: &SubmitName) -> 
         progress.failed += ended.failed;
         progress.cancelled += ended.cancelled;
         progress.retried += state.failed.retried_in(first, last).count() as u64;
+        // Once the list is full, extend its last range to cover the remaining tasks.
         match progress.ranges.get_mut(RANGES_SHOWN_MAX - 1) {
             Some(rest) => rest.1 = last,
             None => progress.ranges.push((first, last)),
@@ -218,6 +222,7 @@ impl Submits {
         self.submits.iter().flat_map(|(name, submit)| {
             let mut batch_starts: Vec<TaskId> =
                 submit.runs.iter().copied().step_by(BATCH_MAX).collect();
+            // A submit without runs still needs one record.
             batch_starts.extend(submit.runs.is_empty().then_some(TaskId(0)));
             batch_starts.into_iter().filter_map(|first| {
                 Some(SavedSubmit {
@@ -251,6 +256,7 @@ impl Submits {
         if part.begins.is_some() || !self.submits.contains_key(name) {
             self.begin(name, part.at_ms, part.begins.clone().unwrap_or_default());
         }
+        // Without explicit rows, the tasks continue after the submit's highest row.
         let default_rows =
             (part.rows.is_empty() && count > 0).then(|| (self.submits[name].next_row, count, 0));
         let rows = part
@@ -271,6 +277,7 @@ impl Submits {
         }
     }
 
+    /// Starts an empty submit, replacing any earlier submit with the same name.
     fn begin(&mut self, name: &SubmitName, at_ms: u64, note: Vec<u8>) {
         self.remove(name);
         self.bytes += SUBMIT_BYTES + note.len();
@@ -310,8 +317,9 @@ impl Submits {
         }
     }
 
-    /// Forgets the oldest tasks that are not `is_live`, until the table is down to half its limit.
-    /// The next sweep runs when the size has doubled, so an addition costs amortised O(log n).
+    /// Forgets the oldest runs for which `is_live` is false, until the table is down to half its
+    /// limit. The next sweep happens when the size has doubled, so an addition costs amortised
+    /// O(log n).
     fn forget_oldest(&mut self, newest: &SubmitName, is_live: impl Fn(TaskRange) -> bool) {
         let empty = self
             .submits

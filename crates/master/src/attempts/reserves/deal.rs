@@ -68,6 +68,7 @@ impl Attempts {
         }
     }
 
+    /// Journals `tasks` as new entries of the foreman's reserve, and sends them.
     fn add_to_reserve(
         &mut self,
         journal: &mut MasterJournal,
@@ -125,6 +126,7 @@ impl Attempts {
 }
 
 impl Leases {
+    /// Journals the removed entries, and sends the sites their withdrawals and new failure counts.
     fn send_withdrawals(&mut self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
         let mut ended = Vec::from_iter(std::mem::take(&mut self.reserves.ended));
         // Skip finished tasks, because recording an outcome already removes the entry.
@@ -138,6 +140,7 @@ impl Leases {
         }
         for site in self.reserves.sites.values_mut() {
             let withdrawn = std::mem::take(&mut site.withdrawn);
+            // Any update confirms a loss that the site reported, so send an empty one if necessary.
             let needs_empty_frame =
                 std::mem::take(&mut site.has_unconfirmed_loss) && withdrawn.is_empty();
             if let Some((_, link)) = site.connection.filter(|_| site.sent_enabled == Some(true)) {
@@ -189,6 +192,8 @@ impl Reserves {
                 .map(|(foreman, site)| self.disabled_reason(foreman, site, drained).is_none()),
         );
         for ((foreman, site), is_enabled) in self.sites.iter_mut().zip(enabled_flags) {
+            // A stopping master withdraws whole reserves. Drop the entries once the site reports an
+            // empty reserve, or the stop is called off.
             if site.is_withdrawing
                 && site.connection.is_some()
                 && (site.has_reported_empty || self.suspended_until.is_none())
@@ -249,6 +254,7 @@ impl ReserveSite {
     }
 }
 
+/// Returns the number of failed tasks that count against each failure limit.
 fn failure_counts(journal: &MasterJournal) -> Vec<(FailureLimit, u64)> {
     let counts = journal.state().failure_counts.failed.iter().take(BATCH_MAX);
     counts.map(|(limit, failed)| (*limit, *failed)).collect()

@@ -1,9 +1,13 @@
 //! Plans the reserves: decides which waiting tasks each site may start while the master is
 //! unreachable.
 //!
-//! The planner walks the queue in scheduling order, and gives each task to the site that has the
-//! least work so far, measured in time. A task stays with its current holder unless that site has
-//! much more work than another, because moving a task means sending its inputs again.
+//! Each site asks for enough work to last a given time (`offer.span`), for example one hour. The
+//! planner walks the queue in scheduling order, and gives each task to the site that has the least
+//! work so far, measured in time.
+//!
+//! A task's *holder* is the site that already has the task in its reserve. The task stays there
+//! unless that site has much more work than another, because moving a task means sending its inputs
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -35,6 +39,7 @@ pub(super) struct Plan {
 pub(super) struct SiteSummary {
     /// How long an average task of the reserve keeps the whole site busy, if that is known.
     pub time_per_task: Option<Span>,
+    /// What keeps the site from getting more tasks: no workers, or no space for inputs.
     pub obstacle: Option<ReserveState>,
 }
 
@@ -43,6 +48,7 @@ pub(super) struct Planner<'a> {
     leases: &'a Leases,
     pools: &'a PoolTracker,
     sites: Vec<SitePlan<'a>>,
+    /// The size of each template in bytes, cached.
     template_weights: BTreeMap<TemplateId, usize>,
 }
 
@@ -52,11 +58,12 @@ struct SitePlan<'a> {
     child: ChildId,
     link: LinkId,
     offer: &'a ReserveOffer,
-    /// The planned work in two lanes, CPU-only tasks and GPU tasks, which run side by side.
+    /// The planned work in two lanes that run side by side: 0 for CPU-only tasks, 1 for GPU tasks.
     planned_work: [Span; 2],
     /// The planned work for each submitter.
     by_person: BTreeMap<Option<&'a str>, Span>,
     tasks: u64,
+    /// Whether the run time of any planned task is a guess.
     has_unmeasured: bool,
     lacks_space: bool,
     templates: BTreeSet<TemplateId>,
@@ -71,8 +78,9 @@ struct SitePlan<'a> {
 /// How a class of similar tasks would run at one site: its run time and the available slots.
 #[derive(Clone, Copy)]
 struct Fit {
+    /// The index into `Planner::sites`.
     site: usize,
-    /// The index into [`SitePlan::filled`].
+    /// The index into `SitePlan::planned_work`.
     lane: usize,
     run_time: Span,
     is_measured: bool,
@@ -140,6 +148,8 @@ impl<'a> Planner<'a> {
                 .get(key.task)
                 .map(|entry| self.index_of(&entry.holder))
             {
+                // The holder is not being planned, for example while disconnected. It keeps the
+                // task.
                 Some(None) => continue,
                 holder => holder.flatten(),
             };
@@ -257,7 +267,10 @@ impl<'a> Planner<'a> {
             }
         }
         let min_filled = candidates.iter().map(|(filled, _)| filled.0).min()?;
+        // Drop the sites with more than 1.5 times the least work, plus one task's run time.
         candidates.retain(|(filled, fit)| filled.0 <= min_filled + min_filled / 2 + fit.run_time.0);
+        // Prefer the holder, then the site that lacks the fewest input bytes, then a site with
+        // nearly the least work.
         let (_, fit) = candidates.into_iter().min_by_key(|(filled, fit)| {
             let site = &self.sites[fit.site];
             (
@@ -289,6 +302,7 @@ impl<'a> SitePlan<'a> {
             || self.description_bytes >= RESERVE_BYTES_MAX
     }
 
+    /// Returns whether the task's inputs fit in the site's remaining space, and records a shortage.
     fn has_space(&mut self, template: &Template, open_task: &OpenTask) -> bool {
         let bytes_left = self.offer.input_bytes_max.saturating_sub(self.input_bytes);
         let mut missing = self.missing_bytes(task_inputs(open_task));

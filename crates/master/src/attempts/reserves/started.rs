@@ -104,6 +104,8 @@ impl Leases {
         if is_reserved {
             self.reserves.withdraw(state, task);
             let live = self.tasks.or_default(task);
+            // Count the attempt as started. A new entry is booked as `returned` (never started), so
+            // undo that. An entry from before the master's restart is in no counter yet.
             if attempt.attempt_no.epoch == state.epoch {
                 live.returned = live.returned.saturating_sub(1);
             } else {
