@@ -84,6 +84,7 @@ impl CatalogFollower {
         }
         let view = &mut *self.view.borrow_mut();
         view.projects = projects.into_iter().map(|entry| entry.key.name).collect();
+        // Remember the sites that were listed before but are missing now.
         let previous_sites = std::mem::replace(&mut view.sites, sites).into_keys();
         view.gone_sites
             .extend(previous_sites.take(GONE_SITES_MAX.saturating_sub(view.gone_sites.len())));

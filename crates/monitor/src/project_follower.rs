@@ -1,4 +1,7 @@
-//! Polls a project's master for the data that the views show.
+//! Polls a project's master for the data that the dashboard and `muster top` show.
+//!
+//! Two replies are polled: the cheap *overview*, and the more expensive full *status*, which also
+//! covers the sites. A *reader* is a view that calls `refresh`. Nothing is polled without readers.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::convert::Infallible;
@@ -147,6 +150,7 @@ impl ProjectFollower {
             None => Rc::new(self.location.connect(CONNECT_TIMEOUT).await?),
         };
         self.client.replace(Some(Rc::clone(&client)));
+        // If the master provides no overview, derive the overview from the full status.
         let Some(overview) = client.overview().await? else {
             let status = client.status().await?;
             self.project.borrow_mut().add(wall_ms(), status);

@@ -155,6 +155,7 @@ async fn fetch_record(client: &Client, task: TaskId) -> Result<Option<TaskRecord
 /// Returns the tail of a running task's stream, or an empty string on timeout.
 async fn tail(client: &Client, task: TaskId, source: OutputSource) -> Result<String, ClientError> {
     let read = async {
+        // Read past the end first, to learn the stream's current length.
         let Ok(end) = client.read_output(task, source.clone(), u64::MAX).await? else {
             return Ok(String::new());
         };

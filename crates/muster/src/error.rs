@@ -39,7 +39,7 @@ impl Diagnostic for RecordError {
     }
 }
 
-/// The master's release lacks a feature.
+/// The master's release lacks a feature. The field describes the unsupported action.
 #[derive(Debug, thiserror::Error)]
 #[error("the master runs an earlier release, which cannot {0}; upgrade it")]
 pub struct EarlierMaster(pub &'static str);

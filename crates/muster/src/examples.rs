@@ -487,8 +487,8 @@ mod tests {
 
     /// Returns all Markdown files below a directory.
     fn documents(directory: &Path) -> Vec<PathBuf> {
-        let entries = fs::read_dir(directory).expect("a directory");
-        let paths = entries.map(|entry| entry.expect("an entry").path());
+        let entries = fs::read_dir(directory).expect("the documentation directory is readable");
+        let paths = entries.map(|entry| entry.expect("the directory entry is readable").path());
         let found = paths.flat_map(|path| {
             if path.is_dir() {
                 documents(&path)
@@ -508,7 +508,7 @@ mod tests {
         pages.push(root.join("README.md"));
         let mut checked = 0;
         for page in pages {
-            let text = fs::read_to_string(&page).expect("a document");
+            let text = fs::read_to_string(&page).expect("the Markdown file is readable");
             let spans = text
                 .lines()
                 .flat_map(|line| line.split('`').skip(1).step_by(2));

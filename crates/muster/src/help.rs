@@ -42,6 +42,7 @@ pub fn shorten(command: Command, arguments: &[OsString]) -> Command {
 fn keep_common_options(command: Command) -> Command {
     let name = command.get_name().to_owned();
     let mut examples = command.get_after_help().unwrap_or_default().to_string();
+    // Drop the last example to save a line.
     examples.truncate(examples.rfind('\n').unwrap_or(0));
     let template = format!(
         "Usage: muster {name} [OPTIONS] [--] COMMAND [::: ARGUMENTS]\n\n\
@@ -66,7 +67,7 @@ fn keep_common_options(command: Command) -> Command {
     command.help_template(template).after_help(examples)
 }
 
-/// The options shown by `-h`, each with a description that fits in 80 columns.
+/// The options shown by `-h`, as (long name, description). Each line fits in 80 columns.
 const COMMON_OPTIONS: [(&str, &str); 15] = [
     ("in-place", "Run in this directory (needs a shared disk)"),
     ("input", "Upload this file; . for the whole directory"),
@@ -85,7 +86,8 @@ const COMMON_OPTIONS: [(&str, &str); 15] = [
     ("dry-run", "Print the commands without running them"),
 ];
 
-/// All commands by purpose, the everyday ones first, each with a summary that fits 80 columns.
+/// Each group's heading and its (command, summary) pairs. Everyday commands come first, and each
+/// line fits in 80 columns.
 pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Run programs",

@@ -32,7 +32,8 @@ impl HostCapacity {
         }
     }
 
-    /// Returns the per-resource maximum over all tasks of the ensemble.
+    /// Returns the most cores, memory and GPUs that any task requests. `ensemble` holds the
+    /// command's tasks, one per row.
     ///
     /// # Errors
     /// Fails if a task requests more than this host has.

@@ -1,8 +1,9 @@
 //! Chooses the key directory for a command, so that users need not pass `--keys`.
 //!
-//! A Unix account normally has one key directory. If the account hosts sites, it can also have a
-//! separate key directory for each site, because the sites may belong to other federations. These
-//! directories hold the *site keys*.
+//! A federation is a set of hosts that trust one signing key, and a key directory holds the
+//! credentials for one federation. A Unix account normally has one key directory. An account that
+//! hosts a site for another federation also has a directory for that site, with the *site keys*.
+//! For example, `muster foreman --site campus` uses the site keys of `campus` if they exist.
 
 use std::path::PathBuf;
 
@@ -19,6 +20,7 @@ pub fn select(matches: &ArgMatches) {
     }
 }
 
+/// Returns the site keys that the command needs, or `None` to leave the key directory unchanged.
 fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
     let (command, command_args) = matches.subcommand()?;
     let (subcommand, args) = command_args.subcommand().unwrap_or(("", command_args));
@@ -29,6 +31,7 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
             .to_str()
             .filter(|text| !text.is_empty())
     };
+    // The given or default key directory may already belong to a site.
     let given_keys = value("keys").map(PathBuf::from);
     if let Some(site) = given_keys
         .clone()
@@ -40,6 +43,7 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
     if given_keys.is_some() || value("identity").is_some() {
         return None;
     }
+    // Finds the site whose keys may run a standby master for `project`.
     let site_hosting_standby = |project| {
         site_keys::for_project(Some(project)).filter(|site| {
             site.has_role(Role::Master)

@@ -26,6 +26,7 @@ struct RecentLines(BTreeMap<String, RecentLine>);
 
 #[derive(Clone, Copy, Debug)]
 struct RecentLine {
+    /// When the line was last written to the log.
     written: Time,
     /// Repetitions suppressed since the line was last written.
     skipped: u64,

@@ -9,6 +9,7 @@ use std::path::Path;
 struct EmulatedProgram {
     name: &'static str,
     muster_args: &'static [&'static str],
+    /// Pairs of (the emulated program's option, Muster's option).
     renamed_options: &'static [(&'static str, &'static str)],
 }
 

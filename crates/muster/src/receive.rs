@@ -44,8 +44,10 @@ pub struct Waiter<'a> {
 }
 
 /// Saves the exit code of `muster wait all` as soon as a task fails, so that the next `wait`
-/// reports the failure too. The code is saved before the task's result is acknowledged, because
-/// this process may be killed or time out afterwards.
+/// reports the failure too.
+///
+/// The code is saved before the task's result is acknowledged. Otherwise, the failure would be
+/// forgotten if this process were killed or timed out after the acknowledgement.
 struct FailureRecorder<'a> {
     printer: &'a mut RunPrinter,
     /// The master, if the selector is `all`. Nothing is saved for other selectors.
@@ -259,8 +261,9 @@ async fn complete(
     let Some((name, previous_wait)) = last_wait else {
         return Ok(exit);
     };
-    // `all` excludes results that an earlier wait collected. Repeating the command must not turn
-    // that wait's failures into a success.
+    // `all` excludes results that an earlier wait collected, so repeating a failed `wait all` would
+    // otherwise succeed. Keep the earlier failure, unless that wait ran to completion and there are
+    // new tasks.
     let has_new_tasks = !received.is_empty() || !selection.awaited.is_empty();
     if previous_wait.exit != ExitCode::Success && !(previous_wait.is_complete && has_new_tasks) {
         eprintln!(

@@ -35,7 +35,8 @@ pub enum ListFormat {
 pub struct TaskFilter {
     ranges: Vec<TaskRange>,
     property: Option<Property>,
-    /// The submit that `last` or `here` refers to, if one of them was used.
+    /// For the selectors `last` and `here`, the batch of submitted tasks that the selector refers
+    /// to.
     last: Option<LastSubmit>,
 }
 
@@ -211,7 +212,8 @@ impl TaskFilter {
         Ok(())
     }
 
-    /// Like `check_last`, but uses a numbering that was already fetched.
+    /// Like `check_last`, for a caller that has already fetched `numbering`, the master's record of
+    /// the task numbers that it has issued.
     ///
     /// # Errors
     /// Fails if the master has lost the selected submit.

@@ -10,6 +10,7 @@ pub fn advice(command: &str, option: &str) -> Option<&'static str> {
     entry.map(|(_, advice)| *advice)
 }
 
+/// Pairs of (unsupported option names, what to use instead).
 const ADVICE: [(&[&str], &str); 11] = [
     (
         &["--files"],

@@ -143,8 +143,8 @@ impl History {
             }
             Event::TasksRetried { tasks, retried_ms } => {
                 self.failures.add_retries(tasks);
-                // Skip retries that a client resubmitted, because their submit event already
-                // counted them.
+                // Each pair is (failed task, retry). A retry with an ID below `next_task` was
+                // resubmitted by a client, so its submit event has already counted it.
                 let new_retries = tasks.iter().filter(|(_, new)| new.0 >= self.next_task);
                 for (failed, new) in new_retries.clone() {
                     self.people.add_retry(*failed, *new);
@@ -234,6 +234,7 @@ impl History {
         self.people.add_ended(record, core_s);
         self.failures.add_ended(record);
         let wall_ms = record.wall.0 / 1_000;
+        // The top of the heap is the fastest listed task, and `.0.0` is its run time.
         let is_slow = |shortest: &Reverse<(u64, u64, String)>| shortest.0.0 < wall_ms;
         if self.slowest.len() < SLOWEST_MAX || self.slowest.peek().is_some_and(is_slow) {
             let description = format!(

@@ -1,7 +1,8 @@
 //! Presents a running project and its federation as pages, tables and metrics.
 //!
 //! The data comes from two kinds of reply from the master: the overview, which is polled often, and
-//! the more expensive full status, which also covers the sites.
+//! the more expensive full status, which also covers the sites. A submit is a group of tasks that
+//! were submitted together. A task is open until it has an outcome.
 
 pub mod federation;
 pub mod metrics;
@@ -62,9 +63,11 @@ impl LiveProject {
         (self.overview, self.trouble) = (overview, None);
         let (at_ms, phases) = (self.overview.at_ms, self.phases());
         let last = self.history.samples().last();
+        // An idle project whose counts have not changed needs no new sample.
         if phases.running == 0 && last.is_some_and(|last| last.phases == phases) {
             return;
         }
+        // The new sample covers the time since the last sample only if tasks were running then.
         let busy = last.filter(|last| last.phases.running > 0);
         let span_ms = busy.map_or(0, |last| at_ms.saturating_sub(last.at_ms).min(SPAN_MAX_MS));
         let mut sample = LoadSample {

@@ -4,7 +4,8 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Failure;
 pub use muster_proto::text::failure_text::{describe_failure, describe_outcome};
 
-/// Describes why a group of `tasks` tasks failed, using the failure of the group's first task.
+/// Describes why a group of tasks failed, using the failure of the group's first task. `tasks` is
+/// the size of the group. A task counts as repaired if a retry has succeeded.
 ///
 /// If that failure names a dependency, the text starts with "for example", because the other tasks
 /// may have different dependencies.

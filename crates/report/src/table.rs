@@ -43,6 +43,7 @@ impl Table {
     /// Classifies a column by its contents.
     fn kind(&self, column: usize) -> ColumnKind {
         let cells = || self.rows.iter().filter_map(|row| row.get(column));
+        // A number starts with a digit after any sign. Empty cells and dashes also count.
         let is_number = |cell: &String| {
             let first_char = cell
                 .trim_start_matches(['-', '\u{2212}', '<', '+'])

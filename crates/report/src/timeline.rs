@@ -46,7 +46,10 @@ impl Timeline {
         });
     }
 
-    /// Returns the trace as JSON, with one process per worker and one row per slot.
+    /// Returns the trace as JSON, with one process (`pid`) per worker and one row (`tid`) per slot.
+    ///
+    /// In the trace format, `ph` is the event type: `M` names a process, and `X` is a time span.
+    /// The span's start `ts` and length `dur` are in microseconds.
     pub fn to_json(mut self) -> String {
         let first_ms = self.runs.values().flatten().map(|run| run.begin_ms).min();
         let first_ms = first_ms.unwrap_or(0);
@@ -111,7 +114,7 @@ mod tests {
         }
         timeline.add_line(r#"{"event":"tasks_submitted","first":1}"#);
         let trace: Value = serde_json::from_str(&timeline.to_json()).expect("JSON");
-        let runs = trace["traceEvents"].as_array().expect("a list");
+        let runs = trace["traceEvents"].as_array().expect("the trace has a list of events");
         let rows: Vec<&Value> = runs[1..].iter().map(|run| &run["tid"]).collect();
         assert_eq!(rows, [&json!(1), &json!(2), &json!(1)]);
         assert_eq!(

@@ -61,6 +61,7 @@ pub fn sacctmgr(args: &ManagerArgs) -> Result<u8> {
             .trim_start_matches("name=")
             .trim_start_matches("user=")
     });
+    // The user name is the last argument that is neither a `key=value` pair nor a keyword.
     let name = names.rev().find(|argument| {
         !argument.contains('=')
             && !["where", "withassoc"].contains(&argument.to_lowercase().as_str())

@@ -59,6 +59,7 @@ impl Allocation {
             (VARIABLE.to_owned(), serde_json::to_string(self)?),
             ("SLURMD_NODENAME".to_owned(), host_name()),
         ]);
+        // Sets `SLURM_NAME` for each of the space-separated names.
         let mut set = |names: &str, value: &dyn ToString| {
             variables.extend(
                 names
@@ -147,6 +148,7 @@ impl Allocation {
         os_string(name + rest).into()
     }
 
+    /// Returns the value of the placeholder `%letter`. Numbers are zero-padded to `width` digits.
     fn placeholder(&self, letter: char, width: usize, task: Option<StepTask>) -> Option<String> {
         let padded = |number: u64| format!("{number:0width$}");
         Some(match (letter, task) {

@@ -47,6 +47,7 @@ impl ScriptEnd {
     fn report(self) -> Result<u8> {
         let code = match self {
             ScriptEnd::Exit(0) => return Ok(0),
+            // Do not pass on `EXIT_CODE_RESTART`, because that would requeue the job.
             ScriptEnd::Exit(EXIT_CODE_RESTART) | ScriptEnd::Interrupted => 1,
             ScriptEnd::Exit(code) => code,
             ScriptEnd::Signal(signal) => 128 + signal,
@@ -56,6 +57,7 @@ impl ScriptEnd {
     }
 }
 
+/// Runs one attempt of the job, and returns the task's exit code.
 pub async fn run(arguments: &[String]) -> Result<u8> {
     let job: SbatchJob = serde_json::from_str(&env::var(BATCH_JOB)?)?;
     let number = job.number.unwrap_or(env::var("MUSTER_TASK_ID")?.parse()?);
@@ -157,6 +159,7 @@ async fn supervise_script(
         signal(SignalKind::child())?,
     );
     let clock = Clock::start();
+    // The signal that `--signal` requests before the time limit, as (due time, request).
     let mut warning = job
         .warning
         .zip(job.limit_minutes)

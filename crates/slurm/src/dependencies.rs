@@ -29,6 +29,7 @@ impl Dependencies {
         );
         let (mut dependencies, mut type_name) = (Dependencies::default(), "afterany");
         for part in text.split(',').filter(|part| !part.is_empty()) {
+            // `singleton` waits for the user's unfinished jobs that have the same name.
             if part == "singleton" {
                 let mut namesakes = list_open(client).await?;
                 namesakes.retain(|predecessor| {
@@ -76,6 +77,7 @@ impl Dependencies {
 
     /// Returns the dependencies of one job or array element.
     pub fn of_element(&self, element: Option<Element>) -> Result<ThinVec<Dependency>> {
+        // A job outside an array waits for every element of an `aftercorr` array.
         let indexes = element.map_or(0..=u32::MAX, |element| element.index..=element.index);
         let all = self.common.iter().chain(
             self.by_index

@@ -43,7 +43,7 @@ pub fn memory(job: &SbatchJob) -> String {
     }
 }
 
-/// Formats a job's resources as a Slurm TRES list.
+/// Formats a job's resources as a Slurm TRES (trackable resources) list: `cpu=4,mem=2G,node=1`.
 pub fn resources(job: &SbatchJob) -> String {
     let gpus = (job.gpus > 0).then(|| format!(",gres/gpu={}", job.gpus));
     format!(

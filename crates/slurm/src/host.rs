@@ -94,6 +94,7 @@ const FORMATS: [&str; 7] = [
     "%FT%T", "%FT%H:%M", "%F", "%T", "%H:%M", "%m/%d/%y", "%m/%d",
 ];
 
+/// Parses an offset such as `-2hours` into seconds. The unit may be abbreviated or omitted.
 fn parse_offset(text: &str) -> Option<i64> {
     let number = text.trim_end_matches(char::is_alphabetic);
     let units = [

@@ -36,8 +36,10 @@ pub struct SbatchJob {
     pub error: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub input: Option<String>,
+    /// Whether output files are appended to instead of truncated.
     #[serde(skip_serializing_if = "is_default")]
     pub appends: bool,
+    /// The number of Slurm tasks (`--ntasks`), which are processes within one Muster task.
     #[serde(skip_serializing_if = "is_default")]
     pub tasks: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
@@ -78,6 +80,7 @@ pub struct SbatchJob {
 pub struct Element {
     /// The element's job number minus the array's job number.
     pub position: u64,
+    /// The index from `--array`. With `--array=10,20`, index 20 has position 1.
     pub index: u32,
 }
 

@@ -14,7 +14,8 @@ pub fn document(jobs: impl Iterator<Item = Value>) -> String {
     )
 }
 
-/// Formats a job for `squeue --json`.
+/// Formats a job for `squeue --json`. `exit_code` is a `wait` status: the script's exit code in the
+/// high byte, and the signal in the low byte.
 pub fn of_queue(entry: &JobWithState) -> Value {
     let (job, element) = (entry.job(), entry.allocation.element);
     let [input, output, error] = entry

@@ -86,8 +86,8 @@ async fn fetch_records(client: &Client, mut first: u64, last: u64) -> Result<Vec
 
 fn jobs_from_records(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWithState> {
     let (mut jobs, oldest_s) = (BTreeMap::new(), now_s().saturating_sub(RETENTION_S));
-    // Cache the last parsed description, because the elements of an array are consecutive and share
-    // it.
+    // The last JSON description and its parsed form. The elements of an array are consecutive and
+    // share one description, so it is parsed only once.
     let mut cached: (String, Option<Rc<SbatchJob>>) = Default::default();
     for mut record in records {
         let Some(description) = record.batch_job.take() else {
@@ -140,8 +140,9 @@ impl JobWithState {
     }
 
     pub fn state(&self) -> State {
-        // The master also reports a prefetched task as running, so check the job's spool files. The
-        // files of another user's job are unreadable; assume that such a job has started.
+        // The master also reports a task as running while it is only queued at a worker. Check the
+        // job's spool files to see whether the script has started. Another user's spool files are
+        // unreadable, so assume that their job has started.
         let has_begun = || {
             self.run().map_or_else(
                 || !self.allocation.files().script().exists(),
@@ -169,7 +170,8 @@ impl JobWithState {
         }
     }
 
-    /// Returns the script's exit code and the signal that killed it.
+    /// Returns (the script's exit code, the signal that killed the script). Each is 0 if it does
+    /// not apply. An out-of-memory job gets Slurm's special value `0:125`.
     pub fn exit(&self) -> (i32, i32) {
         match (self.state(), ScriptEnd::of_line(&self.record.stderr)) {
             (State::FAILED, Some(ScriptEnd::Exit(code))) => (code, 0),

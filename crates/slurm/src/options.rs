@@ -115,6 +115,7 @@ impl JobOptions {
             min_nodes.is_none_or(|least| least == "1") && !needs_several_nodes,
             "--nodes: Muster runs each job on one node"
         );
+        // Convert the struct to a map from option name to value, by way of JSON.
         let labels: BTreeMap<String, Option<String>> =
             serde_json::from_value(serde_json::to_value(&self.labels)?)?;
         let mut job = SbatchJob {

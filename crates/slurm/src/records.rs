@@ -14,7 +14,8 @@ use muster_proto::task_set::TaskSet;
 
 use crate::project;
 
-/// Submits the tasks of one job, and records them.
+/// Submits the tasks of one job, and records them. Returns the (first, last) task IDs. The first ID
+/// is the job number.
 pub async fn submit(
     client: &Client,
     template: &Template,

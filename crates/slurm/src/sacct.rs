@@ -1,4 +1,5 @@
-//! `sacct`: lists jobs and their steps, including finished jobs.
+//! `sacct`: lists jobs and their steps, including finished jobs. A step is the job's batch script,
+//! or one `srun` call within the job.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -184,6 +185,7 @@ impl Row {
         [script].into_iter().chain(steps).collect()
     }
 
+    /// Appends `.STEP` to a job ID if this row describes a step.
     fn with_step(&self, id: String) -> String {
         self.step.iter().fold(id, |id, step| format!("{id}.{step}"))
     }
@@ -216,6 +218,7 @@ impl Row {
         }
     }
 
+    /// Formats the CPU time, as `MM:SS.mmm` below an hour. `srun` steps are not measured.
     fn cpu_time(&self) -> String {
         let is_measured = self.step.as_deref().is_none_or(|step| step == BATCH_STEP);
         match if is_measured {

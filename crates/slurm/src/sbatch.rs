@@ -1,5 +1,7 @@
 //! Emulates `sbatch`: saves a script in a spool directory, and submits one task for the job or for
 //! each array element.
+//!
+//! The submitted tasks form a `TaskRange` of (first, last) IDs. The first ID is the job number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -78,6 +80,7 @@ pub async fn sbatch(argv: &[String]) -> Result<u8> {
     } else {
         read_directives(&script)?
     };
+    // The last option wins: the command line overrides the environment, which overrides `#SBATCH`.
     let args: Args = crate::parse(
         &[
             &argv[..1],
@@ -119,6 +122,7 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
         env::set_current_dir(os_string(directory))
             .with_context(|| format!("--chdir {directory}"))?;
     }
+    // Workers recognise the working directory by this marker directory, which also holds the spool.
     let (_marker, place) = DirectoryMarker::create(MarkerLifetime::Queue)
         .context("no private directory can be made beside the working directory")?;
     let base = Path::new(&os_string(&place.marker)).join(format!("jobs-{}", project::name()?));
@@ -199,6 +203,7 @@ async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
         .await?
         .into_iter()
         .filter(|job| job.record.task <= tasks.1);
+    // A job that did not complete counts as at least 1, even if it has no exit code.
     let codes = jobs.map(|job| (job.exit().0 as u8).max((job.state() != State::COMPLETED).into()));
     // Also check the task states, because the listing omits jobs that have been dropped from the
     // master's event log.

@@ -90,6 +90,7 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
                 .ids
                 .naming(&job.allocation)
                 .map(|id| id.step.as_deref());
+            // `None` stands for the whole job, which is the target if no job IDs were given.
             for step in steps.chain(selection.ids.is_empty().then_some(None)) {
                 match args.request(step)? {
                     None => drop(cancelled.insert(job.record.task)),

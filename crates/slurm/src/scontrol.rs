@@ -235,7 +235,7 @@ async fn describe_partition(name: &str) -> Result<Vec<String>> {
     ])
 }
 
-/// Options that are shown only if they were given.
+/// Options that are shown only if they were given, as (printed name, key in the job's `labels`).
 const OPTIONAL_LABELS: [(&str, &str); 7] = [
     ("Comment", "comment"),
     ("Reservation", "reservation"),

@@ -59,6 +59,7 @@ impl JobIds {
     pub fn parse(arguments: &[impl AsRef<str>]) -> Result<JobIds> {
         let mut ids = JobIds::default();
         for argument in arguments {
+            // Do not split at the commas inside brackets, as in `12_[1,3]`.
             let mut is_in_brackets = false;
             let parts = argument.as_ref().split(|letter| {
                 is_in_brackets = letter == '[' || is_in_brackets && letter != ']';
@@ -88,7 +89,8 @@ impl JobIds {
         self.0.keys().copied()
     }
 
-    /// Returns the selectors that match `job`.
+    /// Returns the selectors that match `job`. An array element can be selected through its array
+    /// (`12` or `12_3`), or by its own job number.
     pub fn naming(&self, job: &Allocation) -> impl Iterator<Item = &JobSelector> {
         let index = job.element.map(|element| element.index);
         let by_array = self.0.get(&job.array_number()).into_iter().flatten();

@@ -1,10 +1,10 @@
 //! The spool: files through which an emulated Slurm job and commands such as `squeue` and `scancel`
 //! communicate. It holds the job's script, state, steps and pending requests.
 //!
-//! Each `sbatch` call gets its own spool directory. It lies inside the marker directory, which
-//! workers use to recognise the user's working directory. The marker directory is private to the
-//! user, and is visible to every worker that can run the job. Scripts and environments therefore
-//! need not be sent to the master.
+//! Each `sbatch` call gets its own spool directory inside the *marker directory*. Muster creates
+//! the marker directory so that workers can recognise the user's working directory on a shared file
+//! system. Only the user can read it, and every worker that can run the job sees it. Scripts and
+//! environments therefore need not be sent to the master.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -105,6 +105,7 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
     if args.json {
         return print(&json::document(jobs.iter().map(json::of_queue)));
     }
+    // List pending jobs first. Without `--array`, an array's pending elements share one row.
     jobs.sort_by_key(|job| job.state() != State::PENDING);
     let mut rows: Vec<Row> = Vec::new();
     for entry in jobs {
@@ -148,6 +149,7 @@ impl Row {
         }
     }
 
+    /// Formats the row's array indexes, such as `1-4,7%2`. `%2` is the limit on running elements.
     fn index_list(&self) -> String {
         if self.indexes.is_empty() {
             return self

@@ -1,5 +1,6 @@
-//! Emulates `srun`, which runs a job step: one or more copies of a command, which Slurm calls
-//! tasks.
+//! Emulates `srun`, which runs a job step: one or more copies of a command. As in Slurm, each copy
+//! is called a *task*, and its number is its *rank*. A *Muster task* is different: it contains the
+//! whole job.
 //!
 //! Inside an `sbatch` job or a Muster task, the step starts immediately. Elsewhere, `srun` first
 //! obtains a worker slot through `muster exec`.
@@ -76,6 +77,7 @@ pub async fn srun(argv: &[String]) -> Result<u8> {
         Err(_) => return run_on_worker(step, argv),
     };
     let job = &allocation.job;
+    // The step inherits the job's task count and append mode, unless its options set them.
     (step.tasks, step.appends) = (
         step.tasks.or(job.tasks),
         step.appends || job.appends && args.options.open_mode.is_none(),
@@ -93,6 +95,7 @@ pub async fn srun(argv: &[String]) -> Result<u8> {
         env::set_current_dir(os_string(directory))
             .with_context(|| format!("--chdir {directory}"))?;
     }
+    // Only an `sbatch` job has a spool. Otherwise, the Muster task's ID serves as the job number.
     if job.spool.is_empty() {
         allocation.number = env::var("MUSTER_TASK_ID")?.parse()?;
     }
@@ -171,6 +174,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
         }
         Err(error) => {
             eprintln!("srun: error: {}: {error}", args.command[0].escape_debug());
+            // Use the error number as the exit code, which is the high byte of a `wait` status.
             ExitStatus::from_raw(error.raw_os_error().unwrap_or(1) << 8)
         }
     };
@@ -248,6 +252,7 @@ fn task_command(
         step.error.as_ref().or(step.output.as_ref()),
         &io::stderr(),
     )?);
+    // `--input` is a rank that alone gets standard input, a file name, or `all` (the default).
     command.stdin(
         match step.input.as_deref().filter(|pattern| *pattern != "all") {
             Some(rank) if rank.parse() == Ok(task.rank) => Stdio::inherit(),

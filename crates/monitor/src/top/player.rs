@@ -50,6 +50,7 @@ impl Player {
         let mut speed = self.length_ms.div_ceil(PLAYBACK_MS_MAX).max(1);
         let (mut at_ms, mut shown_ms, mut is_paused) = (0, None, false);
         loop {
+            // If the playback time has advanced, apply all events up to the new time.
             if shown_ms.replace(at_ms) != Some(at_ms) {
                 while let Some(event) =
                     events.next_if(|event| event.at_ms() <= Some(self.begin_ms + at_ms))
@@ -77,6 +78,7 @@ impl Player {
                 Ok(Some(KeyCode::Char('-'))) => speed = speed.div_ceil(2),
                 Ok(Some(key)) => view.press(key),
             }
+            // Load a task's history when its page has just been opened.
             if let (Page::Task(task), []) = (view.page, &view.task.history[..]) {
                 view.task.history = self.history_of(task)?;
             }

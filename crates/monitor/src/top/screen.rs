@@ -28,6 +28,7 @@ impl View {
         let running = running
             .into_iter()
             .flatten()
+            // The sparkline takes integers, so scale the means up to keep their fractions.
             .map(|tasks| (tasks * 100.0) as u64);
         frame.render_widget(Sparkline::default().data(running), trend);
         match self.page {
@@ -241,6 +242,7 @@ impl View {
         }
         let streams =
             [&task.output.stdout, &task.output.stderr].map(|text| Vec::from_iter(text.lines()));
+        // Divide the height equally between the history and each non-empty stream.
         let parts = 1 + streams.iter().filter(|lines| !lines.is_empty()).count();
         let lines_per_part = height.saturating_sub(2) / parts;
         lines.extend_from_slice(&task.history[task.history.len().saturating_sub(lines_per_part)..]);
@@ -287,6 +289,7 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
         state.unwrap_or_else(|| project.progress())
     ))];
     let mut counts = describe_phases(&project.phases());
+    // If the counts are too wide, break the line at the last comma that fits.
     if let Some(at) = counts.get(..width).and_then(|fitting| fitting.rfind(", ")) {
         lines.push(Line::raw(counts.drain(..at + 2).collect::<String>()));
     }

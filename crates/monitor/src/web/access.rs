@@ -114,6 +114,7 @@ impl Access {
             Some(_) | None => host,
         };
         let address: Option<IpAddr> = name.trim_matches(['[', ']']).parse().ok();
+        // Match on (the header's IP address, whether the server listens only on loopback).
         match (address, self.address.ip().is_loopback()) {
             (Some(address), true) => address.is_loopback(),
             (Some(_), false) => true,

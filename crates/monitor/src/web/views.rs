@@ -68,6 +68,7 @@ impl ServedProjects {
         let catalog = self.catalog.as_ref().filter(|_| path == "/metrics");
         let follower = match self.project_at(path).await {
             Some((follower, "metrics")) => Some(follower),
+            // Without a project, continue only if the catalog's metrics are requested.
             Some(_) | None => catalog.map(|_| None)?,
         };
         if let Some((catalog, _)) = catalog {
@@ -204,7 +205,8 @@ impl ServedProjects {
         let mut distinct: Vec<&LiveProject> = Vec::new();
         for project in &projects {
             // Remove duplicates, because a master that the user specified by address also appears
-            // in the catalog under its name.
+            // in the catalog under its name. The ID 0 means that the master has not identified
+            // itself.
             let master = project.overview.status.master;
             distinct.retain(|other| other.overview.status.master != master || master.0 == 0);
             distinct.push(project);

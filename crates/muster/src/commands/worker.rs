@@ -1,7 +1,8 @@
 //! `muster worker`: runs tasks on this host for a parent, which is a foreman or a master.
 //!
 //! Inside a batch job, the worker's resources default to the job's *grant*: the cores, memory, GPUs
-//! and time that the batch system has allocated.
+//! and time that the batch system has allocated. An *embedded* worker is started by another
+//! command, such as a local `muster run`, and exits with that command.
 
 mod named_master;
 mod timed_exit;
@@ -436,8 +437,8 @@ impl WorkerArgs {
             .catalog
             .replicas_or_joined(self.daemon.keys_dir().ok().as_deref());
         if let Some(parent) = &self.parent {
-            // A node may not know every name of the parent's host. Names that do not resolve are
-            // therefore an error only if no name resolves.
+            // The list may give several names for the parent's host, and a compute node may know
+            // only some of them. Fail only if an address is malformed, or if no name resolves.
             let (resolved, unresolved): (Vec<_>, Vec<_>) =
                 (parent.split(',').map(given_address)).partition(Result::is_ok);
             let mut errors = unresolved.into_iter().filter_map(Result::err);
@@ -471,6 +472,7 @@ impl WorkerArgs {
     }
 }
 
+/// Parses the `CORES,MIB,GPUS` value of `--requested`.
 fn parse_request(text: &str) -> Result<Resources, &'static str> {
     let [Ok(cores), Ok(memory_mib), Ok(gpus)] =
         Vec::from_iter(text.split(',').map(str::parse::<u32>))[..]

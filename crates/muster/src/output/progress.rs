@@ -185,6 +185,7 @@ fn redraw(drawn: usize, lines: &[String]) -> String {
     format!("{cursor_up}{lines}\x1b[J")
 }
 
+/// Returns the lines to draw: a bar per site if there are several sites, and a bar for the total.
 fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let name_width = tally.sites().map(|(name, _)| name.chars().count()).max();
@@ -228,6 +229,7 @@ fn bar(done: u64, total: u64) -> String {
     format!("{:width$}", "#".repeat(filled), width = BAR_CHARS as usize)
 }
 
+/// Formats the task counts, the time left and the rate, which has one decimal below 10 per second.
 fn totals(tally: &Tally, elapsed: Span) -> String {
     let done = tally.done();
     let seconds = elapsed.as_secs_f64().max(0.001);

@@ -2,7 +2,8 @@
 //! `wait`, `retry` and `exec`.
 //!
 //! A submit is a group of tasks that were submitted together. One `muster wait` can receive tasks
-//! from several submits.
+//! from several submits. An ensemble is the list of tasks that this command created, and a row is a
+//! task's position in that list.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -178,6 +179,7 @@ impl RunPrinter {
         );
     }
 
+    /// Reports tasks whose input files cannot be read. `rows` holds (row, error message) pairs.
     fn add_unreadable(&mut self, ensemble: &Ensemble, rows: &[(u64, String)]) -> io::Result<()> {
         let mut by_error = BTreeMap::<&str, Vec<TaskId>>::new();
         for (row, error) in rows {
@@ -202,9 +204,11 @@ impl RunPrinter {
         Ok(())
     }
 
+    /// Counts a finished task, and prints its output.
     fn add_ended(&mut self, task: &DeliveredTask<'_>, mut output: TaskStreams) -> io::Result<()> {
         let outcome = task.outcome;
         self.has_error |= !task.is_placed;
+        // Do not count a failure if the command also waits for the task's retry.
         let retry = task.listed.and_then(|record| record.retried_as);
         if let Some(retry) =
             retry.filter(|retry| !outcome.is_done() && self.watched.contains(*retry))
@@ -246,6 +250,7 @@ impl RunPrinter {
         Ok(())
     }
 
+    /// Counts an outcome. `is_reported` says whether a failure is listed in the final summary.
     fn count(&mut self, task: &DeliveredTask<'_>, is_reported: bool) {
         let (outcome, failed) = (task.outcome, self.tally.failed);
         self.tally
@@ -260,6 +265,7 @@ impl RunPrinter {
             .watched
             .ranges()
             .any(|range| range != (outcome.task, outcome.task));
+        // Announce the first failure at once, because the summary comes only after all tasks end.
         if (failed, self.tally.failed) == (0, 1)
             && awaits_others
             && self.format != StreamFormat::Json

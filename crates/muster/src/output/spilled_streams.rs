@@ -22,7 +22,8 @@ pub struct SpilledStreams {
 struct SpillFiles {
     /// A sparse file with eight bytes for each row: the offset of its record, or 0.
     index: File,
-    /// Records of three length-prefixed fields: tag, standard output and standard error.
+    /// One record per row, with three length-prefixed fields: the tag that precedes each printed
+    /// line (0), standard output (1) and standard error (2).
     records: File,
     /// The offset of the next record.
     end: u64,

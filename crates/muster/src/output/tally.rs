@@ -114,6 +114,7 @@ impl Tally {
             }
         }
         let phases = status.phases();
+        // If the project has more unfinished tasks than this run, other commands have tasks too.
         self.running = (
             phases.running,
             phases.open() > self.total.saturating_sub(self.done()),
@@ -139,6 +140,7 @@ impl Tally {
     /// Records why the first blocked task cannot run. The next status update clears the reason.
     pub fn set_obstacle(&mut self, reason: String) {
         self.notes.insert(0, reason);
+        // Count the run as stalled only if the project has no tasks from other commands.
         self.is_halted |= !self.running.1;
     }
 

@@ -1,4 +1,7 @@
 //! Warns of `--output` patterns, such as `*.png`, that have matched no file in any task.
+//!
+//! A pattern may contain placeholders for the task's arguments, as in `{}/*.png`. A submit is a
+//! group of tasks that were submitted together, and so share their patterns.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -83,6 +86,7 @@ impl UnmatchedPatterns {
         self.patterns.retain_mut(|pattern| {
             let expanded = fill(&pattern.text);
             let parsed = PathPattern::new(&expanded);
+            // A failure pattern applies only to failed tasks, and others only to successful tasks.
             if pattern.is_for_failures != outcome.is_done() {
                 let is_below_limit = pattern.expansions.len() < EXPANSIONS_MAX;
                 pattern.expansions.insert(if is_below_limit {
@@ -113,6 +117,7 @@ impl UnmatchedPatterns {
         }
     }
 
+    /// Whether the pattern applied to some task, and matches nothing in the `--in-place` directory.
     fn is_unmatched(&self, pattern: &PendingPattern) -> bool {
         let mut steps_left = SEARCH_STEPS_MAX;
         !pattern.expansions.is_empty()

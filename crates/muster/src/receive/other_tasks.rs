@@ -24,6 +24,7 @@ pub async fn await_ends(
     tasks: &TaskSet,
     args: &ReceiveArgs,
 ) -> Result<ExitCode, CommandError> {
+    // The key is (whether the caller submitted the tasks, their final state).
     let mut ended: BTreeMap<(bool, KnownState), TaskSet> = BTreeMap::new();
     let mut open = tasks.clone();
     let mut batch = tasks.clone();
@@ -42,8 +43,10 @@ pub async fn await_ends(
         if !still_open.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
+        // Tasks outside this batch were not polled, so they still count as open.
         still_open.extend(open.ranges().flat_map(|range| batch.absent_in(range)));
         open = still_open;
+        // Next, poll only the lowest-numbered open tasks, to limit the size of the request.
         let first = open.ranges().next().unwrap_or_default().0;
         batch = open
             .present_in((first, TaskId(first.0 + TASKS_PER_POLL_MAX)))
@@ -83,8 +86,8 @@ pub async fn await_ends(
     Ok(exit)
 }
 
-/// Reports outputs that an earlier release could not save at their destination, and kept in another
-/// directory.
+/// Reports outputs that an earlier Muster release kept in a fallback directory because their
+/// destination could not be written. Returns a failure code if there are any.
 fn report_moved(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
     let (index, mut exit) = (SubmittedTasks::read(client.master_id())?, ExitCode::Success);
     for (tasks, dir) in index

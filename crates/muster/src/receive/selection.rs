@@ -1,5 +1,8 @@
-//! Selects two sets of tasks for `muster wait`: the tasks that determine the exit status, and the
-//! tasks whose results are downloaded.
+//! Resolves the selector of `muster wait`, such as `1-100`, `@category` or `all`, into two sets.
+//!
+//! *Awaited* tasks determine the exit status. *Watched* tasks have their results downloaded. For
+//! example, another person's task is normally awaited but not watched. A task is *pending* while it
+//! is unfinished or its result is undelivered.
 
 use std::collections::BTreeMap;
 
@@ -202,7 +205,7 @@ pub fn note_results_of_others(client: &Client, states: &[StateRange], people: Pe
     note_left_results(client, &skipped.map(|entry| entry.range).collect());
 }
 
-/// Tells an owner that the results of these tasks stay at the master.
+/// Tells the project's owner that the results of the `skipped` tasks stay at the master.
 pub(super) fn note_left_results(client: &Client, skipped: &TaskSet) {
     if !skipped.is_empty() && client.user().role == Role::User {
         let tasks = describe_tasks(&Vec::from_iter(skipped.ranges()));

@@ -106,6 +106,7 @@ impl LinePlot {
             &title,
             ["line", &self.x_title, &self.y_title, "half of the interval"],
         );
+        // `side` selects the interval's lower end (-1), the mean (0) or the upper end (1).
         let to_pixels = |point: &IntervalPoint, side: f64| {
             axes.at(
                 x.to_scale_value(point.x),

@@ -206,6 +206,7 @@ impl Panel {
         }
     }
 
+    /// Draws the series. `first` is the chart-wide index of the first series, which sets its style.
     fn draw(&self, id: &str, axes: &Axes, first: usize) -> Markup {
         match self.style {
             PanelStyle::StackedAreas => self.areas(id, axes, first),
@@ -228,6 +229,7 @@ impl Panel {
         }
     }
 
+    /// Draws each series as a layer on top of the sum of the previous series.
     fn areas(&self, id: &str, axes: &Axes, first: usize) -> Markup {
         let mut below: Vec<f64> = Vec::new();
         let areas = self.series.iter().enumerate().map(|(n, series)| {

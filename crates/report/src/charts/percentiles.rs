@@ -134,6 +134,7 @@ fn draw_grid(axes: &Axes) -> Markup {
     }))
 }
 
+/// Draws one row at height `y`: its name, and its percentile markers joined by a line.
 fn draw(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     let name = tag("text").with("class", "tick").with("text-anchor", "end");
     let name = name.at("x", axes.left - 14.0).at("y", y + 4.5);

@@ -120,6 +120,7 @@ impl RankPlot {
         all(rows.chain([axes.left_title("temperature")]))
     }
 
+    /// Returns the replica indices, with the emphasized replicas last so that they are on top.
     fn drawing_order(&self) -> impl Iterator<Item = usize> + use<> {
         let highlighted = self.emphasized();
         let last = self.paths.len();

@@ -85,6 +85,7 @@ impl Scale {
         }
     }
 
+    /// Returns the smallest round tick spacing that yields at most `count` intervals.
     fn step(&self, count: u32) -> f64 {
         let exact_step = (self.high - self.low) / f64::from(count.max(1));
         let power = 10_f64.powf(exact_step.log10().floor());

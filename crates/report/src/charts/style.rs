@@ -37,7 +37,8 @@ pub fn hatch_patterns(figure: &str, count: usize) -> Markup {
     tag("defs").holding(patterns)
 }
 
-/// Draws the marker of series `n` at a point.
+/// Draws the marker of series `n` at a point. The shapes cycle through circle, square, triangle and
+/// diamond.
 pub fn marker(n: usize, x: f64, y: f64) -> Markup {
     let (shape, r) = (n % 4, MARKER_RADIUS_PX);
     let corners = match shape {

@@ -67,6 +67,7 @@ impl Buckets {
         last.done += u64::from(is_done);
         last.not_done += u64::from(!is_done);
         let ended_ms = ended_ms.max(self.begin_ms);
+        // Spread the run time over the buckets during which the task ran.
         let mut from = ended_ms.saturating_sub(wall_ms).max(self.begin_ms);
         while from < ended_ms {
             let next = self.begin_ms + ((from - self.begin_ms) / self.span_ms + 1) * self.span_ms;
@@ -89,6 +90,7 @@ impl Buckets {
 /// The slots of each worker and foreman over time.
 #[derive(Clone, Debug, Default)]
 pub struct Slots {
+    /// Keyed by (site, name of the worker or foreman).
     current_slots: BTreeMap<(String, String), u32>,
     /// The changes in chronological order.
     pub changes: Vec<SlotChange>,
@@ -114,6 +116,7 @@ impl Slots {
     /// Returns the core seconds that workers offered between two times, or `None` if any change was
     /// dropped.
     pub fn core_seconds(&self, from_ms: u64, to_ms: u64) -> Option<f64> {
+        // Each change adds (slots after - slots before) for the rest of the interval.
         let effect = |change: &SlotChange| {
             (f64::from(change.own.1) - f64::from(change.own.0))
                 * to_ms.saturating_sub(change.at_ms.max(from_ms)) as f64

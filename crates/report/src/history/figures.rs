@@ -1,4 +1,7 @@
 //! The charts of a project's history: workers and tasks over time, and run times by site.
+//!
+//! The task curves have two sources. *Buckets* sum up the logged task events for equal time
+//! intervals. *Load samples* are task counts that the master records periodically.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,6 +101,7 @@ pub(super) fn running(history: &History) -> Vec<f64> {
         .filter(|_| history.ended() < history.submitted);
     let bucket_value = |(index, sampled): (usize, f64)| {
         let end_ms = steps.begin_ms + (index as u64 + 1) * steps.step_ms;
+        // If tasks are still open, assume that the last sample's count holds after that sample.
         let latest_running = last
             .filter(|last| last.at_ms < end_ms)
             .map(|last| last.phases.running as f64);
@@ -130,6 +134,7 @@ fn done(history: &History) -> Vec<f64> {
     (0..steps.count).map(bucket_value).collect()
 }
 
+/// Returns one time step per bucket, extended to reach the last load sample.
 fn bucket_steps(history: &History) -> Steps {
     let buckets = &history.buckets;
     let step_ms = buckets.span_ms.max(1);
@@ -224,6 +229,7 @@ fn slot_series(changes: &[SlotChange], end: f64, time: impl Fn(u64) -> f64) -> V
 /// time share one mark.
 pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMark> {
     let last_ms = changes.last().map_or(begin_ms, |change| change.at_ms);
+    // Merge changes within a sixtieth of the time covered, or within one second if that is longer.
     let merge_window_ms = (last_ms.saturating_sub(begin_ms) / 60).max(1_000);
     let mut groups: Vec<Vec<&SlotChange>> = Vec::new();
     for change in changes.iter().filter(|change| change.own.0 != change.own.1) {

@@ -55,9 +55,9 @@ impl People {
     }
 
     pub(super) fn add_ended(&mut self, record: &TaskRecord, core_s: f64) {
-        // Use the person whose `open` count the submit increased, who may not be
-        // `record.submitter`. Older releases logged submits without a name, and those submits were
-        // counted for the owner.
+        // Decrease the same `open` count that the submit increased. That count may not belong to
+        // `record.submitter`: older releases logged submits without a name, and those submits count
+        // for the project's owner.
         let attributed_to = self.submitter_of(record.task).to_owned();
         if let Some(person) = self.by_name.get_mut(&attributed_to) {
             person.open = person.open.saturating_sub(1);

@@ -11,7 +11,8 @@ use super::GROUPS_MAX;
 pub struct PoolSizes {
     /// The label and current size of each pool, in order of first appearance.
     pub pools: Vec<(String, PoolSize)>,
-    /// The worker count of each pool, by time. A step omits pools that appeared later.
+    /// Maps a time in milliseconds to the worker counts, in the order of `pools`. A step omits
+    /// pools that appeared later.
     pub steps: BTreeMap<u64, Vec<u32>>,
     /// The peak number of hosts. A host with workers of two pools counts twice.
     pub hosts_max: u64,
@@ -36,6 +37,7 @@ impl PoolSizes {
             .hosts_max
             .max(sizes.clone().map(|size| u64::from(size.hosts)).sum());
         self.add_step(at_ms, sizes.map(|size| size.workers).collect());
+        // Halve the time resolution until the steps fit the limit.
         while self.steps.len() > STEPS_MAX {
             self.step_ms = self.step_ms.saturating_mul(2).max(1);
             for (at_ms, workers) in std::mem::take(&mut self.steps) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 /// A histogram of run times in seconds.
 #[derive(Clone, Debug, Default)]
 pub struct RunTimes {
+    /// The count for each bucket. Bucket `i` ends at `GROWTH_FACTOR` to the power of `i` seconds.
     counts: BTreeMap<i32, u64>,
     pub count: u64,
     sum: f64,

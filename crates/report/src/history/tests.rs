@@ -5,6 +5,7 @@ use muster_proto::logs::load_history::LoadSample;
 use super::page::report_page;
 use super::*;
 
+/// Nine tasks succeed (10 s, two cores each). A tenth is evicted once, and then fails after 1 s.
 pub(crate) fn sample_event_log() -> String {
     let mut lines = vec![
         r#"{"event":"slots_changed","lsn":1,"site":"a","name":"w1","role":"worker","slots":4,"at_ms":1000000}"#.to_owned(),

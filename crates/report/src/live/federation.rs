@@ -86,6 +86,7 @@ impl<'a> Federation<'a> {
         for (project, live) in reachable_projects {
             for summary in live.sites() {
                 let entry = sites.entry(&summary.site).or_insert_with(|| site(summary));
+                // Prefer a master's summary to the catalog's, and replace one marked unresponsive.
                 if entry.shares.is_empty() || entry.summary.is_silent {
                     entry.summary = summary;
                 }

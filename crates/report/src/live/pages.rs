@@ -107,6 +107,7 @@ fn search_form(page: &str, preserved: &[(&str, &str)], label: &str, search_text:
     form.holding(hidden.chain([label, tag("button").text("Filter")]))
 }
 
+/// Each page's relative path and its label in the navigation bar.
 const PAGES: [(&str, &str); 5] = [
     ("", "Overview"),
     ("tasks", "Tasks"),

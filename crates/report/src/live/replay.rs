@@ -15,6 +15,7 @@ pub struct Replay {
     history: History,
     /// Roles and slots of workers and foremen.
     children: BTreeMap<ChildName, (Role, u32)>,
+    /// The worker or foreman to which each unfinished task is currently assigned.
     leased: BTreeMap<TaskId, ChildName>,
     /// The most recently failed tasks, newest first.
     pub failed: VecDeque<TaskRecord>,
@@ -156,6 +157,7 @@ mod tests {
         );
         let mut events = lines.into_iter().filter_map(crate::history::parse_event);
         let mut replay = Replay::default();
+        // After each batch of events, take the (waiting, ended, leased) task counts.
         let counts = [3, 1, 9, 9].map(|event_count| {
             events
                 .by_ref()

@@ -1,4 +1,8 @@
 //! Draws the history of a project: running tasks by site, and the tasks that are open and done.
+//!
+//! The input is a list of load samples. Each sample covers a time interval, and holds the task
+//! counts and each site's total task run time. The intervals vary in length, so this module
+//! resamples them into equal *steps*.
 
 use std::collections::BTreeMap;
 
@@ -62,6 +66,7 @@ impl Steps {
                 if overlap_ms == 0 {
                     break;
                 }
+                // The run time within this step, divided by the step's length, is the mean count.
                 let share = overlap_ms as f64 / sample.span_ms as f64 / self.step_ms as f64;
                 for (site, run_ms) in &sample.run_ms {
                     let steps = sites.entry(site).or_insert_with(|| vec![0.0; self.count]);
@@ -100,6 +105,7 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
         }
     });
     let counts = |name: &str, count_in: fn(&PhaseCounts) -> u64| {
+        // Use the latest earlier sample, or else the first sample if it begins by the step's end.
         let point_at = |step: usize| {
             let samples_before =
                 samples.partition_point(|sample| sample.at_ms <= steps.step_start_ms(step));

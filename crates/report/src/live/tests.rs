@@ -18,6 +18,7 @@ pub(super) fn project(status: StatusReply) -> LiveProject {
     project
 }
 
+/// Returns a status with 540 000 open tasks, and `workers` workers of 8 slots at the site `name`.
 fn status(workers: u32, name: &str) -> StatusReply {
     let links = (0..workers).map(|number| LinkStatus {
         peer: Peer {
@@ -151,12 +152,12 @@ fn grafana_dashboard_queries_only_exported_metrics() {
         MetricsFormat::Prometheus,
     );
     let dashboard: serde_json::Value = serde_json::from_str(dashboard).expect("JSON");
-    let panels = dashboard["panels"].as_array().expect("a list");
+    let panels = dashboard["panels"].as_array().expect("the dashboard has a list of panels");
     assert_eq!(panels.len(), 6);
     for panel in panels {
-        let query = panel["targets"][0]["expr"].as_str().expect("a query");
-        let start = query.find("muster_").expect("a metric");
-        let name = query[start..].split('{').next().expect("a name");
+        let query = panel["targets"][0]["expr"].as_str().expect("the panel has a query");
+        let start = query.find("muster_").expect("the query uses a Muster metric");
+        let name = query[start..].split('{').next().expect("the metric has a name");
         assert!(text.contains(&format!("\n{name}{{")), "{name}");
     }
 }

@@ -34,10 +34,12 @@ pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
                         .any(|operand| plain_name(operand) == directory)
             }
             (Some("cp" | "mv" | "ln"), [source, target]) => {
+                // `cp SOURCE DIR` creates `DIR` only if it does not copy into an existing `DIR`.
                 let copied_into = format!(
                     "{directory}/{}/",
                     plain_name(source).rsplit('/').next().unwrap_or_default()
                 );
+                // A wildcard source, or an output under `DIR/SOURCE`, suggests that `DIR` exists.
                 target.trim_start_matches("./") == directory
                     && !source.contains(['*', '?', '[', '$'])
                     && !format!("{}/", plain_name(output)).starts_with(&copied_into)

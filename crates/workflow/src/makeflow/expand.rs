@@ -101,6 +101,7 @@ impl<'a> Part<'a> {
     /// Returns the text with variables expanded, escapes resolved and any comment removed.
     pub fn expand(self, scope: Scope<'_>) -> Result<String, SyntaxError> {
         let mut expanded = String::with_capacity(self.end - self.start);
+        // The kind of the open quote, and its offset for the error if it is never closed.
         let mut quote = (Quote::None, self.start);
         let mut position = self.start;
         while let Some(c) = self.text[position..self.end].chars().next() {
@@ -191,6 +192,7 @@ impl<'a> Part<'a> {
 }
 
 impl Quote {
+    /// Returns the quoting state after reading `c`.
     fn after(self, c: char) -> Quote {
         match (self, c) {
             (Quote::None, '\'') => Quote::Single,
@@ -236,6 +238,7 @@ impl Words {
     /// Splits `part` into words and adds them. The values of unquoted variables are split too. If
     /// `scope` is `None`, variables are not expanded.
     fn add(&mut self, part: Part<'_>, scope: Option<Scope<'_>>) -> Result<(), SyntaxError> {
+        // The kind of the open quote, and its offset for the error if it is never closed.
         let mut quote = (Quote::None, part.start);
         let mut position = part.start;
         while let Some(c) = part.text[position..part.end].chars().next() {
@@ -298,6 +301,7 @@ impl Words {
         }
     }
 
+    /// Adds a variable's value: unchanged inside quotes, and otherwise split into words.
     fn add_value(&mut self, value: &str, quote: Quote) -> Result<(), Problem> {
         TEXT_BYTES.check(self.current.as_ref().map_or(0, String::len) + value.len())?;
         if quote != Quote::None {

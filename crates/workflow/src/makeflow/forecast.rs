@@ -29,6 +29,7 @@ impl<'a> Forecast<'a> {
         let none_complete = vec![false; self.run_times.len()];
         let mut schedule =
             Schedule::new(self.makeflow, self.graph, &none_complete, Collection::None);
+        // `running` is a min-heap of (finish time, rule).
         let (mut running, mut now) = (BinaryHeap::new(), 0);
         loop {
             while running.len() < jobs.max(1) {
@@ -73,6 +74,7 @@ impl<'a> Forecast<'a> {
     pub fn best_jobs(&self) -> usize {
         let (_, critical_duration) = self.critical_path();
         let is_enough = |jobs| self.end(jobs) <= critical_duration + critical_duration / 20;
+        // Double the concurrency until it is enough, and then bisect.
         let (mut low, mut high) = (0, 1);
         while high < self.run_times.len() && !is_enough(high) {
             (low, high) = (high, high * 2);

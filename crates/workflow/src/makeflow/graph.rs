@@ -1,4 +1,8 @@
 //! The dependency graph: which rule produces each file, and which rules read it.
+//!
+//! Files and rules are identified by their indices. A file's *producer* is the rule that writes the
+//! file. A rule's *predecessors* are the producers of its inputs, and its *successors* are the
+//! rules that read its outputs.
 
 use std::collections::BTreeSet;
 
@@ -111,6 +115,7 @@ impl Graph {
 
     /// Returns the rules of one dependency cycle, if there is any.
     fn find_cycle(&self) -> Option<Vec<u32>> {
+        // Repeatedly remove the rules without predecessors. `unmet` counts those left per rule.
         let mut unmet: Vec<usize> = self.needed.iter().map(Vec::len).collect();
         let numbers = 0..u32::try_from(unmet.len()).unwrap_or(u32::MAX);
         let mut ready: Vec<u32> = numbers.filter(|rule| unmet[*rule as usize] == 0).collect();

@@ -63,8 +63,8 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
     let rules = workflow.get("rules").and_then(Value::as_array);
     let rules = rules.ok_or_else(|| invalid("rules", "there must be a list of rules"))?;
     let budget = ExpansionBudget::default();
-    // For each category, remember the variables and the merged environment of its latest rule. The
-    // category's next rule shares that environment if it has the same variables.
+    // Maps each category to (its latest rule's own variables, that rule's merged environment). The
+    // category's next rule shares the environment if it sets the same variables.
     let mut cache = BTreeMap::new();
     for (number, value) in rules.iter().enumerate() {
         let path = format!("rules[{number}]");

@@ -72,8 +72,8 @@ pub fn evaluate(
 /// Evaluates one file.
 struct Evaluator<'a> {
     text: &'a str,
-    /// Byte offset of the most recent variable, operator or loop. An exceeded limit is reported
-    /// there.
+    /// Byte offset of the most recent variable, operator or loop. Errors about an exceeded limit
+    /// point to this offset.
     at: usize,
     external: &'a dyn External,
     decimals: Decimals,
@@ -255,6 +255,7 @@ impl Evaluator<'_> {
         }
         self.bind(&first.name, shadowed);
         self.usage.recursion -= 1;
+        // The list that the loop iterated over is temporary, so only the added items still count.
         self.usage.held_bytes = self.usage.held_bytes.min(held_before + added);
         Ok(added)
     }

@@ -85,6 +85,7 @@ impl FactoryPool {
             keys,
             port_file: scratch.path().join("port"),
         };
+        // Mix the time and the process ID into a pool ID of six hex digits.
         let id = format!(
             "{:06x}",
             (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff
@@ -139,14 +140,19 @@ impl FactoryPool {
             // letting the workflow wait forever.
             return Err(SystemError(std::io::Error::other(reason)).into());
         }
-        // A workflow can start several factories, and directs a task to one of them with a resource
-        // that only that factory's workers have. Do not warn about tasks meant for another factory.
+        // `pool.misfit` explains why some tasks do not fit this pool's workers. A workflow can
+        // start several factories, and routes each task to its factory by requesting a special
+        // resource. If that resource is the reason, the task is meant for another factory, so do
+        // not warn.
         let is_for_other_factory = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
         Ok((!pool.misfit.is_empty() && !is_for_other_factory)
             .then(|| format!("no job is submitted for some tasks: {}", pool.misfit)))
     }
 
     /// Stops all workers and waits for them to exit.
+    ///
+    /// Local workers exit when the lock is released, and hold a shared lock until they have exited.
+    /// Taking the exclusive lock again therefore waits for the last worker.
     pub fn remove(mut self) -> Result<(), CommandError> {
         self.definition.desired = self
             .lock
@@ -215,6 +221,7 @@ fn add_local_settings(
     pool
 }
 
+/// Translates the factory's options into a pool definition.
 fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Definition {
     let sizes = &args.sizes;
     let count = |workers: u64| u32::try_from(workers).unwrap_or(u32::MAX);

@@ -75,6 +75,7 @@ pub fn status(args: &WorkQueueStatusArgs) -> Result<ExitCode, CommandError> {
         (false, false) => manager_table(&managers),
     };
     print(&text)?;
+    // An empty list is a failure only if the user asked for a specific address.
     let is_found = !managers.is_empty() || args.manager.address().is_none();
     Ok(if is_found {
         ExitCode::Success
@@ -83,6 +84,7 @@ pub fn status(args: &WorkQueueStatusArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
+/// Returns the manager that the options select, or else all managers known to this host.
 fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandError> {
     let catalog = args
         .catalog

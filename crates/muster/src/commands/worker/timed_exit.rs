@@ -9,7 +9,8 @@ use muster_transport::clock::Clock;
 use muster_transport::runtime::limits::spawn_thread;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
-/// Sends SIGTERM to this process when `is_needed` has been false for `timeout`.
+/// Sends SIGTERM to this process once `is_needed` has stayed false for the duration that `timeout`
+/// returns.
 pub fn exit_after(
     timeout: impl Fn() -> Span + Send + 'static,
     is_needed: impl Fn() -> bool + Send + 'static,

@@ -10,7 +10,7 @@ use crate::live::tables::cores;
 use crate::markup::{Markup, all, px, tag};
 use crate::table::Table;
 
-/// The upper left corner of a box.
+/// The upper left corner of a box, as `(x, y)` in pixels.
 type Corner = (f64, f64);
 
 pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>) -> Figure {
@@ -94,6 +94,7 @@ fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, C
             .min()
             .filter(|parent| federation.sites.contains_key(parent))
     };
+    // Limit the walk to the number of sites, because the reported parents may form a cycle.
     let root_of = |name: &'a str| {
         let ancestors = std::iter::successors(Some(name), |name| parent_of(name));
         ancestors
@@ -152,6 +153,7 @@ fn edges<'a>(
     edges
 }
 
+/// Draws a curved link between two boxes. Its width grows with the logarithm of `running`.
 fn edge(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) -> Markup {
     let (x0, y0) = (from.0 + BOX_WIDTH_PX, from.1 + BOX_HEIGHT_PX / 2.0);
     // If both sites are in the last column, connect their right edges.
@@ -169,6 +171,7 @@ fn edge(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) ->
         .empty()
 }
 
+/// Draws a site's box, with a bar that shows the cores that each project uses.
 fn site_node(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
     let summary = site.summary;
     let size = if summary.is_silent {
@@ -207,6 +210,7 @@ fn site_node(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
     ])
 }
 
+/// Draws the catalog replicas from (name, Raft role) pairs. An unreachable replica has no role.
 fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
     let boxes = replicas.iter().enumerate().map(|(number, (name, role))| {
         let (left, top) = (MARGIN_PX + number as f64 * 196.0, 30.0);
@@ -231,6 +235,7 @@ fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
     all(title.into_iter().chain(boxes))
 }
 
+/// Draws a box of text, whose first line is the title.
 fn node(corner: Corner, lines: &[String], has_warning: bool) -> Markup {
     let class = if has_warning { "node warned" } else { "node" };
     let lines = lines.iter().enumerate().map(|(row, line)| {

@@ -17,6 +17,7 @@ use crate::table::Table;
 /// Renders the overview page. The `window` query parameter selects the chart's time range.
 pub fn overview(project: &LiveProject, query: &str) -> Markup {
     let pools = Some(tables::pools(&project.overview.status, None));
+    // Show the table only if a real pool exists, whose label has the form `site/pool`.
     let pools = pools.filter(|pools| pools.rows.iter().any(|row| row[0].contains('/')));
     let sites = [site_table(project)]
         .into_iter()

@@ -81,6 +81,7 @@ fn details_table(record: &TaskRecord) -> Table {
             table.push([name.to_owned(), value]);
         }
     }
+    // Link the value in the "where" row (row 1, column 1) to the task's worker.
     if record.phase() == Phase::Running {
         table.link(
             1,

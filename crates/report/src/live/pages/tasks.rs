@@ -137,10 +137,12 @@ impl TaskChoice {
             nav_link(&other.address(1), label, kind == self.kind)
         });
         let fields = self.fields();
+        // The search form preserves every parameter except `words`, which the user types.
         let preserved: Vec<(&str, &str)> = fields[..6]
             .iter()
             .map(|(name, value)| (*name, value.as_str()))
             .collect();
+        // These labels match the parameters after `state`, in the order of `fields`.
         let active_filters = [
             "site",
             "worker",

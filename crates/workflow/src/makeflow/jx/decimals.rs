@@ -31,6 +31,7 @@ pub(super) fn format_general(number: f64, significant: usize) -> String {
         }
         .to_owned()
     };
+    // `%g` uses fixed notation for exponents from -4 to `precision`, and otherwise scientific.
     match usize::try_from(precision as i64 - exponent) {
         Ok(places) if exponent >= -4 => trim_zeros(&format!("{number:.places$}")),
         Ok(_) | Err(_) => format!("{}e{exponent:+03}", trim_zeros(&digits)),
