@@ -103,6 +103,7 @@ impl ManyWorkers {
         // Without foremen, all workers connect to the master, which has index 0.
         for site in foremen.min(1)..=foremen {
             let parent = &mut self.parents[site as usize];
+            // Divide evenly. The first `count % foremen` sites get one extra worker.
             parent.workers = (count + foremen - site) / foremen.max(1);
             for first in (0..parent.workers).step_by(workers_per_process as usize) {
                 let line = format!(
@@ -152,6 +153,7 @@ impl ManyWorkers {
         .await?;
         loop {
             let activity = client.status().await?.activity.unwrap_or_default();
+            // Each worker has one core, so counting cores counts workers.
             let connected_workers = activity
                 .sites
                 .iter()
@@ -207,6 +209,7 @@ impl ManyWorkers {
         if other_cores.count() > 1 {
             other_cores.unset(core);
         }
+        // Role 0 is the master.
         for (role, pids) in self.process_ids().into_iter().enumerate() {
             for thread in pids.into_iter().flat_map(threads_of).map(Pid::from_raw) {
                 // Ignore errors, because the thread may have exited.

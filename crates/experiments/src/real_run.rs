@@ -1,4 +1,6 @@
-//! Runs a workload on a federation of real processes.
+//! Runs a workload on real master, foreman and worker processes, and summarises the run for
+//! comparison with the simulator. The makespan is the time from the first submit to the last
+//! outcome.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,6 +1,8 @@
-//! Measures each role's CPU time per connection, task, file and byte.
+//! Measures how much CPU time each role (master, foreman, worker) spends per connection, task, file
+//! and byte. The simulator uses the master's costs as parameters.
 //!
-//! Each phase does one kind of work. The cost of idle connections during the phase is subtracted.
+//! Each phase does one kind of work, and divides the CPU time by the number of items. The cost of
+//! idle connections during the phase is subtracted. In per-role arrays, index 0 is the master.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -53,6 +55,7 @@ pub struct CostMeter {
     /// The seconds until all workers were connected.
     pub connect_s: f64,
     workers: u32,
+    /// Each role's resident memory before the measured tasks or workers were added.
     baseline_bytes: ByRole,
     submits: u64,
 }
@@ -141,6 +144,7 @@ impl CostMeter {
             self.submit(vec![sleep_task(length); (rounds * workers) as usize])
                 .await?,
         );
+        // Each task's `start..end`, in milliseconds since 1970.
         let mut runs = Vec::new();
         let mut peak_bytes = [0.0_f64; 3];
         let watch_memory = async {

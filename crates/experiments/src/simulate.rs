@@ -57,6 +57,7 @@ pub fn simulate_all(
         .map(|simulation| expected_bytes(&simulation.scenario, repeats))
         .max()
         .unwrap_or(0);
+    // Use one thread per core, or fewer if the simulations would exceed half of the memory.
     let threads =
         (host::memory_bytes() / 2 / bytes_max.max(1)).clamp(1, host::cores().max(1).into());
     std::thread::scope(|scope| {
@@ -87,6 +88,7 @@ pub fn simulate_all(
                 }
             });
         }
+        // Threads finish in any order, so hold each report until all earlier reports have arrived.
         let (mut reports, mut out_of_order, mut next_to_report) =
             (vec![Vec::new(); simulations.len()], BTreeMap::new(), 0);
         for (run_index, report) in receiver {

@@ -99,6 +99,7 @@ struct Sites<'a> {
 
 impl Sites<'_> {
     fn start(&mut self, scenario: &Scenario, master: SocketAddr) -> io::Result<()> {
+        // The `(site name, address)` of each daemon that accepts workers. The master has no site.
         let mut parents = vec![(None, master)];
         for site in &scenario.sites {
             let (name, rate) = (&site.name, site.link.bandwidth.0);

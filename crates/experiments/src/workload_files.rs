@@ -44,7 +44,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let mut workload = Workload::new(WorkloadKind::Files, Some(1), 0);
         workload.lengths[0] = Span::millis(1);
-        let staged = stage(&workload, dir.path()).expect("written");
+        let staged = stage(&workload, dir.path()).expect("the inputs are written");
+        // The second staged file is the task's own input.
         fs::copy(&staged.files[1].1, dir.path().join("own")).expect("copied");
         let argv: Vec<&str> = staged.tasks.bodies[0].argv.iter().collect();
         let status = process::Command::new(argv[0])

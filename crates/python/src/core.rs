@@ -1,7 +1,8 @@
 //! `Core`, the Python class that wraps a task queue.
 //!
 //! A task has a number, which this queue assigns, and an id, which the master assigns. A task may
-//! also have a key, by which a restarted script finds the task instead of running it again.
+//! also have a key, by which a restarted script finds the task instead of running it again. An
+//! "earlier process" is a previous run of the script.
 
 use std::path::PathBuf;
 use std::sync::mpsc::RecvTimeoutError;
@@ -133,6 +134,7 @@ impl Core {
             note,
             key,
         };
+        // Release the GIL only if submitting may block on reading inputs.
         let has_inputs = !task.inputs.is_empty() || options.0.options().has_inputs();
         let submit = || self.0.submit_with(number, &options.0, task);
         if has_inputs {

@@ -83,7 +83,8 @@ pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyR
             )));
         }
     };
-    // A `first` of 0 marks `last` as a master's task id instead of a number in this queue.
+    // A dependency normally covers the queue's task numbers `first..=last`. As a special case,
+    // `first == 0` means that `last` is a task id at the master.
     let (first, last) = (TaskId(if is_id { 0 } else { number }), TaskId(number));
     Ok(Dependency { first, last, kind })
 }

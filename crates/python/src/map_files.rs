@@ -1,6 +1,9 @@
 //! Detects the input files of one `muster.map` call, which runs a command once for each row of
-//! values. Also collects notes: warnings and hints for the user, for example about files that were
-//! not uploaded. The command line uses the same detection code.
+//! values. For example, in `./fit {data}` all tasks share the file `fit`, and each task has its own
+//! `data` file. The command line uses the same detection code.
+//!
+//! Also collects notes: warnings and hints for the user, for example about files that were not
+//! uploaded.
 
 use std::path::PathBuf;
 
@@ -189,6 +192,7 @@ impl MapFiles {
     }
 }
 
+/// Describes the task with the 0-based index `at` to `RunNotes`.
 struct MapTask<'a> {
     files: &'a MapFiles,
     at: usize,

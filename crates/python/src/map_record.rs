@@ -88,6 +88,7 @@ impl MapRecord {
             in_place: first.0.template().in_place.clone(),
             resumed: match map.resume.as_deref() {
                 None => Resumed::Nothing,
+                // `Resumed` names the tasks to skip, so rerunning failed tasks skips the successes.
                 Some("failed") => Resumed::Succeeded,
                 Some(_) => Resumed::Unchanged,
             },

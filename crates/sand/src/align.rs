@@ -117,7 +117,8 @@ fn trace_back(
     }
 }
 
-/// Returns the inclusive ranges in the last column and the last row where an overlap may end.
+/// Returns where an overlap may end, as the inclusive ranges `[[j_min, j_max], [i_min, i_max]]`.
+/// The first range lies in the last column, and the second in the last row.
 fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
     match method {
         Method::Parts => [[0, height], [0, width]],
@@ -139,7 +140,8 @@ fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
     }
 }
 
-/// Returns the end cell and score of the best overlap, or `None` if no score is positive.
+/// Returns the end cell `[i, j]` and score of the best overlap, or `None` if no score is positive.
+/// `column` and `row` look up scores in the last column and the last row.
 fn best_end(
     method: Method,
     size: [usize; 2],

@@ -80,6 +80,7 @@ impl Pieces {
         u64::MAX >> (64 - 2 * self.length)
     }
 
+    /// Returns the reverse complement of a k-mer, which is packed at two bits per base.
     fn complement(&self, kmer: u64) -> u64 {
         let pairs = (0..self.length).map(|base| kmer >> (2 * base) & 3);
         !pairs.fold(0, |complement, pair| complement << 2 | pair) & self.mask()
@@ -109,6 +110,7 @@ impl Pieces {
         let top_base_shift = 2 * (self.length - 1);
         let (mut kmer, mut complement) = (0_u64, 0_u64);
         let mut window = VecDeque::with_capacity(self.window);
+        // The window's minimizer. Like the entries of `window`, it is paired with its sort key.
         let mut smallest: Option<(u64, Minimizer)> = None;
         let mut seen = FxHashSet::default();
         let mut keep = |minimizer: Minimizer| {
@@ -135,6 +137,7 @@ impl Pieces {
                 window.pop_front();
             }
             window.push_back((value, minimizer));
+            // Wait until the window is full, or until a short read has ended.
             let is_first_window = start + 1 == self.window.min(last_start + 1);
             if start + 1 < self.window && !is_first_window {
                 continue;
@@ -145,6 +148,7 @@ impl Pieces {
                     smallest = Some((value, minimizer));
                     keep(minimizer);
                 }
+                // The previous minimizer is still in the window.
                 Some((_, previous)) if evicted != Some(previous.start as usize) => {}
                 Some(_) | None => {
                     // Equal values are the same k-mer. Ties between positions are broken as in

@@ -109,6 +109,7 @@ fn align(
     let shared_kmer = numbers.last_chunk::<3>().copied();
     let is_reverse = shared_kmer.is_some_and(|[direction, ..]| direction == -1);
     if is_reverse {
+        // Take the reverse complement. The codes of complementary bases add up to 3.
         second.bases.reverse();
         second.bases.iter_mut().for_each(|base| *base = 3 - *base);
     }

@@ -187,6 +187,7 @@ fn base_code(letter: u8) -> Option<u8> {
         b'C' => Some(0),
         b'A' => Some(1),
         b'T' | b'U' => Some(2),
+        // G, and the letters for ambiguous or unknown bases.
         other => b"GNRYSWKMBDHVX.".contains(&other).then_some(3),
     }
 }

@@ -11,6 +11,7 @@ use crate::reads::LETTERS;
 /// true if one read lies entirely within the other.
 fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
     let ([first_start, second_start], [first_end, second_end]) = (alignment.starts, alignment.ends);
+    // The number of bases in each read after the aligned region.
     let [first_rest, second_rest] =
         [0, 1].map(|read| alignment.lengths[read] - 1 - alignment.ends[read]);
     let start = first_start + second_start;
@@ -90,7 +91,7 @@ pub fn write_title(
     writeln!(output, " (quality {:.6}):\n", alignment.quality)
 }
 
-/// Writes the two reads one below the other.
+/// Writes the two reads one below the other. `.` marks a gap, and `*` a position outside a read.
 pub fn write_alignment(
     output: &mut impl Write,
     alignment: &Alignment,

@@ -67,6 +67,7 @@ where
     R: Record + Debug + PartialEq,
 {
     for (name, record) in records {
+        // An encoded record starts with its kind (byte 0) and its schema number (byte 1).
         let bytes = encode(&record);
         if name.ends_with(&format!(".{}", bytes[1])) {
             assert_golden_bytes(directory, name, &bytes);
@@ -93,6 +94,7 @@ where
         let expected_error = Err(InvalidRecord::Newer { kind, schema });
         assert_eq!(R::decode(&newer), expected_error, "{name}");
     }
+    // An unknown kind must also be reported as coming from a newer release.
     let (kind, schema) = (200, 1);
     let expected_error = Err(InvalidRecord::Newer { kind, schema });
     assert_eq!(R::decode(&[kind, schema]), expected_error);

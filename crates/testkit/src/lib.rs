@@ -39,11 +39,13 @@ pub struct ProtectedTree {
 struct EntryState {
     /// The file type and the permission bits.
     mode: u32,
+    /// The user ID and group ID.
     owner: (u32, u32),
     inode: u64,
     /// The number of hard links.
     names: u64,
     bytes: u64,
+    /// The modification time, as seconds and nanoseconds.
     mtime: (i64, i64),
     device: u64,
     /// The contents of a file, or the target of a symbolic link.
@@ -105,7 +107,7 @@ impl ProtectedTree {
         file("empty", "", 0o600);
         file("box/out", "an output", 0o600);
         file("twin", "two names", 0o600);
-        fs::hard_link(root.join("twin"), root.join("inner/twin")).expect("another name");
+        fs::hard_link(root.join("twin"), root.join("inner/twin")).expect("the hard link is created");
         symlink("precious", root.join("link")).expect("a link");
         symlink("inner", root.join("way")).expect("a link");
         symlink("nowhere", root.join("store-gone")).expect("a link");

@@ -45,6 +45,7 @@ pub struct Exchange {
     replicas: Vec<usize>,
     energies: Vec<Statistics>,
     pairs: Vec<Pair>,
+    /// For each replica, its rung at the start and after each round.
     paths: Vec<Vec<usize>>,
 }
 

@@ -50,11 +50,14 @@ impl Wavefront {
     pub fn next_block(&mut self, side: usize) -> Option<WavefrontBlock> {
         while let Some(y) = self.ready.pop_first() {
             let (x, claimed) = self.rows[y];
+            // The block cannot extend past the known cells of the row below.
             let end = self.rows[y - 1].0.min(self.width + 1).min(x + side);
-            // Skip the row unless its next cell has known left and lower neighbours.
+            // Skip the row if its border is unknown, if another block is running in it, or if its
+            // next cell's lower neighbour is unknown.
             if x == 0 || claimed != x || end <= x {
                 continue;
             }
+            // Extend the block upwards over idle rows that have reached the same column.
             let rows = self.rows[y..].iter().take(side);
             let height = rows.take_while(|row| **row == (x, x)).count();
             for row in &mut self.rows[y..y + height] {

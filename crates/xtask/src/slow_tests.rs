@@ -103,6 +103,7 @@ mod tests {
         );
 
         for entry in entries(SLOW_TESTS) {
+            // The quick selection may name a slow test only after an option such as `--skip`.
             let occurrences = quick.windows(2).filter(|pair| pair[1] == entry);
             assert!(
                 occurrences

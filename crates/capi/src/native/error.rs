@@ -49,7 +49,7 @@ pub extern "C" fn muster_error_text() -> *const c_char {
     text.filter(|text| !text.is_null()).unwrap_or(c"".as_ptr())
 }
 
-/// Runs a call and stores its error as the thread's last error.
+/// Runs `call` and stores its error code and message for this thread. Returns `None` on failure.
 pub fn value_of<T>(call: impl FnOnce() -> Result<T, Error>) -> Option<T> {
     let (value, error) = match catch_panic(call) {
         Ok(value) => (Some(value), (MUSTER_OK, OwnedText::default())),

@@ -123,6 +123,7 @@ pub unsafe extern "C" fn work_queue_submit(
                 task.taskid
             )));
         }
+        // Raising the next id to at least 0 only reads it. It must fit in a C `int`.
         let taskid = in_range("the next id", manager.raise_next_id(0).cast_signed())?;
         task.begin(taskid);
         let id = match check_supported(task).and_then(|()| manager.submit(task.spec())) {
@@ -315,6 +316,7 @@ impl SharedQueueState {
 
 /// Rejects a task that needs an unsupported feature to run correctly.
 fn check_supported(task: &mut work_queue_task) -> Result<(), CallError> {
+    // Coprocesses are unsupported, and so is an earliest start time (in seconds) in the future.
     let (name, reason) = if task.coprocess.optional().is_some() {
         (
             "task_specify_coprocess",

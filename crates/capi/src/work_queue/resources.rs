@@ -172,6 +172,7 @@ pub extern "C" fn muster_rmsummary_parse_string(json: Text) -> Option<Box<rmsumm
     let mut summary = muster_rmsummary_create(-1.0);
     for (name, field) in summary.fields() {
         match object.get(name) {
+            // An amount is either `[number, unit]` or a bare number.
             Some(pair) if pair[1] == unit_of(name) => *field = pair[0].as_f64()?,
             Some(number) => *field = number.as_f64()?,
             None => {}

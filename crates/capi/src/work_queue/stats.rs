@@ -179,6 +179,7 @@ fn fill(
     scope: StatsScope<'_>,
     stats: Option<&mut MaybeUninit<work_queue_stats>>,
 ) {
+    // Convert through JSON, which matches the statistics to the C fields by name.
     let current_stats = with("get_stats", queue, |manager| {
         Ok(serde_json::from_value(manager.stats(scope)?.to_json()).map_err(io::Error::other)?)
     });

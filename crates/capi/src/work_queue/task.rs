@@ -39,6 +39,7 @@ pub extern "C" fn work_queue_task_clone(
 pub extern "C" fn work_queue_task_delete(task: Option<Box<work_queue_task>>) {
     if let Some(task) = task
         && let Some(queue) = task.muster.queue.upgrade()
+        // Locking fails in a forked child, which must not cancel its parent's task.
         && queue.manager.lock().is_ok()
     {
         checked("task_delete", || queue.cancel(task.taskid));

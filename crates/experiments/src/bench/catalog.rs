@@ -195,6 +195,7 @@ where
     F: Future<Output = Result<(), CommandError>> + Send + 'static,
 {
     let start = clock.now();
+    // A lane is an async task that sends its share of the requests one at a time.
     let lanes = u32::try_from(clients.len()).unwrap_or(u32::MAX) * depth;
     let (sender, mut errors) = mpsc::channel(1);
     let mut tasks = Tasks::new();

@@ -136,6 +136,7 @@ async fn dispatch(args: &DispatchArgs) -> Result<DispatchResults, CommandError> 
     let master_rss_bytes = client.status().await?.rss_bytes;
     federation.stop().await;
     let bare_seconds = bare_before + bare_loop()?;
+    // The baseline loop ran twice, with `bare_runs / 2` processes each time.
     let spawn_limit_per_s = (!args.null).then(|| f64::from(bare_runs / 2 * 2) / bare_seconds);
     let tasks_per_s = f64::from(args.tasks) / seconds;
     Ok(DispatchResults {

@@ -91,6 +91,7 @@ async fn measure(dir: &Path, args: &ScaleArgs, foremen: u32) -> Result<ScaleResu
         task_s: args.seconds,
         connect_s: meter.connect_s,
         slots_busy,
+        // `restart` takes 0 for the master, and 1 for the first foreman.
         back_after_foreman_s: if foremen > 0 {
             Some(meter.federation.restart(1).await?)
         } else {

@@ -5,10 +5,14 @@ use super::{
     Alignment, AlignmentStep, Method, OUT_OF_BAND_SCORE, best_end, end_ranges, trace_back,
 };
 
-/// The full score matrix. Columns are positions in the first read, rows in the second.
+/// The full score matrix. Column `i` is a position in the first read, and row `j` in the second. A
+/// cell holds the best score of an alignment that ends there. A match scores 2, and a mismatch or
+/// gap costs 1.
 #[derive(Debug)]
 pub struct ScoreMatrix {
+    /// `[width, height]`: the lengths of the reads. The matrix also has a border row and column.
     size: [usize; 2],
+    /// Each cell's `(score, step that led to the cell)`, in row-major order.
     cells: Vec<(i32, AlignmentStep)>,
 }
 
@@ -27,6 +31,7 @@ impl ScoreMatrix {
         for j in 0..=height {
             matrix.set(0, j, 0, AlignmentStep::Second);
         }
+        // A band is a diagonal strip of cells. Very low scores on both sides keep alignments in it.
         if let Method::Band {
             offset,
             width: band,
@@ -78,6 +83,7 @@ impl ScoreMatrix {
                 best = candidate;
             }
         }
+        // A local alignment starts afresh instead of continuing with a negative score.
         if method == Method::Parts && best.0 < 0 {
             best = (0, AlignmentStep::Start);
         }
@@ -102,6 +108,7 @@ impl ScoreMatrix {
                 let row = |i| self.get(i, self.size[1]).0;
                 let best = best_end(method, self.size, column, row);
                 best.unwrap_or_else(|| {
+                    // No overlap has a positive score, so use the lower bounds of the end ranges.
                     let [[j, _], [i, _]] = end_ranges(method, self.size);
                     ([i, j], self.get(i, j).0)
                 })

@@ -20,9 +20,10 @@ pub struct Aligner {
     first: Vec<i16>,
     /// The second read, reversed.
     second: Vec<i16>,
-    /// For each column i, the best score so far and the last diagonal on which it occurred.
+    /// For local alignment: `[0][i]` is the best score so far in column i, and `[1][i]` is the last
+    /// diagonal on which that score occurred.
     best: [Vec<i16>; 2],
-    /// The scores of the last column (indexed by j) and of the last row (indexed by i).
+    /// `[0][j]` holds the scores of the last column, and `[1][i]` the scores of the last row.
     ends: [Vec<i16>; 2],
 }
 
@@ -85,6 +86,7 @@ impl Aligner {
     }
 
     fn compute_diagonal(&mut self, diagonal: usize, [width, height]: [usize; 2], method: Method) {
+        // The first and last column in which this diagonal has a cell to compute.
         let (mut low, mut high) = (
             diagonal.saturating_sub(height).max(1),
             width.min(diagonal - 1),
@@ -100,6 +102,7 @@ impl Aligner {
             width: band,
         } = method
         {
+            // The band is `|i - j - offset| <= band`. Solve for i, with `j = diagonal - i`.
             let middle = diagonal as i32 + offset;
             let from = (middle - band + 1).div_euclid(2);
             let to = (middle + band).div_euclid(2);
@@ -169,6 +172,7 @@ impl Aligner {
             step = is_start.select(i16x16::splat(AlignmentStep::Start as i16), step);
             let lanes = i16x16::splat(index as i16) + i16x16::from_array(LANE_INDICES);
             let best = load(&self.best[0], index);
+            // Lanes beyond the last column `high` are padding, and must not become the best.
             let is_worse = best.simd_gt(score) | lanes.simd_gt(i16x16::splat(high as i16));
             store(&mut self.best[0], index, is_worse.select(best, score));
             let last = load(&self.best[1], index);

@@ -385,6 +385,7 @@ impl Reader {
             }
             ["#", "COMPLETED", _] => self.mark_checked(),
             ["#", "FILE", time, .., state, _] => {
+                // The name may contain spaces, so strip three fields before it and two after it.
                 let name = line.splitn(4, ' ').nth(3)?.rsplitn(3, ' ').nth(2)?;
                 self.read_file_state(name_hash(name), time.parse().ok()?, state);
             }
@@ -423,6 +424,7 @@ impl Reader {
         (self.at_us, logged.inherited.until_us) = (at_us, at_us);
         logged.running.remove(&rule);
         logged.inherited.complete.remove(&rule);
+        // The codes are those of `RuleState`: 1 is running, and 2 is complete.
         if state == "1" {
             logged.running.insert(rule, job.parse().ok()?);
         } else if state == "2" {

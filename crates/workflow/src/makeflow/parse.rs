@@ -70,6 +70,7 @@ struct Parser<'a> {
     /// The number of the physical line on which the current logical line starts.
     start_line: u32,
     end_line: u32,
+    /// Looks up a variable in the process's environment.
     process: &'a dyn Fn(&str) -> Option<String>,
     variables: BTreeMap<String, String>,
     budget: ExpansionBudget,
@@ -448,6 +449,7 @@ impl<'a> Parser<'a> {
             environment.extend(value.map(|value| (name.to_owned(), value.to_string())));
         }
         let mut bytes = 0;
+        // If the workflow sets `BATCH_OPTIONS`, the variable is passed on even without `export`.
         let options = BATCH_OPTIONS.to_owned();
         let is_set = rule_variables.contains_key(&options) || self.variables.contains_key(&options);
         for name in self

@@ -1,8 +1,11 @@
 //! Decides which Makeflow rule runs next, and which intermediate files can be deleted.
 //!
-//! Rules are ordered so that one branch completes before the next begins ([`Graph::order`]). Under
-//! a storage limit, a rule may run early only if its files leave enough space for the rules that
-//! run in order.
+//! Rules are ordered so that one branch completes before the next begins ([`Graph::order`]). A rule
+//! starts *early* if a rule before it in this order has not ended.
+//!
+//! A storage limit restricts early starts. For example, if running the rules one at a time needs 8
+//! GB and the limit is 10 GB, the outputs of early rules may total 2 GB. Rules and files are
+//! identified by their `u32` indexes in the workflow.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +27,7 @@ pub struct Schedule {
     positions: Vec<u32>,
     order: Vec<u32>,
     states: Vec<State>,
-    /// The number of incomplete predecessors of each rule.
+    /// For each rule, how many of the rules that it depends on are not complete.
     unmet_dependencies: Vec<u32>,
     /// The positions in `order` of the waiting rules whose dependencies are complete.
     ready: BTreeSet<u32>,
@@ -34,7 +37,7 @@ pub struct Schedule {
     /// How many rules still need each file, or `None` for files that are kept.
     uses: Vec<Option<u32>>,
     unneeded: Vec<u32>,
-    /// The bytes available to rules that run out of order, if storage is limited.
+    /// The bytes available to rules that start early, if storage is limited.
     spare_bytes: Option<u64>,
     /// Total size of each rule's outputs in bytes. Empty unless storage is limited.
     output_bytes: Vec<u64>,

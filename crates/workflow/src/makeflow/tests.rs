@@ -92,6 +92,7 @@ fn failed_rule_blocks_only_its_dependents() {
     schedule.start(2);
     schedule.succeed(&makeflow, &graph, 2);
     assert_eq!(schedule.ready().count(), 0);
+    // The counts are of waiting, running, complete and failed rules.
     assert_eq!(schedule.counts(), [1, 0, 1, 1]);
 }
 
@@ -201,6 +202,7 @@ fn forecast_predicts_duration_critical_path_and_concurrency() {
     let makeflow = parse_workflow(text).expect("the workflow is valid");
     let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
     let forecast = Forecast::new(&makeflow, &graph, &[1, 5, 5, 5, 2]);
+    // The workflow's duration with one, two and three concurrent jobs.
     assert_eq!([1, 2, 3].map(|jobs| forecast.end(jobs)), [18, 13, 8]);
     let (path, duration) = forecast.critical_path();
     assert_eq!((path.len(), duration, forecast.best_jobs()), (3, 8, 3));

@@ -1,8 +1,10 @@
 //! Decides which Makeflow rules are up to date and need not run again.
 //!
 //! When a rule succeeds, the log stores a stamp: hashes of the sizes and modification times of its
-//! files. This module computes stamps and compares them with the logged stamps. Hashes come in
-//! pairs: the first uses exact times, and the second uses whole seconds.
+//! files. This module computes stamps and compares them with the logged stamps.
+//!
+//! Each `[u64; 2]` is a pair of hashes: `[0]` uses exact times, and `[1]` uses whole seconds. The
+//! current exact hash may match either logged hash, because tools such as `tar` round times down.
 
 use std::collections::BTreeMap;
 
@@ -104,6 +106,7 @@ pub fn up_to_date(
             .outputs
             .iter()
             .filter(|output| uses[output.file as usize].is_none());
+        // Check conditions 2 to 6. A removed final output must have been restored.
         if start_line < Some(success.line)
             && final_outputs.all(|output| {
                 !logged.removed.contains(&name_hash(makeflow.name(output)))
@@ -118,6 +121,7 @@ pub fn up_to_date(
             statuses[number as usize] = RuleStatus::UpToDate;
         }
     }
+    // Going backwards, find the rules whose deleted outputs are needed by a rule that will run.
     for number in order.into_iter().rev().map(|number| number as usize) {
         let is_needed = graph.followers[number]
             .iter()
@@ -274,6 +278,7 @@ fn hashes_of_context(
     }
     let mut hashes = [hash; 2];
     for name in &makeflow.context.files {
+        // `%%` stands for the rule's number.
         let name = name.replace("%%", &number.to_string());
         if !is_generated(makeflow, graph, &name) {
             add_state(&mut hashes, files.state(&name));

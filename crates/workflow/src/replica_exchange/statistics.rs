@@ -6,6 +6,7 @@
 pub struct Statistics {
     count: u32,
     mean: f64,
+    /// The sum of squared deviations from the mean.
     square_sum: f64,
 }
 

@@ -96,9 +96,9 @@ impl Contender {
 /// The measurements of one run.
 struct Measurement {
     seconds: f64,
-    /// The bytes that the master sent, divided by the size of the inputs that the site needs.
-    /// Muster reports the site with the highest ratio, and other systems the ratio over all sites.
-    /// `None` if the system has no master.
+    /// The bytes that the master sent to a site, divided by the size of the site's inputs. The
+    /// ideal is 1. For Muster this is the highest ratio of any site; for other systems it covers
+    /// all sites together. `None` if the system has no master.
     sent_ratio: Option<f64>,
 }
 
@@ -120,6 +120,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
         ("--workers", 4),
     ];
     let [tasks, shared_mib, own_kib, sites, workers] = parse_numeric_options(options, defaults)?;
+    // This is `Some` only in the unprivileged rerun.
     let inherited_binary = ordinary::binary();
     let muster = inherited_binary
         .clone()

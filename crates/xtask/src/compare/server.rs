@@ -58,7 +58,8 @@ impl Drop for Process {
 
 /// A network namespace with a loopback interface only.
 ///
-/// Servers run inside it because `makeflow` always listens on all of the host's addresses.
+/// Servers run inside the namespace because `makeflow` always listens on all of the host's
+/// addresses. The field is a sleeping process that keeps the namespace alive.
 pub struct NetworkNamespace(ObservedProcess);
 
 impl NetworkNamespace {

@@ -30,6 +30,7 @@ fn is_selected(path: &str, arguments: &[&str]) -> bool {
         .map(|argument| argument.trim_start_matches("./"));
     while let Some(argument) = arguments.next() {
         if !matches!(argument, "--deselect" | "--ignore") {
+            // The argument may name a directory above `path`, or a test inside `path`.
             has_match |= path.starts_with(argument) || argument.starts_with(path);
         } else if arguments
             .next()

@@ -53,6 +53,7 @@ pub fn is_reachable(directory: &Path) -> bool {
     })
 }
 
+/// Returns whether other users lack the permission to enter a directory.
 fn is_private(directory: &Path) -> bool {
     fs::metadata(directory).is_ok_and(|metadata| metadata.mode() & 0o001 == 0)
 }

@@ -40,7 +40,7 @@ fn test_user_sees_only_toolchains_in_private_directory() {
 
     assert!(status.unwrap().success());
     assert_eq!(fs::metadata(&base).unwrap().mode() & 0o777, 0o700);
-    assert!(base.path().join("a/secret").exists(), "no mount is left");
+    assert!(base.path().join("a/secret").exists(), "the mounts hide nothing from the parent process");
 }
 
 #[test]
@@ -65,6 +65,7 @@ fn reruns_as_root_only_on_request_and_reports_either_failure() {
         );
         assert_eq!(status.unwrap().code(), Some(expected_code), "{script}");
     }
+    // Three of the four cases logged a request for root.
     assert_eq!(fs::read_to_string(&log).unwrap().lines().count(), 3);
 }
 

@@ -31,6 +31,7 @@ pub fn check(file: &File) -> Vec<Finding> {
         }
         let leaves_command =
             depth.is_some_and(|depth| code.contains(&"super::".repeat(depth + module_ends.len())));
+        // Also reject any `use` in `commands.rs`, which could re-export a subcommand's items.
         if leaves_command
             || refers_to_commands(code)
             || path == "commands.rs" && code.contains("use ")

@@ -35,8 +35,10 @@ fn check_paths(files: &[File]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for document in files.iter().filter(|file| file.path.ends_with(".md")) {
         let is_architecture = document.path == ARCHITECTURE;
+        // The `src/` directory and the parent directory of the last full path.
         let (mut source_root, mut folder) = ("", "");
         for (number, line) in document.lines() {
+            // Visit the texts between backticks.
             for name in line.split('`').skip(1).step_by(2) {
                 let is_known = if FOLDERS.iter().any(|prefix| name.starts_with(prefix)) {
                     if name
@@ -129,6 +131,7 @@ fn workspace_dependencies(manifest: &File) -> Vec<&str> {
 }
 
 fn check_error_pages(files: &[File]) -> Vec<Finding> {
+    // The file and line in which each error code first occurs.
     let mut used: BTreeMap<String, (&File, usize)> = BTreeMap::new();
     let is_code = |file: &&File| file.is_rust() || file.path.ends_with(".py");
     for file in files.iter().filter(is_code) {

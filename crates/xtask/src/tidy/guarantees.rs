@@ -15,6 +15,7 @@ pub fn check(files: &[File]) -> Vec<Finding> {
             "write it: it lists the guarantees with their tests.",
         )];
     };
+    // Each table row becomes `(line number, guarantee ID, cell with the test names)`.
     let rows = page.lines().filter_map(|(number, line)| {
         let mut cells = line.strip_prefix("| ")?.split(" | ");
         let id = cells.next().filter(|id| is_id(id))?;

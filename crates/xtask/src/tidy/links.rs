@@ -20,6 +20,7 @@ pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
         .collect();
     let (mut findings, mut listed) = (Vec::new(), BTreeSet::from([SUMMARY.to_owned()]));
     for (file, page) in pages.values() {
+        // A link with a colon is a URL, which is not checked.
         for (line, link) in page.links.iter().filter(|(_, link)| !link.contains(':')) {
             let (relative, anchor) = link.split_once('#').unwrap_or((link, ""));
             let path = resolve(&file.path, relative);

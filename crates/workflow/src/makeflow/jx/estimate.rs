@@ -34,6 +34,7 @@ impl<'a> Estimator<'a> {
         let outer_count = self.shadowed.len();
         let mut items = 1_u64;
         for clause in &item.loops {
+            // A loop with an `if` or an unknown length may yield nothing, so it counts as zero.
             let iterations = self
                 .known_length(&clause.list)
                 .filter(|_| clause.condition.is_none());

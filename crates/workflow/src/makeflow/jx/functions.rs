@@ -29,6 +29,7 @@ impl Evaluator<'_> {
         let values = arguments.iter().map(|argument| self.value(argument));
         let values: Vec<Value> = values.collect::<Result<_, _>>()?;
         for value in &values {
+            // Charge for reading each argument. `len` of a list or object reads no items.
             if name != "len" || value.as_str().is_some() {
                 self.usage.count_copy(value.shallow_bytes());
             }
@@ -201,6 +202,7 @@ fn call_string_function(
             pattern.map(|pattern| pattern.is_match(text).into())
         }
         ("escape", [Value::String(text)]) => {
+            // Escaping a single quote adds three bytes.
             let bytes = text.len() + 3 * text.matches('\'').count();
             limits::TEXT_BYTES
                 .check(bytes)
@@ -314,6 +316,7 @@ pub(super) fn range_numbers(
         _ => return Err("range takes one to three integers".into()),
     };
     let (start, step) = (i128::from(start), i128::from(step));
+    // Divide the distance by the step and round up, for a step of either sign.
     let count = ((i128::from(stop) - start + step - step.signum()) / step).max(0);
     JX_ITEMS.check(count)?;
     Ok((0..count as usize).map(move |index| (start + step * index as i128) as i64))

@@ -47,6 +47,7 @@ pub(super) fn binary(
         _ => {}
     }
     match (operator, left, right) {
+        // The caller short-circuits, so the right operand decides the result here.
         ("and", Value::Bool(_), Value::Bool(right)) => Ok((*right).into()),
         ("or", Value::Bool(_), Value::Bool(right)) => Ok((*right).into()),
         ("and" | "or", ..) => mismatch(),
@@ -145,6 +146,7 @@ pub(super) fn index(container: &Value, index: &Value) -> Result<Value, Problem> 
         .ok_or_else(|| format!("no element has the index or key {}", index.to_json()).into())
 }
 
+/// Evaluates `container[start:end]`. `bounds` is `[start, end]`, and is clamped to the list.
 pub(super) fn slice(container: &Value, bounds: &[Option<Value>; 2]) -> Result<Value, Problem> {
     let Value::Array(list) = container else {
         return Err(format!("cannot slice {}", kind_of(container)).into());
