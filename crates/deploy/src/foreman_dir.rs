@@ -15,6 +15,7 @@ pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
         .filter_map(|entry| entry.file_name().into_string().ok())
         .collect();
     sites.sort();
+    // Only a foreman that has run has a `port` file.
     let has_run = |name: &String| foremen.join(name).join("port").exists();
     if site.is_none() && sites.iter().any(has_run) {
         sites.retain(has_run);

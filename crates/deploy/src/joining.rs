@@ -32,8 +32,8 @@ impl From<JoinError> for CommandError {
     }
 }
 
-/// Joins under `name`. Existing keys in `dir` are moved aside if they include a federation's
-/// signing key (`authority.key`), or if `replace_keys` is set.
+/// Joins under `name`. Existing keys in `dir` are moved to a backup directory in two cases: they
+/// include a federation's signing key (`authority.key`), or `replace_keys` is set.
 pub fn join_as(
     dir: &Path,
     token: &Token,

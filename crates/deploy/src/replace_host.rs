@@ -152,10 +152,11 @@ pub fn finish(manager: Manager, project: &str) -> Result<Vec<Step>, CommandError
     Ok(steps)
 }
 
-/// Moves a project's state to this host. If another host's master has taken over, the local master
-/// copies the state by running as a standby. Otherwise the local master takes over from a restored
-/// backup. The temporary service is then removed, so that the master can start without `--standby`
-/// or `--take-over`.
+/// Moves a project's state to the replacement host, by running its master as a temporary service.
+///
+/// If a master on another host has taken over, the local master runs with `--standby` to copy the
+/// state. Otherwise it runs with `--take-over` on the restored backup. The temporary service is
+/// then removed, so that `muster up` can start the master normally.
 fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     let (master, location) = (
         Daemon::master(project)?.on_this_host()?,

@@ -229,6 +229,6 @@ fn program_name(command: &Command) -> String {
 }
 
 const MASTER_PREFIX: &str = "muster-master-";
-/// Separates a service's name from a suffix that names the site that owns the service. The suffix
-/// is added only if the default name is taken. Project names cannot contain this character.
+/// Separates a service's name from the site that owns the service, as in `muster-catalog:SITE`. The
+/// suffix is added only if the default name is taken. Project names cannot contain this character.
 pub const OWNER_SEPARATOR: char = ':';

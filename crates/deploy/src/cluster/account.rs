@@ -32,6 +32,7 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
             name: String::new(),
         },
     );
+    // `derived_lifetime_ms` is `None` if the member may not get a certificate for the daemon.
     match roles.first() {
         Some(first)
             if roles

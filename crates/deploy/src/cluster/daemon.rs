@@ -143,6 +143,7 @@ impl Daemon {
         if is_taken && site.is_none() && self.role == "master" {
             return Err(ClusterError::StandbyOfSite(self.name).into());
         }
+        // Keep using a separate service or directory that an earlier command created.
         let is_separate = is_taken
             || separate.installed.is_some()
             || self.installed.is_none() && separate.state_dir.join("identity.pem").exists();
@@ -200,6 +201,7 @@ impl Daemon {
     /// service. Earlier releases of `site add` started plain processes on hosts without cron and
     /// systemd.
     pub fn adopt_process(&self, manager: Manager, arguments: &[&str]) -> Result<(), CommandError> {
+        // In `/proc/PID/cmdline`, each argument ends with a NUL byte.
         let expected_suffix = format!("/.local/bin/muster\0{}\0", arguments.join("\0"));
         if self.installed.is_none()
             && let Some(LockError::Held {

@@ -26,9 +26,9 @@ pub fn plan(
         private_file::read(&site.state_dir.join(STOPPED_FILE))?;
     let (previous_system, mut arguments) =
         saved.map_or_else(|| current_options(site, choice), Ok)?;
-    // `auto` keeps the previous batch system, unless the pool was local and batch options are now
-    // given. Choosing another system discards the previous pool options, but keeps the data
-    // options.
+    // With `auto`, keep the previous batch system. The exception is a local pool for which the user
+    // now gives batch options. If the user chooses another system, discard the previous pool
+    // options, but keep the data options such as `--data`.
     if choice == PoolChoice::Auto
         && (previous_system != PoolChoice::Local
             || !given

@@ -28,7 +28,7 @@ pub fn of_project(name: &str) -> MasterLocation {
     }
 }
 
-/// Returns whether a master of this account has registered as the project's primary.
+/// Returns whether the project's primary runs on this host, under the current Unix account.
 pub fn is_here(project: &str) -> bool {
     find_on_this_host(project).is_ok_and(|address| address.is_some())
 }
@@ -99,7 +99,8 @@ pub fn wait_for_standby(location: &MasterLocation) -> bool {
     is_in_sync == Some(true)
 }
 
-/// Makes the standby the primary. Returns its address and epoch once it answers.
+/// Makes the standby the primary. Waits until the new primary answers, and returns its address and
+/// its epoch, a number that increases with each takeover.
 pub fn hand_over(location: &MasterLocation) -> Result<(SocketAddr, u32), CommandError> {
     runtime()?.block_on(async {
         let client = location.connect(HAND_OVER_TIMEOUT).await?;

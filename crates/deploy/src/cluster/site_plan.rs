@@ -179,8 +179,8 @@ impl SitePlan {
         Ok(Some(change))
     }
 
-    /// Starts the foreman and stores the pool. `project` is the site's
-    /// own project, and `parent` the address of its master on this host.
+    /// Starts the foreman and stores the pool. `project` is the project for which the site is set
+    /// up. `parent` is the address of that project's master, if the master runs on this host.
     pub fn apply(
         &self,
         manager: Manager,
@@ -227,6 +227,9 @@ impl SitePlan {
 
     /// Returns whether applying the plan would give other projects access to workers or data that
     /// they cannot use now.
+    ///
+    /// There are three cases: the foreman has served only one project so far, the pool gets new
+    /// batch options (which may charge an allocation), or the foreman offers new data.
     fn would_widen_access(&self) -> Result<bool, CommandError> {
         let foreman = &self.foreman;
         let was_single_project = self.kind == SiteKind::OfProject
@@ -315,6 +318,7 @@ pub fn has_own_options(foreman: &Daemon, kind: SiteKind) -> bool {
     let arguments = foreman.words().iter().map(String::as_str);
     let arguments =
         Vec::from_iter(arguments.filter(|argument| !OfferedDataArgs::is_word(argument)));
+    // The patterns are the command lines that `muster up` and `muster site add` generate.
     match (kind, &arguments[..]) {
         (_, [])
         | (

@@ -120,6 +120,7 @@ impl PoolOptions {
         keys: &Path,
     ) -> Result<Definition, CommandError> {
         let host_count = system.hosts().map(|host_count| host_count.len() as u32);
+        // The pool's id is the low 24 bits of the current time, in hexadecimal.
         let defaults = Definition::new(name, &format!("{:06x}", wall_ms() & 0xff_ffff), system);
         let to_ms = |span: Span| span.0 / 1_000;
         let defaults = Definition {
@@ -140,7 +141,8 @@ impl PoolOptions {
             queue_time_ms: to_ms(self.max_queue_time),
             time_limit_ms: self.time_limit.map(to_ms),
             idle_ms: self.idle_timeout.map_or(IDLE_DEFAULT_MS, to_ms),
-            // Distinguishes an explicit timeout that equals the default from an omitted option.
+            // Set only if the user gave a timeout equal to the default. Any other explicit timeout
+            // can be recognised from `idle_ms`.
             has_idle_timeout: self.idle_timeout.map(to_ms) == Some(IDLE_DEFAULT_MS),
             cores_milli: self.cores.map(|cores| cores.div_ceil(1_000) * 1_000),
             memory_bytes: self.memory,

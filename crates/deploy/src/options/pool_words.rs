@@ -16,6 +16,7 @@ pub fn pool_words(pool: &Definition, default_overlay: OverlayName) -> Vec<String
     let changed_time =
         |ms: u64, default: u64| (ms != default).then(|| format_with_unit(ms, &TIME_UNITS));
     let format_size = |bytes: u64| format_with_unit(bytes, &SIZE_UNITS);
+    // Omit `--nodes` if the node count came from the batch system's options after `--`.
     let nodes = if pool.has_nodes_of_options {
         None
     } else {

@@ -89,6 +89,7 @@ impl Args for GivenOptions {
         // address.
         let options = parser().mut_arg("address", |option| option.long("pool-address"));
         command.args(options.get_arguments().cloned().map(|option| {
+            // These options take paths on the site's host, so do not validate them here.
             if ["data", "writable_data", "allow_read", "allow_write"]
                 .contains(&option.get_id().as_str())
             {

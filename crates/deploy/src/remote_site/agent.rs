@@ -208,8 +208,8 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Joins the federation. `tokens` holds `(role, invitation)` pairs, and roles that this account
-/// already has are skipped.
+/// Joins the federation. `tokens` holds `(role, invitation)` pairs. A role is skipped if the
+/// agent's Unix account already has it.
 fn join(site: &Site, spec: &Wanted, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
     let _waiting = Waiting::for_event("the site to connect to the federation");
     let (dir, mut steps) = (dirs::keys().map_err(CommandError::from)?, Vec::new());

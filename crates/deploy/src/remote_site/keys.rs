@@ -57,6 +57,7 @@ pub fn describe(spec: &Wanted) -> Result<(), CommandError> {
     let keys = dirs::keys()?;
     match &spec.route {
         Some(settings) => private_file::write(&route::settings_file(&keys), settings)?,
+        // Keep the settings of a tunnel that this account opens with its own ssh login.
         None if route::read_settings(&keys).is_some_and(|settings| settings.login.is_some()) => {}
         None => private_file::remove(&route::settings_file(&keys))?,
     }

@@ -29,8 +29,8 @@ pub enum Request {
     Drain,
     /// Removes the pools, the foreman and the standbys. Returns `Vec<Step>`.
     RemoveServices,
-    /// Removes the keys and the replica, which must have left the catalog already. Returns
-    /// `Vec<Step>`.
+    /// Removes the site's keys and its catalog replica. The replica must already have left the
+    /// catalog. Returns `Vec<Step>`.
     RemoveRest,
     /// Starts any installed services that are not running. Returns `Repaired`.
     Repair(CurrentAddresses),

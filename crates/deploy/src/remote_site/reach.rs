@@ -40,6 +40,7 @@ impl Responder {
             let udp = UdpSocket::bind(any_address(port))?;
             io::Result::Ok((TcpListener::bind(udp.local_addr()?)?, udp))
         };
+        // Try port 0 twice, because the free UDP port may be in use for TCP.
         let (tcp, udp) = bind(port).or_else(|_| bind(0)).or_else(|_| bind(0))?;
         tcp.set_nonblocking(true)?;
         udp.set_nonblocking(true)?;

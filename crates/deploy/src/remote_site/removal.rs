@@ -185,6 +185,7 @@ fn check_progress(site: &Site) -> Option<Progress> {
             .filter(|link| !link.is_below)
             .map(|link| &link.peer),
     );
+    // A parent foreman counts as a connection to every project's master.
     let is_master_connected = |project: &str| {
         parents
             .iter()

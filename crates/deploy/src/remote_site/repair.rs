@@ -49,6 +49,7 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
             },
             sender.clone(),
         );
+        // This error remains if the site's thread does not report in time.
         results.insert(site.clone(), Err("ssh does not answer".to_owned()));
         spawn_thread(move || {
             let result = repair(&site, record, addresses).map_err(|error| error.to_string());
@@ -114,6 +115,7 @@ fn wait_for_sites(
             let status = primary::status(location)?;
             connected = BTreeSet::from_iter(status.sites.iter().map(|site| site.peer.site.clone()));
             for note in status.notes.iter().filter_map(|note| note.typed()) {
+                // Do not wait for sites whose rules exclude the project.
                 if let NoteKind::ExcludedBySites { sites, .. } = &note.kind {
                     connected.extend(sites.iter().cloned());
                 }

@@ -34,7 +34,8 @@ enum Sharing {
     OwnSocket(String),
 }
 
-/// The argument of `ssh -R` for two loopback ports.
+/// The argument of `ssh -R`: forwards `far_port` on the remote host to `near_port` on the local
+/// host. Both are loopback ports.
 pub struct Forward {
     pub far_port: u16,
     pub near_port: u16,

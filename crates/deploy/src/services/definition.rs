@@ -39,6 +39,7 @@ pub struct ServiceDefinition {
     /// The host on which the service was installed. Other hosts may share the home directory.
     #[serde(default)]
     host: Option<String>,
+    /// The directory that holds the service's definition, log and lock.
     #[serde(skip)]
     place: PathBuf,
 }
@@ -263,6 +264,7 @@ impl ServiceDefinition {
             return false;
         };
         let cmdline = String::from_utf8_lossy(&cmdline);
+        // The command line is empty during exit, and is `muster service start` during startup.
         cmdline.is_empty()
             || cmdline.ends_with(&format!("\0{}\0", self.words.join("\0")))
             || cmdline.contains("\0service\0")
@@ -316,9 +318,11 @@ impl ServiceDefinition {
         DaemonError::System(self.command().stdin(input).exec()).into()
     }
 
-    /// Returns how many times to try the lock. Commands also take the lock to check whether the
-    /// service runs, and may hold it for seconds on a busy disk. The limit is therefore higher
-    /// unless the holder is the service itself.
+    /// Returns how many times to try to take the service's lock.
+    ///
+    /// If the service holds the lock, it is already running, so a few attempts are enough. Any
+    /// other holder is a command that is checking the service's state. That can take seconds on a
+    /// busy disk, so the limit is higher.
     fn lock_attempts(&self, holder: Option<&LockHolder>) -> u32 {
         let expected_suffix = format!("\0{}\0", self.words.join("\0"));
         let is_service = |holder: &LockHolder| {

@@ -51,6 +51,7 @@ impl ProcessSettings {
             };
             let hard_limit = getrlimit(resource).maximum;
             let [current, maximum] = saved.map(|limit| limit.into_iter().chain(hard_limit).min());
+            // Warn if the saved soft limit, `saved[0]`, could not be restored.
             if setrlimit(resource, Rlimit { current, maximum }).is_err() || current != saved[0] {
                 notify(&Notice::LowerLimit { name });
             }

@@ -28,8 +28,8 @@ pub struct ResultSource {
 }
 
 impl ResultSource {
-    /// Returns whether both tasks succeeded, and `next` belongs to a later run or is a retry of
-    /// this task.
+    /// Returns whether the result of `next` supersedes this result. Both tasks must have succeeded.
+    /// In addition, `next` must belong to a later run or be a retry of this task.
     pub fn is_outdated_by(self, next: ResultSource) -> bool {
         let is_repeated =
             (self.run, self.number) == (next.run, next.number) && self.task < next.task;
@@ -65,8 +65,8 @@ pub struct Delivery {
 pub struct Deliveries {
     /// The deliveries to each absolute path, oldest run first.
     files: BTreeMap<PathBuf, Vec<Delivery>>,
-    /// The last run in which each task succeeded, keyed by the run's directory and the task's
-    /// identity digest.
+    /// The number of the last run in which each task succeeded. The outer key is the run's
+    /// directory. The inner key is the task's *identity*, a digest of its command and file names.
     successes: HashMap<String, HashMap<u64, u64>>,
 }
 

@@ -1,8 +1,12 @@
 //! Replays the records of one directory's earlier runs, to get each task's history and the files
 //! that the runs wrote. A resume uses this to decide which tasks to run again.
 //!
-//! Tasks are matched across runs by their *identity*, a digest of the command and its file names. A
+//! A *run* is one `muster run` or `muster submit`, including later retries of its tasks. Tasks are
+//! matched across runs by their *identity*, a digest of the command and its file names. A
 //! *fingerprint* is a digest that shows whether a file has changed.
+//!
+//! Within a run, a `read_at` value of type `Option<FileTime>` identifies a submit. It is `None` for
+//! the first submit. For a retry, it is the time at which the retry read the input files again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -32,6 +36,7 @@ pub struct EarlierRuns {
     /// Whether the latest task with each command line succeeded, keyed by the command line's
     /// digest.
     success_by_command: HashMap<u64, bool>,
+    /// The changes to each file, keyed by path.
     writes: HashMap<String, Vec<Write>>,
 }
 
@@ -46,13 +51,12 @@ pub struct EarlierRun {
     pub is_running: bool,
     /// When the run's last task ended, in milliseconds since 1970.
     pub ended_ms: u64,
-    /// The changes to the directory during the first submit (`None`) and during each retry.
+    /// The changes to the directory during each submit, keyed by `read_at`.
     pub changes: BTreeMap<Option<FileTime>, DirectoryChanges>,
-    /// The submits and retries that still need a scan of the directory for changes. The keys are as
-    /// in `changes`. Each value is the time at which the last task ended.
+    /// The submits after which the directory still has to be scanned for changes. Maps `read_at` to
+    /// the time at which the last task ended.
     pub unscanned: BTreeMap<Option<FileTime>, u64>,
-    /// The files that all tasks share. The key is `None` for the first submit. For a retry, the key
-    /// is the time at which the retry read the files again.
+    /// The files that all tasks of a submit share, keyed by `read_at`.
     pub shared: HashMap<Option<FileTime>, FileSet>,
     /// See [`RunEntry::Undeclared`].
     pub undeclared: Vec<String>,
@@ -104,6 +108,7 @@ pub struct Write {
 /// Temporary state while one record is replayed.
 #[derive(Default)]
 struct ReplayState {
+    /// The submitted tasks, keyed by task number and `read_at`.
     planned: HashMap<(u64, Option<FileTime>), Arc<PlannedTask>>,
     /// The identities of the tasks, in the order of their submits.
     order: Vec<u64>,
@@ -142,6 +147,7 @@ impl EarlierRuns {
 
     fn add_run(&mut self, mut record: RunRecord) -> Result<(), FileError> {
         let (run, start) = (self.runs.len(), record.start.clone());
+        // This run starts over, so forget the outcomes of earlier runs with the same job log.
         if start.replaces_earlier && !start.job_log.is_empty() {
             for task in self.tasks.values_mut() {
                 task.end.take_if(|(_, submitted)| {
@@ -264,6 +270,7 @@ impl EarlierRuns {
             .first_unfinished
             .take()
             .filter(|first| first.run != run && self.runs[run].start.is_in_place);
+        // If an earlier run was killed during this task, collect the task's inputs at that time.
         let inputs_before_kill = killed_submit.and_then(|killed_submit| {
             let mut files = killed_submit.planned.files.clone()?;
             let shared = self.runs[killed_submit.run]

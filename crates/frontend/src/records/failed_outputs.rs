@@ -72,9 +72,9 @@ fn find_suspect_outputs(
         .take(RUNS_MAX)
     {
         let mut record = record?;
-        // Skip two kinds of runs. The first kind depends on the new command, so its outputs are not
-        // read, even if they are in an input directory. The second kind is an earlier run of the
-        // same command, if that command writes to the whole directory.
+        // Skip an earlier run of the same command if the command writes to the whole directory.
+        // Also skip a run that depends on the new command: the new command does not read that run's
+        // outputs, even if they are in an input directory.
         let is_own_earlier_run = record.start.command == start.command
             && (start.is_in_place
                 || start

@@ -181,6 +181,7 @@ impl InputsByPath {
 
     /// Returns the fingerprint of a file that is an input or is inside an input directory.
     pub fn find(&self, directories: &Directories, path: &str) -> Option<u64> {
+        // Try each ancestor directory: `a/b/c` may be listed as `b/c` in `a`, or as `c` in `a/b`.
         let splits = path
             .match_indices('/')
             .map(|(offset, _)| (&path[..offset], &path[offset + 1..]));

@@ -29,6 +29,7 @@ pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandEr
             && RunRecord::open(&state, run)?.is_some_and(|record| !record.is_running)
             && let Some(submit) = client.submit_by_key(key).await?
         {
+            // Pair each task id with its number in the run. Rows count from 0, and numbers from 1.
             let numbered_tasks = submit
                 .runs
                 .iter()

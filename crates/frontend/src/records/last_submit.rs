@@ -35,8 +35,8 @@ pub struct LastSubmit {
     pub progress: SubmitProgress,
     /// The command's tasks in argument order, including tasks that a resume reused.
     pub ranges: Vec<TaskRange>,
-    /// The newest task. A master that lacks it was restored from an older state. `None` if an older
-    /// release submitted the task.
+    /// The command's newest task, used to detect a master that was restored from an older state and
+    /// lacks the task. `None` if an older release submitted the task.
     pub newest: Option<TaskIdentity>,
 }
 
@@ -72,6 +72,7 @@ impl LastSubmit {
     /// position of its first task in the argument list.
     pub(crate) fn select(&mut self, selection: &mut [(u64, TaskRange)]) {
         selection.sort();
+        // A range is `(first id, last id)`. Merge neighbouring ranges whose ids are consecutive.
         let adjacent_ranges =
             selection.chunk_by(|(_, previous), (_, next)| previous.1.0 + 1 == next.0.0);
         self.ranges = adjacent_ranges

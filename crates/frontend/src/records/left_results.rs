@@ -29,6 +29,7 @@ use crate::records::dirs;
 pub struct UndeliveredResults {
     results: Vec<(Argv, Arc<RunResult>)>,
     stores: Vec<ContentStore>,
+    /// The `DIRECT_DIR` of each killed run.
     direct_dirs: Vec<PathBuf>,
     /// Locks that keep other commands from removing the files.
     _locks: Vec<DirLock>,
@@ -94,6 +95,7 @@ impl UndeliveredResults {
         output_dir: &PlaceholderText,
         numbers: &BTreeSet<u64>,
     ) -> MatchedResults {
+        // Maps a command line to the positions in `ensemble` of the tasks that run it.
         let mut positions: HashMap<String, Vec<u64>> = HashMap::new();
         if !self.results.is_empty() {
             for position in numbers

@@ -29,6 +29,7 @@ pub struct RecordedTasks {
     /// The index of the tasks that this computer has submitted to the master.
     pub submitted: SubmittedTasks,
     state: PathBuf,
+    /// The loaded runs by run number. `None` means that the run has no record.
     runs: BTreeMap<u64, Option<RecordedRun>>,
 }
 

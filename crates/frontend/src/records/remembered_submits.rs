@@ -31,8 +31,8 @@ pub struct RememberedSubmit {
     /// Maps tasks to argument rows; a row holds the arguments of one task. Each entry covers
     /// consecutive tasks as `(first task, first row, count)`.
     pub(super) runs: Vec<(u64, u64, u64)>,
-    /// The last task. A master that lacks it was restored from an older state. `None` if an older
-    /// release submitted the task.
+    /// The submit's last task, used to detect a master that was restored from an older state and
+    /// lacks the task. `None` if an older release submitted the task.
     #[serde(default)]
     pub(super) last: Option<TaskIdentity>,
     /// `None` if an older release made the submit.

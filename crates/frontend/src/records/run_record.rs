@@ -251,11 +251,12 @@ pub enum RunEntry {
     Map(Box<MapSpec>),
     /// A task that is about to be submitted.
     Planned(PlannedTask),
-    /// The files that all tasks share. If a time is given, a retry read the files at that time.
+    /// The files that all tasks share. The time is `None` for the original submit. For a retry, it
+    /// is the time at which the retry read the files again.
     Shared(Option<FileTime>, FileSet),
     /// The files of the input directory with this fingerprint.
     Directory(u64, Listing),
-    /// Files that all tasks name, and that were written while the tasks ran.
+    /// Files that appear in the command of every task, and that were written while the tasks ran.
     Touched(Vec<TouchedFile>),
     /// The result of scanning the finished tasks' directories: the files that have changed since
     /// the run started.

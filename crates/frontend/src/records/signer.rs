@@ -24,7 +24,7 @@ use crate::records::dirs;
 pub struct Signer([u8; blake3::KEY_LEN]);
 
 impl Signer {
-    /// Reads the secret, or creates it.
+    /// Reads the signing key, or creates it.
     ///
     /// # Errors
     /// Fails if the state directory cannot be written.
@@ -38,14 +38,14 @@ impl Signer {
             let mut temp_file = NamedTempFile::new_in(&dir)?;
             temp_file.write_all(&random::<{ blake3::KEY_LEN }>()?)?;
             temp_file.as_file().sync_all()?;
-            // Never overwrite: if two commands race, both use the secret that was written first.
+            // Never overwrite: if two commands race, both use the key that was written first.
             temp_file.persist_noclobber(dir.join(FILE_NAME)).ok();
             Signer::read().ok_or(io::Error::from(io::ErrorKind::InvalidData))
         };
         Ok(create().map_err(|source| FileError::new(dir.join(FILE_NAME), source))?)
     }
 
-    /// Reads the secret, if this computer has one.
+    /// Reads the signing key, if this computer has one.
     pub fn read() -> Option<Signer> {
         let path = dirs::state().ok()?.join("submitted").join(FILE_NAME);
         fs::read(path).ok()?.try_into().ok().map(Signer)
@@ -97,8 +97,10 @@ impl std::fmt::Debug for Signer {
     }
 }
 
-/// Returns the local path of an output directory. A directory that this computer did not sign is
-/// resolved below the current directory, and gives `None` if it is absolute or contains `..`.
+/// Returns the local path of an output directory.
+///
+/// If this computer did not sign `dir`, the path must stay below the current directory. An absolute
+/// path or a path with `..` then gives `None`.
 pub fn locate(dir: &OutputDir, signer: Option<&Signer>) -> Option<PathBuf> {
     let path = local_path(&dir.path);
     if signer.is_some_and(|signer| signer.has_signed(dir)) {

@@ -114,6 +114,7 @@ impl StreamWriter {
             Some((name.ends_with(SEGMENT_SUFFIXES[1]), name, bytes))
         });
         let mut segments = Vec::from_iter(entries);
+        // Each entry is `(is_failed, name, bytes)`, so successes sort first, and oldest first.
         segments.sort();
         let mut total: u64 = segments.iter().map(|(.., bytes)| bytes).sum();
         for (_, name, bytes) in segments {

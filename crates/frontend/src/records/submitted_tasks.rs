@@ -1,5 +1,9 @@
 //! A per-master index that maps task ids to this computer's run records.
 //!
+//! A *run* is one `muster run` or `muster submit`. Within its run, a task has a *row*, counted from
+//! 0, and a *number*, which is the row plus 1. A `RowRun` is unrelated to runs: it maps consecutive
+//! task ids to consecutive rows.
+//!
 //! The index also holds data that belongs to no single run: the master's names, the order of the
 //! commands, and what `muster wait` has reported. The file is `records/masters/ID`.
 //!
@@ -247,6 +251,7 @@ pub struct SubmittedTasks {
     pub(super) master: MasterId,
     /// The commands that submitted tasks, oldest first.
     pub(super) commands: Vec<LastSubmit>,
+    /// The contents of the latest `IndexEntry::Waited`.
     pub(super) last_wait: Option<(u8, bool)>,
     path: PathBuf,
     /// The file offset of the next unread entry.
@@ -255,9 +260,11 @@ pub struct SubmittedTasks {
     names: BTreeMap<String, FileTime>,
     /// The submitted task ranges, keyed by incarnation and first task.
     parts: BTreeMap<(Incarnation, TaskId), SubmitRange>,
+    /// The tasks whose outcome or loss the user has been told.
     reported: BTreeMap<Incarnation, TaskSet>,
     /// The run that each task range belongs to, keyed by incarnation and first task.
     runs_by_task: BTreeMap<(Incarnation, TaskId), (RunPart, RowRun)>,
+    /// The contents of all `IndexEntry::Unplaced` entries.
     unplaced: Vec<(Vec<TaskIdentity>, String)>,
     retried: Vec<TaskIdentity>,
 }
@@ -618,6 +625,6 @@ fn path_of(master: MasterId) -> Result<PathBuf, CommandError> {
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of masters that are checked for one name: the current one and 16 former ones.
 const MASTERS_PER_NAME_MAX: usize = 17;
-/// How many recent commands are searched when a command updates its own entry. Fewer commands than
-/// this may start while another command is still submitting.
+/// How many recent commands are searched when a command updates its own entry. The entry is not
+/// found if this many other commands have started in the meantime.
 const CONCURRENT_COMMANDS_MAX: usize = 1_000;

@@ -183,6 +183,7 @@ impl LaterResults {
             .or_insert_with(|| run.start.clone());
     }
 
+    /// Returns whether a later run completed the same task, or wrote one of the task's outputs.
     fn has_replaced(&self, task: TaskInRun<'_>) -> bool {
         let directory = task.run.start.directory_digest();
         let same_task = task
@@ -196,6 +197,7 @@ impl LaterResults {
             .any(|run| *run > task.run.number)
     }
 
+    /// Returns whether `task` belongs in `Superseded::maybe_replaced`.
     fn may_have_replaced(&self, task: TaskInRun<'_>) -> bool {
         let start = &task.run.start;
         // With `--output .` or a pattern, the outputs are known only from the files that were

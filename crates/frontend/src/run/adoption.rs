@@ -34,12 +34,14 @@ pub(super) struct Adoption {
     pub outdated: TaskSet,
     /// The failed and cancelled tasks that will run again and whose results were not collected.
     pub unsuccessful: TaskSet,
-    /// The *kept* tasks: tasks that have finished at this master and are not run again.
+    /// The number and id of each *kept* task: a task that has finished at this master and is not
+    /// run again.
     pub kept_tasks: Vec<(u64, TaskId)>,
     /// The run number and record entries of each kept task. Needed by `muster.map`, which returns
     /// their results too.
     pub kept_ends: BTreeMap<u64, (u64, PlannedTask, TaskEntry)>,
-    /// Tasks of an earlier local run whose results may still be on this host.
+    /// Tasks of an earlier local run whose results may still be on this host. Each value is that
+    /// run and the task's number in that run.
     pub recoverable: BTreeMap<u64, (RunPart, u64)>,
     /// The outputs of recoverable tasks that could not be written to their destinations.
     pub unplaced: BTreeMap<u64, KeptOutputs>,
@@ -65,6 +67,7 @@ pub(super) struct Adopted {
     pub tasks: Vec<AdoptedTask>,
     /// The outcomes that were recovered from this host.
     pub recovered: Vec<Outcome>,
+    /// Saved copies of outputs that an earlier run could not write to their destinations.
     kept_files: Vec<PathBuf>,
 }
 
@@ -182,6 +185,7 @@ async fn update_options(
     plan: &RunPlan,
     observer: &mut dyn RunObserver,
 ) -> Result<(), CommandError> {
+    // Group the tasks by their options. A group has its first task's position and all task ids.
     let mut groups: BTreeMap<Vec<String>, (u64, TaskSet)> = BTreeMap::new();
     for adopted_task in &plan.adoption.open {
         if let Some(position) = plan.ensemble.place_of(adopted_task.number) {

@@ -43,7 +43,9 @@ pub(super) struct Comparison<'a> {
     versions: TaskVersions,
     old_versions: OldVersions,
     shared: Rc<FileSet>,
+    /// Caches the changed shared inputs, by run index and the time when the inputs were read.
     shared_changes: HashMap<(usize, Option<FileTime>), Rc<[Change]>>,
+    /// Caches the changes in each input directory, by path and recorded fingerprint.
     directory_changes: HashMap<(String, u64), Rc<[Change]>>,
     /// The paths that Muster itself has written, such as job logs.
     own_files: HashSet<&'a str>,
@@ -235,6 +237,7 @@ impl<'a> Comparison<'a> {
             .filter(|metadata| metadata.is_file())
             .map(|metadata| (metadata.mtime(), metadata.mtime_nsec()));
         let current = fingerprint::of_path(&path);
+        // A sibling is another task of the same run or command.
         let is_sibling = |write: &Write| match write.identity {
             Some(identity) if identity == task.identity => false,
             Some(identity) => {
@@ -242,6 +245,7 @@ impl<'a> Comparison<'a> {
             }
             None => self.runs.contains(&write.run),
         };
+        // Find the recorded write that explains the file's current contents.
         let writer = if file.fingerprint == UNCOMPARED {
             writes
                 .last()
@@ -346,6 +350,7 @@ impl<'a> Comparison<'a> {
                 .metadata()
                 .is_ok_and(|metadata| (metadata.ctime(), metadata.ctime_nsec()) > since)
         };
+        // A task whose outcome was never recorded may have created this file.
         let may_be_unrecorded =
             input.is_in_place && *may_be_created && self.open_since.is_some_and(is_recent);
         if may_be_unrecorded && (task.end.is_none() || self.ensemble.may_return(path)) {
@@ -375,12 +380,14 @@ impl<'a> Comparison<'a> {
                 .chain(&start.earlier_steps.tasks)
                 .any(|(first, last)| (first..=last).contains(&id))
         };
+        // Exclude writers that had their own local master, because their task ids are unrelated.
         (writer.has_fingerprints, writer.master.is_empty()) != (true, true)
             && (start.is_in_place || !writer.is_in_place)
             && write.tasks.iter().any(is_awaited)
             && task.end.is_none_or(|end| write.tasks[0] < end.task)
     }
 
+    /// Returns whether the task's command redirects to `path` with `operator`, such as `>`.
     fn redirects(&self, position: u64, operator: &str, path: &str) -> bool {
         [path, &fingerprint::join(&self.start.directory, path)]
             .iter()

@@ -129,6 +129,7 @@ impl<'a> Delivery<'a> {
                 submit: None,
             };
             let files = self.take_files(&task, &mut recorder)?;
+            // If outputs could not be written, leave the result at a shared master.
             if self.policy.master_use == MasterUse::Shared && self.unplaced.tasks.contains(id) {
                 unwritten_tasks.extend(client.identify(id));
             } else {
@@ -210,7 +211,8 @@ impl<'a> Delivery<'a> {
         }
         let master_records = list_tasks(self.client, &tasks_to_list).await?;
         for (task, route) in &mut routes {
-            // Use the end of the millisecond in which the master accepted the task.
+            // Convert to `(seconds, nanoseconds)`, using the end of the millisecond in which the
+            // master accepted the task.
             let submitted = master_records
                 .get(task)
                 .and_then(|record| record.submitted_ms);

@@ -58,8 +58,10 @@ impl EndRecorder {
         }
     }
 
-    /// Queues a task's outcome and stores its stdout and stderr. Does nothing unless `place` gives
-    /// its run and number.
+    /// Queues a task's outcome and stores its stdout and stderr.
+    ///
+    /// `place` is the task's run and its number in that run; without `place`, nothing is recorded.
+    /// `kept` has the outputs that could not be written to their destinations.
     pub fn add(
         &mut self,
         place: Option<(RunPart, u64)>,

@@ -98,6 +98,7 @@ impl TaskFacts for DeliveredTask<'_> {
     }
 
     fn directory(&self) -> Option<&str> {
+        // `files` is the pair of the submit's directory and its uploaded files.
         Some(&self.submit?.1.files.as_ref()?.0)
     }
 

@@ -52,7 +52,7 @@ pub struct KeptTasks {
 
 impl KeptTasks {
     /// Returns a suffix for the summary line, such as `; 3 kept tasks ran before config.ini
-    /// changed`. Empty if no such file has changed.
+    /// changed`. Covers only the files in `unnamed`, and is empty if none changed after the run.
     pub fn describe_older_tasks(&self) -> String {
         let files = &self.unnamed.since_run;
         if files.is_empty() {

@@ -131,9 +131,9 @@ impl MapCall {
     }
 
     fn plan(self, master: String) -> Result<(RunPlan, Warnings), CommandError> {
-        // The job log path identifies a command, even though a map writes no log. A resume cancels
-        // earlier tasks with the same path that it no longer wants. A unique path therefore
-        // protects the tasks of other calls.
+        // A map writes no job log, but the log's path identifies a command. A resume cancels the
+        // unwanted tasks of earlier commands with the same path. Use a unique path, so that the
+        // tasks of other `muster.map` calls are not cancelled.
         let job_log = dirs::state()?.join(format!("map-{}", wall_ms()));
         let mut start = RunStart {
             master,

@@ -37,6 +37,7 @@ pub struct MapRun {
     pub start: RunStart,
     ensemble: Arc<Ensemble>,
     output_dir: PlaceholderText,
+    /// The unfinished tasks of earlier runs that this map reuses, by number in the map.
     adopted: HashMap<u64, AdoptedTask>,
     writers: Mutex<Writers>,
     /// The process that created the record. A forked child must not finish it.
@@ -164,6 +165,7 @@ impl MapRun {
         for range in to_ranges(tasks.iter().map(|(task, _)| *task)) {
             index.add(client, range, |_| None)?;
         }
+        // Merge `(id, number)` pairs in which both parts are consecutive into one id range.
         let consecutive = tasks
             .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
         selection

@@ -31,11 +31,13 @@ pub struct RunPlan {
     pub has_output_dir: bool,
     /// The tasks that are retried, if the plan is a retry.
     pub repeat: Option<Repeat>,
-    /// Set for `muster retry --run`.
+    /// The unfinished tasks of the recorded run that `muster retry --run` completes.
     pub(super) rest: Option<RestOfRun>,
     /// For each task of a `muster.map`, the highest run number among the tasks that it depends on.
     pub(super) predecessor_runs: Vec<u64>,
+    /// Computes the digests by which tasks are matched across runs.
     pub(super) identities: TaskIdentities,
+    /// The earlier tasks that a resume reuses or cancels.
     pub(super) adoption: Adoption,
 }
 

@@ -54,7 +54,7 @@ pub struct Resume {
     at_master: HashMap<u64, (TaskId, RunPlace)>,
     /// The identities whose recorded outcome came from this master.
     ended_at_master: HashSet<u64>,
-    /// The recorded run of each of the plan's predecessors.
+    /// The run number of each *predecessor*, a task that the planned tasks depend on.
     predecessor_runs: BTreeMap<TaskId, u64>,
     /// The states of the tasks that are open, or whose results the master still has.
     pending: HashMap<TaskId, KnownState>,
@@ -284,6 +284,7 @@ impl Resume {
         ))
     }
 
+    /// Returns the identity and run of each open task that is not at the plan's master.
     fn open_elsewhere(&self) -> impl Iterator<Item = (u64, &EarlierRun)> {
         let others = self
             .planned_identities
@@ -426,6 +427,7 @@ struct Decision<'a> {
     plan: &'a RunPlan,
     comparison: Comparison<'a>,
     adoption: Adoption,
+    /// The digest of the options that all planned tasks share.
     options: u64,
     /// The index of a run whose tasks are adopted.
     joined_run: Option<usize>,

@@ -149,8 +149,11 @@ impl Retry<'_> {
 
     /// Reads and uploads the input files again, for those `tasks` that this host submitted.
     ///
-    /// If `as_new` is set, the tasks are also submitted as new tasks. The result maps each task
-    /// that was sent to its new number, or to itself if only its files were uploaded.
+    /// `as_new` is `None` to upload only the files. Otherwise the tasks are submitted as new tasks,
+    /// and `as_new` has all tasks that are being resubmitted.
+    ///
+    /// The result maps each task that was sent to its new number, or to itself if only its files
+    /// were uploaded.
     fn read_again(&self, tasks: &[&TaskRecord], as_new: Option<&TaskSet>) -> NewNumbers {
         // A new master reuses task numbers, so the last matching submit wins.
         let group_of = |record: &TaskRecord| {
@@ -275,7 +278,8 @@ impl Retry<'_> {
         }
     }
 
-    /// Records each new task with the description and the run of the task that it retries.
+    /// Records each new task with the description and the run of the task that it retries. `new`
+    /// maps each new task to the retried task.
     fn record_new_tasks(
         &self,
         recorder: &mut SubmitRecorder,
@@ -299,6 +303,7 @@ impl Retry<'_> {
         for (run, tasks) in runs {
             add_to_run(client, run, tasks)?;
         }
+        // An entry is `(new, old, (submit, dir))`. Group consecutive tasks of one submit and dir.
         for part in parts.chunk_by(|a, b| a.0.0 + 1 == b.0.0 && a.2 == b.2) {
             let (first, task, (_, dir)) = &part[0];
             let recorded = index.description(client, *task);

@@ -48,6 +48,7 @@ pub(super) struct Submitter {
     /// The tasks for the `last` and `here` selectors. Each range is paired with the number of its
     /// first row.
     selection: Vec<(u64, TaskRange)>,
+    /// The positions of the tasks whose inputs could not be read.
     unreadable: Vec<u64>,
 }
 
@@ -199,6 +200,7 @@ impl Submitter {
         };
         let (ranges, numbered) = (part.ranges.clone(), part.numbered(&self.ensemble));
         self.rows.add(part);
+        // Merge `(id, number)` pairs in which both parts are consecutive into one id range.
         let consecutive = numbered
             .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
         self.selection
@@ -235,6 +237,7 @@ impl Submitter {
                 self.unreadable.iter().copied().chain(unsent),
             )?;
         }
+        // Discard the record of a new `muster submit` if no task reached the master.
         if self.rows.submitted() == self.unreadable.len() as u64
             && !self.options.takes_results
             && self.run.is_some_and(|part| part.read_at.is_none())

@@ -273,9 +273,9 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Records a directory as a lost result if its new files were deleted before they could be
-    /// recorded. The sign is that the directory changed after the task ended, but contains no file
-    /// newer than the submit.
+    /// Records a directory as a lost result if the task's files in the directory were deleted
+    /// before they could be recorded. This is assumed if the directory changed after the task
+    /// ended, but contains no file newer than the submit.
     fn add_if_cleared(&mut self, path: &str, directory: &Metadata, files: &[(String, Metadata)]) {
         let submitted_at = self.task.read_at.unwrap_or(self.task.run.start.file_time);
         if is_after(

@@ -103,6 +103,7 @@ impl UnfinishedRun {
     /// Fails if the command no longer expands to the same tasks.
     pub fn apply_to(&self, plan: &mut RunPlan) -> Result<(), CommandError> {
         let has_all_rows = !self.start.is_resume && plan.ensemble.task_count() == self.start.tasks;
+        // The record of a very large run does not list every task, so accept unlisted rows.
         let has_unlisted_tasks = has_all_rows && (self.identities.len() as u64) < self.start.tasks;
         let mut rows = BTreeSet::new();
         for row in 0..plan.ensemble.task_count() {

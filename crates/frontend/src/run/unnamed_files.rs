@@ -103,6 +103,7 @@ struct Search<'a> {
     created: HashMap<&'a str, bool>,
     /// The path and stamp of each file as a run left it. The value is true if that run is related.
     final_stamps: HashMap<(&'a str, u64), bool>,
+    /// Caches the current stamp of each file.
     stamps: HashMap<String, u64>,
 }
 
@@ -235,8 +236,9 @@ impl<'a> Search<'a> {
         Ok([changed_after, changed_during.cloned().collect()])
     }
 
-    /// Returns the unnamed files that were rewritten after the run `merge`, by reruns of commands
-    /// that originally preceded it.
+    /// Returns the unnamed files that the run `merge` may have read and that were rewritten later.
+    /// For example, command A writes parts, `merge` combines them, and then A runs again. The parts
+    /// are now newer than the merged result.
     ///
     /// Applies only to single-task commands, because they are often merge scripts that find their
     /// inputs themselves.

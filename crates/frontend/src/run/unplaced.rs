@@ -33,10 +33,11 @@ pub struct UnplacedResults {
 }
 
 impl UnplacedResults {
-    /// Records unplaced `results`, and returns the affected tasks.
+    /// Records unplaced `results`. Returns the affected tasks, each with the local copies of its
+    /// outputs if any were made.
     ///
-    /// An embedded master exits with this command, so in that case the files are downloaded to
-    /// Muster's data directory, where a resume finds them.
+    /// With `MasterUse::Exclusive`, the master exits with this command and cannot keep the files.
+    /// They are then downloaded to Muster's data directory, where a resume finds them.
     pub(super) async fn keep(
         &mut self,
         client: &Client,

@@ -58,6 +58,7 @@ pub async fn store_again(
     let (mut records, mut retries) = (RecordedTasks::open(client.master_id())?, BTreeMap::new());
     let unstored = records.submitted.unplaced(client, tasks);
     let unstored = TaskSet::from_iter(unstored.iter().flat_map(|(tasks, _)| tasks.ranges()));
+    // A row is `(run, task number in the run)`. A task and its retries share one row.
     let row_of = |task| {
         records
             .submitted

@@ -118,6 +118,7 @@ pub(crate) async fn submit_ensemble(
         let Some(send_result) = run_unless_stopped(&mut stop, sender.send(&prepared)).await else {
             return Ok(());
         };
+        // A file changed during its upload. Copy the file, and prepare this part again.
         if let Some(changed_path) = send_result? {
             let (next_part, files) = join_blocking(prepare_task).await;
             if let Ok(next_part) = next_part {

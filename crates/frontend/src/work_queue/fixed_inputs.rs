@@ -52,6 +52,7 @@ impl FixedInputs {
         must_wait
     }
 
+    /// Returns the cached buffer for `path` if it equals `bytes`, and caches `bytes` otherwise.
     fn share(&mut self, path: PathBuf, bytes: Vec<u8>) -> Bytes {
         if let Some(cached) = self
             .small_files

@@ -34,13 +34,15 @@ pub struct QueueListener {
     pub name: Option<String>,
     pub settings: MasterSettings,
     catalog: Option<String>,
+    /// The blocked hosts. A block is implemented as a drain, a period without new tasks.
     blocked: BTreeMap<String, DrainWindow>,
     /// How many times any host has been blocked, for the statistics.
     pub(super) block_count: u64,
 }
 
 impl QueueListener {
-    /// Starts a master. The ports and the name default to the values in the environment.
+    /// Starts a master. If `ports` is `(0, 0)` or `name` is `None`, the value comes from the
+    /// environment.
     pub(super) fn start(
         ports: PortRange,
         name: Option<String>,

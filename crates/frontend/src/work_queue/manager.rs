@@ -85,7 +85,8 @@ struct ReadyTask {
 }
 
 impl SharedManager {
-    /// Starts a master on the first free port of a range; `(0, 0)` for any.
+    /// Starts a master on the first free port in `ports`. The range `(0, 0)` leaves the choice to
+    /// the environment variables or the system.
     pub fn start(ports: PortRange, name: Option<String>) -> Result<SharedManager, CallError> {
         let manager = Manager {
             listener: QueueListener::start(ports, name)?,

@@ -86,6 +86,7 @@ impl Stats {
     }
 
     fn add_workers(&mut self, status: &StatusReply, scope: StatsScope<'_>) {
+        // `is_below` selects the master's children: its workers and foremen.
         let links = || status.links.iter().filter(|link| link.is_below);
         let mut connected = links().count() as u64;
         let mut busy = links().filter(|link| link.leased > 0).count() as u64;

@@ -115,6 +115,7 @@ impl Manager {
         Ok(rows.collect())
     }
 
+    /// Returns one JSON object for each worker or foreman directly below the master.
     fn worker_rows(&self) -> Result<Vec<Value>, CallError> {
         let status = self.listener.queue.request(QueueRequest::Status)?;
         let rows = status

@@ -80,8 +80,8 @@ pub enum FileSpec {
 }
 
 impl TaskSpec {
-    /// Converts the specification to a queue task. Also returns the outputs to stream while it
-    /// runs.
+    /// Converts the specification to a queue task. Also returns the outputs to stream while the
+    /// task runs, each as its sandbox name and local path.
     pub(super) fn translate(self) -> Result<(NewTask, Vec<(String, PathBuf)>), CallError> {
         let is_call = self.call.is_some();
         let mut task = self.call.map(|call| call.task).unwrap_or_default();

@@ -8,11 +8,13 @@ use super::{Amounts, TaskReport};
 #[derive(Debug, Default)]
 pub(super) struct TaskTable {
     entries: BTreeMap<u64, Entry>,
+    /// The tag and id of each task that has a tag.
     by_tag: BTreeSet<(String, u64)>,
     /// The deadline and id of each unfinished task that has a deadline.
     by_deadline: BTreeSet<(u64, u64)>,
     /// The reports of finished tasks, keyed by their sequence number in the order of completion.
     reports: BTreeMap<u64, TaskReport>,
+    /// The tag and the key in `reports` of each finished task that has a tag.
     sequences_by_tag: BTreeSet<(String, u64)>,
     last_sequence: u64,
 }

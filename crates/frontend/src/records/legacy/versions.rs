@@ -40,7 +40,11 @@ pub(crate) struct OldVersions {
 }
 
 impl OldVersions {
-    /// Returns whether the current inputs of the task at `position` match the digest recorded in `entry`.
+    /// Returns whether the current inputs of the task at `position` match the digest recorded in
+    /// `entry`.
+    ///
+    /// That digest is the wrapping sum of the digests of the shared inputs and the task's own
+    /// inputs. Files that the task wrote are left out of the sum.
     pub fn is_current(
         &mut self,
         versions: &TaskVersions,

@@ -1,5 +1,5 @@
-//! Finds tasks that this computer submitted to a project but that its master no longer has. Their
-//! numbers must not be mistaken for other tasks (guarantee M11).
+//! Finds tasks that this computer submitted to a project but that the project's master no longer
+//! has. The id of a lost task must not be mistaken for the id of another task (guarantee M11).
 //!
 //! Tasks are lost when a master is restored from a backup, or when the project is recreated, which
 //! gives it a new master id under the same name.

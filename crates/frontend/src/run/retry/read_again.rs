@@ -150,6 +150,7 @@ impl Retry<'_> {
                 .flat_map(tasks_of)
                 .filter_map(pair),
         );
+        // Report the error only if no task was submitted.
         sent.err()
             .filter(|_| pairs.is_empty())
             .map_or(Ok(pairs), Err)
