@@ -426,6 +426,7 @@ impl Task {
     pub fn from_line(line: String) -> Task {
         let mut task = Task::default();
         // A line without shell syntax runs directly, without starting a shell.
+        // This applies only if the line starts with an absolute path.
         task.body.command = plain_words(&line).unwrap_or_else(|| shell_words(line.clone()));
         task.line = Some(line);
         task
