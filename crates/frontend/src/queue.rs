@@ -153,6 +153,8 @@ fn run(
             Client::connect_within(options.client.clone(), options.connect_timeout).await?;
         let mut position = SubmitProgress::default();
         let numbering = client.numbering().await?;
+        // The master serves only this application, so any tasks that it already has date from
+        // before the application's restart. Resume the tasks whose outcomes are undelivered.
         if options.master_use == MasterUse::Exclusive {
             let all_tasks = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
             let pending = client.pending(&all_tasks).await?.unwrap_or_default();

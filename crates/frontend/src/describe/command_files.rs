@@ -5,6 +5,9 @@
 //! or a glob in a script. The CLI and Python's `map` share these rules. This module warns about
 //! files that are mentioned but not uploaded. `notes` reports files that turn out to be missing
 //! when tasks run.
+//!
+//! A file from another directory is renamed in the sandbox: `../data/a.bam` becomes `a.bam`. Many
+//! functions therefore take both forms, `original` as typed and `word` as the task sees it.
 
 mod declared_outputs;
 mod listings;
@@ -142,6 +145,7 @@ impl CommandFiles {
             words.for_each(|word| search.warn_of_unexpanded_glob(&word.text));
         }
         let original = (row != sandbox_row).then(|| command.own_words(row));
+        // The typed words can be paired with the sandbox words only if their counts match.
         let original = original.filter(|original| original.len() == words.len());
         for (original, word) in original.as_ref().unwrap_or(&words).iter().zip(&words) {
             search.add_word_of_row(original, word, sandbox_row);

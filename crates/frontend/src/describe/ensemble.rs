@@ -112,16 +112,19 @@ pub struct Ensemble {
     destinations: Vec<[PlaceholderText; 2]>,
     /// The template, without its command and its files.
     settings: Template,
-    /// Variables whose values have placeholders. Tasks get them through `env`.
+    /// Variables whose values have placeholders. Each task's command is prefixed with `env
+    /// NAME=VALUE` to set them.
     per_task_environment: Vec<(String, PlaceholderText)>,
     /// The options for resources and time that have placeholders.
     row_options: Vec<PerRowOption>,
     /// The number of tasks that a master already has. These tasks are ordered last.
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
+    /// The input files that come from predecessors, the tasks on which these tasks depend.
     passed_files: passed_files::PassedFiles,
     steps: step_overlays::StepGraph,
     skipped_predecessors: TaskSet,
+    /// Set if the ensemble comes from Python's `map` instead of a command line.
     map: Option<Arc<MapSpec>>,
     /// The working directory and the files that earlier runs downloaded. Set only if the tasks use
     /// checkpoints.
@@ -381,6 +384,7 @@ impl Ensemble {
                 number,
                 name: os_text::display(name).into_owned(),
             };
+            // Without placeholders, all tasks use the same path. Only a directory can be shared.
             if !output.name.has_placeholders() && !output_dir.has_placeholders() {
                 match name_of(&Row::empty(), self.fill(output_dir, 0)) {
                     Some((_, name)) => return Err(conflict_error(0, &name)),

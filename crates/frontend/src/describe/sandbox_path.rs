@@ -15,6 +15,7 @@ pub use muster_executor::glob::is_pattern;
 /// Fails if the name leads out of the sandbox, or is not valid.
 pub fn parse_sandbox_path(text: &str) -> Result<RelPath, InvalidPath> {
     if text.starts_with('/') {
+        // `RelPath::new` supplies the error for an absolute path.
         return RelPath::new(text);
     }
     let parts = text.split('/').filter(|part| !matches!(*part, "" | "."));

@@ -160,6 +160,7 @@ fn creation_ms(name: &str) -> Option<u64> {
     let [created_ms, _, _] = numbers[..] else {
         return None;
     };
+    // Reject numbers too small to be timestamps, or so large that adding to them could overflow.
     (1 << 32..u64::MAX / 2)
         .contains(&created_ms)
         .then_some(created_ms)

@@ -47,9 +47,11 @@ impl TaskIdMap {
 
     /// Records a task's id, replacing the id of any earlier task with this number.
     pub fn register(&mut self, number: u64, TaskId(id): TaskId) {
+        // If `number` is inside a run, keep the part after it as a separate run.
         if let Some(rest) = self.run_from(number + 1) {
             self.runs.insert(number + 1, rest);
         }
+        // End the preceding run before `number`. Extend it if both the number and the id follow on.
         if let Some((first, run)) = self.runs.range_mut(..number).next_back() {
             run.count = run.count.min(number - first);
             if (first + run.count, run.first_id + run.count) == (number, id) {
@@ -72,6 +74,7 @@ impl TaskIdMap {
     pub fn resolve(&self, body: &mut TaskBody) -> Result<(), u64> {
         let mut resolved: Vec<Dependency> = Vec::new();
         for Dependency { first, last, kind } in &body.dependencies {
+            // Appends a range of ids, and merges it with an adjacent range of the same kind.
             let mut add = |first, last| {
                 let kind = kind.clone();
                 match resolved.last_mut() {

@@ -51,7 +51,8 @@ impl OutcomeReceiver {
     /// Returns an error message that says why a result could not be saved and where it is kept.
     ///
     /// `fallback_dir` is `Some(Some(dir))` if the result was saved to `dir` instead. It is
-    /// `Some(None)` if only the master has the result, and the task is then added to `unsaved`.
+    /// `Some(None)` if only the master has the result, and the task is then added to `unsaved`. It
+    /// is `None` if no fallback is known, as for a task outside `muster.map`.
     fn note_unsaved(
         &self,
         result: &UnplacedResult,
@@ -169,6 +170,7 @@ impl OutcomeReceiver {
         {
             let previous_writer =
                 last_writers.insert(path.clone(), (record.number, record.finished_ms));
+            // The previous writer was concurrent if it finished after this task was submitted.
             if let Some((previous_writer, _)) = previous_writer
                 .filter(|writer| writer.0 != record.number && writer.1 > record.submitted_ms)
                 && warned_paths.insert(path.clone())
@@ -262,7 +264,7 @@ impl DownloadedFiles {
 /// Maximum number of paths whose last writer is remembered.
 const LAST_WRITERS_MAX: usize = 100_000;
 
-/// See [`DownloadedFiles::site_layout`].
+/// Lists the executable outputs at the site and the archives; see `DownloadedFiles::site_layout`.
 fn site_layout(run_result: &RunResult) -> Vec<String> {
     let executables = run_result
         .outputs

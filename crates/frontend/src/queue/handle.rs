@@ -66,6 +66,7 @@ pub(super) fn sites_dir(scratch: &Path, number: usize) -> PathBuf {
 /// The resources from which a `QueueHandle` is built.
 pub(super) struct QueueParts {
     pub scratch: Scratch,
+    /// The directory with the federation's TLS keys.
     pub keys: PathBuf,
     /// The master, if it runs in this process.
     pub master: Option<EmbeddedMaster>,
@@ -250,6 +251,8 @@ impl QueueHandle {
         mut task: NewTask,
     ) -> Result<(), CallError> {
         self.check_process()?;
+        // `first == 0` marks a dependency on a task id at the master. All other dependencies are
+        // queue numbers, which must be lower than this task's number.
         let mut numbered = task
             .dependencies
             .iter()

@@ -126,6 +126,7 @@ impl QueueInputs {
             inputs.push((name, self.add_file(&file.path)?));
         }
         let (cached_archives, mut archives) = (self.directories.take(path), Vec::new());
+        // Reuse a cached archive if its stamp, a digest of its entries' metadata, is unchanged.
         let pack_result = archived.iter().try_for_each(|entries| {
             let stamp = stamp_of(entries)?;
             let file = match cached_archives
@@ -138,6 +139,7 @@ impl QueueInputs {
             archives.push(CachedArchive { stamp, file });
             io::Result::Ok(())
         });
+        // The cache now holds one reference to each archive. Add a second reference for the task.
         if pack_result.is_ok() {
             let archive_inputs = archives
                 .iter()

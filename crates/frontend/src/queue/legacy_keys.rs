@@ -4,8 +4,8 @@
 //! The master stores the keyed tasks of one user and category as one *submit*, a group in which
 //! each task has a row number and a digest. The submit has its own id, the `SubmitKey`.
 //!
-//! Any master can resume existing tasks in this form. New tasks are submitted this way only to a
-//! version 9 master.
+//! Tasks that were stored in this form can be resumed at a master of any version. New tasks are
+//! submitted this way only to a version 9 master.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -105,6 +105,7 @@ impl LegacyKeys {
 
 impl KeyedSubmit {
     async fn read(client: &Client, key: SubmitKey) -> Result<KeyedSubmit, ClientError> {
+        // Each `run` is a range of consecutive task ids with consecutive rows.
         let runs = client
             .submit_by_key(key)
             .await?
@@ -127,6 +128,7 @@ impl KeyedSubmit {
         let mut earlier = BTreeMap::new();
         for run in &runs {
             for (task, row) in tasks_of(run.range()).zip(run.row..) {
+                // `states` is sorted by `(first, last)` id range. Find the range of `task`.
                 let task_state = states.get(states.partition_point(|state| state.range.1 < task));
                 let uncollected = task_state.filter(|task_state| {
                     task_state.is_undelivered || task_state.state == KnownState::Open

@@ -25,6 +25,7 @@ use crate::{Client, StreamContents};
 #[derive(Debug, Default)]
 pub struct MapRows(Mutex<HashMap<u64, MapRow>>);
 
+/// A map and the row number in it, counted from 1.
 type MapRow = (Arc<MapRun>, u64);
 
 impl MapRows {
@@ -43,6 +44,7 @@ impl MapRows {
         self.lock().clear();
     }
 
+    /// Returns the id of the already submitted task that the map reuses for task `number`, if any.
     pub(super) fn adopted_task(&self, number: u64) -> Option<TaskId> {
         self.lock()
             .get(&number)
@@ -151,6 +153,7 @@ impl EndedTask {
                 .ok()
                 .and_then(|state| location.read(&state))
                 .unwrap_or_default();
+            // Index 0 is stdout, and 1 is stderr. The record may hold less than the task wrote.
             files.cut_streams =
                 [0, 1].map(|index| (streams[index].len() as u64) < location.written[index]);
             [files.stdout, files.stderr] = streams.map(StreamContents::Memory);
@@ -166,6 +169,7 @@ impl EndedTask {
             .filter(|_| !start.is_in_place)
             .filter_map(|file| {
                 let path = start.locate(&file.path);
+                // Recover the output's sandbox name from the destination that contains `path`.
                 let name = destinations.clone().find_map(|(name, location)| {
                     Some(
                         Path::new(name)

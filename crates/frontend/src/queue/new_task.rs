@@ -239,6 +239,7 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
             "a feature may have at most {TEXT_BYTES_MAX} bytes"
         )));
     }
+    // The settings, without the command line, may use at most half of a message body.
     if template.weight()
         - template
             .command

@@ -66,7 +66,7 @@ pub struct DownloadedFiles {
     pub unmatched: Vec<String>,
     pub stdout: StreamContents,
     pub stderr: StreamContents,
-    /// Whether stdout and stderr are truncated, which can happen if they were restored from a run
+    /// Whether `[stdout, stderr]` are truncated, which can happen if they were restored from a run
     /// record.
     pub cut_streams: [bool; 2],
     /// The download error, if any.

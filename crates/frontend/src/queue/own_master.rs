@@ -127,9 +127,9 @@ impl MasterSettings {
         let state_dir = self.kept.clone().unwrap_or_else(|| scratch.join("master"));
         let catalog = match (&self.catalog[..], &self.register) {
             ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
-            // If the user's keys do not allow running a master, `keys` comes from a certificate
-            // authority for this host only. Skip the catalog then, because it would reject these
-            // keys.
+            // `keys` differs from the configured directory if the user's keys do not allow running
+            // a master. The substitute keys are valid only on this host, so skip the catalog, which
+            // would reject them.
             _ if self
                 .keys
                 .as_deref()

@@ -55,6 +55,7 @@ impl RemoteMaster {
             .or_else(|| joined::catalog(Some(&keys)));
         let is_on_this_host = check_project(project).is_ok()
             && find_on_this_host(project).ok().flatten() == Some(address);
+        // A master on this host may use its own key directory, which then takes precedence.
         let keys = is_on_this_host
             .then(|| local_keys_of(project, Some(&keys)))
             .flatten()

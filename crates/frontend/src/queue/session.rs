@@ -4,6 +4,9 @@
 //! The application refers to a task by its *number* in the queue, and the master by its *id*. A
 //! task may have a *key*, by which a restarted application gets an earlier task's result instead of
 //! running it again.
+//!
+//! If the master's disk cannot hold all inputs, tasks wait in `UnsentTasks`. They are then
+//! submitted in *groups*, each after the previous group has finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
@@ -49,6 +52,7 @@ pub(super) struct QueueSession<'a> {
     master_use: MasterUse,
     /// The master's name for run records. Empty if the queue has its own master.
     master_name: String,
+    /// Whether the master has keyed tasks from before a restart for which nobody waits yet.
     has_dormant_tasks: bool,
     receiver: OutcomeReceiver,
     /// Signs the tasks' output directories, so that `muster wait` can deliver their results. Set

@@ -29,6 +29,7 @@ pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(),
             })?;
             let (file, kind) =
                 lookup.map_err(|error| CallError::invalid(format!("{site_path}: {error}")))?;
+            // An input without an explicit name gets the base name of its path at the site.
             if Path::new(&input.name) == path {
                 site_path
                     .path

@@ -120,6 +120,7 @@ pub struct OpenQueueTask {
     submitted_ms: u64,
     note: Option<String>,
     task: Option<TaskId>,
+    /// The tasks whose outputs this task gets as inputs.
     producers: Vec<TaskId>,
     has_inputs: bool,
 }
@@ -135,6 +136,7 @@ struct StateFields {
     watched: BTreeMap<u64, Vec<WatchedOutput>>,
     /// Live output that the application has not taken yet.
     live_output: Vec<WrittenPart>,
+    /// The ended tasks that the application has not taken yet.
     ready: VecDeque<EndedTask>,
     /// Open tasks whose outcomes go to a channel instead of `ready`.
     redirected: BTreeMap<u64, Sender<EndedTask>>,
@@ -149,9 +151,9 @@ struct StateFields {
     earlier_untaken: u64,
     /// The earlier tasks whose outcomes this queue waits for.
     earlier: BTreeMap<TaskId, LoggedSubmission>,
-    /// Earlier tasks with keys, for which the queue does not wait yet. If the application first
-    /// waits for results, these tasks move to `earlier`. If it first submits a keyed task, this map
-    /// is cleared.
+    /// Earlier tasks with keys, for which the queue does not wait yet. What the application does
+    /// next decides their fate. Waiting for results moves them to `earlier`. Submitting a keyed
+    /// task clears this map instead.
     dormant: BTreeMap<TaskId, LoggedSubmission>,
     /// The tasks whose results the application has taken, and whose keys are released on close.
     /// `None` if all keys are to be kept.
@@ -322,7 +324,8 @@ impl QueueState {
         Ok(())
     }
 
-    /// Takes over tasks that an earlier process has submitted, under new numbers.
+    /// Takes over tasks that an earlier process has submitted. Each entry has the task's new
+    /// number, its id, and its output destinations.
     pub fn adopt(&self, adopted: Vec<(u64, TaskId, Vec<OutputDestination>)>) {
         let mut state = self.lock();
         for (number, task, destinations) in adopted {
@@ -548,6 +551,7 @@ impl QueueState {
             state.watched.remove(&number);
             (number, state.tasks.remove(&number)?)
         } else {
+            // An earlier task's number equals its id.
             (task.0, state.earlier.remove(&task)?.into())
         };
         let record = QueueTaskRecord {

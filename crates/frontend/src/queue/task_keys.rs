@@ -76,7 +76,9 @@ impl TaskKeys {
     }
 }
 
-/// Returns the wire form of a task's key, if it has one.
+/// Returns the wire form of a task's key, if it has one. It consists of three digests: `name`
+/// covers the category and the key, `identity` covers what the task computes, and `options` covers
+/// the task's settings.
 pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     let template = &*task.template;
     let TaskBody { argv, outputs, .. } = &task.body;

@@ -63,6 +63,7 @@ pub async fn download(
             }
         }
     }
+    // Streams and archives go to `streams_dir`, where existing files need no protection.
     let temporary_places = Arc::new(ResultPlaces::default());
     if !temp_files.is_empty() {
         client

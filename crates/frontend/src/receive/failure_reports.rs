@@ -33,7 +33,7 @@ pub struct FailureReports {
 #[derive(Debug)]
 struct FailureGroup {
     cause: Cause,
-    /// See [`compared_lines`].
+    /// The normalised error output that all tasks of the group share; see `compared_lines`.
     compared_lines: String,
     tasks: TaskSet,
     /// A one-line description of the first task. `last_lines` is an excerpt of its output.
@@ -49,11 +49,13 @@ enum Cause {
     /// The task exceeded this limit of the batch job that ran its worker.
     Job(muster_proto::wire::JobEndCause),
     Exact(Failure),
+    /// The task exceeded this limit on this resource.
     Limit(Resource, u64),
     /// An output with this extension is missing.
     Output(String),
     /// An output could not be written to site storage, for this kind of reason.
     NotStored(Discriminant<muster_proto::wire::WriteFailure>),
+    /// Any failure of this variant, whatever its fields.
     Kind(Discriminant<Failure>),
 }
 

@@ -72,6 +72,7 @@ pub async fn watch_problems(
         if is_waiting()
             && let Ok(status) = client.status().await
         {
+            // `below` is the number of workers at a site.
             let workers: u64 = status.sites.iter().map(|site| site.below).sum();
             interval = if workers + status.links.len() as u64 > FAST_POLL_WORKERS_MAX {
                 2 * STATUS_INTERVAL

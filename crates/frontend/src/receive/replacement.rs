@@ -1,5 +1,9 @@
 //! Decides whether a downloaded result may overwrite an existing file. The user guide's page on
 //! files has the rules as a table.
+//!
+//! For example, a rerun may overwrite `out.txt` from an earlier run, but not if the user has edited
+//! the file since submitting. In this module, `source` is the recorded task that wrote the existing
+//! file, and `incoming` is the recorded task whose result has just arrived.
 
 use muster_proto::TaskId;
 
@@ -72,6 +76,7 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
                 Some((source, incoming)) if source.is_outdated_by(incoming) => {
                     Verdict::MoveAside(other_task)
                 }
+                // Both tasks succeeded, but records are missing, so the higher task id wins.
                 None if [provenance, result.provenance] == [FOREIGN_SUCCESS; 2]
                     && other_task < task =>
                 {
@@ -92,6 +97,7 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
     let is_from_same_directory = source
         .zip(incoming)
         .is_some_and(|(source, incoming)| source.directory == incoming.directory);
+    // The first rule that applies decides.
     match (result.provenance, source.zip(incoming)) {
         (Provenance::ForeignRetry, _) => Verdict::Keep(RenameReason::UnknownOrigin),
         (_, Some((source, incoming))) if is_later(source, incoming) => {

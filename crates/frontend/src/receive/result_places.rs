@@ -276,6 +276,7 @@ impl ResultPlaces {
             state.older_results = std::mem::take(&mut state.recent_results);
         }
         let mut origin = state.origins.get(&task).copied().unwrap_or_default();
+        // Protect changes made since the submit or the command's start, whichever is earlier.
         origin.submitted = origin.submitted.into_iter().chain(self.started_at).min();
         let (source, file_key) = (origin.recorded, key(name));
         let existing = match state
@@ -382,7 +383,7 @@ impl PlacementState {
             .submitted
             .is_some_and(|since| change_time(&stat) > since);
         // Fast path: an unchanged file is overwritten without reading it, unless a later run
-        // delivered it.
+        // delivered it. Each `?` in this block returns "safe to overwrite".
         if !is_changed && !origin.is_interrupted && origin.provenance == Provenance::Here {
             let incoming = origin.recorded?;
             self.deliveries_to(path, incoming.run)

@@ -1,5 +1,9 @@
 //! Parses a shell script just enough to find the quoting around each placeholder and the words that
 //! may name files.
+//!
+//! A *placeholder*, such as `{}`, is later replaced with a task's argument. Its *context* is the
+//! quoting around it, which decides how the argument must be escaped. For example, in `grep '{}'
+//! data.txt` the context is single quotes, and the word `data.txt` may name a file.
 
 /// A parsed script.
 #[derive(Clone, Debug, Default)]
@@ -93,7 +97,7 @@ enum Construct {
     Plain(Option<char>),
     /// A command substitution that ends at this character.
     Substitution(char),
-    /// The inner parentheses of `(( ))`.
+    /// The inner parentheses of the arithmetic command `(( ))`.
     Condition,
     Double,
     Single,
@@ -206,11 +210,13 @@ impl Parser<'_> {
         self.open_cases.last() == Some(&self.construct_stack.len())
     }
 
+    /// Enters a construct whose opening delimiter is `length` characters long.
     fn push(&mut self, open: Construct, length: usize) {
         self.construct_stack.push(open);
         self.position += length;
     }
 
+    /// Leaves the innermost construct, and skips its closing character.
     fn pop(&mut self) {
         if self.construct_stack.len() > 1
             && let Some(Construct::Substitution(_)) = self.construct_stack.pop()
@@ -309,6 +315,7 @@ impl Parser<'_> {
         self.word.is_computed = true;
         let (end, length) = match (self.peek(0), self.peek(1), self.peek(2)) {
             (Some('`'), _, _) => ('`', 1),
+            // `$((` opens two parentheses and is three characters long.
             (_, Some('('), Some('(')) => return self.push(Construct::Arithmetic(2), 3),
             (_, Some('('), _) => (')', 2),
             _ => return self.add(WordPart::Quoted('$')),
@@ -372,6 +379,7 @@ impl Parser<'_> {
         } else {
             Context::Double
         };
+        // The current line, or `None` once a substitution shows that it is not the delimiter.
         let mut line = Some(String::new());
         while let Some(token) = self.tokens.get(self.position) {
             let depth = self.construct_stack.len();

@@ -1,8 +1,9 @@
 //! Inserts arguments into shell scripts so that each argument stays one word, whatever it contains.
 //!
-//! Plain arguments are inserted literally. Any other argument is assigned to a variable, which the
-//! script uses in quotes. No part of an argument is therefore executed as shell code, even if
-//! Muster misjudges the quotes around a placeholder.
+//! A *plain* argument, which has no special characters, is inserted literally. Any other argument
+//! is assigned to a variable. For example, `cat {}` with the argument `a b` becomes `muster_1='a
+//! b'; cat "${muster_1}"`. No part of an argument is therefore executed as shell code, even if
+//! Muster misjudges the quotes around the placeholder `{}`.
 //!
 //! The generated text must stay stable, because it is stored in job logs and hashed into task
 //! digests.
@@ -47,6 +48,7 @@ impl Variables {
                 words.collect::<Vec<_>>().join(" ")
             }
             Context::Double => self.assign(&values.join(" ")),
+            // Close the single quotes, insert the variable in double quotes, and reopen them.
             Context::Single => format!("'\"{}\"'", self.assign(&values.join(" "))),
             Context::Escaped => format!("'\"{}\"$'", self.assign(&values.join(" "))),
             Context::Arithmetic | Context::Literal => values.join(" "),
@@ -56,6 +58,7 @@ impl Variables {
         }
     }
 
+    /// Stores `value` in a new variable, and returns the shell text that expands the variable.
     fn assign(&mut self, value: &str) -> String {
         self.values.push(value.to_owned());
         match self.dialect {
@@ -105,6 +108,7 @@ pub(super) fn check_value(value: &str, context: Context) -> Result<(), InvalidAr
 /// Whether a shell reads the text as one literal word, both inside and outside quotes.
 fn is_plain(value: &str) -> bool {
     let is_plain = |character: char| {
+        // The excluded range is Unicode's private use area.
         character.is_alphanumeric() && !('\u{e000}'..='\u{f8ff}').contains(&character)
             || "_-./:@%+".contains(character)
     };

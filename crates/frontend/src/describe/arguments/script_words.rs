@@ -60,6 +60,7 @@ pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Ve
             continue;
         };
         for (position, value) in values.get(index).into_iter().flatten().enumerate() {
+            // Several values become separate words outside quotes, and one word inside quotes.
             match script.contexts[index] {
                 _ if position == 0 => {}
                 Context::Plain => fields.push(std::mem::take(&mut current_field)),
@@ -85,6 +86,7 @@ fn to_command_word(parts: &[WordPart], word: &Word) -> CommandWord {
     let mut pattern = String::new();
     for part in parts {
         match *part {
+            // Escape a quoted wildcard, so that it matches only itself.
             WordPart::Quoted(character) if is_wildcard(character) => {
                 pattern += &os_text::encode_except(&[character as u8], is_wildcard);
             }

@@ -79,6 +79,7 @@ fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<us
                 .chars()
                 .all(|letter| letter.is_alphanumeric() || letter == '-')
         });
+        // The first `-` is already stripped, so `"-"` means `--` and `"-rcfile"` means `--rcfile`.
         index += match letters {
             None => return has_script.then_some(index),
             Some("" | "-") => {

@@ -1,7 +1,11 @@
 //! Argument lists, and the combinations of them that become tasks.
 //!
-//! A `Column` is one list, such as the values after `:::`. A `Group` zips columns together.
-//! `ArgumentSources` is the Cartesian product of the groups, and yields one `Row` per task.
+//! A `Column` is one list, such as the values after `:::`. A `Group`, also called a *source*, zips
+//! columns together. `ArgumentSources` is the Cartesian product of the groups, and yields one `Row`
+//! per task. For example, `::: a b ::: 1 2` yields `a 1`, `a 2`, `b 1` and `b 2`.
+//!
+//! A task's *number* counts from 1 and never changes. Its *position* counts from 0 and changes when
+//! tasks are selected or shuffled.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::RandomState;
@@ -427,6 +431,7 @@ impl ArgumentSources {
         let combinations =
             index * count..(index + 1).saturating_mul(count).min(self.combinations());
         let mut values = Vec::new();
+        // A combination's index is a mixed-radix number with one digit for each group.
         for mut remainder in combinations.rev() {
             for group in self.groups.iter().rev() {
                 let row = remainder % group.len();
@@ -454,7 +459,8 @@ impl ArgumentSources {
         self.columns().nth(index).and_then(Column::name)
     }
 
-    /// Returns the index of the column with this name.
+    /// Returns the index of the column with this name. Tries the exact column names first, then
+    /// `derived_names`, and then the column names without regard to case.
     pub(super) fn find(&self, name: &str) -> Option<usize> {
         let is_exact = |column: &Column| column.name() == Some(name);
         let matches_ignoring_case = |column: &Column| {
@@ -481,6 +487,7 @@ impl ArgumentSources {
         let names = self.columns().filter_map(Column::name);
         let close_matches = names.filter_map(|candidate| {
             let distance = strsim::osa_distance(&candidate.to_lowercase(), &name);
+            // Allow at most two edits, and at most one edit for every three characters.
             (distance <= 2 && distance * 3 <= name.chars().count()).then_some((distance, candidate))
         });
         close_matches.min().map(|(_, candidate)| candidate)

@@ -317,6 +317,7 @@ fn shell_line_is_split_into_words_as_in_bash() {
             line.own_words(&sources.row(0).unwrap()),
         ]
         .concat();
+        // In the expected text, `|` separates words and a trailing `?` marks a glob.
         let render = |word: &CommandWord| {
             format!("{}{}", word.text, word.pattern.as_ref().map_or("", |_| "?"))
         };

@@ -18,6 +18,7 @@ pub struct DeclaredOutputs {
     patterns: HashMap<String, Vec<String>>,
     /// All ancestor directories of the outputs.
     directories: HashSet<String>,
+    /// Whether an output has a wildcard in its directory, as in `run*/log.txt`.
     has_pattern_directory: bool,
 }
 

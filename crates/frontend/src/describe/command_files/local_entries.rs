@@ -25,6 +25,7 @@ pub struct LocalEntries {
     /// The current directory, or `None` if no files are uploaded.
     current_dir: Option<PathBuf>,
     missing: MissingNames,
+    /// For each measured directory, whether it is within the upload limits.
     small_directories: Mutex<BTreeMap<PathBuf, bool>>,
 }
 

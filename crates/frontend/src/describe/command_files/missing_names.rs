@@ -9,6 +9,7 @@ use std::fs::{self, Metadata};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// The failed look-ups and the cached listing of each directory, by the directory's path.
 #[derive(Debug, Default)]
 pub(super) struct MissingNames(Mutex<HashMap<PathBuf, Directory>>);
 
@@ -49,6 +50,7 @@ impl MissingNames {
         }
         let directory = directories.entry(parent.to_owned()).or_default();
         directory.misses += 1;
+        // If the directory was too large to list, retry with a higher limit when the misses double.
         if directory.names.is_none()
             && directory.misses >= MISSES_BEFORE_LISTING
             && directory.misses.is_power_of_two()

@@ -12,8 +12,9 @@ use crate::describe::sandbox_name::SandboxName;
 
 /// Returns `row` with its file arguments replaced by sandbox paths, and the files to upload.
 ///
-/// A file from outside the current directory gets its base name. If that name is taken, the command
-/// gets the file's path relative to the current directory.
+/// A file from outside the current directory gets its base name: `../data/a.txt` becomes `a.txt`.
+/// If another argument has taken that name, the command gets the file's path relative to the
+/// current directory.
 pub(super) fn name_arguments(
     row: &Row,
     entries: &LocalEntries,
@@ -44,6 +45,7 @@ pub(super) fn name_arguments(
         let is_name_free = used_names
             .get(&sandbox_name.name)
             .is_none_or(|other| *other == value);
+        // A file that was given by a relative path stays available at that path too.
         let mut names: Vec<RelPath> = relative_path
             .clone()
             .filter(|_| !value.starts_with('/'))

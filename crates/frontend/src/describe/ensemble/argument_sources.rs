@@ -122,6 +122,7 @@ fn takes_standard_input(spec: &EnsembleSpec, command: &[String]) -> Result<bool,
         return Ok(false);
     };
     let kind = FileType::from_raw_mode(stat.st_mode);
+    // Reject an unread file on standard input (`< file`), because it would be ignored.
     if kind == FileType::RegularFile && stat.st_size > 0 && rustix::fs::tell(&stdin) == Ok(0) {
         return Err(InvalidArguments::UnusedInput);
     }

@@ -44,6 +44,8 @@ impl ParsedCommand {
             if let Some(map) = &spec.map {
                 return map.is_line;
             }
+            // A single argument runs in a shell in three cases: the user chose a shell; it looks
+            // like shell code and names no file; or it is `{}` and the task arguments are commands.
             !shell.is_default()
                 || is_shell_line(line) && !entries.contains(line)
                 || *line == "{}" && has_command_lines(sources)

@@ -54,6 +54,7 @@ impl Ensemble {
             path.strip_prefix(directory.trim_start_matches("./").trim_end_matches('/'))?
                 .strip_prefix('/')
         });
+        // Match whole paths only: `out` must not match the target `out.txt`.
         targets.any(|target| {
             [path]
                 .into_iter()

@@ -21,7 +21,8 @@ impl Ensemble {
             .unwrap_or_default()
     }
 
-    /// Returns the destinations for `row`. Fails if all tasks would write to the same path.
+    /// Returns the destinations for `row`, the arguments of one task. Fails if all tasks would
+    /// write to the same path.
     pub(super) fn destinations_of(&self, row: &Row) -> Result<Vec<SiteDestination>, EnsembleError> {
         if self.destinations.is_empty() {
             return Ok(Vec::new());
@@ -29,6 +30,8 @@ impl Ensemble {
         let has_several_tasks = self.sources.row_of(2).is_some();
         for [name, destination] in self.destinations.iter().filter(|_| has_several_tasks) {
             let value = destination.fill(row);
+            // The path differs per task if the destination has a placeholder. It also differs if
+            // the destination is a directory and the output name, which is appended, has one.
             if !(destination.has_placeholders() || value.ends_with('/') && name.has_placeholders())
             {
                 let reason =

@@ -87,7 +87,8 @@ pub(super) struct DirectInputs {
     /// Hashes of the paths that earlier tasks have named.
     seen: HashSet<u64>,
     hasher: RandomState,
-    /// The number and size of each copy that a worker may not have taken yet, oldest first.
+    /// The `(number, bytes on disk)` of each copy that a worker may not have taken yet, oldest
+    /// first. The number identifies the copy's file in `dir`.
     waiting: VecDeque<(u64, u64)>,
     waiting_bytes: u64,
     waiting_bytes_max: u64,
@@ -154,6 +155,8 @@ impl DirectInputs {
         Some(input)
     }
 
+    /// Returns whether another copy fits within `waiting_bytes_max`. If necessary, first stops
+    /// counting the oldest copies that workers have taken.
     fn has_space_for(&mut self, bytes: u64) -> bool {
         while self.waiting_bytes + disk_bytes(bytes) > self.waiting_bytes_max {
             let is_taken = |copy: &&(u64, u64)| !DirectInput::path(&self.dir, copy.0).exists();

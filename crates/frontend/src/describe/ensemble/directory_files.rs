@@ -173,6 +173,7 @@ impl DirectoryFiles {
         let (mut is_separate, mut name_bytes) = (vec![false; files.len()], 0);
         for (index, file) in large.into_iter().take(LISTED_FILES_MAX) {
             name_bytes += file.name.len();
+            // The total length of the names that a task lists is limited too.
             is_separate[index] = name_bytes <= LISTED_BYTES_MAX;
         }
         let (mut separate, mut archived) = (Vec::new(), Vec::new());
@@ -212,6 +213,7 @@ fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
     let mean_files = (entries.len() / ARCHIVES_MEAN_MAX)
         .next_power_of_two()
         .max(ARCHIVE_FILES_MEAN);
+    // An archive ends after each name whose hash is a multiple of `mean_files`.
     let is_boundary = |entry: &ArchiveEntry| {
         let [first, second, third, ..] = *blake3::hash(entry.name()).as_bytes();
         let hash = u32::from_le_bytes([first, second, third, 0]) as usize;

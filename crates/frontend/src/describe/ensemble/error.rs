@@ -1,4 +1,5 @@
-//! Errors from expanding a command line into an ensemble of tasks.
+//! Errors from expanding a command line into an *ensemble*, the set of tasks that it describes. A
+//! *predecessor* is an earlier task on which the new tasks depend.
 
 use std::path::{Path, PathBuf};
 

@@ -68,6 +68,7 @@ impl GeneratedFiles {
             hasher.update(&chunk[..count]);
             copy.write_all(&chunk[..count])?;
         }
+        // Read the same range again, to detect a writer that overwrites or truncates the file.
         let mut recheck_hasher = blake3::Hasher::new();
         recheck_hasher.update_reader(File::open(path)?.take(bytes))?;
         if recheck_hasher.finalize() == hasher.finalize() && contents.limit() == 0 {

@@ -29,7 +29,7 @@ impl Ensemble {
     }
 
     /// Adds the output directory `dir` to the tasks' settings, so that the master stores it. `dir`
-    /// is relative to the working directory `base`.
+    /// is relative to the working directory `base`. `signer` authenticates the path.
     pub fn keep_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
         if dir.has_placeholders() {
             self.per_task_output_dirs = Some((dir.clone(), base, signer));
@@ -81,6 +81,7 @@ impl Ensemble {
 #[derive(Debug)]
 pub struct TaskDigests<'a> {
     template: &'a Template,
+    /// The hash state after the template's fields. Each task's digest continues from a copy.
     shared: blake3::Hasher,
 }
 

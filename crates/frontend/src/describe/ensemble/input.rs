@@ -1,5 +1,8 @@
 //! Resolves the input options `--input`, `--unpack`, `--software`, `--url` and `--piece`, and adds
 //! their files to a task's sandbox, the directory in which it runs.
+//!
+//! An option's value is `PATH` or `PATH=NAME`. Paths may contain `=`, so a value can have several
+//! readings, called *splits*. Placeholders are filled from a *row*, the arguments of one task.
 
 use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::normalize;
@@ -172,7 +175,8 @@ impl InputOption {
                 .filter(|_| split.kind == InputOptionKind::Path);
             (matches.is_some() || local_path(&text).exists()).then_some((split, text, matches))
         });
-        // A URL or a file at a site does not exist locally, so split at the last `=`.
+        // A URL or a file at a site does not exist locally. Use the split at the last `=`, which
+        // has index 1, or the only split if the value has no `=`.
         let fallback_split = &self.splits[self.splits.len().min(2) - 1];
         let (split, source, matches) =
             local_match.unwrap_or_else(|| (fallback_split, fallback_split.path.fill(row), None));

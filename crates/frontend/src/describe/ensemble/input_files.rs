@@ -59,6 +59,7 @@ pub(super) struct PackedDirectory {
 
 #[derive(Debug)]
 struct HashedFile {
+    /// The file's metadata when it was hashed. A different stamp means that the file changed.
     stamp: Stamp,
     file: FileRef,
 }

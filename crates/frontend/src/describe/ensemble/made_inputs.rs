@@ -145,6 +145,7 @@ impl Ensemble {
         predecessor_files: &[Dependency],
         input_files: &mut InputFiles,
     ) -> Result<Vec<InputFile>, EnsembleError> {
+        // Task numbers start at 1, so 0 selects only the dependencies that all tasks share.
         let outputs: Vec<Dependency> = self
             .dependencies_of(0)
             .filter(|dependency| dependency.output().is_some())

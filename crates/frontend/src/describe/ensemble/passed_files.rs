@@ -174,6 +174,7 @@ impl Ensemble {
             else {
                 continue;
             };
+            // Direct predecessors have their own indexes, and in-place tasks write local files.
             let is_passed = !direct_predecessors.contains(task)
                 && !self.skipped_predecessors.contains(task)
                 && !recorded_task.run.start.is_in_place;
@@ -279,6 +280,7 @@ impl Ensemble {
         }
     }
 
+    /// Returns a dependency on each output in `indexes` that one of the command's `words` names.
     fn match_words(
         &self,
         indexes: &[&OutputIndex],
@@ -307,6 +309,8 @@ impl Ensemble {
                 }
             }
         }
+        // Skip a path that the task already gets from `--input-from` or inside a passed directory.
+        // Task number 0 selects the dependencies that all tasks share.
         let explicit_inputs = self.dependencies_of(0);
         let explicit_inputs = BTreeSet::from_iter(
             explicit_inputs.filter_map(|dependency| Some(dependency.input_name()?.to_string())),
@@ -356,6 +360,8 @@ impl Ensemble {
             return None;
         }
         let is_certain = tasks.len() == 1 && matching.all(|other| other.1 == tasks);
+        // Do not guess if several predecessors could write the file, if `path` is itself a pattern,
+        // or if the new tasks declare `path` as their own output.
         if !is_certain || is_pattern(path) || self.declared_outputs().covers(path) {
             self.file_finder.warn(format!(
                 "{} is not taken from {}, which declares only a pattern for it: name the file in \
@@ -376,7 +382,7 @@ impl Ensemble {
 }
 
 impl PassedFiles {
-    /// Returns whether a recorded run has delivered the file at this relative path.
+    /// Returns whether a recorded run has downloaded the file at this relative path.
     pub(super) fn is_earlier_result(&self, path: &str) -> bool {
         !self
             .earlier_deliveries

@@ -164,9 +164,11 @@ impl Ensemble {
             .own(&self.command_pattern, row, sandbox_row, &declarations)
     }
 
+    /// Returns the inputs that all tasks share.
     pub(super) fn shared_plan(&self) -> Vec<PlannedInput> {
         let options = self.inputs.iter().filter(|input| !input.has_placeholders());
         let options = options.flat_map(|input| input.plan(&Row::empty(), &Row::empty()));
+        // Task numbers start at 1, so 0 selects only the dependencies that all tasks share.
         let predecessor_inputs = self.dependencies_of(0).filter_map(|dependency| {
             let (name, source) = (
                 dependency.input_name()?.to_string(),
@@ -181,6 +183,7 @@ impl Ensemble {
             .collect()
     }
 
+    /// Returns the inputs that are specific to the task for `row`.
     pub(super) fn row_plan(&self, row: &Row) -> Vec<PlannedInput> {
         let Ok((sandbox_row, mut named_files)) = name_arguments(row, self.file_finder.entries())
         else {

@@ -1,8 +1,11 @@
 //! Keeps a task's *saved files* together: the checkpoint and partial outputs that it returned when
 //! it failed or was cancelled.
 //!
-//! A retry gets all of them or none, because a checkpoint that does not match the outputs gives a
-//! wrong result.
+//! A retry gets all of the saved files or none, because a checkpoint that does not match the
+//! outputs gives a wrong result.
+//!
+//! A `Delivery` records the download of one file. Its `together` field lists the path and digest of
+//! each saved file of the same task.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -57,6 +60,7 @@ impl Ensemble {
             else {
                 continue;
             };
+            // A file that has changed since its download no longer counts as a saved file.
             if !is_intact(input_files, &path, saved.digest) {
                 continue;
             }
@@ -91,6 +95,7 @@ impl Ensemble {
     }
 }
 
+/// Returns whether the file at `path` still has the recorded `digest`.
 fn is_intact(input_files: &mut InputFiles, path: &Path, digest: u64) -> bool {
     input_files
         .add_file(path)
@@ -99,6 +104,7 @@ fn is_intact(input_files: &mut InputFiles, path: &Path, digest: u64) -> bool {
 
 /// Returns the sandbox name and local path of each saved file, given that `path` is called `name`
 /// in the sandbox.
+/// Directories, which have the digest 0, are skipped.
 fn sandbox_names_of<'a>(
     saved: &'a Delivery,
     name: &RelPath,

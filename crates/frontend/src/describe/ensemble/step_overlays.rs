@@ -30,8 +30,10 @@ use crate::{Client, FileError, TaskRange};
 pub(super) struct StepGraph {
     tasks: BTreeMap<TaskId, StepTask>,
     summary: EarlierSteps,
+    /// Whether any task has *pending* outputs, which have not been downloaded yet.
     has_pending_outputs: bool,
     has_pending_directory: bool,
+    /// Whether the master's release supports overlays.
     supports_overlays: bool,
 }
 
@@ -112,6 +114,8 @@ impl StepTask {
             .dependencies
             .iter()
             .filter_map(|dependency| dependency.of_task(recorded_task.number));
+        // The outputs are local if the task runs in place, or if it succeeded and its files were
+        // downloaded below `current_dir`.
         let is_local = start.is_in_place
             || recorded_task
                 .run
@@ -154,12 +158,16 @@ impl StepTask {
             name.to_owned()
         };
         let path = join(&self.output_dir, &fixed_part);
+        // Either the output lies inside `directory`, or it starts above `directory` and may include
+        // subdirectories.
         let may_descend =
             !is_pattern(name) || name.contains("**") || name.contains('/') || name.ends_with('*');
         strip_directory(&path, directory).is_some()
             || may_descend && strip_directory(directory, &path).is_some()
     }
 
+    /// Returns the overlay that copies this task's outputs over `directory`. `number` makes the
+    /// name of the staging directory unique.
     fn overlay(&self, directory: &str, number: usize) -> Option<DependencyKind> {
         let path = |text: &str| RelPath::new(if text.is_empty() { HERE } else { text }).ok();
         let (output, target) = strip_directory(directory, &self.output_dir)

@@ -26,12 +26,13 @@ pub struct TaskIdentities {
     /// The identities computed so far, in task order. Duplicate tasks are distinguished by their
     /// order.
     identities: Vec<u64>,
+    /// How many tasks so far have had each digest.
     duplicate_counts: HashMap<u64, u32>,
 }
 
 impl TaskIdentities {
-    /// The first this many tasks keep their identity if the user reorders the arguments. The
-    /// identity of a later task includes its number.
+    /// The highest task number whose identity survives a reordering of the arguments. The identity
+    /// of a later task includes its number.
     pub const MOVABLE_MAX: u64 = 1_000_000;
 
     /// Prepares to compute identities. `spec.filled_texts` holds the output directory, followed by
@@ -47,6 +48,7 @@ impl TaskIdentities {
             .iter()
             .flat_map(|map| &map.renamed_outputs)
             .map(|(_, path)| path);
+        // Skip the first text, the output directory, if it is unused or Muster generated its name.
         let result_paths = spec
             .filled_texts
             .iter()

@@ -3,6 +3,8 @@
 //!
 //! This covers uploaded files, and also files that are used *in place* (without a copy). A file is
 //! used in place if its path is absolute, or if the task runs in the user's directory.
+//!
+//! Throughout this file, a `position` or `row` of `None` selects the files that all tasks share.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
@@ -136,6 +138,7 @@ impl TaskVersions {
             .into_iter()
             .chain(after_cd)
         {
+            // A missing path has no fingerprint, so record only its name.
             if !local_path(&word).exists() {
                 set.named.push(self.start.recorded_text(&word));
             } else if !self.encloses_work_dirs(&word) {
@@ -267,6 +270,7 @@ impl TaskVersions {
 
     fn read_directory(&mut self, input: &InputState, excluded: &ExcludedPaths) -> u64 {
         let path = self.start.locate(&input.path);
+        // Limit the scan of a directory that the command mentions but no `--input` declares.
         let is_only_named = input.is_in_place && !input.is_declared;
         let scan = fingerprint::files_below(
             &path,

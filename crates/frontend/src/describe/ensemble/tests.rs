@@ -31,6 +31,7 @@ fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
     Ensemble::new(&spec)
 }
 
+/// Returns each input's name and whether it is executable.
 fn inputs(task: &TaskBody) -> Vec<(&str, bool)> {
     let inputs = task.inputs.iter();
     inputs

@@ -61,6 +61,7 @@ pub fn describe_unknown(excluded: &[String], known: &BTreeSet<String>) -> Option
         count => format!(" (nor {count} more of the names)"),
     };
     let candidates = known.iter().filter(|host| !excluded.contains(host));
+    // Suggest a host within two edits, allowing at most one edit for every three characters.
     let nearest = candidates
         .map(|host| host.split('.').next().unwrap_or(host))
         .map(|host| {

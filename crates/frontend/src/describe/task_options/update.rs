@@ -19,9 +19,12 @@ pub fn parse_update(settings: &[(String, OptionValue)]) -> Result<UpdateTasks, S
     for (name, value) in settings {
         let name = name.replace('_', "-");
         if let ("hold" | "release", OptionValue::Flag(is_set)) = (name.as_str(), value) {
+            // `hold=true` and `release=false` hold the tasks. The opposite values release them.
             hold = Some((name == "hold") == *is_set);
             continue;
         }
+        // For `none`, leave the option at its default. `cores` cannot be removed, so its value is
+        // always parsed, which rejects `none`.
         if name == "cores" || !matches!(value, OptionValue::Text(text) if text == "none") {
             options
                 .set(&name, value)

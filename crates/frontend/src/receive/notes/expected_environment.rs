@@ -14,9 +14,10 @@ use super::{Syntax, printable};
 pub struct ExpectedEnvironment([String; 3]);
 
 impl ExpectedEnvironment {
-    /// Captures this process's active environments. Omits the environments that the user has
-    /// already provided for: all of them with an explicit `PATH`, `--software` or `--in-place`, and
-    /// otherwise any that `command` mentions.
+    /// Captures this process's active environments.
+    ///
+    /// Captures nothing if the user has set `PATH`, `--software` or `--in-place`, because these
+    /// supply an environment. Also omits an environment that `command` mentions.
     pub fn of(template: &Template, has_software: bool, command: &[String]) -> ExpectedEnvironment {
         if has_software
             || template.in_place.is_some()

@@ -85,6 +85,7 @@ pub(super) fn advice(name: &str) -> String {
         .iter()
         .flat_map(|dir| listings.starting_with(dir));
     let distance = |path: &str| strsim::osa_distance(base, path.rsplit('/').next().unwrap_or(path));
+    // Allow one typing error, or two in a name of six or more characters.
     let close_matches =
         paths.filter(|path| distance(path) <= (base.len() / 3).clamp(1, 2) && is_program(path));
     let Some(nearest) = close_matches.min_by_key(|path| distance(path)) else {

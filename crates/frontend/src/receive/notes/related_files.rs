@@ -54,6 +54,7 @@ impl RelatedFiles {
             let is_program = stat
                 .as_ref()
                 .is_some_and(|metadata| metadata.permissions().mode() & 0o111 != 0);
+            // Also search without the file's extension, to find `a.bai` for `a.bam`.
             let stem = word
                 .rsplit_once('.')
                 .filter(|(_, extension)| stat.is_some() && !extension.contains('/'));
@@ -67,6 +68,8 @@ impl RelatedFiles {
                 let suffix = path.rsplit('.').next().unwrap_or_default();
                 let (is_index, adds_extension) =
                     (INDEX_EXTENSIONS.contains(&suffix), prefix == word);
+                // A likely companion has an index extension, or extends the name of a shared input
+                // file, as `ref.fa.x` extends `ref.fa`.
                 let is_likely = is_index || adds_extension && stat.is_some() && is_shared;
                 let is_wanted = is_likely || adds_extension && stat.is_none() && is_prefix(word);
                 let is_irrelevant =

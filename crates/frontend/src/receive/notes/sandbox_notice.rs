@@ -93,6 +93,7 @@ impl SandboxNotice<'_> {
                 Ok(metadata) if metadata.is_dir() => {
                     let (directory, len_before) = (format!("{path}/"), unsent.len());
                     let should_descend = inputs.overlaps(&path) || outputs.may_be_below(&path);
+                    // If the directory has only unsent entries, list it instead of its contents.
                     if should_descend
                         && (self.find_unsent(reader, &directory, unsent)
                             || unsent.len() == len_before)
@@ -117,6 +118,7 @@ impl SandboxNotice<'_> {
         for path in reader.list("") {
             let len_before = notable_entries.len();
             let (count, size) = reader.measure(&path, &mut notable_entries);
+            // Mention the entry if it is large even without the private parts already listed.
             if size
                 - notable_entries[len_before..]
                     .iter()

@@ -20,6 +20,7 @@ pub(super) struct UnsentFiles {
 }
 
 impl UnsentFiles {
+    /// Searches a task's error messages for local files and directories that it did not get.
     pub(super) fn add(&mut self, run_result: &RunResult, stderr: &str, task: &dyn TaskFacts) {
         let Some(directory) = task.directory().filter(|_| !stderr.is_empty()) else {
             return;
@@ -44,6 +45,7 @@ impl UnsentFiles {
                 listings,
             ));
         }
+        // If no local file was found, look for local parent directories of the missing paths.
         let parents = absent_paths
             .iter()
             .filter_map(|path| Some(path.rsplit_once('/')?.0));

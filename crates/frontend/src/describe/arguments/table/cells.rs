@@ -37,7 +37,8 @@ impl ValueKind {
     }
 }
 
-/// Returns the lowest kind among a column's values, ignoring missing values.
+/// Returns the kind of a column: the minimum `ValueKind` of its values, ignoring missing values.
+/// For example, a column with both words and numbers has the kind `Word`.
 pub(super) fn column_kind(rows: &[Record], column: usize) -> ValueKind {
     let kinds = rows.iter().map(|row| ValueKind::of(row.text(column)));
     let lowest_kind = kinds.filter(|kind| *kind != ValueKind::Missing).min();
@@ -157,6 +158,8 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
     }
     let (first, rows_below) = layout.rows.split_first()?;
     let numeric = numeric_columns(rows_below);
+    // A unit is `-` or bracketed, as in `[kg]`. Above a numeric column, other text such as `kg`
+    // also counts, unless all columns are numeric.
     let is_unit = |column: usize| {
         let text = first.text(column);
         let is_marked = text == "-" || text.starts_with(['[', '(']);
@@ -186,6 +189,7 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
                 .as_str(),
         )
     };
+    // Accept a total that is within 0.1% of the sum of the values above it.
     let is_sum = |column: &usize| {
         let sum: f64 = rows_above
             .iter()

@@ -88,6 +88,8 @@ fn choose(
     let mut candidates = candidates.into_iter();
     let best = candidates.next()?;
     let mut runner_up = candidates.find(|layout| layout.width > 1 && layout.rank() == best.rank());
+    // The best layout fits poorly, so try whitespace as the separator. That layout must have a name
+    // that the command uses, or several columns and rows of equal width.
     if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
         let blanks = read_blanks()
             .filter(|layout| layout.has_used_name || layout.rank() == (false, true, true));
@@ -246,6 +248,8 @@ impl HeaderVotes {
             if cell_kind == ValueKind::Missing || column <= ValueKind::Word {
                 continue;
             }
+            // Kinds are ordered from name-like to data-like: `Word`, `Code`, `Path`, `Number`. A
+            // cell that is more name-like than the values below it suggests a header.
             votes.for_header += usize::from(cell_kind < column);
             votes.for_data += usize::from(cell_kind == column && cell_kind > ValueKind::Code);
             votes.has_value |= cell_kind == ValueKind::Number;
@@ -281,9 +285,10 @@ fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
     (row.fields.iter()).any(|field| names.contains(&field.text.to_lowercase()))
 }
 
-/// Counts the title rows at the top of the table. Mostly empty rows are titles if a clear header
-/// follows them. Otherwise, the only titles are comments whose field count differs from the
-/// table's.
+/// Counts the title rows at the top of the table.
+///
+/// Comments and mostly empty rows are titles if a clear header follows them. Without a clear
+/// header, a row is a title only if it is a comment and its width differs from the last row's.
 fn count_titles(rows: &[Record]) -> usize {
     let width = rows.last().map_or(0, |row| row.fields.len());
     let is_comment = |row: &&Record| row.is_comment() && row.fields.len() != width;

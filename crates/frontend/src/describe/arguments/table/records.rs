@@ -141,6 +141,7 @@ impl<'a> Reader<'a> {
     fn read_quoted(&mut self) -> Option<Option<String>> {
         let indent = self.rest.len() - self.rest.trim_start_matches(' ').len();
         let after_quote = self.rest[indent..].strip_prefix('"');
+        // If the leading spaces contain a separator, the quote belongs to a later field.
         let Some(mut unread) =
             after_quote.filter(|_| self.separator.find(&self.rest[..indent]).is_none())
         else {
@@ -150,6 +151,7 @@ impl<'a> Reader<'a> {
         loop {
             let (part, after) = unread.split_once('"')?;
             text.push_str(part);
+            // A doubled quote is a literal quote. Any other quote ends the string.
             unread = after.strip_prefix('"').unwrap_or(after);
             if unread.len() == after.len() {
                 break;

@@ -295,6 +295,7 @@ fn parse_option(option: &str) -> TableOptions {
         ("--header", line) => options.header = HeaderPlace::Line(line.parse().unwrap()),
         ("--colsep", "' '") => options.separator = ColumnSeparator::parse(" ").ok(),
         _ => {
+            // The bare `--colsep` case also needs `--header 2` to skip its first line.
             options.separator = ColumnSeparator::parse(";").ok();
             options.header = HeaderPlace::Line(2);
         }
