@@ -1,5 +1,8 @@
 //! Configures how a worker stops tasks from reading Muster's keys and state directories (guarantee
 //! P8), using a mount namespace or Landlock.
+//!
+//! Also keeps a per-user registry of keys and state in non-default locations, so that every worker
+//! of the user can hide those paths too.
 
 use std::fs;
 use std::os::unix::fs::symlink;

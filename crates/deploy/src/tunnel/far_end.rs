@@ -29,6 +29,7 @@ use crate::remote_site::protocol::{self, Hello};
 /// The local end's last handshake message, after which multiplexing begins.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Start {
+    /// Whether the remote end should restart the site's stopped services.
     pub repairs_site: bool,
 }
 
@@ -89,6 +90,8 @@ pub fn hold_port_forward(port: u16) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Sends `Hello` and waits for `Start`. The local end uses a relay's `probe_port` to test whether
+/// sshd allows forwarding. A site's tunnel passes 0.
 fn handshake(probe_port: u16) -> io::Result<(Pipes, Start)> {
     let mut input = File::from(rustix::stdio::stdin().try_clone_to_owned()?);
     let mut output = File::from(rustix::stdio::stdout().try_clone_to_owned()?);

@@ -175,6 +175,8 @@ impl Keeper<'_> {
             Err(error) if !was_open => error.to_string(),
             Ok(()) | Err(_) => escape_control(reason.trim()),
         });
+        // An unexplained failure may have been a rejected login, so it counts as one failed login.
+        // A definite rejection uses up all attempts.
         match failure {
             SshFailure::Unknown if !was_open && !self.state.is_forbidden => {
                 self.state.failed_logins += 1
@@ -211,6 +213,8 @@ impl Keeper<'_> {
         result
     }
 
+    /// Performs the handshake with the remote end, and then forwards connections until the ssh
+    /// session ends.
     async fn serve(
         &mut self,
         child: &mut Child,

@@ -38,7 +38,9 @@ pub struct KnownDaemons {
     pub replicas: Vec<String>,
     /// The addresses in the invitation token, while the user is joining.
     pub invitation: Vec<String>,
+    /// Addresses from command-line options, or saved by `muster join`.
     given: Vec<String>,
+    /// The masters on this host, by project name.
     local_masters: BTreeMap<String, SocketAddr>,
     local_replica: Option<SocketAddr>,
 }

@@ -112,6 +112,8 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
     );
     let state = TunnelState::of(&service);
     let is_rejected = keys.join(REJECTED_FILE).exists();
+    // Log in if the user can type a password and was not rejected before, or if a shared ssh
+    // connection is already open. Without a prompt, the service tries an unattended login.
     let result = if can_prompt && !is_rejected || Ssh::shared(host)?.is_logged_in() {
         log_in(keys, host)
     } else if is_rejected {

@@ -176,6 +176,7 @@ impl Resolver {
             addresses.extend(self.known().given(&Destination::Authority));
         }
         for address in self.resolve_failed_last(&addresses).await {
+            // Once a project is known, do not wait for a remote address that failed last time.
             let should_skip = !names.is_empty()
                 && !address.ip().is_loopback()
                 && self.state().failed.contains(&address);
@@ -243,6 +244,7 @@ impl Resolver {
             .map(drop)
     }
 
+    /// Resolves host names, and moves the addresses whose last connection failed to the end.
     async fn resolve_failed_last(&self, texts: &[String]) -> Vec<SocketAddr> {
         let mut addresses = resolve(texts).await;
         let state = self.state();
@@ -303,6 +305,7 @@ impl Resolver {
             })
             .await
         };
+        // Without credentials there is no usable snapshot to fall back on, so wait for the read.
         let time_limit = if self.known().credentials.is_some() {
             FILES_TIMEOUT
         } else {

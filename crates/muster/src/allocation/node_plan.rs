@@ -87,7 +87,8 @@ impl PlanDir {
         self.0.join("keys")
     }
 
-    /// Claims a node and records its capacity. Returns false if another process has claimed it.
+    /// Claims a node for this process and records the node's capacity. Returns false if another
+    /// process was first, because a launcher may start several processes on one node.
     pub fn claim(
         &self,
         node: &str,

@@ -1,4 +1,4 @@
-//! Options that make tasks wait for others.
+//! Options such as `--after`, which make new tasks wait for earlier tasks, their predecessors.
 
 use clap::Args;
 use muster_frontend::describe::ensemble::TaskDependency;

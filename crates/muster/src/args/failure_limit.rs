@@ -63,6 +63,7 @@ impl HaltCondition {
     /// Makes the master enforce this condition, so that it outlives the command.
     pub fn add_to(self, plan: &mut RunPlan) {
         let limit = task::FailureLimit {
+            // A random ID that groups the tasks of this command under one limit.
             command: RandomState::new().hash_one(std::process::id()),
             tolerated: self.limit.of(plan.ensemble.task_count()),
             keeps_running: self.running_tasks == AtFailureLimit::Kept,

@@ -170,6 +170,7 @@ impl PlanningArgs {
         master: &MasterAddressArgs,
     ) -> Result<Resume, CommandError> {
         let mut resume = Resume::read(plan, self.resumed())?;
+        // An empty master name means a local run, which has no existing master to ask.
         if !plan.start.master.is_empty() {
             // Contact the master even if all tasks are skipped, because the selectors `last` and
             // `here` need the IDs of the skipped tasks. A `muster run` with nothing to do ignores a
@@ -189,6 +190,7 @@ impl PlanningArgs {
                 result => result?,
             }
         }
+        // Earlier runs may have submitted the same tasks to other masters.
         for name in resume.other_masters(plan) {
             let address = name.contains(':').then(|| name.to_owned());
             let other = MasterAddressArgs {

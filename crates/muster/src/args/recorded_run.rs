@@ -104,8 +104,8 @@ impl RecordedRunArgs {
     }
 }
 
-/// Returns whether a run was local, that is, started its own master. For old records, this requires
-/// reading their tasks.
+/// Returns whether a run was local, that is, started its own master. An old record, which has no
+/// fingerprints, must be read in full to find out.
 fn is_local(run: &RunRecord) -> Result<bool, CommandError> {
     Ok(run.start.master.is_empty()
         && (run.start.has_fingerprints

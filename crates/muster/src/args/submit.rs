@@ -93,6 +93,7 @@ impl SubmitArgs {
         let mut predecessors = self
             .planning
             .dependencies(&self.after, master, master_name)?;
+        // Leave out the dependencies that pass an output file (`--input-from`).
         predecessors.retain(|dependency| match dependency {
             TaskDependency::Common(common) => common.output().is_none(),
             TaskDependency::Each(_) => true,

@@ -1,7 +1,8 @@
 //! Parses task selectors such as `1-10` or `last`, and checks that the selected tasks exist.
 //!
-//! A submitted task is *lost* if the master no longer knows it. That happens when the master is
-//! restored from an older backup, or when the project is created again.
+//! The master *issues* a number to each submitted task. A task is *lost* if the master no longer
+//! knows it. That happens when the master is restored from an older backup, or when the project is
+//! created again. A restored master *skips* the numbers that lost tasks may have had.
 //!
 //! This computer keeps a record of its submits to each master. The parameter `name`, a project name
 //! or an address, selects the master whose records are read.
@@ -106,6 +107,8 @@ impl TaskSelector {
         }
         let is_from_other_directory =
             !submit.directory.is_empty() && submit.directory != current_directory();
+        // Say what `last` selects if the user may expect something else: the submit came from
+        // another directory, or a `muster run` is newer.
         if selector == TaskSelector::Last
             && (is_from_other_directory
                 || LastSubmit::all(&name)?
@@ -213,6 +216,8 @@ pub fn existing_tasks(
     let mut single_tasks = text.split(',').filter_map(parse_task);
     let missing = single_tasks.find(|task| !numbering.is_issued(*task));
     let first = selected.ranges().next().map(|(first, _)| first);
+    // Report a missing task that was listed individually. If no selected task exists, report the
+    // first.
     match missing.or(first.filter(|_| existing.is_empty())) {
         Some(task) => Err(BadSelector::Unknown { task }.into()),
         None => {

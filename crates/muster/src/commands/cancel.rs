@@ -59,8 +59,9 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     print(&format!("{count}\n"))
 }
 
-/// Tasks cannot be selected by state while this site is disconnected. The site may already have
-/// finished tasks from its reserve (waiting tasks that it may start without the master).
+/// Tasks cannot be selected by state, because the named site is disconnected and has a reserve. A
+/// reserve consists of waiting tasks that a site may start without the master, so the master does
+/// not know their current states.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "nothing was cancelled, because the site {0} is not connected and may have finished some of these tasks. Try again when `muster status` shows it connected, or select tasks by number or with `all`, which discards such results"

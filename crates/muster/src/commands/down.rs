@@ -46,6 +46,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     else {
         return print("no project is up\n");
     };
+    // Fail before changing anything if either service cannot be managed from this host.
     services::find_here(&services::foreman_name(&name))?;
     services::find_here(&services::master_name(&name))?;
     let site = Site::named(&name)?;
@@ -112,6 +113,7 @@ enum OtherMaster {
     None,
     /// The other master is a standby, and waits for the next `muster up`.
     HeldBack,
+    /// The other master is in charge, so the project goes down on this host only.
     KeepsRunning,
 }
 
@@ -198,6 +200,8 @@ fn build_restart_command(
 /// Stops the catalog that `muster up` started for a second project, once nothing else can need it.
 fn remove_unused_catalog() -> Result<(), CommandError> {
     let catalog = Daemon::catalog()?;
+    // The catalog is unused if it is the last service, has the default options, and no other host
+    // belongs to the federation.
     if let [only_service] = &services::definition::of_current_keys()?[..]
         && catalog.words() == on_any_port(&["catalog", "start"])
         && joined::host(None).is_none()
@@ -252,9 +256,9 @@ fn warn_of_other_projects_files(site: &Site) {
     }
 }
 
-/// Returns what `muster down` stops if no name is given. This is the one project whose master runs
-/// as a service. If there is no such project, or its master is only a standby, the site that this
-/// user joined as a foreman is preferred.
+/// Returns what `muster down` stops if no name is given. The first choice is the project whose
+/// primary master runs as a service. The second is the site that this user joined as a foreman, and
+/// the last is a project that has only its standby here.
 fn default_target() -> Result<Option<String>, CommandError> {
     let mut projects = services::projects()?;
     if projects.len() > 1 {

@@ -116,6 +116,7 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
             runtime.block_on(async { sleep(FOLLOW_INTERVAL).await });
             let inodes = [path.metadata(), reader.get_ref().metadata()]
                 .map(|file| file.map(|file| file.ino()));
+            // The log was rotated if its path no longer leads to the open file.
             is_rotated = matches!(inodes, [Ok(named), Ok(open)] if named != open);
         }
     }

@@ -243,6 +243,7 @@ async fn run_task(
         }
     }
     printer.summarize(&run.report(), false);
+    // `run.taken` holds the task if another client has collected its result.
     Ok(match (final_outcome, run.taken.pop_first()) {
         (_, Some((task, _))) => return Err(ClientError::ResultTaken { task }.into()),
         (None, None) => OWN_FAILURE,
@@ -268,6 +269,7 @@ fn exit_code(outcome: &Outcome) -> u8 {
     let code = match failure {
         Some(Failure::Exit(code)) => return *code as u8,
         Some(Failure::Signal(signal)) => return (128 + signal) as u8,
+        // 124 is the convention of `timeout`; 126 and 127 are the shell's.
         Some(Failure::TimeLimit) => 124,
         Some(Failure::NotExecutable | Failure::NoInterpreter(_)) => 126,
         Some(Failure::NotFound) => 127,

@@ -125,6 +125,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
     {
         return explain_records(client, ranges).await;
     }
+    // The master cannot list task records, so use the last line of each task's history.
     let submitted = client.status().await?.tasks.submitted;
     let tasks = ranges
         .iter()

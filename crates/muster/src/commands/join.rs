@@ -85,6 +85,7 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
         args.keys.dir()?,
         args.ssh.as_deref(),
     );
+    // With `--ssh` and an empty token, a host that has already joined only sets up the tunnel.
     if let (Some(login), Some(host), "") = (ssh, joined::host(Some(&dir)), text.trim()) {
         join_through(&dir, ssh, &[], || Ok(host))?;
         return print(&format!("Commands reach the federation through {login}.\n"));

@@ -149,6 +149,7 @@ fn print_recorded(
              was removed to free space for later tasks"
         )));
     };
+    // `saved` holds the last bytes of standard output and standard error, in that order.
     let stderr = Some(&saved[1]).filter(|_| stream_index == 0 && entry.failure.is_some());
     let (saved, total_bytes) = (&saved[stream_index], location.written[stream_index]);
     let first_saved_offset = total_bytes - saved.len() as u64;
@@ -186,7 +187,7 @@ struct OutputReader<'a> {
     attempt_no: Option<AttemptNo>,
     /// Number of bytes printed from the current attempt.
     from: u64,
-    /// Whether the last read found fewer bytes than were printed.
+    /// Whether the last read was short: the file was smaller than the part already printed.
     was_last_read_short: bool,
     /// Whether the task resumes from checkpoints. If so, each attempt begins with output that was
     /// already printed.

@@ -1,4 +1,7 @@
 //! `muster master`: runs a project's master. The subcommands manage backups and the standby.
+//!
+//! An embedded master is a temporary one that a command such as `muster run` starts for its own
+//! use.
 
 mod backup;
 mod standby;

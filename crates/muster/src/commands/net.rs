@@ -71,7 +71,8 @@ enum Verdict {
 struct Steps(Vec<Step>);
 
 impl Steps {
-    /// Adds a step for each problem in the project's status.
+    /// Adds a step for each problem in the project's status. The step is named after the first word
+    /// of the problem's kind, for example `standby` for `standby_silent`.
     fn add_problems(&mut self, project: &str, status: &muster_proto::wire::StatusReply) {
         for problem in status.problems() {
             let (subject, text) = (

@@ -1,4 +1,8 @@
 //! `muster retry`: resubmits tasks under new numbers, so the original tasks keep their outcomes.
+//!
+//! For example, if task 3 has failed, it may be retried as task 11. Tasks that failed only because
+//! they waited for task 3 (its dependents) are resubmitted too. Where possible, tasks are rebuilt
+//! from the `submit` or `run` command that created them, which a `RememberedSubmit` records.
 
 mod recorded_commands;
 mod selection;
@@ -176,6 +180,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         command: &command,
     };
     let retried = retry.run(&selection.tasks)?;
+    // Dependents were added automatically, so do not report those that were not retried.
     selection.tasks.retain(|task, _| {
         !selection.failed_dependents.contains(*task) || retried.contains_key(task)
     });

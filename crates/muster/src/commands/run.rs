@@ -168,6 +168,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         return planning.print_tasks(plan, &spec, &master);
     }
     if plan.ensemble.task_count() == 0 {
+        // The resume skips every task. Record the skipped tasks, so that `here` can select them.
         if let Some(mut selection) = plan.kept_selection() {
             master.with_client(async |client| {
                 client.numbering().await?;

@@ -55,6 +55,7 @@ pub fn run(command: &SandCommand) -> Result<ExitCode, CommandError> {
 }
 
 fn compress(args: &CompressArgs) -> Result<ExitCode, CommandError> {
+    // The index of the comma-separated part of each name to keep: 0 for `-c`, 1 for `-i`.
     let name_part = (args.first_name || args.second_name).then_some(usize::from(args.second_name));
     let (count, renamed) =
         sand::compress(args.input.as_deref(), args.output.as_deref(), name_part)?;

@@ -191,6 +191,7 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
     ) else {
         return;
     };
+    // A link with `is_below` leads to a child, so any other link leads to a parent.
     let wait_for_parent = async {
         let client = connect(near_address(address), Role::Foreman, &keys)
             .await

@@ -190,6 +190,8 @@ async fn group_unretried(
         for record in page {
             if record.state == TaskState::Failed && record.retried_as.is_none() {
                 *superseded_count += u64::from(superseded.contains(record.task));
+                // A failure is repaired if a later run has succeeded with the same command or
+                // output. Repaired failures form their own groups, which are sorted last.
                 let is_repaired = superseded.replaced.contains(record.task);
                 let (count, first) = groups
                     .entry((is_repaired, record.failure_pattern()))

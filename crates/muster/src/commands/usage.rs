@@ -80,6 +80,7 @@ struct Sum {
     paid: Usage,
 }
 
+/// The totals of each output row, keyed by the row's values in the `--by` columns.
 type Sums = BTreeMap<Vec<String>, Sum>;
 
 /// Prints the totals, ordered by descending core time.
@@ -125,6 +126,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
     let has_extras = sums
         .values()
         .any(|sum| sum.used.gpu_time > Span::ZERO || sum.paid != Usage::default());
+    // The first four numeric columns, up to "CPU hours", are always shown.
     let column_count = if has_extras { numbers.len() } else { 4 };
     let mut table = Table::new(
         "Use of the sites",

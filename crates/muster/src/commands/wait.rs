@@ -122,6 +122,8 @@ async fn discard(
     note_results_of_others(client, &states, people);
     let mut discarded = TaskSet::default();
     for entry in states.iter().filter(|entry| people.include(entry)) {
+        // Without exact states, it is unknown which results are undelivered, so mark every finished
+        // task.
         if entry.is_undelivered || !is_exact && entry.state != KnownState::Open {
             let mut ended: Vec<TaskId> = tasks_of(entry.range).collect();
             if people == People::Caller {

@@ -101,6 +101,6 @@ fn options() -> Vec<String> {
 }
 
 fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
-    let (_, rest) = text.split_once(start).expect("the start is in the source");
-    rest.split_once(end).expect("the end is in the source").0
+    let (_, rest) = text.split_once(start).expect("the source contains the start marker");
+    rest.split_once(end).expect("the source contains the end marker").0
 }

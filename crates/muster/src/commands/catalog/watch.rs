@@ -41,6 +41,7 @@ pub fn watch(args: &WatchArgs) -> Result<ExitCode, CommandError> {
     let filter = item_filter(args.kind, &args.names);
     args.client
         .with_client(async |client: &CatalogClient, time_limit| {
+            // Without `--since`, list the items only to learn the catalog's current revision.
             let mut since = match args.since {
                 Some(since) => Revision(since),
                 None => {

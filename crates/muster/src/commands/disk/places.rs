@@ -70,6 +70,8 @@ pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
     let custom_dirs = Vec::from_iter(
         entries(&state_dir.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),
     );
+    // A registered directory may be this user's subdirectory of a scratch directory. Its parent is
+    // then searched like any other scratch directory.
     let is_scratch = |dir: &&PathBuf| {
         dir.parent()
             .is_some_and(|base| dirs::own_below(base) == **dir)

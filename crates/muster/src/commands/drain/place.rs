@@ -178,6 +178,7 @@ async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
         let Ok(status) = client.status().await else {
             return;
         };
+        // A note without an origin comes from the foreman itself.
         let foreman_notes = status
             .notes
             .iter()

@@ -54,6 +54,7 @@ impl StreamPaths {
             let path = if !matches!(kind, FileType::RegularFile | FileType::Socket) {
                 fd_path(fd)
             } else if fd == 2 && is_same_file(outputs) {
+                // After `2>&1`, share the FIFO of standard output.
                 paths[1].clone()
             } else {
                 let path = scratch.join(format!("output{fd}"));

@@ -54,6 +54,7 @@ pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
     let mut is_listed = vec![false; makeflow.files.len()];
     for rule in &makeflow.rules {
         let inputs = rule.inputs.iter();
+        // The workflow's inputs are the files that no rule creates.
         let inputs = inputs.filter(|input| graph.maker_of(&makeflow, input.file).is_none());
         let inputs = inputs.filter(|_| args.show_input || args.bundle_dir.is_some());
         let outputs = rule.outputs.iter().filter(|_| args.show_output);

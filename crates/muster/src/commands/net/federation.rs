@@ -308,6 +308,7 @@ fn check_sites(
                     counted(site.workers, "worker")
                 ),
             );
+            // A foreman that connects directly to the master needs the catalog to find a standby.
             if site.parent_site.is_empty()
                 && registered
                     .as_ref()
@@ -322,7 +323,7 @@ fn check_sites(
     }
 }
 
-/// Checks whether each site can get workers.
+/// Reports the pools that start no workers, and the sites that have neither a worker nor a pool.
 fn check_pools(status: &StatusReply, steps: &mut Steps) {
     for (site, idle) in &status.idle_pools {
         let text = format!(

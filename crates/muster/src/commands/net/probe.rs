@@ -139,6 +139,7 @@ impl Probe {
     /// Adds a finding to the report `steps` if `daemon` uses an older protocol version, and another
     /// finding if its clock is skewed.
     pub fn check_version_and_clock(&self, daemon: &str, steps: &mut Steps) {
+        // `VERSIONS.1` is the newest protocol version that this executable speaks.
         if self.version < VERSIONS.1 {
             let text = format!(
                 "{daemon} speaks wire version {}, and this executable {}: upgrade it",

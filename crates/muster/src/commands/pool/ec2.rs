@@ -109,7 +109,8 @@ fn expires_soon(url: &str, now: Timestamp) -> bool {
         let day: Timestamp = format!("{}T23:59:59Z", text.get(..10)?).parse().ok()?;
         Some(day.as_second())
     };
-    // Signatures with `X-Amz-` or `X-Goog-` parameters are valid for a week at most.
+    // Signatures with `X-Amz-` or `X-Goog-` parameters are valid for a week at most. `Expires` is a
+    // Unix time. Azure puts the signature in `sig` and the expiry date in `se`.
     parameter("X-Amz-Expires")
         .or(parameter("X-Goog-Expires"))
         .is_some()

@@ -172,7 +172,8 @@ pub fn note_of(job: &Job) -> &str {
     (notes.into_iter().find(|note| !note.is_empty())).unwrap_or(&job.reason)
 }
 
-/// Returns the pool's most important problem, or an empty string.
+/// Returns the pool's most important problem, or an empty string. The candidates are pairs of a
+/// prefix and a message, most important first.
 fn pool_note(pool: &Pool) -> String {
     let queued = pool
         .jobs
@@ -205,6 +206,7 @@ fn pool_note(pool: &Pool) -> String {
 
 fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
     let jobs = || pool.jobs.values();
+    // A pool on hold submits no jobs. A final hold does not expire, so it is shown as a pause.
     let is_held = pool.hold.is_on(wall_ms());
     let state = match definition.desired {
         Desired::Removed | Desired::RemovedWithoutJobs => "leaving",

@@ -41,6 +41,7 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
         .jobs
         .iter()
         .map(|(number, job)| (*number, job, state_of(job)));
+    // Each entry has the job's number within the pool, the job, and a label for its state.
     let jobs: Vec<(u64, &Job, &str)> = ended.chain(active).collect();
     let Some(requested_job) = &args.job else {
         let mut table = TextTable::new([Left; 5]);

@@ -1,5 +1,8 @@
 //! Rebuilds tasks for `muster retry` from the recorded arguments of the `muster submit` or `muster
 //! run` that created them.
+//!
+//! `Reading` says how much must be rebuilt: only the input files, if the master still has the
+//! tasks, or else the complete tasks.
 
 use std::io;
 
@@ -100,6 +103,7 @@ impl RetryCommand for RecordedCommands<'_> {
             .wait_for(predecessors.chain(args.after.outputs()).collect())?;
         plan.start.words = [vec!["submit".to_owned()], submit.arguments.clone()].concat();
         plan.start.context = Some(context);
+        // `filled_texts[0]` is the output directory. For `muster run`, `.` is only the default.
         plan.has_output_dir &= !submit.is_run || spec.filled_texts[0] != ".";
         Ok(Some(plan))
     }

@@ -1,5 +1,11 @@
 //! Selects the tasks to retry. The selection uses the master's journal, because the event log may
 //! have dropped old tasks.
+//!
+//! It starts with the tasks that the user names, drops the unfinished and obsolete tasks, and adds
+//! the tasks that failed because they depend on a selected task.
+//!
+//! Two kinds of records appear here. A `TaskRecord` is the master's description of one task.
+//! `RecordedTasks` holds this computer's records of its `run` and `submit` commands.
 
 use muster_frontend::records::superseded::{Superseded, find_resumed};
 use muster_proto::reason::NoteKind;
@@ -107,6 +113,8 @@ impl RetrySelection {
         let (mut foreign_tasks, mut tasks_without_record) =
             (TaskSet::default(), TaskSet::default());
         for entry in client.durable_states(scope).await?.unwrap_or_default() {
+            // Decide from the state alone whether the filter could select these tasks. If so, they
+            // count as missing until their records arrive below.
             let may_be_selected = match (filter.state(), entry.state) {
                 (_, KnownState::Open) => false,
                 (None, _) => {
@@ -250,6 +258,7 @@ fn report_skipped(
     reason: &str,
     records: &mut RecordedTasks,
 ) -> Result<(), CommandError> {
+    // Maps a run's number to its directory and its skipped tasks.
     let mut by_run = BTreeMap::<u64, (String, Vec<TaskId>)>::new();
     for task in tasks.ranges().flat_map(tasks_of) {
         if let Some(entry) = records.find(client, task)? {

@@ -105,6 +105,7 @@ async fn latest_tasks(
     run: &UnfinishedRun,
 ) -> Result<Option<TaskSet>, CommandError> {
     let index = SubmittedTasks::read(client.numbering().await?.master)?;
+    // The keys are pairs of a run number and a row number.
     let rows = index.last_tasks(client, &BTreeSet::from([run.number]));
     let unfinished = rows
         .iter()
@@ -163,6 +164,7 @@ fn prepare_replay(
 /// task wrote to the same directory at once. The master knows which tasks are affected.
 fn warn_of_overlaps(args: &RetryArgs, run: &UnfinishedRun) -> Result<(), CommandError> {
     let (mut master, name) = (args.master.clone(), Some(run.start.master.clone()));
+    // The recorded name is either `ADDR:PORT` or a project name.
     (master.master, master.project) = if run.start.master.contains(':') {
         (name, None)
     } else {

@@ -148,6 +148,7 @@ impl NodeWorkers {
         }
     }
 
+    /// Fails if the tasks are too large for every node of the job.
     fn check_capacity(&self, ensemble: &Ensemble) -> Result<(), CommandError> {
         let capacities = self.dir.capacities();
         let errors = capacities.iter().filter_map(|capacity| {

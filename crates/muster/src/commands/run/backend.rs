@@ -105,9 +105,11 @@ impl RunArgs {
         ResultPlaces::begin(&local_path(&self.output_dir)).with_direct_dir(dir.flatten())
     }
 
-    /// Adapts the task settings to `--all-nodes`. Workers on this host would enforce `--jobs` and
-    /// inherit this command's environment by themselves. For other nodes, the tasks must carry the
-    /// limit and, with `--in-place`, the environment.
+    /// Adapts the task settings to `--all-nodes`.
+    ///
+    /// In a local run, the workers' sizes enforce `--jobs`, and the workers inherit this command's
+    /// environment. Neither holds on other nodes. The limit is therefore added to the tasks, and so
+    /// is the environment if `--in-place` is given.
     pub(super) fn adapt_to_nodes(&self, settings: &mut Template) {
         settings.running_max = self.tasks.jobs.or(self.tasks.array_limit());
         if self.tasks.in_place {

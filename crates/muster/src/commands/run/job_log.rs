@@ -195,6 +195,8 @@ fn invalid_line_error(line: usize) -> io::Error {
 /// for a line truncated by a killed run, and for a cancelled task logged by an earlier release.
 fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, ()> {
     let fields: Vec<&str> = line.splitn(9, '\t').map(str::trim).collect();
+    // A complete line has nine columns. A shorter line counts as truncated if it is the last line
+    // or begins with a task number.
     let is_header_or_truncated = HEADER.starts_with(line)
         || fields.len() < 9 && (is_last || fields[0].bytes().all(|byte| byte.is_ascii_digit()));
     let [number, host, _, seconds, _, _, code, signal, command] = fields[..] else {
@@ -230,8 +232,10 @@ fn ends_with_partial_line(path: &Path) -> io::Result<bool> {
 
 /// Maps each logged task's position to whether it succeeded. A task's last line takes precedence.
 ///
-/// A command is first looked up by its logged number. If the arguments have changed so that the
-/// number no longer matches, the ensemble is searched for the command.
+/// A position is a task's index in the current ensemble, starting at 0. A logged task is first
+/// looked up by its number in the log. If the arguments have changed, that number may now belong to
+/// another command. For example, `x` moves from task 1 to task 2 when `::: x` becomes `::: w x`.
+/// The ensemble is then searched for the logged command.
 fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64, bool>> {
     // Each value holds the line number and whether the task succeeded.
     let mut outcomes: BTreeMap<u64, (usize, bool)> = BTreeMap::new();
@@ -275,6 +279,8 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
             break;
         }
         let known = outcomes.get(&at).copied();
+        // Use a renumbered line if this task has no outcome yet, or if the line comes later in the
+        // log (`.0`) and has a different result (`.1`).
         let changes_outcome = |outcome: &mut (usize, bool)| {
             known.is_none_or(|earlier| outcome.0 > earlier.0 && outcome.1 != earlier.1)
         };

@@ -44,6 +44,8 @@ impl RunArgs {
         } else {
             plan
         };
+        // If the command uses the slot number `{%}`, plan as if `--jobs` were the number of tasks
+        // that fit on this host.
         let slots = ensemble
             .has_slot()
             .then_some(plan.workers * plan.cores_per_worker / cores_per_task);

@@ -106,6 +106,8 @@ impl<'a> Supervisor<'a> {
         };
         self.output.printer.progress.clear();
         let is_shared = self.master_use == MasterUse::Shared;
+        // Cancel the remaining tasks if the run stopped early. After an error, that is needed only
+        // at a shared master, which outlives this command.
         if completion
             .as_ref()
             .map_or(is_shared, |completion| *completion != Completion::Complete)
@@ -138,6 +140,8 @@ impl<'a> Supervisor<'a> {
         let mut pool_notes = std::pin::pin!(watch_problems(self.client, &|| true, print_note));
         let is_shared = self.master_use == MasterUse::Shared;
         while !self.run.is_complete() {
+            // Tasks are submitted only a limited distance ahead of the master's slots. While that
+            // limit holds tasks back, check whether there are more slots now.
             let needs_slots = is_shared && self.run.is_held_back();
             tokio::select! {
                 arrival = self.run.next() => self.run.handle(arrival?, &mut self.output).await?,

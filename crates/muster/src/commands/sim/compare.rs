@@ -172,6 +172,7 @@ fn read_saved(path: &Path) -> Result<Option<String>, SimError> {
 fn parse_reports(path: &str, text: &str) -> Result<Vec<SideSource>, SimError> {
     let stem = Path::new(path).file_stem().unwrap_or_default();
     let stem = stem.to_string_lossy();
+    // Each side's `--set` values and its reports.
     let mut sides: Vec<(Vec<String>, Vec<Value>)> = Vec::new();
     for (n, line) in text.lines().enumerate() {
         if line.trim().is_empty() {

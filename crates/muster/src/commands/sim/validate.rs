@@ -6,6 +6,9 @@
 //!
 //! The simulation knows nothing of the real run. The exception is `LimitCase::Replay`, whose
 //! scenario is built from the real run's event log.
+//!
+//! Workloads come in three groups, each with its own way of running: `WorkloadKind`, `LimitCase`
+//! and `SiteCase`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -106,6 +109,8 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     }
     let mut slow_master = None;
     for (case, name, description) in LimitCase::ALL.into_iter().filter(|case| is_chosen(case.1)) {
+        // Cases with a foreman count slow the master down to saturate it. Measure that master's
+        // costs once.
         if case.foremen().is_some() && slow_master.is_none() {
             eprintln!("muster: measuring the costs of a master");
             slow_master = Some(runtime.block_on(measure_slow_master(scratch.path()))?);

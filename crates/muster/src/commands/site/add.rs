@@ -93,6 +93,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     }
     master.project = master.project.or(record.project.clone());
     let project = match master.master {
+        // Only an address was given. Send a read-only request to learn the project's name.
         Some(_) => primary::request(&master.location(), &CopyRequest::ListStandbyHosts)?.0,
         None => master.name()?,
     };

@@ -86,6 +86,7 @@ fn describe_admission(
 }
 
 fn describe_budget(budget: &Budget, usage: &UsageTable) -> String {
+    // Count only the usage of tasks. An account with a pool holds the time of batch jobs.
     let covered = usage
         .since(hour_of(budget.since_ms))
         .filter(|(account, _)| {

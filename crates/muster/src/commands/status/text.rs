@@ -169,6 +169,7 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
         Some((_, wait)) => wait.cause.is_turn() && wait.pool_notes.is_empty(),
         None => !queue.is_blocked,
     };
+    // Merge the queues that wait for the same reason, as (number of tasks, first queue).
     let mut groups: Vec<(u64, &WaitingQueue)> = Vec::new();
     for queue in live
         .overview
@@ -305,6 +306,7 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
         used => (sum(|site| site.gpus_milli), used, "GPUs", "cores or memory"),
     };
     let is_explained = status.problems().any(|problem| problem.kind.is_fault);
+    // Do not warn if a reported fault or a file transfer (staging) explains the idle capacity.
     (!is_explained && phases.queued > 0 && used > 0 && phases.staging == 0 && used <= granted / 2).then(|| {
         format!("{} of {granted} {resource} idle while tasks are queued: the workers may lack {other_resources}, or a limit such as -j or a pool's --cores applies", granted - used)
     })

@@ -193,6 +193,7 @@ impl WorkQueueFactoryArgs {
     fn with_extra_options(mut self) -> WorkQueueFactoryArgs {
         let line = self.extra_options.join(" ");
         let arguments = shlex::split(&line).unwrap_or_else(|| vec![line]);
+        // Parse each option with its values separately, so that an unknown option can be skipped.
         for option in arguments.chunk_by(|_, next| !next.starts_with('-')) {
             let Ok(offer) = WorkerOffer::try_parse_from([&String::new()].into_iter().chain(option))
             else {
