@@ -73,6 +73,7 @@ pub async fn watch_problems(
             && let Ok(status) = client.status().await
         {
             // `below` is the number of workers at a site.
+            // More exactly, it counts the children of the site's foreman, which may be foremen too.
             let workers: u64 = status.sites.iter().map(|site| site.below).sum();
             interval = if workers + status.links.len() as u64 > FAST_POLL_WORKERS_MAX {
                 2 * STATUS_INTERVAL
