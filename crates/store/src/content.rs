@@ -212,6 +212,7 @@ impl ContentStore {
             if seal.is_ok_and(|seal| seal == AttributeSeal::Valid) {
                 return Ok(());
             }
+            // Change the file through a descriptor, so that no symbolic link is followed.
             let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let file =
                 rustix::fs::openat(rustix::fs::CWD, &path, flags, rustix::fs::Mode::empty())?;

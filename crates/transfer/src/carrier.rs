@@ -178,6 +178,7 @@ impl Source for Direction<RecvStream> {
         if let Ok(1..) = tcp.read(bytes_max, contents).await {
             return Ok(ReadStatus::Data);
         }
+        // The TCP stream has ended. The QUIC stream tells whether the peer finished or aborted.
         match timeout(REASON_TIMEOUT, self.quic.read_arrived(1, &mut Vec::new())).await {
             Ok(Ok(ReadStatus::Data)) => Err(TransferError::Protocol),
             Ok(end) => end,

@@ -31,8 +31,8 @@ use crate::open_files::IncomingFile;
 /// A file is not requested if the store already has it, or can copy it from the peer's store on the
 /// same host. Files that arrived before an interruption are kept.
 ///
-/// `report` is called with files that are stored before the batch is complete. If it accepts them,
-/// these files are removed from `batch` and get no result.
+/// `report` is called with files that are stored before the batch is complete. If `report` returns
+/// true, these files are removed from `batch` and get no result.
 pub async fn fetch(
     connections: &ConnectionPool,
     store: &StoreHandle,
@@ -178,6 +178,7 @@ struct SmallFileFetch<'a> {
 /// Small files that have arrived and are not written yet.
 #[derive(Default)]
 struct Pack {
+    /// The index in `SmallFileFetch::wanted` of each entry of `files`.
     indices: Vec<usize>,
     files: Vec<(Digest, Vec<u8>)>,
     bytes: u64,
@@ -237,6 +238,7 @@ impl SmallFileFetch<'_> {
         let digests = self.digests(missing);
         // The peer has these files, so never push them back.
         pushes.record_transfers(&digests);
+        // Pairs of a file's index and the push to wait for, which is 0 if the file has arrived.
         let pushed = tokio::select! {
             biased;
             () = pushes.wait_for_files(&digests) => missing.iter().map(|index| (*index, 0)).collect(),

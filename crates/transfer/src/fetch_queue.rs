@@ -53,6 +53,7 @@ struct SizeClass {
 /// A digest that is being fetched.
 #[derive(Debug, Default)]
 struct InProgress {
+    /// The number of unfinished fetches of this file, on all links.
     count: u32,
     /// Whether to remove the file after it arrives.
     forget: bool,
@@ -292,8 +293,9 @@ impl SizeClass {
 
     /// Dequeues the files for one stream, unless too many streams are open.
     ///
-    /// At most `streams_max` open streams may be as urgent as the next file, or more urgent.
-    /// Counting the less urgent streams too, the limit is higher by `URGENT_STREAMS_MAX`.
+    /// Two limits apply. `streams_max` limits the streams that are at least as urgent as the next
+    /// file. The total may be higher by `URGENT_STREAMS_MAX`. For example, two urgent files can
+    /// still start while background fetches use all four regular streams.
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let urgency = self.next_urgency()?;
         let competing = self.streams.iter().filter(|other| **other >= urgency);

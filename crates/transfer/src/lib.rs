@@ -67,6 +67,7 @@ pub struct ConnectionPool {
 
 #[derive(Debug, Default)]
 struct PoolState {
+    /// Each peer's connection, with the connection's sequence number.
     by_peer: BTreeMap<Peer, (u64, Link)>,
     /// The push state of each connection to a master or foreman.
     pushes: BTreeMap<Peer, Arc<Pushes>>,
@@ -77,7 +78,8 @@ struct PoolState {
     trees: BroadcastTrees,
 }
 
-/// Keeps a connection in the pool. Dropping it removes the connection, unless a newer one has replaced it.
+/// Keeps a connection in the pool. Dropping the guard removes the connection, unless a newer
+/// connection to the same peer has replaced it.
 #[derive(Debug)]
 pub struct PoolGuard {
     pool: Arc<ConnectionPool>,
@@ -196,7 +198,7 @@ impl ConnectionPool {
 /// The maximum size of a small file. Small files are held in memory, and are sent and written in
 /// batches called packs.
 pub const SMALL_BYTES: u64 = 1 << 20;
-/// The maximum size of a pack, which is half of a stream's window.
+/// The maximum size of a pack.
 pub const PACK_BYTES: u64 = 4 << 20;
 /// The maximum number of files in a pack.
 pub const PACK_FILES: usize = 256;

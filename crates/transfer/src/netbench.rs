@@ -232,7 +232,7 @@ fn write_test_file(store: &ContentStore, number: u64, bytes: u64) -> Result<File
         bytes_left -= length as u64;
     }
     let (digest, bytes) = writer.finish(None)?;
-    // Precompute the hash pairs, as if the file had been served before.
+    // Precompute the hashes that verify the file's parts, as if the file had been served before.
     store.open_parts(digest, &[])?;
     Ok(FileRef { digest, bytes })
 }

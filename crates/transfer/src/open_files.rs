@@ -89,6 +89,7 @@ impl IncomingFile {
 
     /// Appends `chunk`, and waits until it is written.
     pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), DiskFailed> {
+        // Move the writer to an IO thread. The error is a placeholder until the writer returns.
         let writer = std::mem::replace(
             &mut self.writer,
             Err(ContentError::Absent {
@@ -155,6 +156,7 @@ impl OutgoingFile {
         }
         let mut contents = Vec::new();
         file.read_to_end(&mut contents)?;
+        // On a mismatch, `verify` reads the file again and removes it if it is corrupt.
         if *blake3::hash(&contents).as_bytes() != digest.0
             && matches!(store.verify(digest), Ok(false))
         {

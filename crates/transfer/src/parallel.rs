@@ -94,6 +94,7 @@ async fn measure_rate(link: &Link) -> u64 {
     (bytes as f64 / start.elapsed().as_secs_f64()) as u64
 }
 
+/// Returns how many parallel connections a transfer rate calls for.
 fn connections_for(bytes_per_s: u64) -> usize {
     usize::from(bytes_per_s >= FAST_BYTES_PER_S) + (bytes_per_s / CORE_BYTES_PER_S) as usize
 }

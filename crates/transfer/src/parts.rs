@@ -1,8 +1,9 @@
 //! Transfers large files in parts, over several streams.
 //!
-//! A part is a range of 16 KiB groups. Each part is verified on arrival and added to a partial file
-//! in the store. An interrupted transfer therefore resumes with the missing parts, and parts can be
-//! served to other peers before the rest has arrived.
+//! A file is divided into 16 KiB blocks called groups, and a part is a range of groups. Each part
+//! is verified on arrival against the file's hash tree, and added to a partial file in the store.
+//! An interrupted transfer therefore resumes with the missing parts, and parts can be served to
+//! other peers before the rest has arrived.
 
 mod segments;
 
@@ -247,8 +248,8 @@ fn to_group_range(groups: &Groups) -> Range<u64> {
     first..first + u64::from(groups.count)
 }
 
-/// Returns the hash pairs that verify `groups` of a file, or an empty vector if they are
-/// unavailable.
+/// Returns the nodes of the file's hash tree (pairs of hashes) that verify `groups`, or an empty
+/// vector if they are unavailable.
 pub(super) async fn read_proof(
     digest: Digest,
     groups: &Groups,

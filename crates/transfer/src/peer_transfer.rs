@@ -269,6 +269,7 @@ mod tests {
             // handshake.
             let link = dialled.await.expect("a handshake");
             let request = BulkRequest::Have(vec![Digest([1; 32])]);
+            // An answer overwrites the 9 with 0, which means that the store lacks the file.
             let mut byte = [9];
             let exchange = async {
                 let (_sending, mut answer) = send_request(&link, &request).await?;
@@ -303,6 +304,7 @@ mod tests {
             name: name.to_owned(),
             address,
         };
+        // Only `w1` listens at the address, so `w3` fails. The success resets the failure count.
         for name in ["w3", "w3", "w1", "w3", "w3"] {
             let connected = second.connect(&site_peer(name)).await;
             assert_eq!(connected.is_some(), name == "w1", "{name}");

@@ -260,7 +260,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The number of files that a connection remembers, to avoid pushing a file twice. The limit is
-/// high because a site may fetch inputs long before their tasks are assigned. It does so to keep
+/// high because a site may fetch inputs long before their tasks are assigned, in order to keep
 /// working while its master is unreachable.
 const KNOWN_FILES_MAX: usize = 65_536;
 /// The memory limit for pushed files that have not been requested: one full send queue, and as much

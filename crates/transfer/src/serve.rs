@@ -1,5 +1,9 @@
 //! The server side of a bulk (file transfer) connection: sends files from this process's content
 //! store to peers, and receives uploads from users.
+//!
+//! Each request has its own stream. A successful upload is acknowledged with the single byte 1. A
+//! *pack* is a batch of files that are read or written together. A *push* is a small file that is
+//! sent before the peer requests it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -62,6 +66,7 @@ pub fn serve(
             );
         }
         if link.peer().role.may_submit() {
+            // A user may come back after a broken connection, unless an upload was rejected.
             let has_closed = matches!(link.closed().await, CloseReason::Closed(_));
             store.report(StoreEvent::SenderGone {
                 sender: sender.number,
@@ -315,6 +320,8 @@ impl RequestHandler {
         self.receive_ranges(file, offered).await
     }
 
+    /// Replies with the offset at which an upload continues, or with 0 if there is nothing to
+    /// resume.
     async fn resume_upload(
         &self,
         offered: FileRef,

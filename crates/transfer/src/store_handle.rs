@@ -395,7 +395,8 @@ impl StoreHandle {
         self.events.changed.notify_one();
     }
 
-    /// Returns the files that users have announced since the last call.
+    /// Returns the files that users have announced since the last call, each with the number of the
+    /// user's connection.
     pub fn take_announced(&self) -> BTreeSet<(Digest, u64)> {
         std::mem::take(&mut lock(&self.events.announced))
     }
@@ -496,7 +497,7 @@ impl StoreHandle {
     }
 }
 
-/// Runs blocking disk IO on Tokio's blocking thread pool.
+/// Runs blocking disk IO on the runtime's general thread pool.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

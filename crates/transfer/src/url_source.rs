@@ -216,6 +216,7 @@ impl Download<'_> {
         while let Some(gap) = self.incoming.partial().missing().into_iter().next() {
             let before = self.received_bytes;
             match self.download_range(gap).await {
+                // Restart only a download that made progress and was not too slow.
                 Err(DownloadError::Curl(cause))
                     if restarts_left > 0
                         && self.received_bytes > before
@@ -229,7 +230,10 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Downloads consecutive missing groups.
+    /// Downloads the consecutive missing groups in `gap` with one `curl` process.
+    ///
+    /// The proofs are requested in sections. They are interleaved with the downloaded bytes,
+    /// because the verifying writer expects the same format that a peer would send.
     async fn download_range(&mut self, gap: Range<u64>) -> Result<(), DownloadError> {
         let tree = self.incoming.partial().tree();
         let mut process = None;
@@ -311,6 +315,7 @@ impl Download<'_> {
         (output, *chunk) = read.map_err(DownloadError::Curl)?;
         self.received_bytes += chunk.len() as u64;
         self.waited += start.elapsed();
+        // Allow the grace period, plus the time that these bytes take at the minimum rate.
         if self.waited > RAMP_UP_TIME + Duration::from_secs(self.received_bytes / BYTES_PER_S_MIN) {
             return Err(too_slow());
         }

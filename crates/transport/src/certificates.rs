@@ -142,8 +142,10 @@ fn should_adopt_shared(current: &Credentials, shared: &Credentials) -> bool {
         || current.need() == Need::UrgentRenewal && current.expires_ms() < shared.expires_ms()
 }
 
-/// Returns a foreman's `shared` credentials under the name of the worker `wanted`. Fails unless
-/// `current` trusts their issuer, and their role and site match `wanted`.
+/// Returns a foreman's `shared` credentials under the name of the worker `wanted`.
+///
+/// Fails if `current` does not trust the issuer of `shared`, or if `shared` is for a different role
+/// or site.
 fn accept_shared(
     current: &Credentials,
     shared: &Credentials,
@@ -186,7 +188,9 @@ pub async fn clock_ahead_ms(host: &Credentials, address: SocketAddr) -> Result<i
 
 /// A successful reply to a certificate request.
 enum Answer {
+    /// The new certificate, and the signed list of trusted authorities and revoked keys.
     Issued(Vec<u8>, Trust),
+    /// The site's shared worker credentials, sent because the authority is unreachable.
     Reserve(Credentials),
 }
 

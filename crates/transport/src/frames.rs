@@ -1,4 +1,7 @@
-//! Reads frames from a control stream, and exchanges the `Hello` frames that open it.
+//! Reads frames from a control stream, and exchanges the `Hello` frames that open the stream.
+//!
+//! The exchange selects a protocol version. `VERSIONS.0` is the oldest version that this release
+//! supports, and `VERSIONS.1` is the newest.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -85,13 +85,12 @@ impl Authority {
         key_files::ensure_private_dir(dir)?;
         let key_path = dir.join(KEY_FILE);
         if dir.join(revocations::NEXT_KEY_FILE).exists() {
-            // Check for the certificate first. The key file is always written before the
-            // certificate, so a certificate without a key file means that the key was lost.
+            // A key rotation is in progress or was interrupted, so complete it first.
             let _lock = key_files::lock(dir)?;
             Authority::finish_replacement(dir)?;
         }
-        // Read the certificate before the key: if the certificate exists, the key was already
-        // written.
+        // Check for the certificate before reading the key. The key file is always written first,
+        // so a certificate without a key file means that the key was lost.
         let has_certificate = key_files::read(&dir.join(CERTIFICATE_FILE))?.is_some();
         if let Some(text) = key_files::read(&key_path)? {
             return Authority::open_existing(dir, &text);
@@ -221,8 +220,8 @@ impl Authority {
         )
     }
 
-    /// Issues a certificate for `key`. If another key authenticated the request, `holder` is the
-    /// digest of that other key, and is recorded in the certificate.
+    /// Issues a certificate for `key`. If a host's key authenticated the request, `holder` is the
+    /// digest of that key, and is recorded in the certificate.
     fn certify(
         &self,
         key: &impl PublicKeyData,

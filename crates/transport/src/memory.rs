@@ -37,7 +37,8 @@ pub fn return_large_buffers() {
     set_parameter(libc::M_MMAP_THRESHOLD, 256 << 10);
 }
 
-/// Returns freed memory to the system. The arena of a thread that exits would otherwise keep it.
+/// Returns freed memory to the system. Otherwise the memory stays in the arena of a thread that has
+/// exited.
 pub fn release_freed() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if IS_TUNED.load(Relaxed) {

@@ -245,6 +245,7 @@ pub async fn read_line<T: DeserializeOwned>(
     timeout(LINE_TIMEOUT, read).await?
 }
 
+/// Sends `request` to the tunnel. Returns the connection and the project names in the reply.
 async fn send_tunnel_request(
     keys: &Path,
     request: &RouteRequest,

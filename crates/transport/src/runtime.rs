@@ -186,6 +186,7 @@ pub(crate) fn is_daemon_loop() -> bool {
 /// that the value owns.
 pub(crate) struct PerProcess<T> {
     create: fn() -> T,
+    /// The ID of the process that created the value, and the value.
     value: Mutex<Option<(u32, T)>>,
 }
 
@@ -199,6 +200,7 @@ impl<T> PerProcess<T> {
 
     pub(crate) fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {
         let (process, mut value) = (std::process::id(), lock(&self.value));
+        // After a fork, leak the parent's value, whose threads do not exist in this process.
         std::mem::forget(value.take_if(|(owner, _)| *owner != process));
         access(&mut value.get_or_insert_with(|| (process, (self.create)())).1)
     }

@@ -1,4 +1,4 @@
-//! Places stored files in a sandbox, by copying or hard-linking them.
+//! Places stored files (*objects*) in a task's sandbox, by copying or hard-linking them.
 //!
 //! A file is verified by hashing, unless it is known to be unchanged since the last verification.
 //! Two things can show this: a *seal*, which is a mark that any write invalidates, and a *stamp*,

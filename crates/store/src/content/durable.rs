@@ -49,8 +49,8 @@ impl ContentStore {
             .try_for_each(|segments| segments.make_durable(digests))?)
     }
 
-    /// Returns the files among `digests` that may not be durable yet, excluding small files in
-    /// segments.
+    /// Returns the files among `digests` that may not be durable yet. Excludes small files that are
+    /// packed into shared segment files, which are synced separately.
     fn find_unsynced(
         &self,
         digests: &BTreeSet<Digest>,
@@ -88,6 +88,7 @@ impl ContentStore {
             .map(Path::to_owned)
             .collect();
         paths.extend(directories.iter().cloned());
+        // A directory may be new, so also sync the directories that lead to it.
         if !directories.is_subset(&self.sync_state().directories) {
             paths.extend([
                 self.objects(FileUse::Data),
@@ -132,6 +133,7 @@ impl ContentStore {
 
     /// Returns whether the store has an intact copy of the file, so that it need not be transferred
     /// again.
+    /// A distrusted file or a small file in a segment is read and verified first.
     pub fn has_intact(&self, digest: Digest) -> bool {
         let is_distrusted = self.sync_state().distrusted.remove(&digest);
         if is_distrusted || self.locate(digest).is_some() {

@@ -33,6 +33,7 @@ pub(super) struct FullDiskTime {
 
 impl FullDiskTime {
     pub(super) fn open(root: &Path) -> io::Result<Self> {
+        // A new marker gets the time 1970, which means that the disk has never been full.
         let open = |is_new: bool| {
             let mut options = OpenOptions::new();
             options.write(true).create_new(is_new).mode(0o600);

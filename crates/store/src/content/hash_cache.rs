@@ -54,6 +54,7 @@ pub struct HashCache {
 struct CacheEntry {
     stamp: Stamp,
     digest: Digest,
+    /// The entry's key in `paths_by_use`.
     turn: u64,
 }
 

@@ -1,7 +1,10 @@
 //! Builds a verifiable stream when a file's data and its proofs come from different sources.
 //!
-//! The data is divided into 16 KiB groups. The proofs are the hash pairs from the file's BLAKE3
-//! tree; see the `proof` module.
+//! For example, a foreman downloads the data from a URL, and gets the proofs from its master.
+//!
+//! The data is divided into 16 KiB *groups*, the leaves of the file's BLAKE3 hash tree. The proofs
+//! are the tree's parent nodes, each a *pair* of child hashes. In the stream, each pair precedes
+//! the groups that it verifies.
 
 use std::ops::Range;
 

@@ -84,6 +84,7 @@ impl Partial {
     pub fn missing(&self) -> Vec<Range<u64>> {
         let missing = ChunkRanges::all() - self.present().clone();
         let group = |chunk: &ChunkNum| chunk.0 >> GROUP_CHUNKS_LOG;
+        // `bounds` is a start and an end, or only a start if the range reaches the end of the file.
         let range = |bounds: &[ChunkNum]| {
             let end = bounds.get(1).map_or(self.tree.groups(), group);
             group(&bounds[0])..end
@@ -119,6 +120,7 @@ impl Partial {
             .unwrap_or_else(PoisonError::into_inner);
         let is_unmodified =
             last_write_stamp.is_some() && last_write_stamp.take() == stamp_of(&self.contents);
+        // Skip leading empty slices.
         io::IoSlice::advance_slices(&mut slices, 0);
         while !slices.is_empty() {
             let count = rustix::io::pwritev(&self.contents, slices, offset)?;
@@ -160,6 +162,7 @@ impl Partial {
     pub(super) fn pair(&self, offset: u64) -> io::Result<Option<[u8; PAIR_BYTES]>> {
         let mut pair = [0; PAIR_BYTES];
         self.pairs.read_exact_at(&mut pair, offset)?;
+        // A pair that has not been written yet reads as zeros.
         Ok(pair.iter().any(|byte| *byte != 0).then_some(pair))
     }
 
@@ -370,6 +373,7 @@ impl ContentStore {
     /// Removes partial files that are not being received and have not been written for `age`.
     /// Returns their number.
     pub(super) fn remove_old_partials(&self, age: Duration) -> io::Result<u64> {
+        // For each partial file, the last write to either its data or its hash pairs.
         let mut newest: BTreeMap<PathBuf, SystemTime> = BTreeMap::new();
         let dir = DirFd::open(&self.partial_dir())?;
         for entry in fs::read_dir(dir.path())? {

@@ -1,4 +1,5 @@
-//! Reads parts of a stored file, each with its own proof.
+//! Reads parts of a stored file (an *object*), each with the hashes that prove that the part
+//! belongs to the file.
 //!
 //! BLAKE3 is a hash tree over 1 KiB chunks, in which each parent node is a pair of child hashes.
 //! The pairs between a part and the root prove that the part belongs to the digest.
@@ -154,6 +155,7 @@ impl PartsReader {
                     }
                     let position = bytes.len();
                     bytes.resize(position + size, 0);
+                    // If the group cannot join the batch, read the batch now and start a new batch.
                     if !batch.add(start_chunk.to_bytes(), position..position + size) {
                         batch.fill(self.source.contents(), &mut bytes)?;
                         batch.add(start_chunk.to_bytes(), position..position + size);

@@ -84,6 +84,7 @@ impl ContentStore {
             let wanted = digest;
             return Err(ContentError::WrongDigest { wanted, found });
         }
+        // Do not seal a file whose metadata changed while the file was being hashed.
         if Stamp::of(&source.file.metadata()?) != source.stamp {
             return Ok(source.stamp);
         }

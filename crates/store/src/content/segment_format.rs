@@ -1,5 +1,8 @@
 //! The on-disk format of segments, the append-only files that each hold many of a store's small
-//! objects. `crates/store/README.md` specifies the format.
+//! objects.
+//!
+//! An entry consists of `MAGIC`, a four-byte little-endian length, a 32-byte digest and the
+//! contents. `crates/store/README.md` specifies the format.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

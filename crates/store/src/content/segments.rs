@@ -41,7 +41,7 @@ pub(super) struct Segments {
     /// Without the lock, a thread that syncs could receive the error, and the writing thread would
     /// miss it.
     appender: Mutex<Appender>,
-    /// Recently used segments, newest first.
+    /// The numbers and files of recently opened segments, newest first.
     open_files: Mutex<VecDeque<(u64, Arc<File>)>>,
 }
 
@@ -54,6 +54,7 @@ struct Index {
 #[derive(Debug, Default)]
 struct Segment {
     bytes: u64,
+    /// The total size of the entries that are still in the index.
     live_bytes: u64,
     synced_bytes: u64,
     /// The digests of all appended entries, including removed ones.
@@ -102,6 +103,8 @@ impl Segments {
                 },
             );
             for (digest, location) in scan(&file, number)? {
+                // A newer copy replaces an older copy, unless the newer segment could not be
+                // synced.
                 if !is_broken || !index.entries.contains_key(&digest) {
                     index.insert(digest, location);
                 }
@@ -236,6 +239,7 @@ impl Segments {
             flush(&file, Durability::Unsynced)
         };
         if let Err(error) = write() {
+            // Undo the write. Reuse the segment only if that works and the disk was merely full.
             if disk::set_len(&file, start).is_err() || !disk::is_full(&error) {
                 appender.file = None;
             }

@@ -51,6 +51,7 @@ pub fn measure_quic(
         let (sender, mut finished_segments) = tokio::sync::mpsc::channel(1);
         let (mut streams, mut requested) = (Tasks::new(), 0);
         for received in 0..segments {
+            // Keep at least one segment in flight, and more while the window has space.
             while requested < segments && (requested == received || link.window().room() > 0) {
                 let (link, credit, sender) = (
                     link.clone(),

@@ -211,6 +211,7 @@ struct InFlight {
     bytes: Vec<u8>,
 }
 
+/// `Up` is from a client to the target, and `Down` is the way back.
 #[derive(Clone, Copy)]
 enum Direction {
     Up,

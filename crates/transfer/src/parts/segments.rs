@@ -233,8 +233,9 @@ impl Segment {
             // usable.
             let write = self.target.write(writer, chunk);
             // Read and decrypt the next chunk during the write. The read must be cancelled if the
-            // write fails or completes the segment. In both cases, the write future wraps this
-            // function's result in `Err`, which makes `try_join` stop early.
+            // write fails or completes the segment, and `try_join` stops early only on `Err`. The
+            // write future therefore returns `Err(Err(error))` after a failure, and
+            // `Err(Ok(Received))` after the last chunk. The inner value is this function's result.
             let write_done = Notify::new();
             let written = async {
                 let open_writer = write.await;
@@ -297,8 +298,8 @@ impl Segment {
         let status = loop {
             let received = self.target.incoming.received_bytes();
             match stream::read_more(stream, 1, chunk).await {
-                // Keep waiting while other segments make progress, because the sender may still be
-                // receiving this segment itself.
+                // Keep waiting while other segments make progress, because the peer may be relaying
+                // the file and not have this segment yet.
                 Err(TransferError::Stalled) if self.target.incoming.received_bytes() > received => {
                 }
                 status => break status?,

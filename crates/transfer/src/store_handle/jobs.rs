@@ -66,6 +66,7 @@ pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiv
                         .send(published.inspect_err(|error| store.note_error(error)))
                         .ok();
                 }
+                // Perform the deferred writes first, so that a removal does not overtake them.
                 Job::Forget(digests) => {
                     store_packs(store, disk, std::mem::take(&mut packs));
                     remove_files(store, digests);
@@ -82,7 +83,8 @@ struct Pack {
     answer: oneshot::Sender<Vec<StoreResult>>,
 }
 
-/// Returns whether the store has a file. If not, notes that a client on the same host may add it.
+/// Returns whether the store has a file. A missing file is marked as expected, because a client on
+/// the same host may write it directly into the store's directory.
 fn contains_or_mark_expected(store: &ContentStore, digest: Digest) -> bool {
     let is_stored = store.may_have(digest) && store.has_intact(digest);
     if !is_stored {
@@ -106,6 +108,7 @@ fn find_local(store: &ContentStore, peer_store: Option<&PeerStore>, wanted: Hash
 fn remove_files(store: &ContentStore, mut digests: Vec<Digest>) {
     digests.retain(|digest| !store.remove_small(*digest));
     if !digests.is_empty() {
+        // Record whether the disk is full, before the removals free space and hide that.
         store.note_full_disk();
     }
     digests.into_iter().for_each(|digest| remove(store, digest));
@@ -125,6 +128,7 @@ fn remove(store: &ContentStore, digest: Digest) {
 fn store_packs(store: &ContentStore, disk: &Disk, mut packs: Vec<Pack>) {
     let counts = Vec::from_iter(packs.iter().map(|pack| pack.files.len()));
     let files = Vec::from_iter(packs.iter_mut().flat_map(|pack| pack.files.drain(..)));
+    // Write consecutive small files together, and each larger file on its own.
     let groups = files.chunk_by(|(_, current), (_, next)| {
         current.len().max(next.len()) as u64 <= SMALL_FILE_BYTES_MAX
     });

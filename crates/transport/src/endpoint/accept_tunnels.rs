@@ -108,7 +108,7 @@ async fn wait_for_stop(stop: &mut watch::Receiver<Option<CloseCode>>) -> Option<
     *stop.wait_for(Option::is_some).await.ok()?
 }
 
-/// One TCP connection.
+/// An accepted TCP connection. Its TLS handshake shows whether it is a tunnel or a file stream.
 struct Tunnel {
     context: Arc<HandshakeContext>,
     acceptor: TlsAcceptor,
@@ -118,7 +118,8 @@ struct Tunnel {
 }
 
 impl Tunnel {
-    /// Accepts the link inside the tunnel, and waits until the link closes.
+    /// Accepts the link inside the tunnel, and waits until the link closes. A file stream is handed
+    /// to `tcp_streams` instead.
     async fn serve(mut self, stream: TcpStream, permit: OwnedSemaphorePermit) {
         let tls_handshake = async {
             let mut stream = self.acceptor.accept(tls::prepare_socket(stream)).await?;
@@ -132,6 +133,7 @@ impl Tunnel {
         let tls_handshake = timeout(HANDSHAKE_TIMEOUT, tls_handshake).await;
         let stream = match tls_handshake {
             Ok(Ok(Some(stream))) => stream,
+            // The connection was a file stream, and has been handed over.
             Ok(Ok(None)) => return,
             // Do not log these errors: the peer only probed the port, or has since been answered
             // over UDP.

@@ -35,7 +35,7 @@ pub(super) struct CertificateService {
     /// Limits concurrent requests. The queue is FIFO, so a peer gains nothing by repeating a
     /// request.
     request_permits: Semaphore,
-    /// Limits how many lists of trusted keys are received concurrently.
+    /// Limits how many trust lists are received concurrently.
     trust_list_permits: Semaphore,
     threads: ThreadPool,
     clock: Clock,
@@ -50,7 +50,8 @@ struct RelayState {
     unreachable_until: Time,
 }
 
-/// A guard that marks a request as being forwarded.
+/// Marks a request as being forwarded until the guard is dropped. The bytes are the request's
+/// signature.
 struct RelayGuard<'a>(&'a CertificateService, &'a [u8]);
 
 impl Drop for RelayGuard<'_> {
@@ -155,6 +156,7 @@ impl CertificateService {
         if let Some(reply) = self.redeem_token(connection, &request).await {
             return reply;
         }
+        // Prepare the fallback reply, if the requester may have the shared credentials.
         let shared = peer_chain(connection).first().and_then(|peer_certificate| {
             requests::shared_credentials_reply(credentials, &request, peer_certificate)
         });
@@ -214,6 +216,7 @@ impl CertificateService {
             return Some(response.unwrap_or(CertificateReply::Refused(CertificateRefusal::Failed)));
         }
         request.hops = request.hops.saturating_add(1);
+        // Stop a request that has been forwarded too often, or that has come back in a loop.
         if request.hops > HOPS_MAX
             || !self.with_relayed(|relayed| relayed.in_flight.insert(request.signature.clone()))
         {

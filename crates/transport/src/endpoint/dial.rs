@@ -198,6 +198,7 @@ pub(super) async fn dial_once(
             UDP_PROBE_TIME + started_at.elapsed(),
             Box::pin(answers_by_udp(address, credentials)),
         );
+        // Abandon the tunnel if UDP works. Skip the probe if the peer is known to need TCP.
         if before_tcp != Some(KNOWN_TCP_DELAY) && probe.await == Ok(true) {
             return Err(DialError::NoAnswer { address });
         }
@@ -380,6 +381,7 @@ impl Target<'_> {
         } = *self;
         let mut config = ClientConfig::new(tls::client(credentials, kind)?);
         let (role, streams) = (credentials.peer().role, tuning::streams_from_listener(kind));
+        // Auxiliary links carry files or certificates, or connect a client to the catalog.
         let is_auxiliary = matches!(kind, LinkKind::Bulk | LinkKind::Certificates)
             || expected == [Role::Catalog] && role != Role::Catalog;
         let profile = match thread {

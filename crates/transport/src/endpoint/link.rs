@@ -32,7 +32,8 @@ pub struct Link {
     kind: LinkKind,
     carrier: Carrier,
     rate_limiter: Arc<RateLimiter>,
-    /// The digests of the peer's keys.
+    /// The digest of the peer's own key. If a host key was used to request the peer's certificate,
+    /// the digest of that key follows.
     pub(super) keys: Arc<[Digest]>,
     /// The certificate that the peer presented.
     certificate: Arc<CertificateDer<'static>>,

@@ -192,6 +192,7 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
             return;
         };
         loop {
+            // Queue all pending arrivals. Wait for a new arrival only if the queue is empty.
             let incoming = tokio::select! {
                 biased;
                 incoming = endpoint.accept() => incoming,

@@ -253,6 +253,7 @@ fn matches_ip(entry: &str, ip: IpAddr) -> bool {
         Some((network, bits)) => (network, bits.parse().ok()),
         None => (entry, None),
     };
+    // Returns the address left-aligned in 128 bits, and its length in bits.
     let to_bits = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96, 32),
         IpAddr::V6(ip) => (ip.to_bits(), 128),

@@ -42,6 +42,7 @@ pub struct RateLimiter(Option<Directions>);
 #[derive(Debug)]
 struct Directions {
     rate: LinkRate,
+    /// When all outgoing bytes scheduled so far will have been sent. `incoming` works the same way.
     outgoing: Mutex<Instant>,
     incoming: Mutex<Instant>,
 }
@@ -119,6 +120,7 @@ mod tests {
 
     const RATE: u64 = 1 << 20;
 
+    /// Returns the rate, the link's `free_at` time and the current time.
     fn idle_limiter() -> (LinkRate, Instant, Instant) {
         let now = Instant::now();
         (LinkRate::new(RATE).expect("the rate is valid"), now, now)

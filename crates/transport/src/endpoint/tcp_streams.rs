@@ -37,7 +37,8 @@ use crate::identity::{Credentials, keys_of};
 #[derive(Debug)]
 pub struct TcpTransfer {
     stream: Box<TlsOverTcp>,
-    /// The link's connection. The stream fails when that is closed, for example after a revocation.
+    /// The link's QUIC connection. The TCP stream fails when this connection closes, for example
+    /// after a revocation.
     connection: Connection,
     path: Arc<TcpPath>,
     /// Enforces a minimum throughput. `None` if QUIC is itself tunnelled over TCP, because falling
@@ -251,7 +252,7 @@ impl TcpPath {
 /// Hands an accepted stream to the transfer that expects it.
 ///
 /// # Errors
-/// Fails if no transfer of this peer expects it.
+/// Fails if no transfer of this peer expects the stream.
 pub(super) async fn deliver(mut stream: TlsOverTcp) -> io::Result<()> {
     let mut greeting = vec![0; GREETING_BYTES];
     stream.read_exact(&mut greeting).await?;
@@ -302,6 +303,7 @@ async fn while_open<T>(
     }
 }
 
+/// Returns whether the stream's peer presented the first of `keys`, the key of the link's peer.
 fn has_key(stream: &TlsOverTcp, keys: &[Digest]) -> bool {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     chain

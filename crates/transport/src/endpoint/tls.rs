@@ -125,7 +125,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// Presents this process's current certificate.
+/// Presents this process's current certificate in handshakes.
 #[derive(Debug)]
 struct OwnCertificate(Credentials);
 

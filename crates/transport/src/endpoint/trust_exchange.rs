@@ -61,8 +61,8 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
         else {
             return;
         };
-        // A foreman polls rarely: it receives the list over its links, and queries only to confirm
-        // receipt.
+        // A foreman polls rarely, because the list also arrives over its links. The foreman's
+        // queries only confirm that it has the list.
         let is_foreman = credentials.peer().role == Role::Foreman;
         let mut next_poll = Instant::now() + if is_foreman { LONG_INTERVAL } else { INTERVAL };
         if let Ok(link) = connect(address, &anonymous).await {
@@ -94,6 +94,7 @@ pub async fn tell(
     let anonymous = Applicant::of(credentials)
         .and_then(|applicant| applicant.credentials())
         .ok()?;
+    // The first exchange delivers the list, and the second confirms that the peer has it.
     for _ in 0..2 {
         let link = connect(address, &anonymous).await.ok()?;
         let number = sync_trust_list(&link, credentials).await;
@@ -135,6 +136,7 @@ pub(super) async fn answer(
     let (trusted, certificate) = (credentials.trusted(), query.certificate.into());
     let on_disk = Arc::clone(trusted);
     key_files::run_briefly(move || on_disk.reread()).await;
+    // Believe the query's certificate only if the peer used the same key in the handshake.
     let has_key = peer_chain(connection)
         .first()
         .is_some_and(|presented| keys_of(presented).first() == keys_of(&certificate).first());
@@ -143,8 +145,10 @@ pub(super) async fn answer(
         .filter(|_| has_key);
     let number = trusted.number();
     if let Some((_, keys)) = &member {
-        // If the query comes from the authority's host, remember that address. Certificate requests
-        // then reach the authority even after it has moved.
+        // `keys` holds the peer's own key, and then its host's key if that host joined by
+        // invitation. A single key and an `authority_port` therefore identify the authority's host.
+        // Remember its address, so that certificate requests reach the authority even after it has
+        // moved.
         if let (Some(port), 1) = (query.authority_port, keys.len()) {
             credentials.add_parent(SocketAddr::new(
                 connection.remote_address().ip().to_canonical(),

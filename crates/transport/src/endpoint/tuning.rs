@@ -252,6 +252,7 @@ impl Profile {
     }
 
     pub(super) fn new_connection_id(self) -> ConnectionId {
+        // Fill up to 20 bytes, the maximum length of a QUIC connection ID.
         let random = RandomConnectionIdGenerator::new(20 - self.prefix().len()).generate_cid();
         ConnectionId::new(&[self.prefix(), &random].concat())
     }
@@ -266,6 +267,7 @@ impl Profile {
             Profile::Usual => transport(role, route, streams),
             Profile::Quiet => {
                 let mut config = transport(role, route, streams);
+                // This is three quarters of the idle timeout.
                 config.keep_alive_interval(Some(keep_alive_interval() * 9 / 2));
                 config
             }

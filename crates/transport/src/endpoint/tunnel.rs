@@ -94,7 +94,8 @@ impl TunnelSocket {
 }
 
 impl Tunnel {
-    /// Writes as much as the stream accepts. The driver is woken when the stream is writable again.
+    /// Writes as much as the stream accepts. The receiving task is woken when the stream is
+    /// writable again.
     fn flush(&mut self) -> io::Result<()> {
         let driver = self.driver.clone();
         let mut context = Context::from_waker(&driver);

@@ -28,6 +28,7 @@ const ADDRESSES_MAX: usize = 10_000;
 /// Returns this process's dial history. Workers that share a process, as in a benchmark, each have
 /// their own history.
 pub(super) fn dial_history(peer: &Peer) -> Arc<UnansweredTries> {
+    // Keyed by worker name. All other roles share the entry `None`.
     static HISTORIES: Mutex<BTreeMap<Option<String>, Arc<UnansweredTries>>> =
         Mutex::new(BTreeMap::new());
     let worker = (peer.role == Role::Worker).then(|| peer.name.clone());
@@ -45,11 +46,12 @@ pub(super) fn dial_history(peer: &Peer) -> Arc<UnansweredTries> {
 #[derive(Debug, Default)]
 pub(super) struct UnansweredTries(Mutex<BTreeMap<SocketAddr, u32>>);
 
-/// The result of a dial attempt.
+/// How a dial attempt reached the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DialOutcome {
     ByUdp,
     ByTcp,
+    /// The peer answered over neither UDP nor TCP.
     Not,
 }
 

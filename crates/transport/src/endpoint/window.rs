@@ -161,6 +161,7 @@ impl PathWindow {
             .min(state.send_window + free_budget());
         if send_window != std::mem::replace(&mut state.send_window, send_window) {
             self.connection.set_send_window(send_window);
+            // Allow enough extra streams to cover twice the part of the window above the minimum.
             let streams = BULK_STREAMS + (2 * excess(send_window)) as u32 / STREAM_WINDOW_BYTES;
             self.connection
                 .set_max_concurrent_bi_streams(streams.into());

@@ -117,6 +117,7 @@ pub fn restore_backup<E: From<IdentityError>>(
     if existing.is_some_and(|authority| authority.federation != restored.federation)
         || dir.join("identity.pem").exists()
     {
+        // Leave the existing keys in place if the trust list in `dir` shows an outdated backup.
         trusted_keys::load(dir).map(|signed| restored.trusted.learn(&signed));
         if restored.trusted.authority() == restored.certificate {
             set_aside()?;

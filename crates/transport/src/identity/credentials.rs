@@ -175,6 +175,7 @@ impl Credentials {
     pub fn need(&self) -> Need {
         let (current, trusted) = (self.current_certificate(), &self.inner.trusted);
         let host_key = self.with_sources(|sources| sources.host_key());
+        // `keys[1]` is the requesting host's key, which changes when the host joins again.
         let standing = if trusted.revocation(&current.keys).is_some()
             || !trusted.has_authority(&current.authority)
         {

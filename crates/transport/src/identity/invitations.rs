@@ -1,8 +1,9 @@
 //! Invitations: one-time permissions to get a certificate.
 //!
-//! An invitation is a token with a 128-bit secret, from which the invited host derives a key. The
-//! authority's directory has one file for each remaining use, named after that key's digest.
-//! Redeeming the invitation renames one file to mark it as used.
+//! An invitation is a token with a 128-bit secret, from which the invited host derives a key. That
+//! key's digest is the invitation's ID. The authority's directory has one file for each remaining
+//! use: `ID.0`, `ID.1` and so on. Redeeming the invitation renames one file to `ID.for-KEY`, where
+//! `KEY` is the digest of the new member's key.
 
 use std::fs;
 use std::io;
@@ -127,8 +128,9 @@ impl FromStr for Token {
 }
 
 impl Token {
-    /// Creates a token that authenticates `text`. The `authority` field then holds the digest of
-    /// `text` instead of the digest of an authority's key.
+    /// Creates a token with which the holder can verify `text`, such as a worker's credentials, on
+    /// receipt. The `authority` field then holds the digest of `text` instead of the digest of an
+    /// authority's key.
     pub(super) fn for_text(federation: &str, text: &str) -> Result<Token, IdentityError> {
         let mut secret = [0; SECRET_BYTES];
         key_files::fill_random(&mut secret)?;

@@ -144,7 +144,8 @@ impl Authority {
     }
 }
 
-/// Records that a process of the member `key` has received the trust list with this `number`.
+/// Records that a process of the member `key` has received version `number` of the list of trusted
+/// and revoked keys.
 pub(crate) fn confirm(
     dir: &std::path::Path,
     key: &Digest,

@@ -1,8 +1,12 @@
 //! Builds certificate requests, and answers them on behalf of the authority.
 //!
-//! A request is signed with an invitation's one-time key, or with the key of an existing
-//! certificate. A member (a host or person that has joined) may request certificates for its
-//! processes. Each such certificate records the member's key, which is called the holder.
+//! A request involves two keys. The *applicant* is the key to be certified. The *signer* is the key
+//! that signs the request: an invitation's one-time key, or the key of an existing certificate. In
+//! a renewal, both are the same key.
+//!
+//! A *member* is a host or person that has joined, and may sign requests for its processes. For
+//! example, a head node signs the request for its foreman. The foreman's certificate then lists two
+//! keys: the foreman's own key, followed by the member's key (the *host key*).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -94,8 +98,8 @@ impl Applicant {
         self.build_request(role, None, name, &key, &certificate)
     }
 
-    /// Builds a request for `wanted`, signed by `holder`: either the host's credentials or the
-    /// credentials being renewed.
+    /// Builds a request for the identity `wanted`. The request is signed with the host's
+    /// credentials, or with the credentials being renewed.
     pub(crate) fn request_with_credentials(
         &self,
         holder: &Credentials,
@@ -253,6 +257,7 @@ pub(crate) fn shared_credentials_reply(
     let site = &shared.peer().site;
     let is_from_site = holder.site == *site && matches!(holder.role, Role::Foreman | Role::Worker);
     let is_worker = wanted.role == Some(Role::Worker) && wanted.site.as_ref() == Some(site);
+    // The signer must belong to the site, or have the same host key as the shared credentials.
     let is_allowed = is_worker && (is_from_site || keys.last() == shared.keys().last());
     (is_allowed && wanted.applicant == presented.to_vec())
         .then(|| CertificateReply::Reserve(shared.to_pem(), credentials.trusted().signed()))
@@ -379,6 +384,7 @@ impl Authority {
         };
         let signer_host_key = keys.get(1).copied();
         let is_renewal = keys.first() == Some(applicant);
+        // `None` means that the request is refused. A renewal may not change the identity.
         let life_ms = match (is_renewal, signer_host_key) {
             (true, Some(_)) if holder == subject && holder.role == Role::Worker => {
                 Some(WORKER_LIFE_MS)

@@ -116,6 +116,7 @@ impl Authority {
         // Drop revocations from before the rotation, because only the old authority certified those
         // keys.
         let (begins_ms, _) = validity_ms(&self.certificate).map_err(IdentityError::Unusable)?;
+        // Certificates are backdated by `CLOCK_SLACK`, so this is the time of the rotation.
         let rotated_ms = begins_ms + CLOCK_SLACK.as_millis() as u64;
         list.revoked
             .retain(|revoked| revoked.revoked_ms >= rotated_ms);
@@ -165,6 +166,7 @@ impl Authority {
         successors: Vec<Successor>,
         trusted: &TrustedKeys,
     ) -> Result<Trust, IdentityError> {
+        // Peers adopt a list only if its number is higher than the number of their current list.
         list.number = (list.number + 1).max(wall_ms());
         let list = list.encode();
         let trust = Trust {

@@ -50,7 +50,7 @@ pub(super) fn is_signed(
     };
     let message = [purpose.domain_prefix(), bytes].concat();
     let algorithms = ring::default_provider().signature_verification_algorithms;
-    // It is safe to try every algorithm, because a key verifies only with its own.
+    // Trying every algorithm is safe, because only the algorithm for the key's type can succeed.
     let mut algorithms = algorithms.all.iter();
     algorithms.any(|algorithm| {
         algorithm

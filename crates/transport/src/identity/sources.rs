@@ -147,7 +147,7 @@ impl Credentials {
         self.is_due_for(self.need())
     }
 
-    /// Returns whether the back-off allows another attempt to meet `need`.
+    /// Returns whether the back-off allows another attempt at the renewal or replacement in `need`.
     pub(crate) fn is_due_for(&self, need: Need) -> bool {
         let trust_number = self.trusted().number();
         self.with_sources(|sources| sources.attempts.is_due(wall_ms(), need, trust_number))

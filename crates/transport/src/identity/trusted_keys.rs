@@ -41,6 +41,7 @@ pub(crate) struct TrustSnapshot {
     /// The list as it was signed, if there is one.
     signed: Option<Trust>,
     authorities: Vec<CertificateDer<'static>>,
+    /// The reason for each revoked key.
     revoked: BTreeMap<Digest, String>,
     pub(crate) clients: Arc<dyn ClientCertVerifier>,
     pub(crate) servers: Arc<dyn ServerCertVerifier>,
@@ -108,6 +109,7 @@ impl TrustedKeys {
     /// Returns the trusted authority that issued a certificate, ignoring the validity period.
     pub(crate) fn issuer_of(&self, leaf: &CertificateDer<'_>) -> Option<CertificateDer<'static>> {
         let (_, ends_ms) = validity_ms(leaf).ok()?;
+        // Verify as of one second before the expiry, so that an expired certificate also passes.
         let (current, at_ms) = (self.known(), ends_ms.saturating_sub(1_000));
         let has_issued = |authority: &&CertificateDer<'static>| match current.authorities.len() {
             1 => current.has_issued(leaf, at_ms),
@@ -265,6 +267,7 @@ impl TrustSnapshot {
         if list.number <= self.number {
             return None;
         }
+        // Follow the key rotations: each authority signs the certificate of its successor.
         let mut trusted = self.authorities.clone();
         for next in &signed.successors {
             let certificate = CertificateDer::from(next.certificate.clone());

@@ -25,7 +25,7 @@ use crate::clock::wall_ms;
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3_600);
 const TOKENS_DIR: &str = "tokens";
 
-/// Stores a worker's identity in its pool's directory, and returns the token that redeems it.
+/// Stores a worker's credentials in the directory `pool`, and returns a token for fetching them.
 ///
 /// # Errors
 /// Fails if the token's file cannot be written.
@@ -53,8 +53,8 @@ pub fn issue_worker_token(pool: &Path, identity: &Credentials) -> Result<Token, 
 
 /// Answers a request signed with the token of a pool below `pools`.
 ///
-/// `presented` is the certificate from the TLS handshake. It must be the applicant's, so that a
-/// process that forwards the request cannot obtain the private key.
+/// `presented` is the certificate from the TLS handshake. It must match the certificate inside the
+/// request, so that a process that only forwards the request cannot obtain the private key.
 pub(crate) fn redeem(
     pools: &Path,
     request: &CertificateRequest,

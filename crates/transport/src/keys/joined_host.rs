@@ -98,6 +98,7 @@ impl JoinedHost {
         let may_request =
             |host: &JoinedHost| derived_lifetime_ms(host.credentials.peer(), identity).is_some();
         let candidates = self.roles().into_iter().filter(may_request);
+        // Prefer the role that equals the requested role, because `false` sorts first.
         let best = candidates.min_by_key(|host| host.credentials.peer().role != identity.role);
         best.unwrap_or_else(|| self.clone())
     }
@@ -151,6 +152,7 @@ impl JoinedHost {
         read_lines(&root_of(&self.dir).join(CATALOG_FILE)).unwrap_or_else(|| {
             let peers = self.peers_at(self.address_texts());
             let replicas = replicas_of(&peers);
+            // Save an empty list only if every address answered, because a replica may be down.
             if !replicas.is_empty() || peers.iter().all(|(_, peer)| peer.is_some()) {
                 // Ignore errors, because the next command then just queries again.
                 write_lines(&root_of(&self.dir).join(CATALOG_FILE), &replicas).ok();
@@ -332,6 +334,7 @@ impl JoinedHost {
             .then(|| Credentials::load(&dir).ok().flatten())
             .flatten();
         let credentials = known.filter(|loaded| {
+            // The last key is the host key that requested the certificate. It must be current.
             *loaded.peer() == identity && loaded.keys().last() == self.credentials.keys().first()
         });
         credentials
@@ -528,6 +531,7 @@ pub fn join_host<E: From<IdentityError>>(
         credentials,
         dir: role_dir,
     };
+    // This is the account's only role, so discard the addresses from any earlier join.
     if host.roles().len() == 1 {
         write_lines(&dir.join(ADDRESSES_FILE), &[])?;
         write_lines(&dir.join(CATALOG_FILE), &[])?;
@@ -540,12 +544,14 @@ pub fn join_host<E: From<IdentityError>>(
 /// Adds a token's addresses to the front of the account's address list.
 fn remember_token(host: &JoinedHost, token: &Token) -> Result<(), IdentityError> {
     let replicas = match token.replicas {
+        // The token marks no address as a catalog replica, so probe the addresses.
         0 if host.route().is_none() => replicas_of(&host.peers_at(token.addresses.clone())),
         count => token.addresses[..count].to_vec(),
     };
     host.add_addresses(&token.addresses, &replicas)
 }
 
+/// Returns where to send the request that redeems `token`, using the SSH tunnel if there is one.
 fn addresses_to_redeem(dir: &Path, token: &Token) -> Vec<SocketAddr> {
     match SshRoute::of(dir) {
         Some(route)

@@ -73,6 +73,7 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
 /// Renews all certificates that are due, and returns the host's current credentials. This call
 /// blocks.
 fn renew_now(credentials: &Credentials) -> Option<HostUpkeep> {
+    // With access to the authority, `certificate` renews as a side effect.
     if credentials.has_authority() {
         credentials.certificate();
         return None;
@@ -96,6 +97,7 @@ fn renew_now(credentials: &Credentials) -> Option<HostUpkeep> {
 /// Fails if no process answers, or the authority refuses the request.
 pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
     credentials.certificate();
+    // `Need` is ordered by urgency. Less urgent needs are left to `keep_renewed`.
     if credentials.need() < Need::NewKey || credentials.has_authority() {
         return Ok(());
     }
@@ -129,6 +131,7 @@ pub(super) async fn renew_or_replace(
     let wants_own_key =
         credentials.is_shared() && credentials.certified_peer() != *credentials.peer();
     let is_locked_out_worker = credentials.peer().role == Role::Worker && !need.is_usable();
+    // Try to keep the key. If the authority refuses, the host requests new credentials below.
     if !(wants_own_key || is_locked_out_worker || matches!(need, Need::NewKey | Need::Replacement))
     {
         match renew(credentials, parents).await {
@@ -193,6 +196,7 @@ impl HostUpkeep {
     }
 }
 
+/// Passes the newest trust list to the host's credentials, and returns the most urgent need of all.
 fn most_urgent_need(process: &Credentials, host: Option<&HostUpkeep>) -> Need {
     let Some(host) = host else {
         return process.need();

@@ -106,6 +106,7 @@ impl Schedule {
             }
             polls.append(&mut state.added);
             drop(state);
+            // Run the polls that are due, and remove a poll whose future has been dropped.
             polls.retain_mut(|poll| poll.due > clock.now() || poll.call(&clock));
         }
     }

@@ -71,6 +71,7 @@ pub fn pause_after(error: &io::Error) {
 
 /// Like [`thread::spawn`], but retries instead of panicking if the thread cannot be created.
 pub fn spawn_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    // A failed spawn drops its closure, so keep `work` outside the closure for the next attempt.
     let shared = Arc::new(Mutex::new(Some(work)));
     loop {
         let work = Arc::clone(&shared);

@@ -22,7 +22,7 @@ pub struct Disk {
     pub(super) device: u64,
 }
 
-/// Removes a call from the table when it returns or panics.
+/// Holds a call's key in `CALLS`, and removes the entry when the call returns or panics.
 struct CallGuard(u64);
 
 impl Disk {
@@ -90,5 +90,6 @@ fn age(started: &Clock) -> Span {
     Span(started.now().0)
 }
 
-/// The watched calls in progress, oldest first. Its size is bounded by the number of threads.
+/// The watched calls in progress, keyed by sequence number. Each clock started when its call began.
+/// The number of threads bounds the size of this map.
 static CALLS: Mutex<BTreeMap<u64, (Disk, Clock)>> = Mutex::new(BTreeMap::new());

@@ -89,6 +89,7 @@ impl Segments {
         }
         let (file, mut live) = (self.open(number)?, self.live_entries(number));
         loop {
+            // Cut off everything after the last live entry that has not been moved yet.
             let end = live.last().map_or(0, |(_, location)| location.end());
             match file.as_ref().map(|file| disk::set_len(file, end)) {
                 Some(Err(error)) if error.kind() != io::ErrorKind::StaleNetworkFileHandle => {
@@ -161,6 +162,7 @@ impl Segments {
             }
             let mut index = lock(&self.index);
             for ((digest, _), location) in rest.iter().zip(&locations) {
+                // Do not bring back an object that was removed during the copy.
                 if index.entries.contains_key(digest) {
                     index.insert(*digest, *location);
                 }

@@ -33,9 +33,11 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
             let files =
                 Vec::from_iter((0..=random_below(4)).map(|_| sample_file(random_below(24))));
             let digests = BTreeSet::from_iter(files.iter().map(|(digest, _)| *digest));
+            // Make one random disk call fail, or all calls from that call onwards.
             let plan =
                 [Plan::Once, Plan::From][usize::from(random_below(2))](random_below(16).into());
             let errno = [Errno::IO, Errno::NOSPC][usize::from(random_below(2))];
+            // Store, sync, remove, compact or cut the power. `.0` is the operation's result.
             match random_below(9) {
                 0..3 if fault::with(plan, errno, || store.store_all(&files))
                     .0
@@ -124,6 +126,7 @@ fn batch_costs_one_write_and_one_sync() {
             .unwrap();
     };
 
+    // Count the disk calls, with a fault that never fires. Adding the same files again needs none.
     let calls = [add, add].map(|add| fault::with(Plan::Once(u32::MAX), Errno::IO, add).1);
 
     assert_eq!(calls, [2, 0]);
@@ -186,6 +189,7 @@ fn open(dir: &Path) -> ContentStore {
         .unwrap()
 }
 
+/// Returns the digest and contents of a file whose size grows with `number`.
 fn sample_file(number: u8) -> (Digest, Vec<u8>) {
     let contents = vec![number; usize::from(number).pow(3) * 5];
     (digest_of(&contents), contents)

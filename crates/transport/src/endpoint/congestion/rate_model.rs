@@ -20,11 +20,11 @@ pub(super) struct RateModel {
     phase: Phase,
     packet_bytes: u64,
     window: u64,
-    /// The delivery rates of recent rounds, in bytes per second.
+    /// The delivery rates of recent rounds in bytes per second, newest first.
     rates: [u64; RATE_ROUNDS],
     rtt_min: Duration,
-    /// The largest RTT increase between consecutive packets, for each recent round. Queues grow
-    /// slowly, so a jump indicates that a busy host or a radio link has paused.
+    /// The largest RTT increase between consecutive packets, for each recent round, newest first.
+    /// Queues grow slowly, so a jump indicates that a busy host or a radio link has paused.
     pauses: [Duration; RATE_ROUNDS],
     /// The round trip of the last acknowledged packet.
     last_rtt: Duration,
@@ -42,7 +42,8 @@ pub(super) struct RateModel {
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// The window doubles in each round.
+    /// The window doubles in each round. `flat_rounds` counts the rounds in which the rate did not
+    /// exceed `best_rate` by 25 %. The third such round ends this phase.
     Startup { best_rate: u64, flat_rounds: u8 },
     /// The window fills the path and a short queue.
     Cruise { rounds_left: u8 },
@@ -114,11 +115,13 @@ impl RateModel {
         self.excess_loss = self.excess_loss.saturating_sub(ack.bytes / LOSS_DIVISOR);
         if let Phase::Startup { .. } = self.phase {
             let delivered = bytes_in(self.rate(), self.rtt_min);
+            // Grow only while over a quarter of the window is used and the queue is still short.
             let is_window_used = self.window < 4 * delivered.max(self.round.acked_bytes);
             let is_queue_short = rtt < self.rtt_min + 3 * self.queue_time();
             self.window = delivered
                 .max(self.window + ack.bytes * u64::from(is_window_used && is_queue_short));
         }
+        // The round ends when a packet sent during the round is acknowledged.
         if ack.sent >= self.round.begins && now > self.round.begins {
             self.end_round(now);
         }
@@ -129,12 +132,13 @@ impl RateModel {
         if sent > self.reduced_at {
             self.excess_loss += bytes;
         }
+        // Tolerate a burst of two packets plus 2 % of the window before assuming congestion.
         if self.excess_loss > 2 * self.packet_bytes + self.window() / LOSS_DIVISOR {
             self.on_congestion(now, sent);
         }
     }
 
-    /// Lowers the ceiling, at most once per round trip.
+    /// Lowers the ceiling to 80 % of the window, at most once per round trip.
     pub fn on_congestion(&mut self, now: Duration, sent: Duration) {
         if sent > self.reduced_at {
             self.ceiling = self.window() * 4 / 5;
@@ -158,6 +162,7 @@ impl RateModel {
         let round = self.round;
         let rate = (round.acked_bytes as f64 / (now - round.begins).as_secs_f64()) as u64;
         let is_network_limited = !round.is_app_limited() && !self.last_round.is_app_limited();
+        // A sender that ran out of data underestimates the path, so only a new maximum counts then.
         if is_network_limited || rate > self.rate() {
             self.rates.rotate_right(1);
             self.rates[0] = rate;
@@ -188,6 +193,7 @@ impl RateModel {
                 is_second: ref mut is_second @ false,
                 ..
             } => *is_second = true,
+            // The rate grew by more than half of the 25 % that was tried, so probe again.
             Phase::Probe { former_rate, .. } if rate > former_rate + former_rate / 8 => {
                 self.enter_probe()
             }

@@ -91,11 +91,13 @@ struct Sender {
     /// When quinn's pacer would release the next packet.
     next_send_us: u64,
     rtt_us: u64,
+    /// Packets acknowledged in the second half of the simulation.
     delivered: u64,
 }
 
 struct Packet {
     sent_us: u64,
+    /// When the sender learns whether the packet was delivered or lost.
     feedback_at_us: u64,
     is_lost: bool,
 }
@@ -114,6 +116,7 @@ impl Bottleneck {
         let (mut rng, mut link_free_us, mut receiver_awake_us) = (Rng::new(1), 0, 0);
         let (mut sent, mut dropped, mut waited_us) = (0, 0, 0);
         for now in (0..RUN_US).step_by(1_000) {
+            // Start with a random sender in each millisecond, so that no sender is favoured.
             let (count, first) = (senders.len(), rng.below(6) as usize);
             for index in first..first + count {
                 let sender = &mut senders[index % count];
@@ -166,6 +169,7 @@ impl Sender {
                     is_app_limited: false,
                 },
             );
+            // Smooth the RTT as QUIC does: a new sample has a weight of 1/8.
             self.rtt_us = (7 * self.rtt_us + now_us - packet.sent_us) / 8;
             self.delivered += u64::from(now_us > RUN_US / 2);
         }
@@ -175,6 +179,7 @@ impl Sender {
         let packets = self.model.window() / PACKET_BYTES;
         let may_send = (self.in_flight.len() as u64) < packets && self.next_send_us <= now_us;
         if may_send {
+            // Spread one window over 4/5 of a round trip, and catch up on at most 2 ms.
             let interval = self.rtt_us * 4 / 5 / packets;
             self.next_send_us = self.next_send_us.max(now_us.saturating_sub(2_000)) + interval;
         }
