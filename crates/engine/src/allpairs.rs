@@ -107,8 +107,10 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     }
     let mut pairs = Pairs::new(width, height);
     if options.symmetric {
+        // Skip the pair (b, a) wherever (a, b) is compared.
         pairs.take_mirrored(&sets.places_in_other());
     }
+    // `open` counts the pairs that still need comparing, and `take` removes one of them.
     let total = pairs.open();
     for (column, row, _) in sets.results(&known) {
         pairs.take(column, row);
@@ -159,6 +161,8 @@ fn partial_results_path(output: &Path) -> PathBuf {
     name.into()
 }
 
+/// Builds the output matrix from the result lines in `text`. Unlike the table of pairs, the matrix
+/// has one row for each member of the first set.
 fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
     let names = [0, 1].map(|set| {
         sets.members[set]
@@ -196,6 +200,7 @@ struct Run<'a> {
     /// Number of pairs that this run has to compare.
     total_pairs: usize,
     pairs: Pairs,
+    /// The blocks being computed, by block number.
     running: BTreeMap<u64, PairBlock>,
     /// The estimated duration of one comparison.
     seconds_per_pair: Option<f64>,
@@ -382,6 +387,7 @@ impl Run<'_> {
         let mut text = Vec::new();
         let mut done = 0;
         for (column, row, result) in frames(&end.stdout) {
+            // A worker numbers only the members of its block, so map its numbers back to the set.
             let find_member = |set: usize, number: usize| {
                 let member = if self.options.place.is_local() {
                     number

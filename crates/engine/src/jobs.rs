@@ -104,8 +104,8 @@ pub enum JobSource {
     Path(PathBuf),
     /// In memory. Only for inputs.
     Bytes(Arc<[u8]>),
-    /// The output that has the same file name in the job with this number. Only inputs of jobs that
-    /// run on workers can have this source.
+    /// An output of the job with this number. The output and the input have the same sandbox name.
+    /// Only inputs of jobs that run on workers can have this source.
     Made(u64),
 }
 

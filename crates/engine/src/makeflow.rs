@@ -136,6 +136,7 @@ fn describe_missing(files: &[(String, String)]) -> String {
 /// Fails if the workflow is invalid, a source file is missing, or the master cannot be reached.
 pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     let (mut makeflow, graph) = read_workflow(&options.file, &options.language, &options.log)?;
+    // Changing a wrapper, or the rule that started this nested workflow, makes the rules outdated.
     makeflow.context = RuleContext {
         texts: Vec::from_iter(
             options
@@ -194,6 +195,7 @@ fn run_pass(
     }
     let (events, event_receiver) = mpsc::channel();
     send_interrupts(events.clone())?;
+    // A workflow nested inside itself runs one rule at a time, so that processes do not multiply.
     let slots = if nesting.is_repeated() {
         1
     } else {

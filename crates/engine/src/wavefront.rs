@@ -30,7 +30,7 @@ pub struct WavefrontOptions {
     pub width: usize,
     /// The number of rows.
     pub height: usize,
-    /// The coordinates that are passed to the program for the first cell.
+    /// The coordinates `[x, y]` that are passed to the program for the first cell.
     pub start: [usize; 2],
     /// The file with the border values. If `None`, the value of cell (X, Y) is in the file `R.X.Y`.
     pub input: Option<PathBuf>,
@@ -115,6 +115,7 @@ struct Run<'a> {
     blocks: Blocks,
     table: WavefrontTable,
     results: Option<ResultWriter>,
+    /// The blocks being computed, by block number.
     running: BTreeMap<u64, WavefrontBlock>,
     /// The measured duration of one cell.
     seconds_per_cell: Option<f64>,
@@ -236,6 +237,7 @@ impl Run<'_> {
         let program = std::env::current_exe().map_err(SystemError)?;
         let function = self.function.program();
         let name = function.file_name().unwrap_or_default().to_string_lossy();
+        // Convert the block's first cell from table coordinates, which start at 1, to the user's.
         let start = [0, 1].map(|axis| self.options.start[axis] + [block.x, block.y][axis] - 1);
         let quoted_function = muster_proto::text::shell::quote(&format!("./{name}"));
         let command = format!(

@@ -89,6 +89,7 @@ impl<'a> Unpacker<'a> {
         Self {
             sandbox,
             name,
+            // By default, every entry is unpacked under its own name.
             select: &Some,
             umask: Mode::empty(),
             file_count: 0,
@@ -117,6 +118,7 @@ impl<'a> Unpacker<'a> {
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, hashing_reader);
         let start = reader.fill_buf().map_err(UnpackError::Disk)?;
         let result = match start {
+            // The gzip magic number.
             [0x1f, 0x8b, ..] => self.unpack_entries(MultiGzDecoder::new(&mut reader)),
             _ => self.unpack_entries(&mut reader),
         };

@@ -1,5 +1,6 @@
 //! Runs the all-pairs comparison function on a block (a batch of file pairs), and encodes blocks
-//! and their results.
+//! and their results. A pair is identified by its column (an index into the first list of files)
+//! and its row (an index into the second list).
 
 use std::fmt::Write as _;
 use std::fs;

@@ -73,7 +73,8 @@ impl Sets {
         })
     }
 
-    /// Parses result lines into the indices of both members and the result text.
+    /// Parses lines of the form `NAME<tab>NAME<tab>RESULT` into (index in the first set, index in
+    /// the second set, result). Skips lines with unknown names.
     pub fn results<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = (usize, usize, &'a [u8])> {
         let lines = text.split(|byte| *byte == b'\n').filter_map(|line| {
             let mut fields = line.splitn(3, |byte| *byte == b'\t');

@@ -1,4 +1,5 @@
-//! Starts workers in batch jobs for a workflow.
+//! Starts workers through a batch system, such as Slurm, to run a workflow's jobs. In this file, a
+//! "batch job" runs a worker, whereas a plain "job" is one of the workflow's commands.
 //!
 //! The batch jobs are submitted by factories, which are `work_queue_factory` child processes. There
 //! is one factory for each distinct set of batch options.
@@ -104,6 +105,7 @@ impl BatchWorkers {
     }
 
     fn start_factory(&mut self, options: Option<&str>) -> io::Result<Factory> {
+        // At the limit, stop an idle factory to make way for the new one.
         let idle = self
             .factories
             .iter()

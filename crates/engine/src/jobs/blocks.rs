@@ -19,8 +19,11 @@ pub type Compute = Box<dyn FnOnce(&Calls) -> (Vec<u8>, Option<String>) + Send>;
 
 /// Executes blocks on a local thread pool or on workers.
 pub struct Blocks {
+    /// Sends each block's number and computation to the local threads.
     compute: Sender<(u64, Compute)>,
+    /// The child processes of local blocks. They are stopped when the user interrupts the command.
     calls: Arc<Calls>,
+    /// The queue at the master, if blocks run on workers.
     manager: Option<JobManager>,
     event_receiver: Receiver<WorkflowJobEvent>,
     running: usize,
@@ -127,6 +130,7 @@ impl Blocks {
     /// Fails if the workers can no longer be reached.
     pub fn next(&mut self) -> Result<BlockEvent, CommandError> {
         loop {
+            // After an interrupt, wait for local blocks to stop, but not for blocks on workers.
             if self.calls.is_ended() && (self.running == 0 || self.manager.is_some()) {
                 return Ok(BlockEvent::Interrupted);
             }
@@ -139,6 +143,7 @@ impl Blocks {
                     return Ok(BlockEvent::Ended(end));
                 }
                 Ok(WorkflowJobEvent::Interrupted) => {
+                    // A second interrupt escalates to SIGKILL.
                     let signal = if self.calls.is_ended() {
                         Signal::KILL
                     } else {

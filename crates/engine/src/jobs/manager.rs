@@ -208,8 +208,8 @@ impl JobManager {
             .to_vec())
     }
 
-    /// Waits until the master has all submitted jobs, passing their task IDs to `on_ids` as they
-    /// arrive.
+    /// Waits until the master has all submitted jobs. Meanwhile calls `on_ids` with (job number,
+    /// task) pairs as the master assigns task IDs.
     ///
     /// # Errors
     /// Fails if the master is no longer reachable, or if `on_ids` fails.
@@ -267,6 +267,8 @@ impl JobManager {
         Ok(())
     }
 
+    /// Converts a job into a task that is ready to send. An in-place job also gets this process's
+    /// environment, which the job's own variables override.
     fn prepare(&self, job: &WorkflowJob, counted: Counted) -> Result<PendingTask, CommandError> {
         let mut environment = job
             .in_place

@@ -4,6 +4,9 @@
 //! Each task has a key: a hash of its command, variables and input files. A task is adopted only if
 //! its key is unchanged. All other tasks are removed from the workflow's log before any rule
 //! starts, so a logged task never depends on a result that has since been replaced.
+//!
+//! In maps, a `u32` is a rule's number. A `u64` is a rule's fingerprint, the hash of its definition
+//! by which the log identifies it. A source is an input that no rule produces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -155,6 +158,7 @@ impl Engine<'_> {
             .map(|identity| (identity.task, identity.task))
             .collect();
         client.rely_on(&logged_ids);
+        // Ask which of the logged tasks still have an outcome to deliver.
         let pending = client.pending(&logged_ids).await?.unwrap_or(logged_ids);
         let adopted = self.choose_tasks_to_adopt(logged, &numbering, &pending)?;
         self.replace_logged_tasks(logged, &adopted)?;
@@ -226,6 +230,8 @@ impl Engine<'_> {
         let sources: Vec<RuleFile> = sources.cloned().collect();
         let mut job = self.job(number, rule, &self.place_of(number))?;
         if job.in_place.is_none() {
+            // Of the rule's own inputs, hash only the sources, because the others may not exist
+            // yet.
             let generated = self.job_files(&rule.inputs, false);
             job.inputs
                 .retain(|input| generated.iter().all(|file| file.there != input.there));
@@ -238,6 +244,7 @@ impl Engine<'_> {
         };
         let is_unchanged = match &entry.key {
             Some(logged) => *logged == key,
+            // The entry has no key, so fall back to comparing modification times.
             None => sources.iter().all(is_older),
         };
         Ok(is_unchanged.then_some(key))

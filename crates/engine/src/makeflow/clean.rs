@@ -45,6 +45,7 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
     let log = &options.log;
     let (makeflow, graph) = &read_workflow(&options.file, &options.language, log)?;
     let nesting = Nesting::of_this_process(&options.file, log, makeflow);
+    // The log belongs to an enclosing workflow.
     if nesting.shares_log() {
         return Ok(0);
     }
@@ -57,6 +58,7 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
     for input in makeflow.rules.iter().flat_map(|rule| &rule.inputs) {
         is_needed[input.file as usize] = true;
     }
+    // A declared output of the whole workflow is never an intermediate file.
     for output in makeflow.outputs.iter().flatten() {
         is_needed[*output as usize] = false;
     }

@@ -16,10 +16,13 @@ use super::starts::RunningRule;
 use crate::jobs::{JobEnd, Skipped, move_path};
 
 impl Engine<'_> {
+    /// Handles a finished job. A job has the same number as its rule.
     pub fn ended(&mut self, end: JobEnd) -> Result<(), CommandError> {
         let number = u32::try_from(end.number).unwrap_or(u32::MAX);
         let running = self.running.remove(&number).unwrap_or_default();
         self.release_resources(number);
+        // Muster cancels waiting jobs if a worker cannot see the user's directory. Treat such a job
+        // like `Skipped::Delivered`, so that the rule is started again, now in a sandbox.
         let was_withdrawn = end.is_cancelled && running.is_in_place && !self.has_project();
         if let Some(skipped) = end.skipped.or(was_withdrawn.then_some(Skipped::Delivered)) {
             self.skip(number, skipped);
@@ -39,6 +42,7 @@ impl Engine<'_> {
             return self.log_change(number, RuleState::Waiting);
         }
         self.reporter.clear_progress();
+        // If the job failed because a site lost a file, hold the rule back until the next pass.
         if end.failure.is_some() && self.void_lost_rules(number, &end)? {
             self.skip(number, Skipped::Dependency);
             return self.log_change(number, RuleState::Waiting);
@@ -71,6 +75,7 @@ impl Engine<'_> {
         let files = files.map(|file| self.makeflow.name(file)).collect();
         let pattern = FailurePattern::new(cause, &end.stderr, &files);
         let tries = &mut self.tries[number as usize];
+        // A project's master, which runs as a separate process, has already done the retries.
         let is_retried = *tries < self.options.retries && self.options.place.project().is_none();
         let is_reported = if is_retried {
             *tries += 1;
@@ -169,9 +174,9 @@ impl Engine<'_> {
             inputs: running.inputs,
             directories: running.directories,
             outputs: stamp_of_outputs(self.makeflow, rule, &self.outputs.owned, &mut self.files),
-            // A rule that runs in the user's directory may write into one of its input directories.
-            // Record the rule's end time as the time of reading, so that its own writes do not make
-            // the rule look outdated.
+            // `read_us` is the time at which the rule is considered to have read its inputs. A rule
+            // that runs in the user's directory may write into an input directory. Use its end
+            // time, so that those writes do not make the rule look outdated.
             read_us: if self.is_local(number) || running.is_in_place {
                 now_us()
             } else {

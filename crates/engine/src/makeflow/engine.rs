@@ -46,8 +46,10 @@ pub struct Engine<'a> {
     pub shared: Option<SharedDirectory>,
     /// Whether any rule sets `BATCH_OPTIONS`.
     pub has_batch_options: bool,
+    /// How many rules start each nested workflow.
     pub nested_uses: NestedUses<'a>,
     pub local: LocalJobs,
+    /// The queue at the master, or `None` if no rule runs on workers.
     pub manager: Option<JobManager>,
     pub received: Receiver<WorkflowJobEvent>,
     /// The number of times that each rule has failed.
@@ -60,6 +62,7 @@ pub struct Engine<'a> {
     /// The key (a hash of the command and inputs) of each submitted rule. A key is held here until
     /// the rule's task ID is logged.
     pub task_keys: BTreeMap<u32, String>,
+    /// The running rules, by rule number.
     pub running: BTreeMap<u32, RunningRule<'a>>,
     /// The rules that were retried because Muster guessed wrongly whether they create their own
     /// output directories.

@@ -31,8 +31,8 @@ pub struct FileLog {
     site_tasks: BTreeMap<u64, RuleAtSite>,
 }
 
-/// Returns the format of decimal numbers that the log records for this workflow. The format applies
-/// to JX, Makeflow's JSON-based workflow language.
+/// Returns how earlier runs formatted decimal numbers in JX (Makeflow's JSON-based workflow
+/// language), as recorded in `log`.
 pub fn decimals_of(log: &Path) -> Decimals {
     log::decimals(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()))
 }
@@ -91,6 +91,7 @@ impl FileLog {
             tasks: std::mem::take(&mut logged.tasks),
             site_tasks: std::mem::take(&mut logged.site_tasks),
         };
+        // Mark an incomplete last line as truncated before appending to the log.
         if bytes.last().is_some_and(|last| *last != b'\n') {
             log.write(log::CUT)?;
         }
@@ -108,7 +109,8 @@ impl FileLog {
         std::mem::take(&mut self.site_tasks)
     }
 
-    /// Logs a rule's state change, followed by `extra_lines`.
+    /// Logs a rule's state change, followed by `extra_lines`. For a running local rule, `job` is
+    /// its PID. `counts` holds the numbers of waiting, running, complete, failed and aborted rules.
     ///
     /// # Errors
     /// Fails if the log cannot be written.

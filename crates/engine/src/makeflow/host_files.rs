@@ -113,7 +113,8 @@ pub fn state_of(stat: &Metadata) -> FileState {
     }
 }
 
-/// Scans a source directory, following symbolic links and visiting each directory once.
+/// Summarises a source directory as hashes and latest change times, ignoring the files that the
+/// workflow generates. Follows symbolic links, and visits each directory once.
 fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState {
     let mut state = DirectoryState::default();
     let (mut seen, mut pending) = (BTreeSet::new(), vec![plain_name(root).to_owned()]);
@@ -161,10 +162,13 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
         // output into it.
         if children.is_empty() && !generated.has_file_under(&name) {
             let hashes = state_of(stat).hashes(&name);
+            // Each entry has two hashes. Sum each separately, so that the scan order does not
+            // matter.
             state.hashes = [0, 1].map(|index| state.hashes[index].wrapping_add(hashes[index]));
         }
         pending.extend(children);
     }
+    // Report the latest ctime only if the workflow's own writes cannot have affected it.
     state.changed_us = (!has_generated_files).then_some(last_change_us);
     state
 }

@@ -96,6 +96,7 @@ impl Engine<'_> {
         .concat();
         if self.has_project() && !is_local {
             job.staying = self.staying_names(number);
+            // If another submitted job will produce an input, let the master pass the file on.
             let sources = rule.inputs.iter().filter_map(|input| {
                 let sandbox_name = input.name_there.as_deref();
                 let sandbox_name = sandbox_name.unwrap_or_else(|| self.makeflow.name(input));
@@ -108,6 +109,7 @@ impl Engine<'_> {
                     .for_each(|input| input.here = source.clone());
             }
         }
+        // A nested workflow in a sandbox also needs this executable and its workflow file.
         if let Action::Workflow { file, .. } = &rule.action
             && (!is_local || job.is_apart)
         {
@@ -168,6 +170,7 @@ impl Engine<'_> {
         let rule = &self.makeflow.rules[number as usize];
         let mut variables = Vec::new();
         if inherits_environment {
+            // If the rule requests no cores, default each variable to 1 unless it is already set.
             let threads = requested
                 .cores
                 .or(process_variable(THREADS_VARIABLE).is_none().then_some(1));
@@ -203,11 +206,12 @@ impl Engine<'_> {
             .filter(|_| matches!(self.options.place.workers, Workers::Batch { .. }))
     }
 
-    /// Wraps a rule's command with the setup and checks that must run on the host that executes it.
+    /// Adds setup and checks to a rule's command, because they must run on the same host as the
+    /// command.
     ///
-    /// The wrapper first deletes outputs that a lost attempt left behind. It also removes the
-    /// sandbox directories that the rule expects to create itself. After the command, the wrapper
-    /// checks that the outputs outside a sandbox exist.
+    /// The setup deletes outputs that a lost attempt left behind. It also removes the sandbox
+    /// directories that the rule expects to create itself. The checks verify afterwards that the
+    /// outputs outside a sandbox exist.
     pub fn guarded_command(&self, number: u32, command: &str, running: &RunningRule<'_>) -> String {
         let (mut prefix, mut suffix) = (String::new(), String::new());
         for output in &self.makeflow.rules[number as usize].outputs {
@@ -262,7 +266,8 @@ impl Engine<'_> {
         transferred.map(file).collect()
     }
 
-    /// Returns a rule's command with the wrappers applied.
+    /// Returns a rule's command inside the user's wrapper commands. In a wrapper, `{}` stands for
+    /// the command, `[]` for the quoted command, and `%%` for the rule's number.
     fn command(&self, number: u32, rule: &Rule, is_local: bool) -> Result<String, CommandError> {
         let mut command = if matches!(rule.action, Action::Workflow { .. }) {
             let program = if is_local {

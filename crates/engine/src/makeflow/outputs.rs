@@ -1,9 +1,13 @@
 //! Tracks the files that each Makeflow rule created, and deletes them before the rule runs again. A
 //! rule is said to own those files. Ownership is recorded in the workflow's log.
 //!
-//! Each output has an `Owned` record. While the rule runs, the record lists the files that existed
-//! beforehand, and the rule owns all others. Once the rule has ended, `is_listed` is set and the
-//! record lists the owned files.
+//! Each output has an `Owned` record, whose `names` holds hashes of paths. While the rule runs,
+//! `names` lists the files that existed beforehand, and the rule owns all others. Once the rule has
+//! ended, `is_listed` is set and `names` lists the owned files. In both states, `Owned::has` says
+//! whether the rule owns a path.
+//!
+//! A rule may also own parent directories of an output, which `levels` counts. For example, if the
+//! rule for `a/b/out` creates `a/b`, then `levels` is 1 and `a/b` is called the output's root.
 //!
 //! A directory that a rule created may since have gained unrelated files. These files are moved
 //! aside while the rule runs again, so that the rule's `mkdir` succeeds, and are restored
@@ -186,6 +190,8 @@ impl<'a> Outputs<'a> {
         Ok(())
     }
 
+    /// Removes the files that `rule` owns under `root`. If the rule owns `root` itself and
+    /// unrelated files remain in it, returns one of them.
     fn remove_directory(
         &self,
         rule: u32,
@@ -193,6 +199,8 @@ impl<'a> Outputs<'a> {
         owned: &Owned,
         schedule: &Schedule,
     ) -> io::Result<Option<String>> {
+        // The directory must not be moved aside if it holds a source file, an output of a rule that
+        // has already started, or a file that this rule's command mentions.
         let mut is_in_use = false;
         let mut is_foreign = |path: &str| {
             let (other, is_source) = (self.other_producer(rule, path), self.is_source(path));
@@ -246,8 +254,11 @@ impl<'a> Outputs<'a> {
             let mut owned = Owned::default();
             match fs::symlink_metadata(local_path(name)) {
                 Ok(metadata) if metadata.is_file() => {
+                    // Record a hash of the existing file's state, to detect whether the rule
+                    // rewrites it.
                     owned.names.insert(state_of(&metadata).hashes(name)[0]);
                 }
+                // The rule owns nothing in an output such as `.` or `..`.
                 Ok(_) if contains_current_dir(name) => owned.is_listed = true,
                 Ok(metadata) => {
                     let paths = self

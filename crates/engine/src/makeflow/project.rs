@@ -39,7 +39,8 @@ impl Engine<'_> {
     pub fn start_with_followers(&mut self, number: u32) -> Result<(), CommandError> {
         let mut planned = vec![number];
         let may_add = self.has_project() && self.options.place.max_remote.is_none();
-        // Search breadth-first from the rule. Starting at index 1 skips the search.
+        // Search breadth-first for dependent rules, with `planned[next..]` as the queue. If
+        // dependents cannot be submitted early, `next` starts at 1, so the queue is empty.
         let mut next = usize::from(!(may_add && self.plan_at_project(number)));
         while let Some(&rule) = planned.get(next) {
             for &successor in &self.graph.followers[rule as usize] {

@@ -69,6 +69,8 @@ fn convert_legacy_entries(
         let has_recorded_outputs = outputs
             .names(number)
             .any(|name| outputs.owned.contains_key(&name_hash(name)));
+        // Prefer the legacy log's file entries as evidence that the rule ran. Without any, use its
+        // rule numbers.
         let has_run = if inherited.files.is_empty() {
             inherited.rules.contains(&number) && !inherited.is_of_this_release
         } else {
@@ -84,6 +86,7 @@ fn convert_legacy_entries(
             } else {
                 u64::MAX
             };
+            // The start and end of the period in which the rule may have written files.
             let period_us = [
                 inherited.since_us.unwrap_or_else(now_us),
                 success.map_or(last_us, |success| success.at_us),
@@ -97,6 +100,7 @@ fn convert_legacy_entries(
                 directories: stamp_of_directories(makeflow, graph, rule, files),
                 read_us: now_us(),
             };
+            // The numbers of waiting, running, complete, failed and aborted rules.
             let counts = [outdated_count, 0, statuses.len() - outdated_count, 0, 0];
             lines += &log::line(now_us(), number, RuleState::Complete, 0, counts);
             lines += &stamp.lines(number, fingerprint(makeflow, rule));

@@ -30,6 +30,8 @@ impl SharedDirectory {
         if !has_workers || options.sandbox {
             return None;
         }
+        // Run in place on request. It is also the default when Muster is invoked as `makeflow` on a
+        // batch system with a shared file system.
         if !(options.in_place || has_shared_file_system && options.has_original_name) {
             if has_shared_file_system {
                 reporter.message(

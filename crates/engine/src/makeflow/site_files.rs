@@ -108,6 +108,8 @@ impl Engine<'_> {
             self.statuses[*rule as usize] == RuleStatus::UpToDate
                 || self.site_files.adopted.contains(rule)
         };
+        // The rule ran again only to recreate garbage-collected files. That is a problem if the
+        // contents differ and a consumer has used the old ones. (`task.key` is the old checksum.)
         let is_changed = self.statuses[number as usize] == RuleStatus::Collected
             && previous.is_some_and(|previous| previous.task.key != end.site_checksum)
             && self.graph.followers[number as usize]
@@ -199,6 +201,8 @@ impl Engine<'_> {
                 outputs.any(|output| !self.schedule.is_collected(output.file));
             // If the only consumer was recomputed too, it has already used the new contents.
             let is_consumer_recomputed = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
+            // Rerun the rule if its old results survive, in a downloaded file or through a
+            // consumer.
             if has_downloaded_output || *change == ChangedOutputs::Read && !is_consumer_recomputed {
                 self.site_files
                     .invalid_rules
@@ -220,7 +224,7 @@ impl Engine<'_> {
         Ok(self.site_files.needs_pass)
     }
 
-    /// Logs the rules in `changed` as invalid, so that the next pass reruns them and their
+    /// Logs the rules in `invalid_rules` as invalid, so that the next pass reruns them and their
     /// consumers.
     pub fn invalidate_rules(&mut self) -> Result<(), FileError> {
         for (number, reason) in std::mem::take(&mut self.site_files.invalid_rules) {

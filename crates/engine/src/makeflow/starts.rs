@@ -21,6 +21,7 @@ pub struct RunningRule<'a> {
     /// Hashes of the state of the rule's inputs at the time `read_us`. A later run compares them to
     /// detect changes.
     pub inputs: [u64; 2],
+    /// The corresponding hashes for the rule's input directories.
     pub directories: [u64; 2],
     pub read_us: u64,
     /// Whether a worker runs the rule in the user's directory.
@@ -75,6 +76,8 @@ impl<'a> Engine<'a> {
             if let Some(manager) = &mut self.manager {
                 let inputs = manager.submit(&job)?;
                 if self.has_project() {
+                    // The task key is a hash by which a later run recognises an unchanged task. It
+                    // covers the command without the added setup and checks.
                     job.command = unwrapped_command;
                     self.task_keys
                         .insert(number, self.task_key(rule, &job, &inputs));
@@ -143,6 +146,7 @@ impl<'a> Engine<'a> {
             running.has_sandbox && !directory.starts_with('/') || !local_path(directory).exists()
         };
         let names = Vec::from_iter(self.outputs.names(number));
+        // Guess which parent directory the rule creates itself, from its last run or its command.
         let guess_rule_dir = |name: &'a str| {
             self.outputs
                 .made_directory(name)
@@ -158,7 +162,8 @@ impl<'a> Engine<'a> {
             })
         };
         let mut rule_dirs = Vec::from_iter(outputs_without_parent().filter_map(guess_rule_dir));
-        // The guess about who creates the directories made the rule fail, so invert the guess.
+        // The previous attempt failed because of this guess, so invert it. If directories were left
+        // to the rule, Muster now creates them. Otherwise the rule must now create them.
         if is_mkdir_retry {
             let outermost = outputs_without_parent()
                 .filter_map(|name| directories_above(name).find(is_missing));

@@ -105,6 +105,7 @@ struct PairLists<'a> {
     options: &'a AlignOptions,
     /// The path of the running executable.
     current_exe: PathBuf,
+    /// All reads, by name.
     reads: HashMap<Vec<u8>, Read>,
     pairs: BufReader<fs::File>,
     is_at_eof: bool,
@@ -136,7 +137,8 @@ impl BlockSource for PairLists<'_> {
         ))))
     }
 
-    /// Strips the brackets around a block's overlaps.
+    /// Strips the brackets around a block's overlaps. Alignments and scores from the built-in
+    /// aligner are returned unchanged.
     fn result(&self, stdout: Vec<u8>) -> Result<Vec<u8>, String> {
         if matches!(
             self.options.kernel.format,

@@ -9,9 +9,11 @@ use muster_proto::os_text;
 /// Returns a reader of the decoded text. All input is streamed, except UTF-16.
 pub fn plain_fasta(input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
     let (mut prefix, mut input) = peek(input)?;
+    // The gzip magic number.
     if prefix.starts_with(b"\x1f\x8b") {
         (prefix, input) = peek(Box::new(BufReader::new(MultiGzDecoder::new(input))))?;
     }
+    // A UTF-16 byte order mark.
     if prefix.starts_with(b"\xff\xfe") || prefix.starts_with(b"\xfe\xff") {
         let mut bytes = Vec::new();
         input.read_to_end(&mut bytes)?;
@@ -19,6 +21,7 @@ pub fn plain_fasta(input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
             os_text::decode(&plain_text(&bytes)).into_owned(),
         )));
     }
+    // Skip a UTF-8 byte order mark.
     if prefix == b"\xef\xbb\xbf" {
         input.read_exact(&mut prefix)?;
     }

@@ -1,7 +1,7 @@
 //! Computes blocks of work in parallel, and writes their results to one file in block order.
 //!
-//! A file next to the output records the output's length after each block, so that a later run can
-//! resume.
+//! A progress file next to the output lets a later run resume. Its first line identifies the
+//! inputs, and each further line is the output's length after one more block.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -82,6 +82,7 @@ impl Writer {
             .open(output.path);
         let mut file = file.map_err(to_error)?;
         let file_len = file.metadata().map_err(to_error)?.len();
+        // Reuse a block only if the inputs are unchanged and the output still holds all of it.
         let done = lengths
             .iter()
             .take_while(|length| has_same_inputs && **length <= file_len)

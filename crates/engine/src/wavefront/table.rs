@@ -1,5 +1,7 @@
 //! Stores the cells of a wavefront computation, and runs the user's program to compute a cell from
 //! its left, lower and diagonal neighbours.
+//!
+//! Throughout this file, `size` is `[width, height]` without the borders, and `start` is `[x, y]`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -81,6 +83,7 @@ impl WavefrontTable {
         for line in lines.split(|byte| *byte == b'\n') {
             let line = line.trim_ascii_start();
             let mut fields = line.splitn(3, |byte| b" \t,;".contains(byte));
+            // Parses the next field as a user's coordinate, and converts it to a table coordinate.
             let mut number = |axis: usize| -> Option<usize> {
                 let number: usize = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
                 let number = (number + 1).checked_sub(self.start[axis])?;

@@ -1,4 +1,8 @@
 //! Tests for staging inputs, collecting outputs, and resetting the sandbox between tasks.
+//!
+//! A large input is normally a hard link to the file in the worker's store. A task may get a
+//! private copy instead, which the slot caches in `../copies`. The sandbox itself is the directory
+//! `../box`.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -248,8 +252,8 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
         "rm large",
     ] {
         inode(modification);
-        // Check the link count and mode instead of the inode, because a new copy may reuse the old
-        // inode number.
+        // Expect a fresh copy, with 2 hard links and mode 644. Comparing inode numbers would not
+        // work, because a new copy may reuse the old number.
         inode("[ $(stat -c %h%a large) = 2644 ]");
     }
     world.close();

@@ -1,4 +1,7 @@
-//! Tests that every process of a task gets the full grace period after SIGTERM.
+//! Tests that every process of a task gets the full grace period between SIGTERM and SIGKILL.
+//!
+//! Each task runs the script `saver` (see `SAVER`), which pretends to save a checkpoint. The task's
+//! shell writes its PID to the file `shell`, and `saver` writes its PID to `ready`.
 
 use super::*;
 

@@ -240,7 +240,7 @@ impl World {
         ]
     }
 
-    /// Checks that every object is a read-only file whose contents match its name.
+    /// Checks that every file in the store is read-only and matches its digest.
     fn assert_store_is_intact(&self, name: &str) {
         use std::os::unix::fs::MetadataExt;
         for usage in ["objects", "objects-x"] {
@@ -292,7 +292,8 @@ fn may_mount(scratch: &Path) -> bool {
     mount_result.is_ok()
 }
 
-/// Runs `cases` in order in one slot, and checks that `hostile-cases.md` lists them under `area`.
+/// Runs `cases` in order in one slot, and checks that `hostile-cases.md` lists them. `area` is the
+/// prefix of their names, such as `input` in `input/appended`.
 fn run_cases(area: &str, cases: &[Case]) {
     run_cases_in(Fixture::new(area), area, cases);
 }

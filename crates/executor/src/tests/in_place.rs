@@ -7,8 +7,8 @@ use muster_proto::{AttemptNo, Epoch};
 
 use super::*;
 
-/// Creates the user's directory, and the marker directory by which a worker recognises the user's
-/// file system. Tasks get umask 027 and at most 64 open files (7 is `RLIMIT_NOFILE`).
+/// Creates the user's directory and a marker directory. A worker looks for the marker to check that
+/// it shares the user's file system.
 fn create_user_directory(world: &World) -> InPlace {
     let (directory, marker) = (world.root.join("user"), world.root.join("marker"));
     fs::create_dir(&directory).expect("a directory");
@@ -22,6 +22,7 @@ fn create_user_directory(world: &World) -> InPlace {
         directory: text(directory),
         marker: text(marker),
         umask: 0o027,
+        // (resource, soft limit, hard limit), where resource 7 is `RLIMIT_NOFILE`.
         limits: vec![(7, 64, 64)],
     }
 }

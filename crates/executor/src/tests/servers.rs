@@ -1,5 +1,8 @@
 //! Tests for function servers, the long-lived processes that handle one call after another in a
 //! slot.
+//!
+//! Some tests set the environment variable `MARK` to a unique value, so that
+//! `find_marked_processes` can list the server and its descendants.
 
 use super::*;
 use crate::function_server::EXIT_CODE_UNANSWERED;

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Packs an environment whose `bin` directory contains `scripts`, and returns it as an input.
+/// Packs an environment and returns it as an input. `scripts` gives the name and contents of each
+/// file in its `bin` directory.
 fn pack_environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
     let root = world.root.join("packed");
     crate::remove_tree::remove_tree(&root).expect("removed");

@@ -30,6 +30,7 @@ const CHANGES: [&str; 14] = [
     "ln data/a/f3 second; echo more >> second",
 ];
 
+/// A script that prints checksums of the metadata and the contents of everything in `data`.
 const LISTING: &str = "find data -printf '%p %y %m %T@ %l\\n' | sort | cksum; \
     find data -type f | sort | xargs cat | cksum";
 
@@ -47,6 +48,7 @@ fn cached_tree_behaves_like_freshly_unpacked_directory() {
                 &["data/*/*", "data/l*e"],
             );
             (run.outputs.iter_mut()).for_each(|output| output.need = OutputNeed::Optional);
+            // Declare either both outputs or none, at random.
             run.outputs.truncate(rng.below(2) as usize * 2);
             let with_padding = |padding| RunSpec {
                 inputs: directory_inputs(&world, padding),
@@ -89,6 +91,8 @@ fn tree_is_unpacked_per_worker_with_overlay_and_per_slot_without() {
 
         let stdout = [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&run).stdout).to_owned());
 
+        // Each task prints a file's inode and ctime, which identify the unpacked copy, and then the
+        // number of overlay mounts.
         let has_overlay = stdout[0].ends_with("\n1\n");
         if confinement != Confinement::Subreaper && !has_overlay {
             muster_testkit::skip("layer", "no overlay can be mounted here");

@@ -53,6 +53,7 @@ fn gzipped(bytes: &[u8]) -> Vec<u8> {
     packed
 }
 
+/// Stores the archive `contents`, and returns an input that unpacks it into the directory `name`.
 pub(super) fn archive(world: &World, name: &str, contents: &[u8]) -> InputFile {
     let mut writer = world.store.writer(contents.len() as u64).expect("a writer");
     writer.write_all(contents).expect("the archive is written");
@@ -158,6 +159,8 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
         String::from_utf8(find.output().expect("find").stdout).expect("text")
     };
     let before = list_outside();
+    // Unpack each archive as the input `e`, and then as a software environment. In both, the links
+    // `d` and `f` point to the outside directory `o` and to the file in it.
     for (is_software, path_to_root) in [(false, "../../../.."), (true, "../..")] {
         let target = format!("{path_to_root}/o");
         let links = || {
@@ -184,6 +187,8 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
             ),
         ];
         for (number, (pack, fault)) in cases.into_iter().enumerate() {
+            // Enter the unpacked archive. An environment is found through the first entry of
+            // `PATH`.
             let script = "cd e || cd ${PATH%%/bin:*}; ./sh -c 'grep protected d/file'";
             let mut run = with_outputs(
                 sh(script),

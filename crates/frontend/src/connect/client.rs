@@ -97,7 +97,8 @@ pub fn to_ranges(tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskRange> {
 pub struct Client {
     requests: mpsc::Sender<SessionRequest>,
     submits: Mutex<SubmitSequence>,
-    /// Makes this client's submit keys unique among all clients.
+    /// A random number that makes this client's submit keys unique. The master recognises a
+    /// repeated submit by its key.
     session_key: u64,
     files: Arc<FileTransfers>,
     /// Counter for the request ids that match replies to [`Client::read_output`] calls and queries.
@@ -108,6 +109,7 @@ pub struct Client {
     failure: Arc<OnceLock<ClientError>>,
     identity: IdentityCheck,
     outcome_digests: Arc<OutcomeDigests>,
+    /// The async task that runs the session.
     tasks: Tasks,
     /// Background tasks that renew the certificate and keep the ssh login open, because a client
     /// may run for weeks.
@@ -216,6 +218,7 @@ impl Client {
         if options.reconnect_timeout <= timeout {
             return Client::connect(options).await;
         }
+        // A client's timeout is fixed, so probe with a temporary client that has the short timeout.
         let probe_options = ClientOptions {
             durability: muster_store::Durability::Synced,
             reconnect_timeout: timeout,

@@ -549,6 +549,8 @@ pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
     let mut advertised = Vec::new();
     for project in projects_here()? {
         let text = fs::read_to_string(projects_dir()?.join(project)).unwrap_or_default();
+        // The fifth line of the registration file has the configured addresses, which take
+        // priority.
         if let Some(configured) = text.lines().nth(4).filter(|line| !line.is_empty()) {
             advertised.extend(configured.split(',').map(str::to_owned));
             continue;

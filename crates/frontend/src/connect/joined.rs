@@ -48,6 +48,7 @@ pub fn catalog(keys: Option<&Path>) -> Option<Vec<String>> {
 /// Returns the projects in the catalog, or else the projects of the token's masters. Blocks; the
 /// result is cached for the process.
 pub fn projects(keys: Option<&Path>) -> Vec<String> {
+    // The key directory of the last call, and the project names that it found.
     static KNOWN: Mutex<Option<(Option<PathBuf>, Vec<String>)>> = Mutex::new(None);
     let mut cache = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some((_, names)) = cache
@@ -124,6 +125,8 @@ pub(crate) async fn find(
     if let Some(route) = host.route()
         && let Some(mut names) = tunnelled_projects(&route).await
     {
+        // The project is not listed and no catalog is known. Ask another project's master for the
+        // catalog's addresses, and list the projects again.
         if let Some(other_project) = names
             .first()
             .filter(|_| !names.iter().any(|name| name == project) && host.replicas().is_empty())
@@ -217,6 +220,7 @@ pub fn keys_for_own_master(keys: PathBuf) -> PathBuf {
         name: String::new(),
     };
     if host(Some(&keys)).is_some_and(|host| {
+        // `None` means that this host may not issue a master's certificate.
         derived_lifetime_ms(host.role_for(&master).credentials.peer(), &master).is_none()
     }) {
         keys.join(LOCAL_AUTHORITY_DIR)

@@ -68,6 +68,7 @@ fn hostile_name_is_rejected_or_stays_in_sandbox() {
 
 const NON_UTF8_CASE: &str = "name/not-text";
 
+/// Returns invalid file names as (case name, file name, expected error).
 fn rejected_names() -> Vec<(&'static str, String, InvalidPath)> {
     let parts = |count: usize| vec!["abc"; count].join("/");
     let long = parts(PATH_BYTES_MAX / 4 + 1);
@@ -110,6 +111,7 @@ fn rejected_names() -> Vec<(&'static str, String, InvalidPath)> {
     .into()
 }
 
+/// Returns file names that look dangerous but are valid, as (case name, file name).
 fn accepted_names(long_part: &str) -> [(&'static str, &str); 12] {
     [
         ("name/leading-dash", "-rf"),

@@ -267,6 +267,7 @@ fn size_cases() -> Vec<Case> {
     ]
 }
 
+/// In a collected name, a control or non-UTF-8 byte `0xNN` becomes the character U+EFNN.
 fn unusual_name_cases() -> Vec<Case> {
     vec![
         case(

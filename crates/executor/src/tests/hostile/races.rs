@@ -20,6 +20,7 @@ type Change = fn(&Path, &Path);
 
 #[test]
 fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
+    // (case name, declared output, concurrent change, reasons why the output may be missing)
     let cases: [(&str, &str, Change, &[MissingReason]); 5] = [
         (
             "race/link-for-file",
@@ -100,6 +101,7 @@ fn collect_while_changing(
 ) -> [bool; 2] {
     let run = with_outputs(sh("true"), &[output]);
     let dir_file = fs::File::open(dir).expect("a directory");
+    // [was ever collected, was ever missing for an expected reason]
     let mut observed = [false; 2];
     run_concurrently(
         || change(dir, protected),
@@ -159,7 +161,8 @@ fn assert_has_test_contents(store: &ContentStore, digest: Digest) {
     }
 }
 
-/// Empties a directory while `change` is repeated in it, and once more afterwards.
+/// Empties a directory repeatedly while `change` runs in it, and checks that a final removal leaves
+/// nothing behind. Returns the name `case`.
 fn remove_while_changing(
     root: &Path,
     protected: &ProtectedTree,

@@ -43,6 +43,7 @@ pub(super) struct FileTransfers {
     /// failover.
     unsubmitted: std::sync::Mutex<BTreeMap<Digest, PathBuf>>,
     clock: Clock,
+    /// The bulk connection, and the master's file store if the master is on this host.
     connection: Mutex<Option<(Link, Option<LocalStore>)>>,
     pub uploads: Uploads,
 }
@@ -124,6 +125,7 @@ impl FileTransfers {
                     Ok(()) => break,
                     Err(failure) => tries_left = back_off_or_fail(failure, tries_left).await?,
                 }
+                // The upload has made progress, so reset the retry budget.
                 if self.uploads.resumed_at.load(Ordering::Relaxed) != resumed_at {
                     tries_left = TRIES_MAX;
                 }
@@ -174,6 +176,7 @@ impl FileTransfers {
         files: &[ResultFile],
         durability: Durability,
     ) -> Result<(), ClientError> {
+        // An `error` of `None` means that the master has lost the file.
         let record_failure = |file: &ResultFile, error: Option<String>| {
             let result = UnplacedResult {
                 task: file.task,
@@ -265,6 +268,7 @@ impl FileTransfers {
                 )
                 .await
             {
+                // The master moved while this link was being dialled.
                 Ok(link) if !self.address.set_bulk_link(address, &link) => {
                     link.close(CloseCode::Done)
                 }

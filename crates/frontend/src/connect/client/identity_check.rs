@@ -68,8 +68,8 @@ impl IdentityCheck {
         self.lock().version
     }
 
-    /// Adopts the numbering that a master has sent. Fails if it lacks a task that the client relies
-    /// on.
+    /// Adopts the numbering that a master has sent. Fails if the numbering lacks a task that the
+    /// client relies on.
     pub fn accept(&self, new: &Numbering) -> Result<(), ClientError> {
         let mut state = self.lock();
         state.replace(new.clone())?;

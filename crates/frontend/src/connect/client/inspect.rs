@@ -46,6 +46,7 @@ impl Client {
             let Answer::Workers(page) = self.inspect(question).await? else {
                 return Ok(None);
             };
+            // Continue after a truncated page only if it advanced, so that the loop cannot repeat.
             let has_more =
                 page.is_cut && page.workers.last().map(|last| &last.key) > after.as_ref();
             merged_page.workers.extend(page.workers);

@@ -198,6 +198,7 @@ impl MasterAddress {
         None
     }
 
+    /// Returns the addresses at which the project's master may be, with local masters first.
     async fn look_up(&self, project: &str) -> Vec<SocketAddr> {
         let mut replicas = self.lock().catalog.clone();
         let mut local_addresses = Vec::new();
@@ -221,6 +222,7 @@ impl MasterAddress {
             self.is_selected_by_name && lookup == Err(CatalogError::NoQuorum);
         let mut catalog_addresses = Vec::new();
         let id = find_project::find_id(&client, project, CATALOG_TIMEOUT).await;
+        // If the user gave an address, do not follow a different project that has the same name.
         if self.is_selected_by_name || id.is_some() && id == self.lock().id {
             catalog_addresses = lookup.unwrap_or_default();
             if let Some(id) = id

@@ -1,8 +1,9 @@
 //! Waits for task outcomes. All commands and libraries receive their results through
 //! `OutcomeWatch`.
 //!
-//! On a shared master, another command may collect an outcome first. The task is then reported as
-//! *taken*, so that the caller does not wait forever.
+//! A master is either exclusive to this command or shared with others. On a shared master, another
+//! command may collect an outcome first. The task is then reported as *taken*, so that the caller
+//! does not wait forever. The watch periodically checks for taken tasks.
 
 use std::time::Duration;
 
@@ -123,6 +124,7 @@ impl<'a> OutcomeWatch<'a> {
         Ok(None)
     }
 
+    /// Handles one frame, timer tick or check for taken tasks. The result may be empty.
     async fn step(&mut self) -> Result<WatchedOutcomes, ClientError> {
         let is_shared = self.master_use == MasterUse::Shared;
         if self
@@ -157,6 +159,8 @@ impl<'a> OutcomeWatch<'a> {
             return Ok(WatchedOutcomes::default());
         };
         let mut arrivals = self.accept(frame.outcomes);
+        // The master has no outcomes left to send, so any task that is still watched was taken. If
+        // the frame may belong to an earlier subscription, confirm that with a check.
         if is_shared && frame.open == 0 && !self.watched.is_empty() {
             if self.is_stream_fresh {
                 arrivals.taken = self.remove_taken(&TaskSet::default());

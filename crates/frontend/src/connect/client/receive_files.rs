@@ -94,6 +94,7 @@ impl<'a> Download<'a> {
             return Ok(false);
         }
         let root = Arc::clone(&self.root);
+        // Yields one result per file: `Ok(true)` if it was moved, or `Ok(false)` if it is lost.
         let move_batch = move || {
             let (mut files, mut failure) = (Vec::new(), None);
             root.prefetch_names(batch.iter().map(|(file, _)| file));
@@ -160,6 +161,8 @@ impl<'a> Download<'a> {
         if self.resume(link).await? {
             return Ok(());
         }
+        // Build a pack, the files for one request: at least one, and more up to `PACK_BYTES`. Each
+        // size is capped so that the sum cannot overflow.
         let mut bytes = 0;
         let mut count = 0;
         while let Some(target) = candidates.get(count)
@@ -402,6 +405,7 @@ impl FileResponse {
             FileResponse::Stream(streams) => &mut streams.receiving,
         };
         let mut chunk_bytes_max = CHUNK_BYTES as u64;
+        // At the start of a file, the stream has the file's length.
         if remaining == file.bytes() {
             match stream::read_length(response).await? {
                 ABSENT => return Err(missing_error()),

@@ -102,6 +102,7 @@ pub(super) async fn send_missing(
             send_ranges(link, source, answer, sent_bytes).await?;
             continue;
         }
+        // Send the following small files in the same request, up to about `PACK_BYTES`.
         let mut bytes = first.bytes;
         let mut pack = vec![first];
         while let Some(next) =
@@ -335,6 +336,7 @@ async fn send_ranges(
 struct InputReader<'a> {
     file: &'a OutgoingFile,
     source: Arc<File>,
+    /// The file's metadata when it was opened, used to detect changes.
     stamp: Stamp,
     hasher: Box<blake3::Hasher>,
     remaining: u64,

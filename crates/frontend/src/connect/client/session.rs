@@ -83,6 +83,7 @@ pub(super) enum ReplySender {
     Explained(ExplainSubject, oneshot::Sender<Vec<Sentence<Explanation>>>),
     /// The reply to the site file lookup with this id.
     Data(u64, oneshot::Sender<Result<FileRef, DataUnavailable>>),
+    /// The reply to the site storage check with this id.
     Writable(u64, oneshot::Sender<muster_proto::wire::DataWritten>),
     /// The reply to the live output read with this id.
     OutputRead(u64, oneshot::Sender<Result<OutputChunk, OutputUnavailable>>),
@@ -221,6 +222,8 @@ impl Session {
         mut frames: FrameReader,
     ) -> Result<ConnectionEnd, ClientError> {
         let mut bytes = Vec::new();
+        // First ask which task numbers the master has issued. An older master reveals them only in
+        // its status.
         let mut awaits_numbering = self.reports_numbering();
         if awaits_numbering {
             Frame::from(DescribeQueue {}).encode(&mut bytes);
@@ -229,6 +232,7 @@ impl Session {
         if awaits_status {
             Frame::from(Status {}).encode(&mut bytes);
         }
+        // Hold back requests until the reply shows that task numbers still mean the same tasks.
         let mut is_sending_paused = awaits_status || awaits_numbering && self.identity.is_needed();
         if !is_sending_paused {
             self.resend_requests(&mut bytes);
@@ -282,7 +286,8 @@ impl Session {
         }
     }
 
-    /// Whether the peer is a master that reports its task numbers and states.
+    /// Whether the peer is a master that reports its task numbers and states. `LAST_VERSION` is the
+    /// last legacy wire version, not the current one.
     fn reports_numbering(&self) -> bool {
         self.options.role == Role::Master && self.version > LAST_VERSION
     }

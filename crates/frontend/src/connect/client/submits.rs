@@ -233,6 +233,7 @@ impl Client {
         let Some(mut record) = query(key, range).await? else {
             return Ok(None);
         };
+        // Each of `runs` is a range of consecutive tasks. A full page means that more may follow.
         let mut has_more = record.runs.len() == BATCH_MAX;
         while let Some(last) = record.runs.last().filter(|_| has_more) {
             let next = TaskId(last.range().1.0.saturating_add(1));
@@ -334,6 +335,7 @@ fn split_into_frames(
     Ok(frames)
 }
 
+/// Appends a row. Consecutive rows without a digest (digest 0) share one entry.
 fn add_row(rows: &mut Vec<Rows>, row: u64, digest: u64) {
     match rows.last_mut() {
         Some(last)

@@ -72,8 +72,8 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
         PREFERRED_MAX,
         advice,
     )?;
-    // Allow for growth: each dependency is later replaced by the predecessor's output, which takes
-    // more bytes in a frame.
+    // `weight` estimates a size in bytes. Allow for growth, because a dependency on another task (a
+    // predecessor) is later replaced by that task's output, which takes more bytes in a frame.
     let dependency_inputs = body.dependencies.iter().filter_map(Dependency::input_name);
     let growth: usize = dependency_inputs.map(|name| name.as_str().len() + 32).sum();
     let bytes = template.weight() + body.weight() + growth;

@@ -50,6 +50,7 @@ pub struct ResultFile {
 pub(crate) struct DownloadDir {
     path: PathBuf,
     dir: OwnedFd,
+    /// Whether the directory is on a network file system.
     is_remote: bool,
     places: Arc<ResultPlaces>,
     durability: Durability,
@@ -332,6 +333,7 @@ impl TempFile {
         if self.bytes >= HOLE_BYTES_MIN as u64
             && matches!(self.contents, WrittenContents::Hashed(_))
         {
+            // `write` may have skipped trailing zeros, and seeking alone does not extend a file.
             self.file.set_len(self.bytes)?;
         }
         let existing = rustix::fs::statat(&self.dir, &self.name, AtFlags::SYMLINK_NOFOLLOW).ok();
@@ -441,7 +443,8 @@ impl Drop for TempFile {
         if *self.is_renamed.get_mut() || self.keep_on_drop && self.bytes > 0 {
             return;
         }
-        // If the cleanup fails, the temporary file is left behind.
+        // Move a direct output back to its origin, and delete any other file. If that fails, the
+        // temporary file is left behind.
         match (&self.contents, &self.origin) {
             (WrittenContents::Moved(_), Some(origin)) => {
                 renameat(&self.dir, &self.temp_name, CWD, origin).ok()

@@ -68,6 +68,7 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
                     .flat_map(|parts| expand(&to_word(parts), script, &[])),
             );
         }
+        // In `for NAME in WORDS; do`, each word between `in` and `do` is a value of `NAME`.
         match (word.literal().as_deref(), &loop_variable) {
             (Some("in"), None) if literal(index.checked_sub(2)).as_deref() == Some("for") => {
                 loop_variable = literal(index.checked_sub(1));
@@ -89,6 +90,7 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
 }
 
 struct KnownVariables<'a> {
+    /// The values of each placeholder.
     values: &'a [Vec<String>],
     /// The values that each variable takes.
     known: HashMap<String, Vec<Value>>,

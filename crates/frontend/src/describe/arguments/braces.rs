@@ -2,6 +2,9 @@
 //! ambiguous.
 //!
 //! Placeholders follow GNU parallel, including the extra forms that its `--plus` option enables.
+//! For example, `{2}` alone is a task's second argument, but in `[0-9]{2}` it is a regex
+//! repetition. A placeholder can also name a column of the argument table. `sources.width()` is the
+//! number of arguments per task.
 
 use std::sync::Arc;
 
@@ -75,6 +78,7 @@ fn read_expression(text: &str, sources: &ArgumentSources) -> Braces {
     }
 }
 
+/// Classifies `{content}`, for all forms except `{= =}`.
 fn read_plain(before: &str, content: &str, sources: &ArgumentSources) -> Braces {
     let argument = |position, part| Braces::Placeholder(Placeholder::Argument(position, part));
     let (name, part) = ArgumentPart::split(content);
@@ -218,6 +222,7 @@ fn ends_with_class(text: &str) -> bool {
 
 /// Whether a number that is not a valid position is a repetition count, as in `(ab){3}` or `A{10}`.
 fn is_repetition(before: &str, count: &str, sources: &ArgumentSources) -> bool {
+    // With two arguments, `file{3}` is more likely an off-by-one position than a repetition.
     let is_next_position = count.parse() == Ok(sources.width() + 1);
     before.ends_with([']', ')'])
         || ends_with_class(before)

@@ -185,6 +185,8 @@ impl CommandPattern {
             };
             let mut variables = Variables::new(dialect);
             let filled = word.fill_script(script, row, &mut variables);
+            // The script may refer to arguments through variables. A POSIX shell gets them as
+            // assignments before the script, and other shells get them through `env`.
             if dialect == Dialect::Posix {
                 words.push(variables.assignments() + &filled);
             } else {
@@ -280,6 +282,7 @@ impl PatternWord {
         self.text.pieces.iter().map(&mut fill).collect()
     }
 
+    /// Returns the expanded words of `script` that depend on `row`.
     fn row_script_words(&self, script: &Script, row: &Row) -> Vec<CommandWord> {
         if self.text.only_placeholder().is_some() {
             return words_of_text(&self.text.fill(row), 1);

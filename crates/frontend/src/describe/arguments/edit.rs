@@ -187,6 +187,7 @@ pub(super) fn compile(pattern: &str) -> Option<Regex> {
     let mut characters = pattern.chars().peekable();
     while let Some(character) = characters.next() {
         match (character, characters.peek().copied()) {
+            // In Perl, `\<` and `\>` are literal characters, so drop the backslash.
             ('\\', Some('<' | '>')) => continue,
             ('\\', Some('v' | 'u' | 'U')) => return None,
             ('\\', _) => translated.extend([character, characters.next()?]),
@@ -260,7 +261,8 @@ fn parse_colon_form(text: &str) -> Option<Step> {
     Some(Step::Substring { start, length })
 }
 
-/// Parses the forms that remove, replace or change the case of what a pattern matches.
+/// Parses the Bash-like forms: `#` removes a prefix, `%` removes a suffix, `/` replaces a match,
+/// and `^` and `,` convert a match to upper and lower case.
 fn parse_pattern_form(text: &str) -> Option<Substitution> {
     const OPERATORS: [&str; 12] = [
         "##", "#", "%%", "%", "//", "/#", "/%", "/", "^^", "^", ",,", ",",
@@ -278,6 +280,7 @@ fn parse_pattern_form(text: &str) -> Option<Substitution> {
         }
         rest => (rest, Vec::new()),
     };
+    // `(?U)` makes quantifiers lazy, because `#` and `%` remove the shortest match.
     let full_pattern = match operator {
         "#" => format!("^(?U){pattern}"),
         "%" => format!("(.*)(?U){pattern}$"),

@@ -80,6 +80,7 @@ impl RowOrder {
 fn permute(index: u64, count: u64, seed: u64, rounds: impl Iterator<Item = u8>) -> u64 {
     rounds.fold(index, |index, round| {
         let pivot = hash((seed, round)) % count;
+        // `(pivot - index) mod count`. Both partners then get the same coin flip below.
         let partner = pivot
             .checked_sub(index)
             .unwrap_or_else(|| count - index + pivot);

@@ -179,6 +179,7 @@ fn special_file_cases() -> Vec<Case> {
     ]
 }
 
+/// Cases in which a parent directory of the result is a link, a pipe or a file.
 fn parent_directory_cases() -> Vec<Case> {
     vec![
         (
@@ -233,6 +234,8 @@ const TEMP_FILE_CASES: [&str; 3] = [
     "client/drafts-have-names-of-chance",
 ];
 
+/// Checks three properties of temporary files. Wrong contents never replace an existing link.
+/// Swapping the parent directory for a link does not redirect the file. Temporary names are random.
 fn check_temp_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let protected = ProtectedTree::create(&dir.path().join("protected"));
