@@ -31,7 +31,8 @@ pub(crate) struct SavedFiles {
     pub undeclared: Vec<RelPath>,
 }
 
-/// Builds the snapshot of a run that has saved its state.
+/// Builds the snapshot of an attempt that has saved its state. `run` specifies the attempt, and
+/// `finished` is its result.
 ///
 /// # Errors
 /// Fails if the snapshot cannot be written to the store.
@@ -54,6 +55,7 @@ pub(crate) fn build_snapshot(
     let layout = postcard::to_stdvec(&saved.layout).map_err(io::Error::other)?;
     Ok(Checkpoint {
         files: outputs.map(ReturnedFile::to_input).collect(),
+        // The last entries of `files`, which the user does not receive yet.
         withheld: saved.outputs.len() as u32,
         layout: store_bytes(store, &layout)?.map(|file| to_snapshot_input("layout", file)),
         stdout: store_stream(store, &finished.stdout)?
@@ -67,6 +69,7 @@ pub(crate) fn build_snapshot(
     })
 }
 
+/// Returns a stream's stored file. A stream that is only in memory is stored first.
 fn store_stream(store: &ContentStore, stream: &CapturedStream) -> io::Result<Option<FileRef>> {
     match stream.file {
         Some(digest) => Ok(Some(FileRef {

@@ -17,10 +17,13 @@ pub(super) struct CleanMark(Option<Attributes>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct Attributes {
+    /// The major and minor device numbers.
     device: (u32, u32),
     inode: u64,
     mode: u16,
+    /// The mtime, as seconds and nanoseconds.
     modified: (i64, u32),
+    /// The ctime, as seconds and nanoseconds.
     changed: (i64, u32),
 }
 

@@ -61,7 +61,9 @@ pub(super) struct CollectedOutputs {
     /// The outputs in declaration order, sorted by name within a declaration. An archive of the
     /// packed entries comes last.
     pub outputs: Vec<ReturnedFile>,
+    /// Files that exist but are not returned, such as pipes and undeclared files.
     pub dropped: Vec<DroppedFile>,
+    /// Declared outputs that could not be collected.
     pub missing: Vec<MissingOutput>,
 }
 
@@ -350,7 +352,9 @@ impl Collector<'_> {
         }
     }
 
-    /// Returns whether the task created this directory with stricter permissions than the default.
+    /// Returns whether the task created this directory with stricter permissions than the default:
+    /// the owner has full access, but the group or others lack a read or search bit that the umask
+    /// allows.
     fn has_restricted_permissions(
         &self,
         name: &RelPath,
@@ -376,6 +380,7 @@ impl Collector<'_> {
     ) -> Result<(), ExitReason> {
         let bytes = name.as_bytes();
         let prefix = format!("{name}/");
+        // The directory needs no entry if files below it have already been collected.
         let had_outputs = self
             .collected_names
             .iter()
@@ -516,6 +521,7 @@ impl Collector<'_> {
         let bytes = stat.st_size as u64;
         let fits_in_result =
             self.listed_count() < LISTED_FILES_MAX && self.name_bytes < LISTED_BYTES_MAX;
+        // Outputs that stay at the site are never packed.
         let is_separate = fits_in_result
             && (bytes > PACKED_BYTES_MAX || self.outputs.len() < SEPARATE_FILES_MAX)
             || output.location == OutputLocation::Site;

@@ -167,7 +167,8 @@ impl CpuControl {
 }
 
 impl Version {
-    /// Returns the CPU weight for this many cores. One core gets the kernel's default weight.
+    /// Returns the CPU weight for this many cores. One core gets the kernel's default weight: 1024
+    /// in v1, and 100 in v2. The result is clamped to the range that the kernel accepts.
     fn weight(self, cores_milli: u32) -> u64 {
         let cores_milli = u64::from(cores_milli);
         match self {
@@ -290,6 +291,7 @@ fn enter(group: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
+    // PID 0 means the writing process.
     fs::write(group.join("cgroup.procs"), "0")
 }
 
@@ -307,6 +309,7 @@ fn find_directory(groups: &str, mounts: &str, controller: &str) -> Option<PathBu
         has_word(controllers, ',', controller).then_some(group)
     })?;
     mounts.lines().find_map(|line| {
+        // A line is `id parent device root mount_point ... - type source options`.
         let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);
         let (root, mount_point) = (mount.next()?, mount.next()?);

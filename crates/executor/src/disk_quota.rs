@@ -1,5 +1,8 @@
 //! Limits a task's disk space and number of files. Both are measured while the task runs, and once
 //! more after it exits.
+//!
+//! Inputs do not count. A sandbox may be an overlayfs mount with the inputs in its read-only lower
+//! layer; `Sandbox::lower_bytes` returns an input's size in that layer.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;

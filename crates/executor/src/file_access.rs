@@ -76,6 +76,7 @@ impl Restriction {
             .filter_map(|dir| fs::read_dir(dir).ok())
             .flatten()
             .flatten();
+        // Hide a link's target if it is a file, or a directory that contains credentials.
         let link_targets = links.map(|link| link.path()).filter(|dir| {
             dir.is_file()
                 || ["identity.pem", "authority.key", "rclone.conf"]
@@ -129,7 +130,8 @@ impl Restriction {
 
     /// Returns whether the process may inherit a file that the supervisor has opened.
     pub fn allows_file(&self, file: BorrowedFd<'_>, access: Access) -> bool {
-        // Allow pipes and sockets, which `/proc` shows without an absolute path.
+        // Allow pipes and sockets, whose descriptors resolve to names such as `pipe:[7]`. Refuse
+        // all files in `/proc`. Check any other file against the rules.
         path_of(file).is_ok_and(|path| {
             path.is_relative() || !path.starts_with("/proc") && self.allows(&path, access)
         })

@@ -42,7 +42,8 @@ pub struct ForkServerConfig {
     pub results_dir: Option<PathBuf>,
     /// A directory for copies of the sandboxes of failed tasks.
     pub kept_dir: Option<PathBuf>,
-    /// The strongest confinement to try, usually [`Confinement::MountNamespace`].
+    /// The strongest isolation of supervisor processes to try, usually
+    /// [`Confinement::MountNamespace`].
     pub confinement: Confinement,
     /// Whether [`Confinement::UserNamespace`] may be tried. In a user namespace, setuid programs do
     /// not work, and other users' files appear to belong to the user `nobody`.

@@ -150,6 +150,7 @@ impl ForkServerLoop {
                 Err(Errno::INTR) => continue,
                 result => result?,
             };
+            // Index 0 is the worker's socket. The supervisors follow in slot order.
             let ready: Vec<bool> = fds.iter().map(|fd| !fd.revents().is_empty()).collect();
             if let Some(relay) = &self.relay {
                 relay.relay(&Vec::from_iter(
@@ -183,7 +184,8 @@ impl ForkServerLoop {
         self.kill_orphans()
     }
 
-    /// Kills and reaps all descendants that no longer belong to a supervisor.
+    /// Kills and reaps all descendants that no longer belong to a supervisor. The suspension
+    /// relay's helper process (`probe`) is spared.
     fn kill_orphans(&self) -> io::Result<()> {
         loop {
             let mut orphans = process_tree::list_children()?;
@@ -271,6 +273,7 @@ impl ForkServerLoop {
     /// Returns the strongest confinement that the request allows and the system supports.
     fn choose_confinement(&mut self, request: &StartSupervisor) -> Confinement {
         let is_allowed = |confinement: &Confinement| {
+            // `Confinement` is ordered from strongest to weakest.
             *confinement >= request.confinement
                 && (request.user_namespace || *confinement != Confinement::UserNamespace)
         };

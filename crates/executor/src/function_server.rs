@@ -23,11 +23,12 @@ use super::sys::{self, StandardStream};
 pub(super) struct FunctionServer {
     pid: Pid,
     link: UnixStream,
-    /// The server can handle a run only if the run matches this field, `argv`, `software` and
-    /// `environment`.
+    /// The task settings that the server was started with. A run can reuse the server only if the
+    /// run has the same `shared`, `argv`, `software` and `environment`.
     shared: Arc<SharedSpec>,
     argv: Argv,
     software: Option<Digest>,
+    /// The run's `environment` and `user_environment`, as name-value pairs.
     environment: [Vec<(String, String)>; 2],
     /// The number of the last call.
     call_number: u32,
@@ -68,6 +69,7 @@ impl FunctionServer {
             |error: io::Error| ExitReason::CannotStart(error.raw_os_error().unwrap_or(libc::EIO));
         let (ours, theirs) = UnixStream::pair().map_err(to_exit_reason)?;
         ours.set_nonblocking(true).map_err(to_exit_reason)?;
+        // Make the socket our own standard input temporarily, so that the server inherits it.
         let saved_stdin = io::stdin()
             .as_fd()
             .try_clone_to_owned()

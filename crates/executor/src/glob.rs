@@ -56,8 +56,8 @@ pub fn is_pattern(name: &str) -> bool {
     name.contains(['*', '?', '['])
 }
 
-/// Returns whether a character in a file name is escaped with [`muster_proto::os_text`] before
-/// matching. Patterns escape their literal characters in the same way.
+/// Returns whether a character in a file name must be escaped with [`muster_proto::os_text`] before
+/// matching. Patterns use the same escapes, so a literal `*` is distinct from the wildcard.
 pub(super) fn needs_escaping(character: char) -> bool {
     character.is_control() || matches!(character, '*' | '?' | '[')
 }

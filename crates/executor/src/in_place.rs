@@ -1,4 +1,6 @@
-//! Support for in-place tasks, which run in the user's own directory instead of a sandbox.
+//! Support for in-place tasks, which run in the user's own directory instead of a sandbox. This
+//! module opens that directory, compares the host's resource limits with the user's, and checks
+//! that a task has written its outputs.
 //!
 //! On the worker's host, the same path may be a different directory or may not exist. The
 //! submitting `muster` command therefore creates a marker: a private directory on the same file
@@ -63,7 +65,7 @@ impl UserDirectory {
     }
 }
 
-/// Returns this host's hard resource limits that are lower than the user's.
+/// Returns the worker host's hard resource limits that are lower than the submitting user's limits.
 pub(super) fn lower_limits(spec: &InPlace) -> Vec<LowerLimit> {
     if rustix::process::geteuid().is_root() {
         return Vec::new();

@@ -49,6 +49,7 @@ impl<'a> InputTree<'a> {
         {
             archives.entry(&input.name).or_default().push(input);
         }
+        // `made_inputs` come from other tasks. Their `overlay` is a merge of files, not a mount.
         let has_overlay = run
             .made_inputs
             .iter()
@@ -162,8 +163,9 @@ impl RunSpec {
         }
     }
 
-    /// Returns whether the run may use an overlay. In-place runs have no sandbox, and a function
-    /// server keeps its sandbox between calls.
+    /// Returns whether the run may use an overlay mount. An in-place run cannot, because it has no
+    /// sandbox. A function call cannot, because its server process keeps one sandbox for many
+    /// calls.
     pub(super) fn allows_overlay(&self) -> bool {
         self.call.is_none() && self.in_place.is_none()
     }

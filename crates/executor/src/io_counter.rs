@@ -9,9 +9,11 @@ use std::os::unix::fs::FileExt;
 /// The kernel's total includes this process's own IO, which is subtracted.
 #[derive(Debug)]
 pub(super) struct IoCounter {
-    /// The `/proc` IO statistics for this process (which include reaped children) and for its only
-    /// thread (which do not). `None` on systems without IO accounting.
+    /// `[/proc/self/io, /proc/thread-self/io]`. Only the first file includes reaped children. This
+    /// process has one thread, so the difference is the children's IO. `None` without IO
+    /// accounting.
     files: Option<[File; 2]>,
+    /// The children's `[bytes read, bytes written]` at the last call of `take`.
     previous_totals: [u64; 2],
 }
 
@@ -27,7 +29,7 @@ impl IoCounter {
         counter
     }
 
-    /// Returns the bytes read and written since the last call.
+    /// Returns `[bytes read, bytes written]` since the last call.
     pub fn take(&mut self) -> [u64; 2] {
         let Some([process_io, thread_io]) = &self.files else {
             return [0; 2];

@@ -1,8 +1,9 @@
 //! Terminates a task's Slurm job steps when the task is killed, so that none of its processes
 //! survives (guarantee W2).
 //!
-//! The processes of a step are children of Slurm's daemon, so killing the task does not reach them.
-//! On SIGTERM, `srun` kills its step on all nodes, and exits when the step's processes are dead.
+//! A job step is a command that the task starts with `srun`. The processes of a step are children
+//! of Slurm's daemon, so killing the task does not reach them. On SIGTERM, `srun` kills its step on
+//! all nodes, and exits when the step's processes are dead.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Keeps copies of the sandboxes of failed tasks for a limited time, for debugging.
+//! Keeps copies of the sandboxes of failed tasks for a limited time, for debugging. Each copy is a
+//! directory named `TASK-EXPIRY`, from the task ID and a Unix time in milliseconds.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
@@ -11,7 +12,8 @@ use muster_transport::clock::wall_ms;
 
 use super::message::RunSpec;
 
-/// Copies a failed run's working directory `work` into `dir`, if the run has `keep_failed` set.
+/// Copies a failed attempt's working directory `work` into `dir`. Does nothing if `dir` is an empty
+/// string, or if `run` has no task ID or no retention time (`keep_failed`).
 pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
     let task = run.variables().find(|(name, _)| name == "MUSTER_TASK_ID");
     let task = task.map(|(_, task)| task);
@@ -19,6 +21,7 @@ pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
     else {
         return;
     };
+    // `retention` is in microseconds.
     let expires_ms = wall_ms().saturating_add(retention.0.div_ceil(1_000));
     let dir = Path::new(dir);
     remove_expired(dir);

@@ -64,6 +64,8 @@ pub(super) fn large_inputs<'a>(run: &'a RunSpec, trees: &[InputTree<'_>]) -> Vec
 
 /// Returns the large inputs to put in the layer. Returns an empty list if any of them cannot be
 /// linked, or if copying them would be faster than mounting.
+///
+/// `levels` is the depth of the working directory below the sandbox root.
 pub(super) fn choose_files(
     store: &ContentStore,
     run: &RunSpec,
@@ -90,7 +92,8 @@ pub(super) fn choose_files(
 }
 
 /// Returns an input's path relative to the sandbox root. The working directory is `levels`
-/// directories below the root.
+/// directories below the root, so that an input such as `../a` stays inside the sandbox. With one
+/// level, `../a` becomes `a`, and `b` becomes `here/b`.
 pub(super) fn path_from_sandbox_root(name: &RelPath, levels: usize) -> Option<PathBuf> {
     let work = OsStr::from_bytes(WORK_DIR.to_bytes());
     let mut path: PathBuf = (0..levels).map(|_| work).collect();
@@ -154,6 +157,7 @@ pub(super) fn mount_layer(
 
 fn create_parents(lower: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
     let mut parents: Vec<&Path> = name.ancestors().skip(1).collect();
+    // The last ancestor is the empty path.
     parents.pop();
     for parent in parents.into_iter().rev() {
         match rustix::fs::mkdirat(lower, parent, Mode::from_raw_mode(0o755)) {

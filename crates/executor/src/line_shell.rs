@@ -27,6 +27,7 @@ pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashLocation) ->
     let Some(start) = line_start(args) else {
         return false;
     };
+    // With `xpg_echo`, bash's `echo` expands escapes just like the `sh` that it replaces.
     let shell: &[&'static str] = match location {
         BashLocation::Host if sh_expands_escapes() => &["bash", "--norc", "-O", "xpg_echo", "-c"],
         BashLocation::Host => &["bash", "--norc", "-c"],
@@ -43,6 +44,7 @@ pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashLocation) ->
 /// # Errors
 /// Fails if the file cannot be written.
 pub(super) fn move_long_command_to_file(args: &mut [Cow<'_, [u8]>], dir: &Path) -> io::Result<()> {
+    // Matches the three arguments `SHELL -c COMMAND`.
     let is_long_command = |window: &[Cow<'_, [u8]>]| {
         let shell = window[0].rsplit(|byte| *byte == b'/').next();
         window[2].len() >= WORD_BYTES_MAX

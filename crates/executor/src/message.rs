@@ -138,8 +138,8 @@ pub struct RunSpec {
     pub wall_max: Option<Span>,
     /// The grace period between SIGTERM and SIGKILL.
     pub grace: Span,
-    /// Paths to open as standard input, output and error, relative to the working directory. By
-    /// default, input is empty and output is captured.
+    /// Up to three paths, relative to the working directory, to open as standard input, output and
+    /// error. By default, input is empty and output is captured.
     pub streams: Vec<String>,
     /// Set if the run uses the user's directory instead of a sandbox.
     pub in_place: Option<RunInPlace>,
@@ -538,6 +538,7 @@ mod tests {
     #[test]
     fn malformed_frames_are_rejected() {
         for malformed_frame in [
+            // In order: too long, an unknown variant, a trailing byte, and an empty frame.
             &[255, 255, 255, 255][..],
             &[1, 0, 0, 0, 9][..],
             &[4, 0, 0, 0, 1, 7, 0, 0][..],

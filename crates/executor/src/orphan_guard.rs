@@ -14,9 +14,9 @@ use super::{process_tree, sys};
 
 /// Ensures that a task is killed if its supervisor or the fork server dies.
 ///
-/// A supervisor without children is killed as soon as the fork server dies. A supervisor with
-/// children is *armed*: it survives the fork server in order to kill them. If the supervisor is
-/// killed too, the kernel kills the process groups that are registered here.
+/// An idle supervisor is killed as soon as the fork server dies. While a task runs, the guard is
+/// *armed*: the supervisor then survives the fork server, so that it can kill the task. If the
+/// supervisor is killed too, the kernel kills the process groups that are registered here.
 pub(super) struct OrphanGuard<'a> {
     /// Readable when the fork server has died.
     pub fork_server_exit: BorrowedFd<'a>,
@@ -36,6 +36,7 @@ impl<'a> OrphanGuard<'a> {
         rustix::process::setpgid(None, None)?;
         let mut guard = Self {
             fork_server_exit,
+            // Start armed, so that `disarm` below sets the parent-death signal.
             is_armed: true,
             program_group: KillOnClose::new()?,
             other_groups: BTreeMap::new(),
@@ -113,6 +114,7 @@ impl KillOnClose {
     }
 
     fn set_group(&self, group: Pid) {
+        // A negative ID names a process group.
         self.set_option(libc::F_SETOWN, -group.as_raw_pid());
     }
 

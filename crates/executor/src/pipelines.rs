@@ -85,6 +85,7 @@ impl Stage {
                 .find_map(|line| line.strip_prefix(name))
                 .map(str::trim)
         };
+        // `SigCgt` (caught) and `SigBlk` (blocked) are hex masks, with bit n - 1 for signal n.
         let has_sigterm = |name| {
             let signals = field(name).and_then(|mask| u64::from_str_radix(mask, 16).ok());
             signals.is_some_and(|mask| mask & (1 << (libc::SIGTERM - 1)) != 0)

@@ -107,6 +107,7 @@ impl Sandbox {
             .for_each(PrivateCopies::begin_run);
         self.store_links.linked.clear();
         self.staged.clear();
+        // Nest the working directory, so that inputs such as `../a` stay inside the sandbox.
         let levels = run.inputs.iter().map(|input| input.name.levels_up()).max();
         let levels = levels.unwrap_or(0);
         let overlay_inputs = self.mount_layer(store, run, levels)?;
@@ -370,7 +371,8 @@ impl Sandbox {
     }
 
     /// Places an input for a task that runs as root, and so can write through any hard link.
-    /// Normally the task gets the only link to the store's file.
+    /// Normally the task gets an exclusive link, which means that no other run uses the store's
+    /// file meanwhile.
     ///
     /// The task gets a private copy in three cases: the file is in use, an earlier task overwrote
     /// the file, or the file is data that other stores share.

@@ -34,6 +34,7 @@ pub(super) fn place_overlays(
     work: BorrowedFd<'_>,
     overlays: &[StagedOverlay<'_>],
 ) -> io::Result<Vec<RelPath>> {
+    // Maps each target path to its candidate versions, as (overlay, staged path) pairs.
     let mut versions = BTreeMap::<RelPath, Vec<_>>::new();
     for staged in overlays {
         for name in &staged.names {

@@ -188,8 +188,9 @@ impl PrivateCopies {
         Ok(())
     }
 
-    /// Records the attributes of the `Returned` copies, making them idle. Discards all copies if
-    /// the task has moved or replaced their directory.
+    /// Makes the `Returned` copies idle. Their attributes are read again, because removing the
+    /// sandbox's links has changed them. Discards all copies if the task has moved or replaced
+    /// their directory.
     pub fn record_attributes(&mut self) -> io::Result<()> {
         remove_tree::clear_immutable(self.dir.as_fd());
         let open_dir_stat = rustix::fs::fstat(&self.dir)?;
@@ -336,7 +337,7 @@ fn is_same(a: &Stat, b: &Stat) -> bool {
 
 /// Name of the copies' directory within the slot.
 pub(super) const COPIES_DIR: &CStr = c"copies";
-/// The maximum number of copies in a slot, excluding the current attempt's copies.
+/// The maximum number of copies in a slot, excluding the current run's copies.
 const COUNT_MAX: usize = 256;
 /// The maximum number of entries in `used_once`.
 const USED_ONCE_MAX: usize = 4 * COUNT_MAX;

@@ -38,6 +38,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 /// See [`remove_contents`].
 pub(super) fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     match unlink(parent, name) {
+        // These errors can mean that the entry is a directory.
         Err(Errno::ISDIR | Errno::PERM) => {}
         result => return Ok(result?),
     }
@@ -191,6 +192,7 @@ fn unlink(parent: BorrowedFd<'_>, name: &CStr) -> Result<(), Errno> {
         match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
             Err(Errno::NOENT) => return Ok(()),
             Err(Errno::BUSY) => unmount(parent, name)?,
+            // Retry if an immutable flag was cleared. `|` makes sure that both calls run.
             Err(Errno::PERM) if clear_immutable(parent) | clear_immutable_entry(parent, name) => {}
             result => return result,
         }

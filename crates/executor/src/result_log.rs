@@ -15,6 +15,7 @@ use super::message::{Decoder, FinishedRun, encode};
 /// A slot's two log files. When the current file is full, the other is overwritten.
 #[derive(Debug)]
 pub(super) struct ResultLog {
+    /// The current file's path, followed by the other file's path.
     paths: [PathBuf; 2],
     file: Option<File>,
     /// The number of bytes written to the current file.

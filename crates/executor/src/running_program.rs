@@ -42,6 +42,7 @@ pub(super) struct RunningProgram {
     pub has_filters: bool,
     /// Whether any of the task's processes was killed or has crashed.
     has_crashed: bool,
+    /// The user CPU time of the reaped processes, in microseconds.
     pub user_us: u64,
     pub system_us: u64,
     pub rss_bytes_max: u64,
@@ -122,12 +123,14 @@ impl RunningProgram {
         }
     }
 
-    /// Called after the main program has exited. Gives the task's remaining processes a grace
-    /// period in two cases.
+    /// Gives the task's remaining processes a grace period, if they need one. Call this after the
+    /// main program has exited.
     ///
-    /// First, an external SIGTERM ended the program. A batch system signals all processes of a job,
-    /// so the task's shell may die before the worker's stop request arrives. Second, `will_resume`
-    /// is set, so the next attempt needs the state that the remaining processes save.
+    /// They need a grace period after an external SIGTERM. A batch system signals all processes of
+    /// a job, so the task's shell may die before the worker's stop request arrives.
+    ///
+    /// They also need one if the task `will_resume` from a checkpoint, because they may still be
+    /// saving state for the next attempt.
     pub fn stop_if_terminated(&mut self, will_resume: bool) {
         // If the supervisor got SIGTERM too, the whole job was signalled, so the remaining
         // processes need no second signal.
@@ -233,7 +236,8 @@ impl RunningProgram {
         }
     }
 
-    /// Returns the time until the wall time limit, or `None` if there is no limit.
+    /// Returns the time until the wall time limit, which is the longer of the original and the
+    /// extended limit. Returns `None` if either is unlimited.
     pub fn time_left(&self, run: &RunSpec) -> Option<Duration> {
         Some(
             self.clock

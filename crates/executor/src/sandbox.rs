@@ -122,8 +122,8 @@ impl Sandbox {
         self.work.as_fd()
     }
 
-    /// Opens the directories that count towards a task's disk quota. They exclude an overlay's
-    /// lower layers.
+    /// Opens the two directories that count towards a task's disk quota: the sandbox root and the
+    /// temporary directory. The inputs in an overlay's lower layers are not visible through them.
     pub fn measured_dirs(&self) -> io::Result<[OwnedFd; 2]> {
         Ok([
             open_directory(
@@ -195,6 +195,7 @@ impl Sandbox {
                 });
             }
         }
+        // Use no overlay unless every tree could be opened.
         if lower_trees.len() < trees.len() {
             return Ok(OverlayInputs::default());
         }

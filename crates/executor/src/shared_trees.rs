@@ -40,6 +40,7 @@ pub(super) struct SharedTrees {
 impl SharedTrees {
     /// Creates the handle for the slot in `slot_dir`.
     pub fn new(slot_dir: &Path, idle_bytes_max: u64) -> Self {
+        // `slot_dir` is `STATE_DIR/slots/N`.
         let worker = slot_dir.parent().and_then(Path::parent);
         Self {
             dir: worker.unwrap_or(slot_dir).join(TREES_DIR),
@@ -113,6 +114,7 @@ impl SharedTrees {
             let Some(_lock) = lock(&tree.path, FlockOperation::NonBlockingLockExclusive) else {
                 continue;
             };
+            // Keep only complete trees, which have no `.new` or `.old` extension.
             if tree.bytes <= bytes_left && kept_count < IDLE_MAX && tree.path.extension().is_none()
             {
                 (bytes_left, kept_count) = (bytes_left - tree.bytes, kept_count + 1);

@@ -348,6 +348,7 @@ impl<'a> SlotSupervisor<'a> {
         finished: &mut FinishedRun,
     ) -> io::Result<()> {
         if finished.reason == ExitReason::NoSpace {
+            // Measure the sandbox once more, only to update `quota.peak`.
             quota.find_exceeded_limit(&self.sandbox)?;
             // Include space that the task used for temporary files and has
             // freed again.
@@ -576,8 +577,8 @@ impl<'a> SlotSupervisor<'a> {
         Ok(finished)
     }
 
-    /// Adds the checkpoint snapshot to an interrupted run's result, unless collecting its files has
-    /// failed.
+    /// Marks a run's result as interrupted, and adds a checkpoint snapshot if `saved` is given.
+    /// Does nothing unless the program exited, was stopped or timed out.
     fn add_interruption(
         &self,
         run: &RunSpec,
@@ -669,6 +670,7 @@ impl<'a> SlotSupervisor<'a> {
                 (ToSupervisor::Extend { run_id, wall_max }, Some((current, program)))
                     if run_id == *current =>
                 {
+                    // Keep the longer limit. `None` means unlimited, so it always wins.
                     program.extended_limit = program
                         .extended_limit
                         .zip(wall_max)

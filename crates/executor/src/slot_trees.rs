@@ -114,6 +114,7 @@ impl SlotTrees {
             .iter()
             .flat_map(|name| parents_within(name, tree.name));
         let mut descendants = BTreeSet::from_iter(parents);
+        // `names[0]` is the tree's root, which is put first below.
         descendants.extend(names[1..].iter().map(|name| name.as_bytes().into_owned()));
         let names = [tree.name.as_bytes().into_owned()]
             .into_iter()
@@ -173,6 +174,8 @@ impl SlotTree {
         let is_same = read_stamp(idle.as_fd(), key.as_bytes())
             .is_ok_and(|current_stamp| current_stamp == *stamp);
         if is_same && rename(idle.as_fd(), key.as_bytes(), dirs.work, name).is_ok() {
+            // The move has changed the root's ctime, so renew its stamp before checking all
+            // entries.
             *stamp = read_stamp(dirs.work, name)?;
             if self
                 .entries

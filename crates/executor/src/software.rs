@@ -72,6 +72,7 @@ pub(super) enum Preparation {
 /// complete.
 pub(super) struct UnpackedEnvironment {
     dir: PathBuf,
+    /// The `.unpack` and `.lock` files, which stay locked until this value is dropped.
     _locks: [File; 2],
 }
 
@@ -142,6 +143,7 @@ impl SoftwareDir {
         }
         let unpack_lock = open_lock(&environment_dir, UNPACK_LOCK).map_err(to_exit_reason)?;
         let lock_result = flock(&unpack_lock, FlockOperation::NonBlockingLockExclusive);
+        // Another slot may be unpacking, or may have just finished. The caller then tries again.
         if lock_result == Err(Errno::WOULDBLOCK) || is_complete(&environment_dir) {
             return Ok(Preparation::Busy);
         }

@@ -31,7 +31,7 @@ impl SpaceWatch {
         };
     }
 
-    /// Returns whether the disk would be full by the next measurement at the current write rate.
+    /// Returns whether free space is low, and two more decreases like the last one would use it up.
     pub fn is_running_out(&self) -> bool {
         self.last.is_some_and(|space| {
             space.is_short() && space.free_bytes <= 2 * self.last_decrease_bytes
@@ -62,6 +62,7 @@ impl SpaceWatch {
         (self.last, self.last_decrease_bytes) = (Some(space), free_before.saturating_sub(free));
         self.free_bytes_max = self.free_bytes_max.max(free);
         self.has_shrunk |= space.is_short() || free < self.free_bytes_max / 2;
+        // Measure again when the fastest possible writer could have filled the disk.
         self.next_check = now + Span(free / WRITTEN_BYTES_PER_US).clamp(INTERVAL_MIN, INTERVAL_MAX);
         has_recovered
     }
@@ -78,6 +79,7 @@ mod tests {
 
     #[test]
     fn only_a_disk_that_recovers_from_running_out_counts_as_full() {
+        // Three samples of free space out of 100, and whether the third implies a full disk.
         for (free, expected) in [
             ([30, 5, 90], true),
             ([30, 5, 5], false),

@@ -36,6 +36,7 @@ impl LowerTree {
     /// Returns the attributes of `name`, or `None` if it is not in this tree.
     fn find(&self, name: &[u8]) -> Option<Stat> {
         let rest = name.strip_prefix(&self.name[..])?;
+        // The prefix must end at a component boundary: `data` contains `data/x`, but not `data2`.
         let path = matches!(rest, [] | [b'/', ..]).then(|| [&self.path_in_layer, rest].concat())?;
         rustix::fs::statat(&self.dir, path, AtFlags::SYMLINK_NOFOLLOW).ok()
     }
@@ -44,9 +45,11 @@ impl LowerTree {
 /// Attributes that change when a file is written, replaced or made executable.
 #[derive(Clone, Debug)]
 pub(super) struct FileStamp {
+    /// The device number and the inode number.
     inode: (u64, u64),
     mode: u32,
     bytes: i64,
+    /// The mtime, as seconds and nanoseconds.
     modified: (i64, i64),
     /// The ctime. `None` for a hard-linked file, because adding or removing any of its links also
     /// changes the ctime.

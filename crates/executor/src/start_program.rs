@@ -24,7 +24,8 @@ pub(super) struct ProgramStarter {
     /// The number of the slot, counted from 1.
     slot: String,
     slot_dir: PathBuf,
-    /// The stack that the child uses until it calls `execve`.
+    /// The stack that the child uses until it calls `execve`. The element type gives it its
+    /// alignment.
     stack: Vec<u128>,
     /// The Landlock ruleset that lets a task signal only its own processes.
     signal_scope: Option<OwnedFd>,
@@ -115,6 +116,8 @@ impl ProgramStarter {
             .is_some_and(Restriction::scopes_signals);
         let limits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
         let settings = ProcessSettings {
+            // A sandbox is already the current directory, and a restriction sets the directory
+            // itself.
             dir: (context.sandbox.is_none() && restriction.is_none()).then_some(context.dir),
             restriction: restriction.as_ref(),
             umask: context.umask,
@@ -137,6 +140,7 @@ impl ProgramStarter {
                 result.map_err(|error| start_failure(&error))
             }
             Err(Some(libc::ENOENT | libc::ENOTDIR)) => {
+                // The missing file may be the interpreter in the script's `#!` line.
                 let line = first_line(context.dir, &program);
                 let line = line.strip_prefix(b"#!").map(describe_interpreter);
                 Err(line.map_or(ExitReason::NotFound, ExitReason::NoInterpreter))

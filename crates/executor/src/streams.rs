@@ -159,9 +159,10 @@ pub(super) fn is_truncated(stream: &CapturedStream, run: &RunSpec) -> bool {
         || stream.file.is_none() && stream.bytes > stream.tail.len() as u64
 }
 
-/// Returns whether a stream exceeds the run's limit. A stream above `STREAM_BYTES_MAX` is also too
-/// long if it is larger than the free space on the disk that holds `fd`. This keeps a task that
-/// prints endlessly from filling the disk.
+/// Returns whether a stream is too long. There are two limits. The first is the run's own limit.
+///
+/// The second keeps a task that prints endlessly from filling the disk. Once a stream has passed
+/// the constant `STREAM_BYTES_MAX`, it may not exceed the free space on the disk that holds `fd`.
 fn is_too_long(bytes: u64, run: &RunSpec, fd: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(bytes > run.stream_bytes_max || bytes > STREAM_BYTES_MAX && bytes > free_bytes(fd)?)
 }
@@ -215,6 +216,7 @@ impl StreamFile {
         } else {
             self.store_file(store, slot, &file_stat).map(Some)
         };
+        // Reuse the file only if it fit in the tail, was not tampered with, and can be emptied.
         let is_replaced = head_bytes > 0
             || !self.is_unchanged(slot, &file_stat)
             || (bytes > 0 && rustix::fs::ftruncate(&self.file, 0).is_err());

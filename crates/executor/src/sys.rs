@@ -167,7 +167,8 @@ pub(super) unsafe fn spawn_program(
     }
 }
 
-/// The data passed to `exec_child`, which stores `errno` in `error` if it fails.
+/// The data passed to `exec_child`, which stores `errno` in `error` if it fails. A descriptor of -1
+/// or a null `restriction` stands for `None` in `ProcessSettings`.
 struct ExecArgs {
     dir: RawFd,
     umask: u32,

@@ -76,13 +76,13 @@ fn all_confinements() -> Vec<Confinement> {
     confinements
 }
 
-/// Markers that tell a helper process its role. They are passed as `--skip` filters that match no
+/// Arguments that tell a helper process its role. They are passed as `--skip` filters that match no
 /// test, so the test harness ignores them.
 const FORK_SERVER: &str = "the-fork-server";
 const WORKER: &str = "a-worker-to-be-killed";
 
-/// Returns a command that runs only `test` from this test binary, passing each of `markers` as a
-/// `--skip` argument.
+/// Returns a command that runs only `test` from this test binary. Each extra argument is passed as
+/// the value of a `--skip` option.
 fn test_binary_command(test: &str, markers: &[&str]) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the test binary"));
     command.args([test, "--exact", "--nocapture", "--test-threads=1"]);
@@ -272,7 +272,7 @@ impl Supervisor {
 
 fn create_test_dir(name: &str) -> PathBuf {
     let root = std::env::temp_dir().join(format!("muster-executor-{name}-{}", std::process::id()));
-    fs::create_dir(&root).expect("a directory");
+    fs::create_dir(&root).expect("the test directory is created");
     root
 }
 

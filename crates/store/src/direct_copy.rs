@@ -12,7 +12,8 @@ use rustix::fs::OFlags;
 use crate::content::{copy_contents, times_of};
 use crate::publish::{Durability, flush};
 
-/// Copies the file `source` to the new file `target`, with the attributes of `input`.
+/// Copies the file `source` to the new file `target`. `input` gives the size and ctime that
+/// `source` must have, and the permissions and modification time for the copy.
 ///
 /// # Errors
 /// Returns [`io::ErrorKind::InvalidData`] if the file does not match `input` before or after the

@@ -39,6 +39,7 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
 /// Writes all of `bytes` at offset `offset`.
 pub(crate) fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     if let Err(fault) = inject_fault() {
+        // Simulate a torn write, in which only half of the bytes reach the file.
         file.write_all_at(&bytes[..bytes.len() / 2], offset)?;
         return Err(fault);
     }
@@ -163,6 +164,7 @@ pub(crate) mod fault {
 
     thread_local! {
         static PLAN: Cell<Option<(Plan, rustix::io::Errno)>> = const { Cell::new(None) };
+        // The number of wrapped calls since `with` started.
         static STEPS: Cell<u32> = const { Cell::new(0) };
     }
 

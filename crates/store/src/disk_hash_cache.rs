@@ -2,8 +2,11 @@
 //!
 //! Users often run many commands on the same large input, and hashing takes seconds per 10 GB.
 //! After hashing a large file, a command appends a record with the file's identity, length,
-//! timestamps and digest. Any write updates the file's ctime, which no process can set back. On a
-//! cache miss the file is hashed again. Copying or sending a file verifies its digest in any case.
+//! timestamps and digest.
+//!
+//! A modified file no longer matches its record, because any write updates the ctime, which no
+//! process can set back. The file is then hashed again. As a second check, copying or sending a
+//! file always verifies its digest.
 //!
 //! Writes through a memory map are an exception. Only the first write to a page updates the ctime,
 //! until the kernel writes that page back about half a minute later. The cache therefore skips
@@ -59,6 +62,7 @@ impl DiskHashCache {
         if let Some(fingerprint) = fingerprint_before
             && let Some(digest) = self.entries.get(&fingerprint)
         {
+            // Element 2 of a fingerprint is the file's length.
             return Ok((*digest, fingerprint[2]));
         }
         let digest_and_length = hash_file(path).map_err(io::Error::from)?;
@@ -84,7 +88,8 @@ impl DiskHashCache {
     }
 }
 
-/// Reads the cache file at `path`, which must belong to this user.
+/// Reads the cache file at `path`. The file must belong to this user, and no other user may have
+/// write access.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut options = OpenOptions::new();
     let mut file: File = options

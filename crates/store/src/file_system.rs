@@ -136,6 +136,7 @@ pub(crate) fn fill(mut file: &File, bytes: usize) -> io::Result<()> {
 
 /// Returns whether `mounts`, the text of `mountinfo`, shows a quota option for `device`.
 fn has_quota_option(mounts: &str, device: &str) -> bool {
+    // Each line has the device as its third field, and the options as its last field.
     let lines = mounts
         .lines()
         .filter(|line| line.split(' ').nth(2) == Some(device));

@@ -18,11 +18,13 @@ pub fn in_parallel<T: Sync, R: Send>(
     threads: usize,
     work: impl Fn(&T) -> R + Sync,
 ) -> Vec<R> {
+    // Count from 1, because the calling thread needs no permit.
     let permits = Vec::from_iter((1..threads.min(items.len())).map_while(|_| Permit::take()));
     let process_part = &|part: &[T]| part.iter().map(&work).collect::<Vec<R>>();
     let mut parts = items.chunks(items.len().div_ceil(permits.len() + 1).max(1));
     let first = parts.next().unwrap_or_default();
     thread::scope(|scope| {
+        // A failed spawn returns its part as the error, and the loop below processes that part.
         let spawn_helper = |part| {
             thread::Builder::new()
                 .spawn_scoped(scope, move || process_part(part))

@@ -27,9 +27,11 @@ use crate::dirfd::DirFd;
 #[derive(Debug)]
 pub struct HostShare {
     dir: PathBuf,
+    /// The registration itself: a symbolic link in `dir` that points to the store.
     entry: PathBuf,
     owner: StoreOwner,
-    /// The device number of the store's file system.
+    /// The device number of the store's file system. It is a `PathBuf` because other processes read
+    /// it as the target of a symbolic link; see `device_marker_path`.
     device: PathBuf,
     /// Whether the registered stores exist only for the duration of one `muster` command.
     is_temporary: bool,
@@ -134,7 +136,8 @@ impl HostShare {
             std::os::unix::fs::symlink(&device, device_marker_path(&entry))?;
         }
         std::os::unix::fs::symlink(target, &entry)?;
-        // Ignore errors, so that a daemon can start on a full disk.
+        // Tell the store where the host's other stores are registered. Ignore errors, so that a
+        // daemon can start on a full disk.
         store.set_neighbours(dir).ok();
         Ok(Self {
             is_temporary: dir.join(TEMPORARY_MARK).exists(),

@@ -71,7 +71,9 @@ pub struct Journal {
     writer: Option<SegmentWriter>,
     /// Encoded records that have not been committed yet.
     batch: Vec<u8>,
+    /// The number that the next appended record gets.
     next: Lsn,
+    /// The number of the last committed record.
     durable: Lsn,
     /// The total size of the frames in the current generation.
     bytes: u64,
@@ -216,6 +218,7 @@ impl Journal {
     /// Creates a segment for the batch. Reuses the last segment's number if none of its records
     /// were acknowledged.
     fn start_segment(&mut self) -> io::Result<SegmentWriter> {
+        // `header.lsn` is the number of the last segment's first record.
         if self.header.lsn <= self.durable {
             self.header.number += 1;
             self.header.lsn = Lsn(self.durable.0 + 1);

@@ -266,6 +266,7 @@ impl RecordedHolder {
             // The host has rebooted since the file was written.
             Some(host) if host.boot != this_host.boot => false,
             Some(_) | None => {
+                // On the same host, our `flock` proves that the holder is gone. Else check its PID.
                 let is_other = self.pid != std::process::id();
                 !is_locked && is_other && Path::new(&format!("/proc/{}", self.pid)).exists()
             }

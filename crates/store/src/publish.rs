@@ -70,6 +70,7 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
     let rename =
         |(draft, flushed): (_, io::Result<()>)| flushed.and_then(|()| Draft::rename(draft));
     let renamed: Vec<_> = drafts.iter().zip(flushed).map(rename).collect();
+    // Sync each directory once. The map holds the result for each (device, inode).
     let mut directories = BTreeMap::new();
     let mut sync_once = |dir: &File| {
         let sync_result = directories.entry(identify(dir)?);
@@ -213,6 +214,7 @@ mod tests {
 
     #[test]
     fn x10_failed_write_leaves_complete_old_or_new_file() {
+        // The failing call is the file's sync (0), the rename (1) or the directory's sync (2).
         for (step, expected) in [(0, "old"), (1, "old"), (2, "new")] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("result");

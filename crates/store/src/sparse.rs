@@ -58,6 +58,7 @@ impl Write for SparseWriter {
 pub fn write_sparse_at(file: &File, mut bytes: &[u8], mut offset: u64) -> io::Result<bool> {
     let mut is_hole = false;
     while !bytes.is_empty() {
+        // Take the longest prefix of pieces that are either all holes or all data.
         is_hole = bytes.starts_with(&ZEROS);
         let pieces =
             (bytes.chunks(HOLE_BYTES_MIN)).take_while(|piece| (*piece == ZEROS) == is_hole);

@@ -68,7 +68,8 @@ struct Reader<'a> {
 }
 
 impl Layout {
-    /// Reads the layout of the directory `work` at `path`. Call this before collecting outputs.
+    /// Reads the layout of the task's working directory, given as the descriptor `work` and as its
+    /// `path`. Call this before collecting outputs.
     ///
     /// Also returns the files that the snapshot needs although they are not declared as outputs:
     /// changed inputs and the targets of symbolic links. If the task has deleted an input, all new
@@ -98,6 +99,7 @@ impl Layout {
         let deleted = staged.find_deleted(work);
         reader.saves_all = deleted.iter().any(|name| !reader.is_declared(name));
         reader.layout.deleted = deleted;
+        // Rescan while new link targets turn up, because the targets must be saved too.
         for _ in 0..=LINKS_FOLLOWED_MAX {
             reader.read_tree(work);
             if !reader.add_link_targets() {
@@ -180,6 +182,7 @@ impl Reader<'_> {
                 let entry = self.read_entry(&name, dir.as_fd(), file_name, &stat);
                 if let Some(Entry::Directory { mode, .. } | Entry::File { mode, .. }) = &entry {
                     let is_directory = matches!(entry, Some(Entry::Directory { .. }));
+                    // Make the entry readable so that it can be saved, and remember its mode.
                     let readable = mode | if is_directory { 0o500 } else { 0o400 };
                     if readable != *mode
                         && self.original_modes.insert(name.clone(), *mode).is_none()

@@ -18,7 +18,8 @@ use muster_proto::task::{OutputFile, ReturnWhen};
 use crate::glob::{PathPattern, SEARCH_STEPS_MAX, is_pattern};
 use crate::message::RunSpec;
 
-/// The length and content hash of each checkpoint file before a run.
+/// The length and content hash of each checkpoint file before an attempt starts. The hash is `None`
+/// if the file could not be read.
 #[derive(Debug)]
 pub(crate) struct NamedState(BTreeMap<PathBuf, (u64, Option<blake3::Hash>)>);
 
@@ -46,6 +47,7 @@ impl NamedState {
         if files.is_empty() && !may_be_empty {
             return false;
         }
+        // Compare paths and lengths first, and hash the files only if those are unchanged.
         let lengths = self.0.iter().map(|(path, (bytes, _))| (path, bytes));
         !lengths.eq(&files)
             || self

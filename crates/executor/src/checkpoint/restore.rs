@@ -1,5 +1,8 @@
 //! Restores a checkpoint snapshot into a sandbox whose inputs are already staged. Restored files
 //! are treated as if the new attempt had written them.
+//!
+//! A snapshot consists of file contents and a `Layout`, which records deleted inputs, directories,
+//! links and permissions.
 
 use std::ffi::CString;
 use std::io::{self, Read};

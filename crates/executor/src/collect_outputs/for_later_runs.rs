@@ -1,7 +1,9 @@
 //! Collects files that the user does not receive, but that are needed later.
 //!
-//! The task's next attempt needs the additional files of a checkpoint snapshot. Dependent tasks
-//! need complete output directories, including any unchanged inputs in those directories.
+//! The task's next attempt needs the additional files of a checkpoint snapshot.
+//!
+//! Dependent tasks need complete output directories. For example, if `data/` is both an input and
+//! an output, they also need the files in `data/` that this task left unchanged.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -19,8 +21,8 @@ use crate::glob::PathPattern;
 use crate::message::{ExitReason, RunSpec};
 
 impl Collector<'_> {
-    /// Collects the snapshot files that are not in the result: the success-only outputs and the
-    /// `undeclared` files.
+    /// Collects the snapshot files that are not in the result. These are the outputs that the user
+    /// receives only on success, and the files named in `undeclared`.
     pub(super) fn collect_snapshot_files(
         &mut self,
         run: &RunSpec,
@@ -54,8 +56,8 @@ impl Collector<'_> {
         Ok(self.outputs.split_off(output_count))
     }
 
-    /// Records an unchanged input in the directory `parent`, if `output` covers that whole
-    /// directory.
+    /// Records an unchanged input if its directory, `parent`, is part of `output`. The catch-all
+    /// `--output .` (`is_whole_directory`) is not matched against subdirectories.
     pub(super) fn record_unchanged_input(
         &mut self,
         name: RelPath,
@@ -97,8 +99,12 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Adds one unchanged input. `input` refers to its stored content, and is `None` if the input
-    /// was unpacked from an archive.
+    /// Adds one unchanged input, either as a separate file in the result or to the pack (a tar
+    /// archive). `input` refers to its stored content, and is `None` if the input was unpacked from
+    /// an archive.
+    ///
+    /// The first `SEPARATE_FILES_MAX` outputs are separate. Large files and files that stay at the
+    /// site remain separate until the result's file list is half full.
     fn add_unchanged(
         &mut self,
         name: &RelPath,

@@ -1,5 +1,8 @@
 //! Replaces a symbolic link to a directory with a copy of that directory, if the user would not
-//! receive the link's target. No link is followed out of the sandbox.
+//! receive the link's target. For example, the output `out/latest` may point to `../scratch`, which
+//! is not an output. No link is followed out of the sandbox.
+//!
+//! This module also warns about symbolic links that output patterns did not follow.
 
 use std::fs::File;
 use std::io;
@@ -19,6 +22,7 @@ use crate::open_within::open_within;
 
 impl Collector<'_> {
     /// Returns whether a symbolic link points to a directory that contains no input or output.
+    /// Always returns false for a link that the user declared as an output by its exact name.
     pub(super) fn leads_to_unreturned_directory(&self, link: &FoundLink) -> bool {
         let is_directory = |(_, stat): (OwnedFd, Stat)| file_type(&stat) == FileType::Directory;
         if link.is_named
@@ -96,6 +100,7 @@ impl Collector<'_> {
         let mut links = std::mem::take(&mut self.unsearched_links);
         links.sort();
         links.dedup();
+        // Do not warn about links that were collected, are inputs, or point to a file.
         links.retain(|name| {
             !self.collected_names.contains(name)
                 && !self.sources.staged.contains(&name.as_bytes())

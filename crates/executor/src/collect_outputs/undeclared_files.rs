@@ -65,6 +65,7 @@ impl Collector<'_> {
                         reason,
                     });
                 }
+                // Returning true continues the directory listing.
                 files.len() < UNDECLARED_REPORTED_MAX && scanned_count < scanned_max
             })?;
             if files.len() >= UNDECLARED_REPORTED_MAX || scanned_count >= scanned_max {
@@ -76,7 +77,8 @@ impl Collector<'_> {
     }
 }
 
-/// Returns whether a declaration covers a file by name, by directory or by pattern.
+/// Returns whether a declaration covers a file by name, by directory or by pattern. `--output .`
+/// (`is_whole_directory`) does not cover the `excluded` paths.
 fn covers_file(output: &OutputFile, name: &RelPath, excluded: &ExcludedPaths) -> bool {
     !(output.is_whole_directory() && excluded.covers(name.as_str()))
         && PathPattern::new(output.name.as_str()).covers(name.as_str())

@@ -78,6 +78,7 @@ fn rights_of(access: Access) -> BitFlags<AccessFs> {
     }
 }
 
+/// Grants `rights` below `path`, except for the `hidden` paths.
 fn allow_except(
     rules: &mut RulesetCreated,
     path: &Path,
@@ -96,6 +97,7 @@ fn allow_except(
     {
         return allow(rules, path, rights);
     }
+    // `path` contains a hidden path, so allow only listing here, and decide entry by entry.
     allow(rules, path, AccessFs::ReadDir.into())?;
     let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
     entries.try_for_each(|entry| allow_except(rules, &entry.path(), rights, hidden))

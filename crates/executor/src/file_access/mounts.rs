@@ -32,6 +32,7 @@ pub(super) fn is_available() -> bool {
 /// Hides the `hidden` paths from this process, except for the paths in `exceptions`.
 pub(super) fn hide(hidden: &[PathBuf], exceptions: &[(PathBuf, Access)]) -> io::Result<()> {
     enter_namespace()?;
+    // Open the exceptions now, because the mounts below make their paths unreachable.
     let mut exposed_paths: Vec<(&Path, Access, OwnedFd)> = Vec::new();
     for (path, access) in exceptions.iter().filter(|(path, _)| {
         hidden

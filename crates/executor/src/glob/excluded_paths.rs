@@ -2,8 +2,8 @@
 
 use super::PathPattern;
 
-/// Exclusion patterns as in `.gitignore`. A pattern with a slash before its end is anchored at the
-/// current directory; any other pattern matches a name at any depth.
+/// Exclusion patterns as in `.gitignore`. A pattern such as `a/b`, with a slash before its end, is
+/// anchored at the current directory. A pattern such as `*.tmp` or `venv/` matches at any depth.
 #[derive(Clone, Debug, Default)]
 pub struct ExcludedPaths(Vec<Exclusion>);
 

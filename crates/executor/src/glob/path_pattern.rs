@@ -25,8 +25,9 @@ pub const SEARCH_STEPS_MAX: u64 = 20_000_000;
 /// A path with wildcards in any component. `**` matches zero or more directories that are not
 /// hidden. A component also matches literally, so `run[1]` matches a file with that name.
 ///
-/// Matching uses a nondeterministic automaton whose states are component indexes, so each directory
-/// is read only once, however often the pattern contains `**`.
+/// Matching tracks a set of states. Each state is the index of a pattern component that may match
+/// next, and `parts.len()` means a complete match. For example, `**/b` starts in states 0 and 1.
+/// With this set, each directory is read only once, however often the pattern contains `**`.
 #[derive(Clone, Debug)]
 pub struct PathPattern {
     parts: Vec<String>,
@@ -120,6 +121,7 @@ impl PathPattern {
         let resolve_flags =
             ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
+        // Each directory to search has a path prefix, a depth and a set of states.
         let mut pending = vec![(Vec::new(), 0, self.states_from([self.base_length]))];
         let mut is_stopped = false;
         while let Some((prefix, depth, states)) = pending.pop().filter(|_| !is_stopped) {

@@ -5,18 +5,21 @@
 //! supervisor process that runs an attempt regularly renews a heartbeat file there. To claim a
 //! task, the supervisor hard-links its heartbeat file under the task's name.
 //!
-//! A new attempt waits until the existing claim is gone. The new attempt may also replace a claim
-//! from the same host whose file is no longer locked, or any claim that has not been renewed for a
-//! minute. In the last case, the earlier attempt may only be stalled or suspended, so:
+//! A new attempt normally waits until the existing claim is gone. It may replace the claim in two
+//! cases. First, the claim is from the same host and no longer locked, so its holder has exited.
+//! Second, the claim has not been renewed for a minute. In the second case, the earlier attempt may
+//! only be stalled or suspended, so:
 //!
 //! 1. The new attempt marks the old heartbeat file as taken over.
 //! 2. If the earlier attempt continues, its supervisor sees the mark, and kills the task.
 //! 3. That supervisor marks the new attempt's file as spoiled, so that the task runs once more. If
 //!    no attempt holds the claim by then, it reports the overlap to the master.
 //!
-//! The marks are permission bits, because a file server applies them at once, and a renewal cannot
-//! overwrite them. A retry also records its attempt number, so that an earlier attempt that was
-//! queued on a stalled node does not start afterwards.
+//! The two marks, `TAKEN_OVER` and `SPOILED`, are permission bits of the heartbeat file. A file
+//! server applies permission changes at once, and a renewal cannot overwrite them.
+//!
+//! A retry also records its attempt number, so that an earlier attempt that was queued on a stalled
+//! node does not start afterwards.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -246,7 +249,8 @@ impl RunClaim {
             let _ = rustix::fs::mkdirat(&self.marker, RETRIES_DIR, Mode::RWXU);
             let _ = rustix::fs::unlinkat(&self.marker, &path, AtFlags::empty());
             let _ = rustix::fs::symlinkat(this_attempt, &self.marker, &path);
-            // To keep the cleanup cheap, only one task in a hundred removes expired entries.
+            // To keep the cleanup cheap, only tasks whose name ends in `01` (one in a hundred)
+            // remove expired entries.
             if self.name.ends_with("01") {
                 let _ = self.remove_expired_attempt_numbers();
             }

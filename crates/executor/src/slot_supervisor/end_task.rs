@@ -110,6 +110,7 @@ impl SlotSupervisor<'_> {
                 let grace = program.grace_over_limit(&reason);
                 program.stop(reason, grace);
             }
+            // Note pipeline filters such as `tee` now, before an external SIGTERM can kill them.
             if !program.has_filters && program.stop.is_none() {
                 program.has_filters = !find_pipeline_filters(run)?.is_empty();
             }
@@ -218,6 +219,7 @@ impl SlotSupervisor<'_> {
         // Keep the socket open until the server is dead, so that the server cannot react to
         // end-of-file.
         let _server = self.server.take();
+        // Kill all descendants, wait for one child, and reap the other dead ones. Repeat as needed.
         let mut wait_mode = WaitMode::Block;
         loop {
             if let WaitMode::Block = wait_mode {
@@ -243,7 +245,8 @@ impl SlotSupervisor<'_> {
         self.guard.disarm()
     }
 
-    /// Disarms the `OrphanGuard` after a run, unless a function server is still running.
+    /// Lets the supervisor die together with the fork server again, because no task is left to
+    /// kill. Does nothing while a function server is still running.
     pub(super) fn disarm_if_childless(&mut self) -> io::Result<()> {
         if self.server.is_none() {
             self.guard.disarm()?;

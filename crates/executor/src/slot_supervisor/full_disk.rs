@@ -1,5 +1,8 @@
 //! Decides whether an attempt ran out of disk space, regardless of what its program reports, so
 //! that the task can be retried elsewhere (guarantee W4).
+//!
+//! The store remembers for all slots when the disk was last full. `record_full_disk` sets that time
+//! unconditionally. `note_full_disk` checks the disk first, and returns whether it is full.
 
 use std::io;
 
@@ -19,6 +22,7 @@ impl SlotSupervisor<'_> {
         // Do not sample a network file system, because thousands of slots may share its server.
         let space = (!self.store.file_system().is_remote()).then(|| self.store.space().ok());
         let space = space.flatten().unwrap_or(DiskSpace::UNKNOWN);
+        // Space that was running out and then reappeared suggests that the disk was briefly full.
         if self.space.add(self.clock.now(), space) {
             self.record_full_disk();
         } else if space.free_bytes == 0 {
@@ -32,6 +36,7 @@ impl SlotSupervisor<'_> {
 
     /// Returns whether the sandbox's disk or quota has been full at any time since `start`.
     pub(super) fn was_disk_full_since(&self, start: Time) -> io::Result<bool> {
+        // A file server may report a failed write only when the file is synced.
         if self.store.file_system().is_remote()
             && let Err(error) = self.streams.sync()
         {
@@ -41,6 +46,7 @@ impl SlotSupervisor<'_> {
             self.store.note_error(&error.into());
             return Ok(true);
         }
+        // Trust a "disk full" message on standard error only if this disk's free space fell.
         if self.space.has_shrunk() && self.streams.mentions_full_disk()? {
             self.record_full_disk();
         }

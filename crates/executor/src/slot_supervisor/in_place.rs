@@ -40,6 +40,7 @@ impl SlotSupervisor<'_> {
             sandbox: None,
             software: None,
         };
+        // Stay alive if the fork server (our parent) dies, to be able to kill the task.
         self.guard.arm()?;
         let checkpoint_before = self.begin_checkpointed_attempt(run, context.dir);
         let start_time = self.clock.now();
@@ -97,7 +98,7 @@ impl SlotSupervisor<'_> {
     }
 
     /// Takes the claim, waiting until no other attempt of the task is running. Returns `None` if
-    /// the worker has closed the link.
+    /// the worker has closed the link, and `Some(Err(reason))` if the attempt must not start.
     fn wait_for_claim(
         &mut self,
         run: &RunSpec,
@@ -115,6 +116,7 @@ impl SlotSupervisor<'_> {
                 &mut self.heartbeat,
                 &mut other_attempt,
             ) {
+                // A later attempt of the task has already started.
                 Ok(Some(claim)) if claim.is_superseded(in_place.attempt_no) => {
                     break ExitReason::Cancelled;
                 }

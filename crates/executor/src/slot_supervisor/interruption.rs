@@ -100,6 +100,7 @@ impl SlotSupervisor<'_> {
         let Some(before) = before.filter(|_| is_stopped || requests_restart) else {
             return Ok(CheckpointAction::NotDue);
         };
+        // An external SIGTERM kills pipeline filters such as `tee` before they finish writing.
         let has_lost_output =
             program.has_filters && (program.has_external_sigterm || sys::take_pending_sigterm());
         if has_lost_output && run.in_place.is_some() {
@@ -107,15 +108,18 @@ impl SlotSupervisor<'_> {
             // Ignore errors, because a full disk is reported separately.
             let _ = io::Write::write_all(&mut io::stderr(), KILLED_PIPELINE_WARNING.as_bytes());
         }
-        // Decide whether the saved state is complete. The state of a run in the user's own
-        // directory always counts as complete: those files cannot be rolled back, and the saved
-        // output streams must match the files. In a sandbox, a change above the working directory
-        // makes the state incomplete, because a snapshot cannot include that change.
+        // In the user's own directory, the saved state always counts as complete. Those files
+        // cannot be rolled back, and the saved output streams must match them.
+        //
+        // In a sandbox, the state is incomplete after a crash, lost output or a full disk. It is
+        // also incomplete if an input such as `../ref` has changed, because a snapshot covers only
+        // the working directory.
         let is_complete = run.in_place.is_some()
             || !(program.was_killed_or_crashed()
                 || has_lost_output
                 || self.sandbox.staged.has_changed_above(dir)
                 || self.was_disk_full_since(program.started)?);
+        // A task without checkpoint files has nothing to save, and gets an empty snapshot.
         let has_saved = named_outputs(run).next().is_none()
             || is_complete
                 && before.has_changed(dir, run, program.exit_code() == Some(EXIT_CODE_RESTART));

@@ -58,6 +58,7 @@ impl SlotSupervisor<'_> {
     }
 
     /// Runs the environment's `conda-unpack`, if it has one, and marks the environment as complete.
+    /// `conda-unpack` relocates the environment: it rewrites embedded paths for the new directory.
     fn complete_environment(
         &mut self,
         run: &RunSpec,
@@ -78,6 +79,7 @@ impl SlotSupervisor<'_> {
                 "python (for conda-unpack of --software)".to_owned(),
             )));
         };
+        // Stay alive if the fork server (our parent) dies, to be able to kill `conda-unpack`.
         self.guard.arm()?;
         let rules = run.shared.file_access.as_deref();
         let pid =

@@ -1,5 +1,7 @@
 //! Tests that none of a task's processes survives when the task ends, or when its slot supervisor,
 //! the fork server or the worker dies, in any order (guarantee W2).
+//!
+//! The tests find a task's processes by a unique string in their environment, the mark.
 
 use std::io::BufRead;
 
@@ -223,6 +225,7 @@ fn worker_death_kills_task_in_any_kill_order() {
         "server worker stopped",
         "supervisor server worker stopped",
     ];
+    // "0" and "1" are indexes into `CONFINEMENTS`.
     for (kill_order, confinement) in orders
         .into_iter()
         .flat_map(|kill_order| [(kill_order, "0"), (kill_order, "1")])
@@ -331,8 +334,8 @@ fn wait_for_registered_groups(supervisor: Pid, mark: &str) {
                 let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
                 i32::from_str_radix(flags.trim(), 8).ok()
             });
-        // Expect two descriptors per pipe, and one extra pipe because the program's own group is
-        // registered twice.
+        // The guard's pipes are the descriptors with `O_ASYNC`. Expect two descriptors per pipe,
+        // and one extra pipe because the program's own group is registered twice.
         flags.filter(|flags| flags & libc::O_ASYNC != 0).count() >= 2 * (groups.len() + 1)
             && is_sleeping(supervisor)
     });

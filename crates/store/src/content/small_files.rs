@@ -3,6 +3,8 @@
 //!
 //! Only the daemon that owns a store writes segments. Other processes, such as `muster` commands
 //! and slot supervisors, may add separate files of any size, so readers must accept both forms.
+//!
+//! This module also starts compaction, which reclaims the space of removed segment entries.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -116,9 +118,10 @@ impl ContentStore {
         Ok(self.path(digest))
     }
 
-    /// Returns whether the store may have the object, without accessing the disk. The answer can be
-    /// wrongly false if another process has added the file without notice. The file is then merely
-    /// transferred again.
+    /// Returns whether the store may have the object, without accessing the disk.
+    ///
+    /// This check misses a file that another process added without an `expect_separate` call. The
+    /// only cost is that the file is transferred again.
     pub fn may_have(&self, digest: Digest) -> bool {
         let separate = lock(&self.separate_files);
         self.segments.is_none()
@@ -164,6 +167,7 @@ impl ContentStore {
         match segments.compact(number, need).map_err(ContentError::from) {
             Err(error @ ContentError::Full(_)) => {
                 self.note_error(&error);
+                // Retry with the disk space that the store keeps in reserve.
                 self.without_reserve(|| segments.compact(number, CompactionNeed::Urgent))?;
             }
             result => result?,
@@ -215,4 +219,5 @@ impl ContentStore {
     }
 }
 
+/// `SeparateFiles::expected` is cleared at this size, to bound its memory.
 const EXPECTED_MAX: usize = 65_536;

@@ -28,8 +28,8 @@ pub enum LinkPolicy {
     /// All files, relying on permissions to keep tasks from writing to them. A process that runs as
     /// root links only small files, because root ignores permissions.
     AllFiles,
-    /// All files, even as root. This is safe if the store holds only copies of the user's files,
-    /// and tasks get their own copy of every file that they can write.
+    /// All files, even as root. This is safe under two conditions: the store never links to the
+    /// user's original files, and tasks get their own copy of every file that they can write.
     Always,
 }
 
@@ -123,6 +123,7 @@ impl ContentStore {
 fn is_store_file(source: &SourceFile, digest: Digest) -> Result<bool, ContentError> {
     let metadata = source.file.metadata()?;
     let owner = rustix::process::geteuid().as_raw();
+    // A stored file has the store's read-only mode, or a user's mode plus a seal attribute.
     let has_store_attributes = metadata.mode() & 0o7777 == FileUse::Data.mode()
         || attribute_seal(&source.file, digest)? != AttributeSeal::None;
     Ok(metadata.uid() == owner && has_store_attributes)

@@ -1,4 +1,7 @@
-//! Tests of the content store.
+//! Tests of the content store, which holds files (objects) named by their digest.
+//!
+//! `import` copies a file into the store, `adopt` moves a file into the store, and `checkout` links
+//! or copies an object out of the store.
 
 use std::os::unix::fs::symlink;
 use std::process::Command;
@@ -448,6 +451,7 @@ impl TestStore {
         path
     }
 
+    /// Stores `bytes`, and returns the object's digest and length.
     fn put(&self, bytes: &[u8]) -> (Digest, u64) {
         let mut writer = self.store.writer(u64::MAX).unwrap();
         writer.write_all(bytes).unwrap();
@@ -461,6 +465,7 @@ impl TestStore {
         fs::write(&path, bytes).unwrap();
     }
 
+    /// Returns the digest and length of each object, sorted.
     fn list_objects(&self) -> Vec<(Digest, u64)> {
         let mut objects: Vec<_> = self
             .store

@@ -113,7 +113,8 @@ impl TreeHash {
 
 /// Writes the hash pairs of two or more groups in pre-order, and returns the topmost pair.
 fn merge_groups(groups: &[ChainingValue], pairs: &mut [u8]) -> [ChainingValue; 2] {
-    // The left subtree of a BLAKE3 tree is always full.
+    // BLAKE3's left subtree covers the largest power of two below the group count, such as 4 of 6
+    // groups. A subtree with n groups has n - 1 pairs.
     let left = groups.len().next_power_of_two() / 2;
     let (root_pair, subtree_pairs) = pairs.split_at_mut(PAIR_BYTES);
     let subtree_pairs = subtree_pairs.split_at_mut((left - 1) * PAIR_BYTES);
@@ -133,7 +134,7 @@ fn merge_groups(groups: &[ChainingValue], pairs: &mut [u8]) -> [ChainingValue; 2
 }
 
 impl ContentStore {
-    /// Writes the proof file with a newly stored object's hash pairs.
+    /// Writes a newly stored object's hash pairs to a separate file, the object's proof file.
     pub(super) fn store_pairs(&self, tree_hash: &TreeHash) {
         if tree_hash.pairs.is_empty() {
             return;

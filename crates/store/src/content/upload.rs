@@ -75,6 +75,7 @@ impl Upload {
     /// # Errors
     /// See [`Upload::resume`].
     pub fn start(store: Arc<ContentStore>, expected: FileRef) -> Result<Upload, ContentError> {
+        // Resume with a length of 0, so that the bytes of an earlier upload are not rehashed.
         let mut upload = Upload::resume(
             store,
             FileRef {
@@ -114,6 +115,7 @@ impl Upload {
                 return Err(ContentError::TooLong { bytes_max });
             }
             if write_sparse_at(&self.file, bytes, self.received_bytes)? {
+                // The sparse write skipped zeros, so the file may still be too short.
                 self.file.set_len(end)?;
             }
             Ok(())

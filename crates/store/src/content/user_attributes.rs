@@ -6,9 +6,10 @@
 //! The task gets a copy instead in two cases: if the file system has no extended attributes, or if
 //! the stored file already has the attributes of another original.
 //!
-//! The store normally marks a verified file with a special modification time, its seal. Here the
-//! seal is an extended attribute instead, derived from the digest, mode and modification time. A
-//! write changes the time and thereby breaks the seal.
+//! A seal marks a stored file as verified. Normally the seal is a special modification time, but
+//! these objects must keep the user's time. Their seal is therefore an extended attribute (xattr),
+//! derived from the digest, mode and modification time. A write changes the time and thereby breaks
+//! the seal.
 
 use std::fs::{File, Metadata, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -25,7 +26,7 @@ use super::{ContentError, ContentStore, FileUse};
 /// The state of an object's extended-attribute seal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AttributeSeal {
-    /// The object has the store's own attributes.
+    /// The object has no such seal, because no user's attributes were applied to it.
     None,
     /// The object has not been modified since it was verified.
     Valid,
@@ -125,8 +126,8 @@ fn read_seal(file: &File) -> Option<Vec<u8>> {
     Some(value[..bytes].to_vec())
 }
 
-/// Computes the seal for a file with this digest, mode and modification time. Returns `None` if the
-/// boot ID is unknown.
+/// Computes the seal for a file with this digest, mode and modification time. The seal includes the
+/// boot ID, so a reboot breaks it. Returns `None` if the boot ID is unknown.
 fn seal_value(
     digest: Digest,
     metadata: &Metadata,

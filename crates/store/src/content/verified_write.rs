@@ -112,6 +112,7 @@ impl VerifiedWriter {
                 let pair = bytes.try_into().map(split_pair).ok();
                 let pair = pair.filter(|pair| expected_hash == Some(parent_hash(pair, *is_root)));
                 let pair = pair.ok_or_else(|| self.partial.verification_error())?;
+                // `left` and `right` say which subtrees follow. The left hash goes on top.
                 self.expected_hashes.extend(right.then_some(pair.1));
                 self.expected_hashes.extend(left.then_some(pair.0));
                 let offset = self.partial.tree().pair_offset(*node);
@@ -132,7 +133,7 @@ impl VerifiedWriter {
 enum VerifiedItem {
     /// A hash pair, with its offset in the proof file.
     Pair(u64),
-    /// The group that begins with this chunk.
+    /// A group of data, with its position in the file, counted in 1 KiB BLAKE3 chunks.
     Group(ChunkNum),
 }
 
@@ -140,6 +141,7 @@ enum VerifiedItem {
 /// file block each other.
 struct WriteBatch<'a, 'p> {
     partial: &'p Partial,
+    /// The start position of each group in `slices`.
     groups: Vec<ChunkNum>,
     slices: Vec<IoSlice<'a>>,
     pending_bytes: u64,

@@ -1,4 +1,7 @@
-//! Writes files into the store.
+//! Writes files into the store, and removes the temporary files that dead processes left behind.
+//!
+//! Data first goes to a temporary file. Publishing renames that file to its digest, which makes it
+//! visible to readers.
 
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, Permissions};

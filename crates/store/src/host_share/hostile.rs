@@ -1,9 +1,13 @@
 //! Tests that file sharing between a host's stores is safe against malicious entries, such as
 //! symbolic links and pipes.
 //!
-//! The tests plant these entries in the directory where stores are registered, in other stores, and
-//! in place of claim (lock) files. The links point into an unrelated directory, called the
-//! protected tree, which must stay unchanged. `crates/testkit/hostile-cases.md` lists the cases.
+//! `copy_or_claim` copies a file from another registered store. If no store has the file, it takes
+//! a claim, a lock file that grants the right to fetch the file. A worker's store is registered by
+//! a symbolic link named `copies-NAME`.
+//!
+//! The tests plant malicious entries among the registrations, in other stores, and in place of
+//! claim files. The links point into an unrelated directory, called the protected tree, which must
+//! stay unchanged. `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 

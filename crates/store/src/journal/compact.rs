@@ -106,7 +106,8 @@ impl Journal {
         self.switch_generation(generation, write_result)
     }
 
-    /// Returns the header for the next generation's first segment.
+    /// Returns the header for the next generation's first segment, whose first record is numbered
+    /// `lsn`. Each generation has a new random salt for its checksums.
     fn next_generation(&self, lsn: Lsn) -> io::Result<FileHeader> {
         Ok(FileHeader {
             salt: disk::random_u32()?,
@@ -205,6 +206,7 @@ struct NewGeneration {
     /// The header of the generation's last segment.
     header: FileHeader,
     writer: SegmentWriter,
+    /// The number that the next record gets.
     next: Lsn,
     bytes: u64,
 }

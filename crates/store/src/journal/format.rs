@@ -54,6 +54,7 @@ impl FileHeader {
 
     /// Decodes the header of `file`, which begins with `bytes`.
     pub(super) fn decode(kind: FileKind, file: &Path, bytes: &[u8]) -> Result<Self, JournalError> {
+        // The first 10 bytes hold the magic number and the version.
         if bytes.len() < 10 || bytes[..8] != *kind.magic() {
             return Err(JournalError::Foreign { file: file.into() });
         }

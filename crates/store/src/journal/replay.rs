@@ -88,15 +88,16 @@ pub(super) struct Replay {
     pub(super) manifest: FileHeader,
     /// The segment being read.
     pub(super) segment: SegmentReader,
-    /// The following segment. The current segment ends just before this segment's first record,
-    /// even if the current file has more bytes.
+    /// The following segment. Reading switches to it as soon as `next_lsn` reaches its first
+    /// record. Any bytes that remain in the current segment are ignored.
     next_segment: Option<SegmentReader>,
     /// The number that the next record must have.
     pub(super) next_lsn: Lsn,
     /// The offset in the current segment at which the latest batch (the records of one commit)
     /// starts.
     pub(super) batch_offset: u64,
-    /// The `durable` field of the last frame read. A change marks the start of a new batch.
+    /// Each frame names the last record that was durable when the frame was written. This is that
+    /// number from the last frame read. A change marks the start of a new batch.
     batch_durable_lsn: Option<Lsn>,
     records: u64,
     bytes: u64,
@@ -169,6 +170,7 @@ impl Replay {
     fn check_end(&mut self, checksums: Checksums) -> Result<(), JournalError> {
         let at = self.segment.at;
         let tail_state = self.segment.examine_tail(self.next_lsn)?;
+        // A later segment or the manifest may prove that more records were committed.
         let acknowledged_end = match &self.next_segment {
             Some(next_segment) => Some(next_segment.header.lsn),
             None if self.manifest.lsn >= self.next_lsn => Some(Lsn(self.manifest.lsn.0 + 1)),

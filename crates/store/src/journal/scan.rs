@@ -1,8 +1,9 @@
 //! Reads one journal segment file, and distinguishes a torn write (an unacknowledged write
 //! interrupted by a crash) from corruption.
 //!
-//! Records are written in batches, and a batch is written only after the previous batch is durable.
-//! A bad frame is judged by the intact frames that follow it.
+//! Each record is stored as a frame: a header with a checksum, followed by the payload. Records are
+//! written in batches, and a batch is written only after the previous batch is durable. A bad frame
+//! is judged by the intact frames that follow it.
 //!
 //! If an intact frame belongs to a later batch, the bad frame was already acknowledged, so the file
 //! is corrupt.
@@ -77,6 +78,7 @@ impl SegmentReader {
             .take(FILE_HEADER_BYTES as u64)
             .read_to_end(&mut bytes)?;
         let header = FileHeader::decode(FileKind::Segment, &path, &bytes)?;
+        // The salt and generation must match the manifest, and record numbers start at 1.
         if header
             != (FileHeader {
                 number,
@@ -141,6 +143,7 @@ impl SegmentReader {
             return Ok(TailState::Corrupt);
         }
         loop {
+            // This frame shows whether the bad record was already durable, so cannot be torn.
             if frame.durable >= expected_lsn {
                 return Ok(TailState::Corrupt);
             }
@@ -168,13 +171,15 @@ impl SegmentReader {
         Ok(last)
     }
 
-    /// Finds the first intact frame of a record after `expected_lsn` that begins in `from..=end`.
+    /// Finds the first intact frame that begins at an offset in `from..=end` and whose record
+    /// number is above `expected_lsn`. Returns the frame's offset and header.
     fn find_intact_frame(
         &self,
         from: u64,
         end: u64,
         expected_lsn: Lsn,
     ) -> io::Result<Option<(u64, Frame)>> {
+        // Each record needs at least a frame header, which limits how many fit before `end`.
         let lsn_max = expected_lsn
             .0
             .saturating_add(end.saturating_sub(self.at) / FRAME_HEADER_BYTES as u64 + 1);
@@ -196,6 +201,7 @@ impl SegmentReader {
             if count < READ_BYTES {
                 break;
             }
+            // Overlap the reads, so that a header that spans two pieces is found.
             at += (count + 1 - FRAME_HEADER_BYTES) as u64;
         }
         Ok(None)

@@ -115,13 +115,13 @@ pub(super) fn write_new_manifest(dir: &Path, header: FileHeader) -> io::Result<(
 
 /// Raises the format version of the journal in `dir`, so that older releases refuse to open it.
 ///
-/// This concerns the content store's segments, which pack small objects, and not the journal's
-/// segments. Older releases cannot read packed objects, so call this before the store writes any.
+/// Call this before the content store packs small objects into shared files, because older releases
+/// cannot read packed objects.
 ///
 /// The caller must have the journal open, and must not write to it during this call.
 ///
 /// # Errors
-/// Fails if the manifest cannot be replaced. The content store must then not use segment files.
+/// Fails if the manifest cannot be replaced. The content store must then not pack objects.
 pub fn require_segment_support(dir: &Path) -> Result<(), JournalError> {
     if manifest_version(dir)? < VERSION_WITH_SEGMENTS {
         let header = super::replay::read_manifest(dir)?;
@@ -134,6 +134,7 @@ pub fn require_segment_support(dir: &Path) -> Result<(), JournalError> {
     Ok(())
 }
 
+/// Reads the format version, which follows the 8-byte magic number. Defaults to `VERSION`.
 fn manifest_version(dir: &Path) -> io::Result<u16> {
     let mut version = VERSION.to_le_bytes();
     match File::open(manifest_path(dir)) {

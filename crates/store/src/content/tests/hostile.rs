@@ -1,6 +1,10 @@
 //! Tests that replace the store's files and directories with symbolic links, pipes and devices. The
 //! links point into a directory outside the store, called the protected tree, which must stay
 //! unchanged. `crates/testkit/hostile-cases.md` lists the cases.
+//!
+//! In the case names, a draft is a temporary file, a partial is an incompletely received file, and
+//! a proof holds the hashes that verify an object's parts. "Another name" means a hard link. To
+//! adopt a file is to move it into the store.
 
 #![expect(
     clippy::single_range_in_vec_init,

@@ -13,7 +13,7 @@ use muster_proto::wire::bulk::GROUP_BYTES;
 
 use super::*;
 
-/// File lengths around the chunk and group boundaries.
+/// File lengths around the boundaries of BLAKE3's 1 KiB chunks and of the 16 KiB groups.
 const LENGTHS: [usize; 9] = [
     0,
     1,
@@ -40,6 +40,7 @@ fn out_of_order_parts_complete_files_of_any_length() {
             "space is reserved for the whole file"
         );
         let groups = tree.groups();
+        // Send the file in thirds, starting with the last third. Skip thirds that are empty.
         let boundaries = [groups, groups * 2 / 3, groups / 3, 0];
         for bounds in boundaries.windows(2).filter(|bounds| bounds[1] < bounds[0]) {
             let ranges = [bounds[1]..bounds[0]];
@@ -112,6 +113,7 @@ fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
     let tree = source.store_bytes(&pattern(40 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let mut encoded = source.encode_parts(tree, &[0..40]);
+    // Flip a bit halfway through the 40 groups, so about 20 groups verify before the error.
     let middle = encoded.len() / 2;
     encoded[middle] ^= 1;
     let error = receive(&partial, &[0..40], &encoded).unwrap_err();
@@ -253,6 +255,7 @@ fn receive(
     }
 }
 
+/// Returns deterministic test data that varies from group to group.
 fn pattern(length: usize) -> Vec<u8> {
     let byte = |index: usize| (index / 7 % 251) as u8 ^ (index >> 12) as u8;
     (0..length).map(byte).collect()

@@ -1,5 +1,9 @@
 //! Tests for journal compaction. After a failure at any system call (step), the journal must hold
 //! either all old records or all new ones.
+//!
+//! `Plan::Once` fails one step, and `Plan::From` simulates a crash by failing all later steps too.
+//! `old_and_new_counts` counts how often the old records (index 0) and the new records (index 1)
+//! survived, to check that both cases occur.
 
 use super::super::format::segment_path;
 use super::*;
@@ -244,6 +248,7 @@ fn to_payloads(records: &[&str]) -> impl Iterator<Item = Vec<u8>> {
     records.iter().map(|record| record.as_bytes().to_vec())
 }
 
+/// Formats records as `replay_records` does, numbering them from `first`.
 fn with_numbers(records: &[&str], first: u64) -> Vec<String> {
     (first..)
         .zip(records)

@@ -103,6 +103,7 @@ fn flipped_byte_fails_open_unless_in_last_frame() {
                         "{context}"
                     );
                 } else {
+                    // The flip hit the last of the six records, or the unused space after it.
                     let intact_count = if at < used_bytes { 5 } else { 6 };
                     let copy = copy_journal(source.path());
                     let (_, recovery) = open(copy.path());
@@ -139,8 +140,9 @@ fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
             .write(true)
             .open(last_segment(dir.path()))
             .unwrap();
-        // In the sector where the last batch starts, zero only that batch's bytes, because a crash
-        // preserves data that was already durable.
+        // The last batch starts at `batch_offsets[1]`. In the 512-byte sector that contains this
+        // offset, zero only the last batch's bytes, because a crash preserves data that was already
+        // durable.
         let (from, end) = (sector * 512, sector * 512 + 512);
         let from = if from < batch_offsets[1] {
             from.max(if end > batch_offsets[1] {
@@ -222,6 +224,7 @@ fn forged_frame_in_payload_is_ignored() {
     drop(journal);
     let file = last_segment(dir.path());
     let mut bytes = read_trimmed(&file);
+    // Damage the second record: its last payload byte, and its checksum at frame offset 4.
     *bytes.last_mut().unwrap() ^= 1;
     bytes[FILE_HEADER_BYTES + FRAME_HEADER_BYTES + "first".len() + 4] ^= 1;
     fs::write(&file, bytes).unwrap();
@@ -308,6 +311,7 @@ fn newer_format_version_is_reported() {
     for file in [manifest_path(dir.path()), last_segment(dir.path())] {
         let original = fs::read(&file).unwrap();
         let mut newer_version = original.clone();
+        // The format version follows the 8-byte magic number.
         newer_version[8] = 3;
         fs::write(&file, newer_version).unwrap();
         assert!(matches!(
@@ -355,7 +359,7 @@ fn headers_do_not_decode_from_too_few_bytes() {
 }
 
 /// Returns the error from opening a damaged journal. Checks that `verify` returns the same error,
-/// and that no file changes.
+/// and that no file changes. Also checks that `read` either fails at once or ends with an error.
 fn expect_open_error(dir: &Path) -> JournalError {
     let before = read_all_files(dir);
     let error = Journal::open(dir, SMALL_SEGMENTS, |_, _| {}).expect_err("damage was accepted");

@@ -79,6 +79,7 @@ fn repeated_failures_leave_no_files_behind() {
     let mut journal = journal_with_records(dir.path(), &["a"]);
     journal.append(b"b");
     for _ in 0..50 {
+        // Fail each of the first nine system calls of the commit in turn.
         for step in 0..9 {
             fault::with(Plan::Once(step), Errno::NOSPC, || journal.commit())
                 .0
