@@ -37,7 +37,7 @@ fn scheduler_with_tasks(children: u32, workers: u32) -> Scheduler {
     let class = sched.acquire_class(ClassSpec {
         owner: MasterId(1),
         request: Resources::cores(1).into(),
-        of_project: muster_proto::counted::Counted::NONE,
+        project_resources: muster_proto::counted::Counted::NONE,
         policy: Policy::default(),
         category: "bench".to_owned(),
         place: String::new(),

@@ -108,7 +108,7 @@ pub fn placeholders(input: &[u8]) {
             .filter_map(|index| sources.row(index))
         {
             for pattern in &patterns {
-                drop((pattern.fill(&row), pattern.own_words(&row)));
+                drop((pattern.fill(&row), pattern.row_words(&row)));
             }
             PlaceholderText::new(line, &sources).fill_local(&row, &row);
             if let [value] = &row.values[..] {

@@ -162,8 +162,8 @@ impl Directory {
             CatalogCommand::SetPrimary {
                 master,
                 record,
-                expect,
-            } => self.set_primary(requester, *master, record, *expect),
+                expect: precondition,
+            } => self.set_primary(requester, *master, record, *precondition),
             CatalogCommand::Register { key, value, lease } => {
                 self.register(requester, key, value, *lease)
             }
@@ -176,10 +176,15 @@ impl Directory {
             CatalogCommand::MoveReplica { node, addresses } => {
                 return self.set_member_addresses(requester, *node, addresses);
             }
-            CatalogCommand::Put { key, value, expect } => {
-                self.put_setting(requester, key, value, *expect)
-            }
-            CatalogCommand::Delete { key, expect } => self.delete(requester, key, *expect),
+            CatalogCommand::Put {
+                key,
+                value,
+                expect: precondition,
+            } => self.put_setting(requester, key, value, *precondition),
+            CatalogCommand::Delete {
+                key,
+                expect: precondition,
+            } => self.delete(requester, key, *precondition),
             CatalogCommand::SetCommandVersion { version } => {
                 self.set_command_version(requester, *version)
             }
@@ -314,9 +319,9 @@ impl Directory {
         requester: &Peer,
         key: &Key,
         value: &Value,
-        expect: Precondition,
+        precondition: Precondition,
     ) -> CommandResult {
-        self.check_may_set(requester, key, expect)?;
+        self.check_may_set(requester, key, precondition)?;
         let Some(old) = self.items.get(key) else {
             let item = self.new_item(requester, value.clone(), None);
             return self
@@ -333,8 +338,8 @@ impl Directory {
             .map(|()| self.insert_item(key.clone(), item))
     }
 
-    fn delete(&mut self, requester: &Peer, key: &Key, expect: Precondition) -> CommandResult {
-        self.check_may_set(requester, key, expect)?;
+    fn delete(&mut self, requester: &Peer, key: &Key, precondition: Precondition) -> CommandResult {
+        self.check_may_set(requester, key, precondition)?;
         if !self.items.contains_key(key) {
             return Err(Refusal::NotFound);
         }
@@ -346,7 +351,7 @@ impl Directory {
         &self,
         requester: &Peer,
         key: &Key,
-        expect: Precondition,
+        precondition: Precondition,
     ) -> Result<(), Refusal> {
         require_allowed(requester.role == Role::User)?;
         require_allowed(matches!(
@@ -354,7 +359,7 @@ impl Directory {
             KeyKind::Setting | KeyKind::Weight | KeyKind::Revocation
         ))?;
         let version = self.items.get(key).map_or(0, |item| item.version);
-        let is_met = match expect {
+        let is_met = match precondition {
             Precondition::Any => true,
             Precondition::Absent => version == 0,
             Precondition::Version(expected) => version == expected,
@@ -385,24 +390,28 @@ impl Directory {
     }
 
     fn new_item(&self, requester: &Peer, value: Value, lease: Option<Span>) -> Item {
-        let next = Revision(self.revision.0 + 1);
+        let next_revision = Revision(self.revision.0 + 1);
         Item {
             value,
             owner: requester.clone(),
             lease,
             renewals: 0,
-            created: next,
-            changed: next,
+            created: next_revision,
+            changed: next_revision,
             version: 1,
         }
     }
 
     /// Checks that storing `item` under `key` keeps the directory within its count and size limits.
     fn check_capacity(&self, key: &Key, item: &Item) -> Result<(), Refusal> {
-        let old = self.items.get(key).map(|old| hash_and_size(key, old).1);
+        let old_bytes = self
+            .items
+            .get(key)
+            .map(|old_bytes| hash_and_size(key, old_bytes).1);
         let count = self.count_by_kind.get(&key.kind).copied().unwrap_or(0);
-        let bytes = self.item_bytes - old.unwrap_or(0) + hash_and_size(key, item).1;
-        let is_full = old.is_none() && count >= ITEMS_PER_KIND_MAX || bytes > DIRECTORY_BYTES_MAX;
+        let total_bytes = self.item_bytes - old_bytes.unwrap_or(0) + hash_and_size(key, item).1;
+        let is_full =
+            old_bytes.is_none() && count >= ITEMS_PER_KIND_MAX || total_bytes > DIRECTORY_BYTES_MAX;
         (!is_full).then_some(()).ok_or(Refusal::Full)
     }
 

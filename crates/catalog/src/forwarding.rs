@@ -27,7 +27,7 @@ use crate::{CatalogReplica, IncomingRequest, ReplicaOutput, RequestId};
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
     /// The connected replicas that accept forwarded requests.
-    pub capable_replicas: BTreeSet<NodeId>,
+    pub accepting_replicas: BTreeSet<NodeId>,
     /// The leader to which the requests in `sent` went.
     leader: Option<NodeId>,
     sent: BTreeSet<RequestId>,
@@ -49,7 +49,7 @@ impl CatalogReplica {
     /// client.
     pub(crate) fn can_forward(&self, request: RequestId) -> bool {
         let leader = NodeId(self.raft_node.raft.leader_id);
-        self.forwarding.capable_replicas.contains(&leader)
+        self.forwarding.accepting_replicas.contains(&leader)
             && !self.forwarding.received.contains_key(&request)
     }
 
@@ -115,7 +115,7 @@ impl CatalogReplica {
     /// disconnected. Also stops tracking requests that are already answered.
     pub(crate) fn fail_orphaned_forwards(&mut self, out: &mut Vec<ReplicaOutput>) {
         let (forwarding, leader) = (&mut self.forwarding, NodeId(self.raft_node.raft.leader_id));
-        if forwarding.leader != Some(leader) || !forwarding.capable_replicas.contains(&leader) {
+        if forwarding.leader != Some(leader) || !forwarding.accepting_replicas.contains(&leader) {
             for request in std::mem::take(&mut forwarding.sent) {
                 let response = Response::Error(RequestError::OutcomeUnknown);
                 self.requests.respond(request, response, out);

@@ -213,9 +213,9 @@ pub struct CatalogReplica {
     directory: Directory,
     membership: Membership,
     /// The index and term of the last applied entry.
-    applied: (u64, u64),
+    applied_index_and_term: (u64, u64),
     /// Whether the journal is new and lacks its first record.
-    is_new: bool,
+    is_journal_new: bool,
     /// The last record passed to the journal.
     lsn: Lsn,
     /// The last durable record.
@@ -310,8 +310,8 @@ impl CatalogReplica {
             notified_revision: directory.revision(),
             directory,
             membership,
-            applied,
-            is_new,
+            applied_index_and_term: applied,
+            is_journal_new: is_new,
             lsn: config.last_lsn,
             durable: config.last_lsn,
             leader_gate: Lsn(0),
@@ -422,7 +422,7 @@ impl Machine for CatalogReplica {
             } if self.links.contains(&node) => {
                 self.round_trips.insert(node, round_trip);
                 self.forwarding
-                    .capable_replicas
+                    .accepting_replicas
                     .extend(takes_forwarded.then_some(node));
             }
             ReplicaInput::LinkMeasured { .. } => {}
@@ -464,7 +464,10 @@ impl Machine for CatalogReplica {
     fn check(&self) {
         self.directory.check();
         self.requests.check();
-        assert!(self.durable <= self.lsn, "the durable LSN is not past the last record");
+        assert!(
+            self.durable <= self.lsn,
+            "the durable LSN is not past the last record"
+        );
         let hard_state = self.raft_node.store().hard_state();
         assert!(
             hard_state.commit <= self.raft_node.store().last_index(),

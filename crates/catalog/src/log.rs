@@ -23,8 +23,8 @@ pub(crate) struct Log {
     snapshot: Snapshot,
     /// The index (`.0`) and term (`.1`) of the last discarded entry. The index never exceeds the
     /// snapshot's index.
-    base: (u64, u64),
-    /// The entries after `base`, without gaps.
+    last_discarded: (u64, u64),
+    /// The entries after `last_discarded`, without gaps.
     entries: VecDeque<RaftEntry>,
     /// The total size of the data in `entries`.
     bytes: usize,
@@ -49,7 +49,10 @@ impl Log {
                 .iter()
                 .zip(first.index..)
                 .all(|(entry, index)| entry.index == index);
-            if first.index <= self.base.0 || first.index > self.last_index() + 1 || !is_contiguous {
+            if first.index <= self.last_discarded.0
+                || first.index > self.last_index() + 1
+                || !is_contiguous
+            {
                 return Err(InvalidJournal);
             }
             self.append(update.entries.into_iter().map(convert::entry_to_raft));
@@ -73,7 +76,7 @@ impl Log {
 
     pub(crate) fn install_snapshot(&mut self, snapshot: Snapshot) {
         self.hard_state.commit = self.hard_state.commit.max(snapshot.index);
-        self.base = (snapshot.index, snapshot.term);
+        self.last_discarded = (snapshot.index, snapshot.term);
         self.snapshot = snapshot;
         self.entries.clear();
         self.bytes = 0;
@@ -82,7 +85,7 @@ impl Log {
     /// Appends entries, replacing any existing entries at or after the first new index.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = RaftEntry>) {
         for entry in entries {
-            let offset = (entry.index - self.base.0 - 1) as usize;
+            let offset = (entry.index - self.last_discarded.0 - 1) as usize;
             self.entries
                 .drain(offset..)
                 .for_each(|old| self.bytes -= old.data.len());
@@ -94,14 +97,14 @@ impl Log {
     /// Stores a snapshot of an applied state, and keeps at most `tail` entries before it for followers that are
     /// slightly behind.
     pub(crate) fn compact(&mut self, snapshot: Snapshot, tail: u64) {
-        let base = snapshot.index.saturating_sub(tail);
-        if base > self.base.0 {
-            let discard_count = (base - self.base.0) as usize;
+        let discard_through = snapshot.index.saturating_sub(tail);
+        if discard_through > self.last_discarded.0 {
+            let discard_count = (discard_through - self.last_discarded.0) as usize;
             let term = self.entries[discard_count - 1].term;
             self.entries
                 .drain(..discard_count)
                 .for_each(|old| self.bytes -= old.data.len());
-            self.base = (base, term);
+            self.last_discarded = (discard_through, term);
         }
         self.snapshot = snapshot;
     }
@@ -117,7 +120,7 @@ impl Log {
 
     /// Returns the entries after the snapshot.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Entry> {
-        let skip_count = (self.snapshot.index - self.base.0) as usize;
+        let skip_count = (self.snapshot.index - self.last_discarded.0) as usize;
         self.entries
             .iter()
             .skip(skip_count)
@@ -126,7 +129,7 @@ impl Log {
     }
 
     pub(crate) fn last_index(&self) -> u64 {
-        self.base.0 + self.entries.len() as u64
+        self.last_discarded.0 + self.entries.len() as u64
     }
 }
 
@@ -151,18 +154,19 @@ impl Storage for Log {
         max_size: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> Result<Vec<RaftEntry>> {
-        if low <= self.base.0 {
+        if low <= self.last_discarded.0 {
             return Err(Error::Store(StorageError::Compacted));
         }
         if high > self.last_index() + 1 {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        let range = (low - self.base.0 - 1) as usize..(high - self.base.0 - 1) as usize;
-        let max = max_size.into().unwrap_or(u64::MAX);
+        let range =
+            (low - self.last_discarded.0 - 1) as usize..(high - self.last_discarded.0 - 1) as usize;
+        let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let (mut bytes, mut batch) = (0, Vec::new());
         for entry in self.entries.range(range) {
             bytes += (entry.data.len() + entry.context.len()) as u64 + ENTRY_OVERHEAD_BYTES;
-            if bytes > max && !batch.is_empty() {
+            if bytes > max_bytes && !batch.is_empty() {
                 break;
             }
             batch.push(entry.clone());
@@ -171,10 +175,10 @@ impl Storage for Log {
     }
 
     fn term(&self, index: u64) -> Result<u64> {
-        if index == self.base.0 {
-            return Ok(self.base.1);
+        if index == self.last_discarded.0 {
+            return Ok(self.last_discarded.1);
         }
-        let Some(offset) = index.checked_sub(self.base.0 + 1) else {
+        let Some(offset) = index.checked_sub(self.last_discarded.0 + 1) else {
             return Err(Error::Store(StorageError::Compacted));
         };
         let entry = self.entries.get(offset as usize);
@@ -184,7 +188,7 @@ impl Storage for Log {
     }
 
     fn first_index(&self) -> Result<u64> {
-        Ok(self.base.0 + 1)
+        Ok(self.last_discarded.0 + 1)
     }
 
     fn last_index(&self) -> Result<u64> {

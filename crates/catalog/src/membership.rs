@@ -261,22 +261,23 @@ impl CatalogReplica {
         let Some(entry) = decode_entry(context) else {
             return self.halt(HaltReason::NewerRelease { index }, out);
         };
-        let before = nodes_of(&self.membership);
+        let members_before = nodes_of(&self.membership);
         let newcomer = match &entry.step {
             MembershipStep::AddLearner(member) => Some(member),
             MembershipStep::RemoveLearner(_)
             | MembershipStep::EnterJoint { .. }
             | MembershipStep::LeaveJoint => None,
         };
-        let is_full = newcomer.is_some() && before.len() >= MEMBERS_MAX;
+        let is_full = newcomer.is_some() && members_before.len() >= MEMBERS_MAX;
         // Skipping an invalid change is safe: all replicas have the same membership at this entry,
         // so they all skip it.
         if !is_full && let Ok(state) = self.raft_node.apply_conf_change(&entry.step.to_raft()) {
             self.membership = convert::membership_from_raft(&state);
         }
-        let after = nodes_of(&self.membership);
-        self.directory.set_members(&entry.by, &after, newcomer);
-        let is_removed = before.contains(&self.id) && !after.contains(&self.id);
+        let members_after = nodes_of(&self.membership);
+        self.directory
+            .set_members(&entry.by, &members_after, newcomer);
+        let is_removed = members_before.contains(&self.id) && !members_after.contains(&self.id);
         self.answer_change(&entry, is_removed, out);
         if is_removed {
             return self.halt(HaltReason::Removed, out);
@@ -290,7 +291,7 @@ impl CatalogReplica {
         self.needs_commit_record = true;
         self.needs_snapshot |= newcomer.is_some();
         self.outgoing_snapshots
-            .retain(|node, _| after.contains(node));
+            .retain(|node, _| members_after.contains(node));
         self.needs_tick = true;
     }
 

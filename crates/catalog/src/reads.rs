@@ -99,10 +99,10 @@ impl CatalogReplica {
 
     /// Answers the confirmed reads whose log index has been applied.
     pub(crate) fn answer_reads(&mut self, out: &mut Vec<ReplicaOutput>) {
-        let applied = self.applied.0;
+        let applied_index = self.applied_index_and_term.0;
         let (due, later) = std::mem::take(&mut self.reads.confirmed)
             .into_iter()
-            .partition(|(index, _)| *index <= applied);
+            .partition(|(index, _)| *index <= applied_index);
         self.reads.confirmed = later;
         let due: Vec<(u64, Vec<RequestId>)> = due;
         for request in due.into_iter().flat_map(|(_, requests)| requests) {

@@ -62,7 +62,8 @@ impl CatalogReplica {
                 .iter()
                 .any(|unsynced| unsynced.snapshot_index > 0)
             {
-                self.raft_node.advance_apply_to(self.applied.0);
+                self.raft_node
+                    .advance_apply_to(self.applied_index_and_term.0);
             }
         }
         self.record_commit(out);
@@ -99,20 +100,20 @@ impl CatalogReplica {
     /// to `lsn`.
     pub(crate) fn on_records_durable(&mut self, lsn: Lsn) {
         self.durable = self.durable.max(lsn.min(self.lsn));
-        let (mut number, mut snapshot) = (None, 0);
+        let (mut last_ready_number, mut snapshot_index) = (None, 0);
         while let Some(unsynced) = self.unsynced_readies.front()
             && unsynced.lsn <= self.durable
         {
-            number = Some(unsynced.number);
-            snapshot = snapshot.max(unsynced.snapshot_index);
+            last_ready_number = Some(unsynced.number);
+            snapshot_index = snapshot_index.max(unsynced.snapshot_index);
             self.unsynced_readies.pop_front();
         }
-        if let Some(number) = number {
-            self.raft_node.on_persist_ready(number);
+        if let Some(last_ready_number) = last_ready_number {
+            self.raft_node.on_persist_ready(last_ready_number);
             self.needs_tick = true;
         }
-        if snapshot > self.raft_node.raft.raft_log.applied {
-            self.raft_node.advance_apply_to(snapshot);
+        if snapshot_index > self.raft_node.raft.raft_log.applied {
+            self.raft_node.advance_apply_to(snapshot_index);
         }
     }
 
@@ -163,7 +164,7 @@ impl CatalogReplica {
             .or_else(|| Directory::from_snapshot(&snapshot.bytes).ok());
         self.directory = directory.expect("a snapshot is verified before the library has it");
         self.membership = snapshot.membership.clone();
-        self.applied = (snapshot.index, snapshot.term);
+        self.applied_index_and_term = (snapshot.index, snapshot.term);
         self.recent_hashes.clear();
         self.last_contact = now;
         self.entries_superseded_by_snapshot(snapshot.index, out);
@@ -252,7 +253,7 @@ impl CatalogReplica {
         if self.is_halted {
             return;
         }
-        self.applied = (index, term);
+        self.applied_index_and_term = (index, term);
         if index.is_multiple_of(CHECK_ENTRIES) {
             let hash = self.directory.hash();
             self.recent_hashes.truncate(RECENT_HASHES_MAX - 1);
@@ -314,7 +315,7 @@ impl CatalogReplica {
     /// Takes a snapshot and truncates the log if the log is too long or a new member needs a
     /// snapshot.
     fn compact_log(&mut self, out: &mut Vec<ReplicaOutput>) {
-        let (index, term) = self.applied;
+        let (index, term) = self.applied_index_and_term;
         let log = self.raft_node.store();
         let new_entries = index - log.snapshot().index;
         let is_long =
@@ -334,12 +335,14 @@ impl CatalogReplica {
             bytes: self.directory.to_snapshot(),
         };
         // Keep some entries for followers that are slightly behind, unless the log is too large.
-        let tail = if log.bytes() > COMPACT_BYTES {
+        let entries_to_keep = if log.bytes() > COMPACT_BYTES {
             0
         } else {
             self.compact_entries / 4
         };
-        self.raft_node.mut_store().compact(snapshot, tail);
+        self.raft_node
+            .mut_store()
+            .compact(snapshot, entries_to_keep);
         out.push(ReplicaOutput::RewriteJournal);
     }
 }

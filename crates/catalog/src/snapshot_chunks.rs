@@ -14,7 +14,7 @@ use crate::{CatalogReplica, ReplicaOutput, convert};
 pub(crate) struct IncomingSnapshot {
     from: NodeId,
     term: u64,
-    total: u64,
+    total_bytes: u64,
     snapshot: Snapshot,
 }
 
@@ -47,7 +47,7 @@ impl CatalogReplica {
             self.incoming_snapshot = Some(IncomingSnapshot {
                 from,
                 term,
-                total: chunk.total,
+                total_bytes: chunk.total,
                 snapshot: Snapshot {
                     index: chunk.index,
                     term: chunk.log_term,
@@ -64,7 +64,7 @@ impl CatalogReplica {
             return;
         };
         incoming.snapshot.bytes.extend_from_slice(&chunk.bytes);
-        if (incoming.snapshot.bytes.len() as u64) < incoming.total {
+        if (incoming.snapshot.bytes.len() as u64) < incoming.total_bytes {
             return;
         }
         let Some(IncomingSnapshot { snapshot, .. }) = self.incoming_snapshot.take() else {
@@ -120,7 +120,7 @@ impl IncomingSnapshot {
             ref bytes,
         } = self.snapshot;
         // The offset check rejects a duplicate chunk, and every chunk after a missing one.
-        (self.from, self.term, self.total) == (from, term, chunk.total)
+        (self.from, self.term, self.total_bytes) == (from, term, chunk.total)
             && (index, log_term) == (chunk.index, chunk.log_term)
             && *membership == chunk.membership
             && bytes.len() as u64 == chunk.offset

@@ -20,7 +20,7 @@ impl CatalogReplica {
     /// Processes the inputs since the last tick.
     pub(crate) fn tick(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         self.needs_tick = false;
-        if std::mem::take(&mut self.is_new) {
+        if std::mem::take(&mut self.is_journal_new) {
             self.lsn.0 += 1;
             out.push(ReplicaOutput::Record(self.first_record.clone()));
         }
@@ -118,7 +118,7 @@ impl CatalogReplica {
 
     pub(crate) fn replica_link_lost(&mut self, node: NodeId) {
         self.links.remove(&node);
-        self.forwarding.capable_replicas.remove(&node);
+        self.forwarding.accepting_replicas.remove(&node);
         // Report the loss, or the Raft library would wait for responses forever.
         self.raft_node.report_unreachable(node.0);
         if self.outgoing_snapshots.remove(&node).is_some() {
@@ -184,7 +184,7 @@ impl CatalogReplica {
         if !validate::is_valid_message(&message, from, &context) {
             return;
         }
-        let (term, is_answer) = (message.term, is_follower_ack(&message.body));
+        let (term, is_ack) = (message.term, is_follower_ack(&message.body));
         match message.body {
             MessageBody::SnapshotChunk(chunk) => {
                 self.handle_snapshot_chunk(now, from, term, chunk, out)
@@ -201,7 +201,7 @@ impl CatalogReplica {
             MessageBody::Forward { .. } | MessageBody::ForwardResponse { .. } => {}
         }
         let raft = &self.raft_node.raft;
-        let is_leader_contact = raft.leader_id == from.0 || self.is_leader() && is_answer;
+        let is_leader_contact = raft.leader_id == from.0 || self.is_leader() && is_ack;
         if term == raft.term && is_leader_contact {
             self.last_contact = now;
         }
@@ -230,7 +230,7 @@ impl CatalogReplica {
             leader: (raft.leader_id != 0).then_some(NodeId(raft.leader_id)),
             term: raft.term,
             committed: raft.raft_log.committed,
-            applied: self.applied.0,
+            applied: self.applied_index_and_term.0,
             revision: self.directory.revision(),
             hash: self.directory.hash(),
             voters: self.membership.voters.clone(),

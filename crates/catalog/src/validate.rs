@@ -44,7 +44,7 @@ pub(crate) fn is_valid_message(
         && from != replica.id
         && from.0 != 0
         && (message.term == 0) == is_read
-        && message.term <= COUNT_MAX
+        && message.term <= TERM_OR_INDEX_MAX
         && is_valid_body(message, replica)
 }
 
@@ -58,13 +58,13 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
         } => {
             // Check the position, because a `log_term` of 0 would match any missing entry.
             is_valid_position(*index, *log_term)
-                && *commit <= COUNT_MAX
+                && *commit <= TERM_OR_INDEX_MAX
                 && *log_term <= message.term
                 && are_valid_entries(entries, *index, *log_term, message.term)
         }
         // Bound the index, because the library would accept progress past the end of the log.
         MessageBody::AppendAccepted { index, commit } => {
-            *index <= replica.last_index && *commit <= COUNT_MAX
+            *index <= replica.last_index && *commit <= TERM_OR_INDEX_MAX
         }
         MessageBody::AppendRejected {
             index,
@@ -75,14 +75,14 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
             let counts = [*index, *hint, *hint_term, *commit];
             // Drop a rejection of an entry that the follower has already acknowledged. It is
             // outdated, and could move the follower's next index before its matched index.
-            counts.iter().all(|count| *count <= COUNT_MAX) && *index > replica.matched
+            counts.iter().all(|count| *count <= TERM_OR_INDEX_MAX) && *index > replica.matched
         }
         // Bound the commit index, because the library panics if it is past the end of the log.
         MessageBody::Heartbeat { commit, context } => {
             *commit <= replica.last_index && context.len() <= CONTEXT_BYTES
         }
         MessageBody::HeartbeatResponse { commit, context } => {
-            *commit <= COUNT_MAX && context.len() <= CONTEXT_BYTES
+            *commit <= TERM_OR_INDEX_MAX && context.len() <= CONTEXT_BYTES
         }
         MessageBody::RequestVote {
             index,
@@ -94,7 +94,7 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
             is_valid_position(*index, *log_term)
                 && [*commit, *commit_term]
                     .iter()
-                    .all(|count| *count <= COUNT_MAX)
+                    .all(|count| *count <= TERM_OR_INDEX_MAX)
         }
         // Drop votes while the log is unsynced, because an unsolicited vote could elect this
         // replica, and the library panics if a new leader's log is not durable.
@@ -110,7 +110,7 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
         MessageBody::Forward { .. } | MessageBody::ForwardResponse { .. } => false,
         MessageBody::ReadIndexResponse { context, index } => {
             message.from == replica.leader
-                && *index <= COUNT_MAX
+                && *index <= TERM_OR_INDEX_MAX
                 && is_context_of(context, replica.id)
         }
     }
@@ -118,7 +118,7 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
 
 /// Returns whether an entry may have this index and term: only index 0 has term 0.
 fn is_valid_position(index: u64, term: u64) -> bool {
-    (index == 0) == (term == 0) && index <= COUNT_MAX && term <= COUNT_MAX
+    (index == 0) == (term == 0) && index <= TERM_OR_INDEX_MAX && term <= TERM_OR_INDEX_MAX
 }
 
 /// Returns whether `entries` have consecutive indexes after `previous_index` and fit the size
@@ -133,10 +133,10 @@ fn are_valid_entries(
     // The index and term of the preceding entry.
     let mut last = (previous_index, previous_term);
     let is_ordered = entries.iter().all(|entry| {
-        let follows =
+        let follows_previous =
             entry.index == last.0 + 1 && entry.term >= last.1.max(1) && entry.term <= term;
         last = (entry.index, entry.term);
-        follows
+        follows_previous
     });
     is_ordered && entries.len() <= BATCH_MAX && bytes <= FRAME_BYTES_MAX.max(2 * APPEND_BYTES_MAX)
 }
@@ -192,7 +192,7 @@ fn is_context_of(context: &[u8], node: NodeId) -> bool {
 
 /// The largest accepted term or index. Real values never get near it, and the sum of two does not
 /// overflow.
-pub(crate) const COUNT_MAX: u64 = 1 << 60;
+pub(crate) const TERM_OR_INDEX_MAX: u64 = 1 << 60;
 /// The length of a read id, which the Raft library calls a context. It consists of three `u64`
 /// values: the node id, a random number chosen at startup, and a counter.
 pub(crate) const CONTEXT_BYTES: usize = 24;

@@ -13,7 +13,7 @@ use muster_node::catalog::addresses::resolve;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern, Value};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Digest, Peer, Role};
-use muster_transport::endpoint::trust_exchange::tell;
+use muster_transport::endpoint::trust_exchange::push_trust_list;
 use muster_transport::identity::{Authority, Credentials, JoinedMember};
 use muster_transport::tasks::Tasks;
 use tokio::sync::mpsc;
@@ -24,7 +24,7 @@ use crate::notice::{Notice, notify};
 
 /// Tracks which processes have received the key list.
 #[derive(Debug, Default)]
-pub struct Spread {
+pub struct KeyDistribution {
     /// The processes that confirmed the list directly to this command.
     reached: BTreeMap<Peer, SocketAddr>,
     /// The host keys of the processes in `reached`.
@@ -32,21 +32,24 @@ pub struct Spread {
     /// The processes that were found but did not confirm.
     unconfirmed: BTreeSet<String>,
     /// Hosts that may run a master that this command could not reach.
-    pub unknown_masters: Vec<Peer>,
+    pub unreached_master_hosts: Vec<Peer>,
 }
 
 /// The display name and addresses of a process that should receive the list.
 type Target = (String, Vec<String>);
 
-impl Spread {
+impl KeyDistribution {
     /// Sends the key list, and reports which processes have confirmed receiving it.
     ///
     /// # Errors
     /// Fails if the keys cannot be read.
-    pub async fn run(authority: &Authority, args: &MasterLocation) -> Result<Spread, CommandError> {
-        let credentials = Arc::new(user_credentials(args.keys.clone())?);
-        let mut replicas = replicas_of(args);
-        let configured_addresses = replicas.iter().flatten().chain(&args.address);
+    pub async fn run(
+        authority: &Authority,
+        location: &MasterLocation,
+    ) -> Result<KeyDistribution, CommandError> {
+        let credentials = Arc::new(user_credentials(location.keys.clone())?);
+        let mut replicas = replicas_of(location);
+        let configured_addresses = replicas.iter().flatten().chain(&location.address);
         let mut targets: Vec<Target> = configured_addresses
             .map(|address| (address.clone(), vec![address.clone()]))
             .collect();
@@ -57,23 +60,33 @@ impl Spread {
                 Vec::from_iter(address.map(|address| address.to_string())),
             ));
         }
-        let mut spread = Spread::default();
-        spread.send_to_all(targets, &credentials, args).await;
+        let mut distribution = KeyDistribution::default();
+        distribution
+            .send_to_all(targets, &credentials, location)
+            .await;
         if replicas.is_none() {
-            replicas = spread.find_catalog(authority, &credentials, args).await;
+            replicas = distribution
+                .find_catalog(authority, &credentials, location)
+                .await;
         }
         let mut has_all_projects = false;
         if let Some(replicas) = replicas {
             let mut targets = list_registered_daemons(replicas, &credentials).await;
             has_all_projects = !targets.is_empty();
-            targets
-                .retain(|(name, _)| !spread.reached.keys().any(|peer| peer.to_string() == *name));
-            spread.send_to_all(targets, &credentials, args).await;
+            targets.retain(|(name, _)| {
+                !distribution
+                    .reached
+                    .keys()
+                    .any(|peer| peer.to_string() == *name)
+            });
+            distribution
+                .send_to_all(targets, &credentials, location)
+                .await;
         }
         let mut hosts = authority.members()?;
         hosts.retain(|host| {
             host.revoked.is_none()
-                && !spread.reached_host_keys.contains(&host.key)
+                && !distribution.reached_host_keys.contains(&host.key)
                 && has_daemons(host)
         });
         let wait_for_hosts = async {
@@ -82,13 +95,13 @@ impl Spread {
             }
         };
         timeout(CONFIRMATION_TIMEOUT, wait_for_hosts).await.ok();
-        spread.report(authority, &hosts);
+        distribution.report(authority, &hosts);
         // Record the hosts that may run a master that this command did not reach. A host with the
         // master role need not have a project: it may only run a standby. Include such a host only
         // if the catalog gave no project list, or if a master at the host's site did not confirm.
         let master_prefix = |host: &JoinedMember| format!("{}/master/", host.peer.site);
         let has_unconfirmed_master = |host: &JoinedMember| {
-            spread
+            distribution
                 .unconfirmed
                 .iter()
                 .any(|name| name.starts_with(&master_prefix(host)))
@@ -98,8 +111,8 @@ impl Spread {
                 && authority.has_confirmed(host)
                 && (!has_all_projects || has_unconfirmed_master(host))
         });
-        spread.unknown_masters = hosts.into_iter().map(|host| host.peer).collect();
-        Ok(spread)
+        distribution.unreached_master_hosts = hosts.into_iter().map(|host| host.peer).collect();
+        Ok(distribution)
     }
 
     /// Returns the project name and address of each master that was reached.
@@ -117,14 +130,15 @@ impl Spread {
         &mut self,
         authority: &Authority,
         credentials: &Arc<Credentials>,
-        args: &MasterLocation,
+        location: &MasterLocation,
     ) -> Option<Vec<String>> {
         let unconfirmed = self.unconfirmed.clone();
         let targets = authority
             .invited_addresses()
             .into_iter()
             .map(|address| (address.clone(), vec![address]));
-        self.send_to_all(targets.collect(), credentials, args).await;
+        self.send_to_all(targets.collect(), credentials, location)
+            .await;
         self.unconfirmed = unconfirmed;
         let replicas = self
             .reached
@@ -138,7 +152,7 @@ impl Spread {
         &mut self,
         targets: Vec<Target>,
         credentials: &Arc<Credentials>,
-        args: &MasterLocation,
+        location: &MasterLocation,
     ) {
         let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
         for (name, address_strings) in targets {
@@ -147,7 +161,7 @@ impl Spread {
                 let addresses = resolve(&address_strings).await;
                 for address in &addresses {
                     if let Ok(Some(confirmation)) =
-                        timeout(SEND_TIMEOUT, tell(&credentials, *address)).await
+                        timeout(SEND_TIMEOUT, push_trust_list(&credentials, *address)).await
                     {
                         sender.send(Ok((confirmation, *address))).await.ok();
                         return;
@@ -168,7 +182,7 @@ impl Spread {
                 }
                 Err((name, address)) => {
                     if let Some(address) = address {
-                        send_to_legacy_master(address, args).await;
+                        send_to_legacy_master(address, location).await;
                     }
                     self.unconfirmed.insert(name);
                 }
@@ -262,10 +276,10 @@ async fn list_registered_daemons(
 
 /// Connects to a master and disconnects again. This delivers the list to a master with wire version
 /// 8, which receives it during the handshake and sends no confirmation.
-async fn send_to_legacy_master(address: SocketAddr, args: &MasterLocation) {
+async fn send_to_legacy_master(address: SocketAddr, location: &MasterLocation) {
     if let Ok(Ok(client)) = timeout(
         LEGACY_MASTER_TIMEOUT,
-        location_at(address, args).connect(CONNECT_TIMEOUT),
+        location_at(address, location).connect(CONNECT_TIMEOUT),
     )
     .await
     {
@@ -273,11 +287,11 @@ async fn send_to_legacy_master(address: SocketAddr, args: &MasterLocation) {
     }
 }
 
-/// Returns a location for the master at `address`, using the same keys as `args`.
-pub fn location_at(address: SocketAddr, args: &MasterLocation) -> MasterLocation {
+/// Returns a location for the master at `address`, using the same keys as `location`.
+pub fn location_at(address: SocketAddr, location: &MasterLocation) -> MasterLocation {
     MasterLocation {
         address: Some(address.to_string()),
-        keys: args.keys.clone(),
+        keys: location.keys.clone(),
         ..MasterLocation::default()
     }
 }

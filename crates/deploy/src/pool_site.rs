@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_frontend::records::dirs;
 use muster_frontend::records::site_keys::SiteKeys;
-use muster_node::catalog::addresses::any_address;
+use muster_node::catalog::addresses::wildcard_address;
 use muster_node::pools::{
     PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
 };
@@ -54,7 +54,7 @@ impl Site {
             site: self.name.clone(),
             role: Role::Foreman,
             keys: SiteKeys::find(&self.name).map_or_else(dirs::keys, |site| Ok(site.dir()))?,
-            listen: any_address(FOREMAN_PORT),
+            listen: wildcard_address(FOREMAN_PORT),
             port_file: self.state_dir.join("port"),
         })
     }
@@ -113,8 +113,8 @@ pub fn dry_run_job(
 }
 
 /// Warns if workers on other hosts would be given a loopback address for the foreman.
-pub fn note_loopback(site: &Site, definition: &Definition) -> Result<(), CommandError> {
-    let parent = site.parent()?.parent_for(definition);
+pub fn warn_if_loopback(site: &Site, definition: &Definition) -> Result<(), CommandError> {
+    let parent = site.parent()?.addresses_for_workers(definition);
     let is_loopback = parent
         .parse()
         .is_ok_and(|address: SocketAddr| address.ip().is_loopback());

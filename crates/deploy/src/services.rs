@@ -58,7 +58,7 @@ impl Manager {
     /// Returns the manager that `muster up` uses. Unlike `find`, it skips a systemd that stops at
     /// logout. Inside a batch job it uses no manager, because the node must not restart daemons
     /// after the job has ended.
-    pub fn lasting() -> Manager {
+    pub fn find_persistent() -> Manager {
         if muster_node::host::is_in_batch_job() {
             return Manager::None;
         }
@@ -113,7 +113,7 @@ pub fn converge(manager: Manager, desired: &ServiceDefinition) -> Result<String,
     let launch = match &previous {
         Some(previous) if previous.runs_as(desired) => {
             manager.enable(previous)?;
-            return Launch::earlier(previous).wait_until_ready();
+            return Launch::already_running(previous).wait_until_ready();
         }
         Some(previous) => manager.replace(previous, desired),
         None => manager.install(desired),

@@ -96,12 +96,15 @@ impl ProtectionArgs {
             dirs::state().ok(),
             identity.map(Path::to_owned),
             ssh_pools_dir(),
-            dirs::named_scratch().map(|base| dirs::own_below(&base)),
+            dirs::scratch_from_env().map(|base| dirs::user_subdirectory(&base)),
             // Also hide the state of the workers that other batch jobs run on this node.
             worker
                 .state_dir
                 .ancestors()
-                .find(|dir| dir.parent().is_some_and(|base| jobs_below(base) == *dir))
+                .find(|dir| {
+                    dir.parent()
+                        .is_some_and(|base| batch_job_state_dir(base) == *dir)
+                })
                 .map(Path::to_owned),
         ];
         let hidden = keys
@@ -116,7 +119,7 @@ impl ProtectionArgs {
                 .filter_map(|path| std::path::absolute(path).ok())
                 .map(Into::into)
                 .collect(),
-            state_links: links_dir().map(Into::into),
+            state_links: registry_dir().map(Into::into),
             readable: convert_paths(&self.allow_read),
             writable: convert_paths(&self.allow_write),
         };
@@ -210,7 +213,7 @@ pub fn register_hidden_dir(dir: &Path) {
 /// Registers a credentials file or an existing directory, so that this user's workers hide it from
 /// tasks. The registry is a directory of symbolic links.
 pub fn register_hidden(path: &Path) {
-    let (Some(links), Ok(dir)) = (links_dir(), std::path::absolute(path)) else {
+    let (Some(links), Ok(dir)) = (registry_dir(), std::path::absolute(path)) else {
         return;
     };
     if dirs::create_private(&links).is_err() {
@@ -247,11 +250,12 @@ fn ssh_pools_dir() -> Option<PathBuf> {
 
 /// Returns the state directory under `base` for workers that run in batch jobs. Each user and host
 /// gets a separate directory.
-pub fn jobs_below(base: &Path) -> PathBuf {
-    dirs::own_below(base).with_extension(format!("jobs-{}", muster_node::daemon::host_name()))
+pub fn batch_job_state_dir(base: &Path) -> PathBuf {
+    dirs::user_subdirectory(base)
+        .with_extension(format!("jobs-{}", muster_node::daemon::host_name()))
 }
 
-fn links_dir() -> Option<PathBuf> {
+fn registry_dir() -> Option<PathBuf> {
     Some(dirs::state().ok()?.join("state-dirs"))
 }
 

@@ -54,7 +54,7 @@ pub fn to_site(
     let command = ["__site", "tunnel", site, host, "--kind=site"].map(str::to_owned);
     Ok(ServiceDefinition::new(
         &format!("{SITE_PREFIX}{site}"),
-        &[command.to_vec(), master.words()?].concat(),
+        &[command.to_vec(), master.to_arguments()?].concat(),
     )?
     .without_directory())
 }
@@ -94,7 +94,7 @@ pub fn reopen(service: &ServiceDefinition, host: &str) -> Result<Step, CommandEr
         host.clone_into(argument);
     }
     open(
-        Manager::lasting(),
+        Manager::find_persistent(),
         &service.with_command(&arguments)?.with_current_login(),
     )
 }

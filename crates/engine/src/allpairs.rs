@@ -21,12 +21,12 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
 use muster_workflow::pairs::{PairBlock, Pairs, cells};
 
-use crate::jobs::{BlockEvent, Blocks, Calls, JobEnd, JobFile, WorkflowJob};
+use crate::jobs::{BlockEvent, Blocks, ChildProcesses, JobEnd, JobFile, WorkflowJob};
 use crate::matrix::{Matrix, MatrixFormat};
 use crate::result_file::ResultWriter;
 use crate::{Place, Reporter, Unsupported};
 
-use compare::{CompareFunction, frames, read_block, write_block};
+use compare::{CompareFunction, parse_results, read_block, write_block};
 use sets::Sets;
 
 /// The options of an all-pairs comparison.
@@ -69,7 +69,7 @@ pub fn compute_block(
 ) -> Result<(Vec<u8>, Option<String>), FileError> {
     let (_, comparison) = read_sets(options)?;
     let text = fs::read(block).map_err(|source| FileError::new(block, source))?;
-    Ok(comparison.compute(&read_block(&text), &Calls::default()))
+    Ok(comparison.compute(&read_block(&text), &ChildProcesses::default()))
 }
 
 /// Compares all pairs that are not in the output yet.
@@ -83,20 +83,20 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
         (Some(output), Some(_)) => Some(partial_results_path(output)),
         (output, _) => output.clone(),
     };
-    let (mut results, mut known) = ResultWriter::open(lines_path.as_deref())?;
+    let (mut results, mut previous_results) = ResultWriter::open(lines_path.as_deref())?;
     let shared_files = options
         .input_files
         .iter()
         .map(PathBuf::as_path)
         .chain(comparison.program());
     let used_members = Vec::from_iter(
-        sets.files_with_results(&known)
+        sets.files_with_results(&previous_results)
             .into_iter()
             .chain(shared_files.clone()),
     );
     let members = sets.members.iter().flatten().map(|member| &*member.path);
     results.restart_if_outdated(
-        &mut known,
+        &mut previous_results,
         &used_members,
         &Vec::from_iter(members.chain(shared_files)),
         reporter,
@@ -108,22 +108,22 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     let mut pairs = Pairs::new(width, height);
     if options.symmetric {
         // Skip the pair (b, a) wherever (a, b) is compared.
-        pairs.take_mirrored(&sets.places_in_other());
+        pairs.take_mirrored(&sets.indices_in_other_set());
     }
     // `open` counts the pairs that still need comparing, and `take` removes one of them.
     let total = pairs.open();
-    for (column, row, _) in sets.results(&known) {
+    for (column, row, _) in sets.results(&previous_results) {
         pairs.take(column, row);
     }
     if pairs.open() < total {
-        let known = total - pairs.open();
+        let previous_results = total - pairs.open();
         let file = lines_path.as_deref().unwrap_or(Path::new("")).display();
         reporter.message(&format!(
-            "resuming: {known} of {total} pairs are already in {file}; delete that file to compare \
+            "resuming: {previous_results} of {total} pairs are already in {file}; delete that file to compare \
              them again"
         ));
     }
-    let run = Run {
+    let run = AllPairsRun {
         options,
         reporter,
         sets: &sets,
@@ -177,7 +177,7 @@ fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
         cells[first * width + second] = Some(result);
     }
     // In a symmetric comparison, fill each missing cell (a, b) from its mirror (b, a).
-    let [in_second, in_first] = sets.places_in_other();
+    let [in_second, in_first] = sets.indices_in_other_set();
     for index in (0..cells.len()).filter(|_| is_symmetric) {
         if let (None, Some(first), Some(second)) = (
             &cells[index],
@@ -190,7 +190,7 @@ fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
     Matrix { names, cells }
 }
 
-struct Run<'a> {
+struct AllPairsRun<'a> {
     options: &'a AllPairsOptions,
     reporter: &'a dyn Reporter,
     sets: &'a Sets,
@@ -209,7 +209,7 @@ struct Run<'a> {
     first_failure: Option<String>,
 }
 
-impl Run<'_> {
+impl AllPairsRun<'_> {
     fn run(mut self) -> Result<ExitCode, CommandError> {
         let (mut number, mut done) = (0, 0);
         loop {
@@ -266,7 +266,7 @@ impl Run<'_> {
         };
         // Cap the block size, so that workers do not sit idle while a few large blocks finish.
         let max_pairs = self.total_pairs as f64 / BLOCKS_MIN;
-        let cells = self
+        let pair_count = self
             .seconds_per_pair
             .map_or(INITIAL_BLOCK_PAIRS, |seconds| {
                 let seconds = seconds.max(1e-6);
@@ -275,9 +275,9 @@ impl Run<'_> {
                     .max(min_seconds / seconds)
                     .max(1.0)
             });
-        let side = cells.sqrt().max(1.0);
+        let side = pair_count.sqrt().max(1.0);
         let width = self.options.width.unwrap_or(side as usize);
-        let height = (cells / width.max(1) as f64).ceil() as usize;
+        let height = (pair_count / width.max(1) as f64).ceil() as usize;
         (width, self.options.height.unwrap_or(height))
     }
 
@@ -288,7 +288,7 @@ impl Run<'_> {
             return self.blocks.submit(number, job);
         }
         let (comparison, block) = (Arc::clone(&self.comparison), block.clone());
-        let compute = move |calls: &Calls| comparison.compute(&block, calls);
+        let compute = move |calls: &ChildProcesses| comparison.compute(&block, calls);
         self.blocks.compute(number, Box::new(compute));
         Ok(())
     }
@@ -304,8 +304,8 @@ impl Run<'_> {
                 .iter()
                 .map(|member| &self.sets.members[set][*member])
             {
-                list += &format!("{}\n", member.there);
-                inputs.push(JobFile::path(&member.path, &member.there));
+                list += &format!("{}\n", member.sandbox_name);
+                inputs.push(JobFile::path(&member.path, &member.sandbox_name));
             }
             inputs.push(JobFile::bytes(list.into_bytes(), ["A.list", "B.list"][set]));
         }
@@ -330,8 +330,8 @@ impl Run<'_> {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             inputs.push(JobFile::path(file, &name));
         }
-        inputs.sort_by(|left, right| left.there.cmp(&right.there));
-        inputs.dedup_by(|left, right| left.there == right.there);
+        inputs.sort_by(|left, right| left.sandbox_name.cmp(&right.sandbox_name));
+        inputs.dedup_by(|left, right| left.sandbox_name == right.sandbox_name);
         let arguments = [
             "--extra-args",
             &self.options.extra_args,
@@ -386,7 +386,7 @@ impl Run<'_> {
         let used_members = members_of(&block);
         let mut text = Vec::new();
         let mut done = 0;
-        for (column, row, result) in frames(&end.stdout) {
+        for (column, row, result) in parse_results(&end.stdout) {
             // A worker numbers only the members of its block, so map its numbers back to the set.
             let find_member = |set: usize, number: usize| {
                 let member = if self.options.place.is_local() {

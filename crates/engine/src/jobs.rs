@@ -18,7 +18,7 @@ use muster_proto::{Resources, Span, TaskId};
 
 pub use batch_workers::OPTIONS_RESOURCE;
 pub use blocks::{BlockEvent, Blocks, Compute};
-pub use calls::Calls;
+pub use calls::ChildProcesses;
 pub use local::{LocalJobs, move_path};
 pub use manager::{JobManager, ManagerPlace, write_port};
 pub use signals::send_interrupts;
@@ -37,11 +37,11 @@ pub struct WorkflowJob {
     pub outputs: Vec<JobFile>,
     /// The sandbox names of the outputs that are kept at the worker's site, instead of being
     /// downloaded, if the job succeeds.
-    pub staying: Vec<String>,
+    pub outputs_kept_at_site: Vec<String>,
     /// Whether the job writes files other than its outputs.
     pub has_side_effects: bool,
     /// Whether the job gets a sandbox even when it runs locally.
-    pub is_apart: bool,
+    pub needs_local_sandbox: bool,
     /// The user's directory, if a worker runs the job there instead of in a sandbox.
     pub in_place: Option<InPlace>,
     /// Batch system options, if the job needs a dedicated batch job.
@@ -58,9 +58,9 @@ pub struct WorkflowJob {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobFile {
     /// The local path or contents.
-    pub here: JobSource,
+    pub source: JobSource,
     /// The name in the job's sandbox.
-    pub there: String,
+    pub sandbox_name: String,
 }
 
 impl WorkflowJob {
@@ -84,16 +84,16 @@ impl JobFile {
     /// Creates a file that is stored at `local` on this host.
     pub fn path(local: &Path, sandbox_name: &str) -> JobFile {
         JobFile {
-            here: JobSource::Path(local.to_owned()),
-            there: sandbox_name.to_owned(),
+            source: JobSource::Path(local.to_owned()),
+            sandbox_name: sandbox_name.to_owned(),
         }
     }
 
     /// Creates an input from bytes in memory.
     pub fn bytes(contents: impl Into<Arc<[u8]>>, sandbox_name: &str) -> JobFile {
         JobFile {
-            here: JobSource::Bytes(contents.into()),
-            there: sandbox_name.to_owned(),
+            source: JobSource::Bytes(contents.into()),
+            sandbox_name: sandbox_name.to_owned(),
         }
     }
 }

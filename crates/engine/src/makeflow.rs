@@ -143,7 +143,7 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
                 .wrappers
                 .iter()
                 .cloned()
-                .chain(Nesting::context_above()),
+                .chain(Nesting::parent_context()),
         ),
         files: options.wrapper_inputs.clone(),
     };
@@ -153,7 +153,7 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     check_inputs(&makeflow, &graph)?;
     let nesting = Nesting::of_this_process(&options.file, &options.log, &makeflow);
     if nesting_check::is_too_deep(&makeflow, nesting.depth()) {
-        return Err(nesting.refusal().into());
+        return Err(nesting.too_deep_error().into());
     }
     let mut site_files = SiteFiles::default();
     loop {
@@ -196,7 +196,7 @@ fn run_pass(
     let (events, event_receiver) = mpsc::channel();
     send_interrupts(events.clone())?;
     // A workflow nested inside itself runs one rule at a time, so that processes do not multiply.
-    let slots = if nesting.is_repeated() {
+    let slots = if nesting.is_recursive() {
         1
     } else {
         options.place.max_local
@@ -218,7 +218,7 @@ fn run_pass(
         statuses,
         files: HostFiles::new(makeflow, &options.log),
         load: LocalLoad::new(options.local_cores, options.local_memory),
-        shared: SharedDirectory::open(options, manager.is_some(), reporter),
+        shared_directory: SharedDirectory::open(options, manager.is_some(), reporter),
         has_batch_options: makeflow
             .rules
             .iter()
@@ -226,11 +226,11 @@ fn run_pass(
         nested_uses: nested_command::count_nested(makeflow),
         local,
         manager,
-        received: event_receiver,
-        tries: vec![0; makeflow.rules.len()],
+        events: event_receiver,
+        failure_counts: vec![0; makeflow.rules.len()],
         failures: Failures::default(),
-        at_workers: 0,
-        is_at_project: vec![false; makeflow.rules.len()],
+        remote_job_count: 0,
+        is_submitted_to_project: vec![false; makeflow.rules.len()],
         running: BTreeMap::new(),
         mkdir_retried: BTreeSet::new(),
         task_keys: BTreeMap::new(),
@@ -247,7 +247,7 @@ fn check_inputs(makeflow: &Makeflow, graph: &Graph) -> Result<(), MakeflowError>
     for rule in &makeflow.rules {
         for input in &rule.inputs {
             let was_checked = &mut is_checked[input.file as usize];
-            if *was_checked || graph.maker_of(makeflow, input.file).is_some() {
+            if *was_checked || graph.producer_of(makeflow, input.file).is_some() {
                 continue;
             }
             *was_checked = true;

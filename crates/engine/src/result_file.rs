@@ -73,7 +73,7 @@ impl ResultWriter {
     /// Discards `previous_results` if one of their input files has changed, and saves them as
     /// `FILE.outdated`.
     ///
-    /// `used_inputs` lists the files from which the previous results were computed. `sources` lists
+    /// `used_inputs` lists the files from which the previous results were computed. `current_inputs` lists
     /// all files that this run reads; their fingerprints are recorded for the next run.
     ///
     /// # Errors
@@ -82,13 +82,13 @@ impl ResultWriter {
         &mut self,
         previous_results: &mut Vec<u8>,
         used_inputs: &[&Path],
-        sources: &[&Path],
+        current_inputs: &[&Path],
         reporter: &dyn Reporter,
     ) -> Result<(), FileError> {
         let Some(last_written) = self.last_written else {
             return Ok(());
         };
-        let fingerprints = ResultSources::read(&self.path, sources).ok();
+        let fingerprints = ResultSources::read(&self.path, current_inputs).ok();
         // Ignore timestamps in the future, which would invalidate the results at every start.
         let now = UNIX_EPOCH + Duration::from_millis(wall_ms() + 1);
         let is_newer = |source: &Path| {

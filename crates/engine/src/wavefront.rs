@@ -14,7 +14,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
 use muster_workflow::wavefront::{Wavefront, WavefrontBlock};
 
-use crate::jobs::{BlockEvent, Blocks, Calls, JobEnd, JobFile, WorkflowJob};
+use crate::jobs::{BlockEvent, Blocks, ChildProcesses, JobEnd, JobFile, WorkflowJob};
 use crate::matrix::MatrixFormat;
 use crate::result_file::ResultWriter;
 use crate::{Place, Reporter, Unsupported, find_program};
@@ -222,10 +222,12 @@ impl Run<'_> {
         let function = Arc::clone(&self.function);
         let (x, y) = (block.x, block.y);
         let compute: crate::jobs::Compute = match &self.table.values {
-            Values::Files => Box::new(move |calls: &Calls| function.compute_file(x, y, calls)),
+            Values::Files => {
+                Box::new(move |calls: &ChildProcesses| function.compute_file(x, y, calls))
+            }
             Values::Memory(_) => {
                 let neighbours = self.table.neighbours(x, y);
-                Box::new(move |calls: &Calls| function.compute(x, y, &neighbours, calls))
+                Box::new(move |calls: &ChildProcesses| function.compute(x, y, &neighbours, calls))
             }
         };
         self.blocks.compute(number, compute);

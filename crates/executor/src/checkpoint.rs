@@ -18,7 +18,7 @@ use muster_store::content::ContentStore;
 use crate::message::{FinishedRun, RunSpec};
 
 pub(crate) use layout::Layout;
-pub(crate) use named_state::{NamedState, named_outputs};
+pub(crate) use named_state::{CheckpointHashes, checkpoint_outputs};
 
 /// The parts of a snapshot that the attempt's ordinary outputs do not cover.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ pub(crate) fn build_snapshot(
     let Some(spec) = run
         .checkpoint
         .as_ref()
-        .filter(|_| named_outputs(run).next().is_some())
+        .filter(|_| checkpoint_outputs(run).next().is_some())
     else {
         // Return an empty snapshot, because a task that declares no checkpoint files, such as a
         // batch job, restarts from the beginning.

@@ -201,7 +201,7 @@ struct FoundLink {
     name: RelPath,
     output: OutputFile,
     /// Whether the link is declared by name, rather than through a pattern or a directory.
-    is_named: bool,
+    is_declared_by_name: bool,
 }
 
 /// The entry names in one directory, encoded as [`RelPath`] components.
@@ -248,7 +248,7 @@ impl Collector<'_> {
             Ok(EntryKind::Link) => self.links.push(FoundLink {
                 name: name.clone(),
                 output: output.clone(),
-                is_named: true,
+                is_declared_by_name: true,
             }),
             Ok(EntryKind::Unchanged) => {
                 return self.record_missing(name.as_str(), MissingReason::Unchanged, output);
@@ -433,7 +433,7 @@ impl Collector<'_> {
                 Ok(EntryKind::Link) => self.links.push(FoundLink {
                     name,
                     output: output.clone(),
-                    is_named: false,
+                    is_declared_by_name: false,
                 }),
                 Err(MissingReason::SpecialFile) => {
                     self.collected_names.insert(name.clone());
@@ -586,7 +586,7 @@ impl Collector<'_> {
                 Ok(Ok(())) => {
                     self.collected_names.insert(link.name);
                 }
-                Ok(Err(reason)) if link.is_named => {
+                Ok(Err(reason)) if link.is_declared_by_name => {
                     self.record_missing(link.name.as_str(), reason, &link.output)?;
                 }
                 Ok(Err(_)) => {
@@ -607,7 +607,7 @@ impl Collector<'_> {
         let target_name = resolve_name(&name, target.as_bytes());
         let user_has_file = |name: &RelPath| {
             self.collected_names.contains(name)
-                || (!link.is_named && self.sources.staged.contains(&name.as_bytes()))
+                || (!link.is_declared_by_name && self.sources.staged.contains(&name.as_bytes()))
         };
         if target_name.as_ref().is_some_and(user_has_file) {
             self.pack.add_link(&name, target.as_bytes(), attributes)?;
@@ -621,7 +621,7 @@ impl Collector<'_> {
         };
         let stat = rustix::fs::fstat(&file)?;
         let kind = FileType::from_raw_mode(stat.st_mode);
-        if kind == FileType::Directory && !link.is_named {
+        if kind == FileType::Directory && !link.is_declared_by_name {
             self.pack.add_link(&name, target.as_bytes(), attributes)?;
             return Ok(Ok(()));
         }

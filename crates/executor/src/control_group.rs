@@ -54,7 +54,7 @@ impl ControlGroup {
     pub fn join(slot_dir: &str) -> Self {
         let hash = blake3::hash(slot_dir.as_bytes()).to_hex();
         let name = format!("{PREFIX}{}", &hash[..12]);
-        let unified = unified_parent();
+        let unified = find_v2_parent();
         let joined = enter_slot_group(&name, "cpu", unified.as_deref());
         if let Some((group, Version::Second)) = &joined {
             // Clear the memory limit, because a previous supervisor may have left one behind.
@@ -188,8 +188,8 @@ impl Version {
 /// Removes the cgroups of slots whose processes have exited. With cgroup v2, also prepares the
 /// parent cgroup for having children.
 pub(super) fn clean_up_groups() {
-    prepare_unified_parent();
-    let unified = unified_parent();
+    prepare_v2_parent();
+    let unified = find_v2_parent();
     let find = |controller| find_parent(controller, unified.as_deref());
     for (parent, _) in ["memory", "cpu"].into_iter().filter_map(find) {
         let entries = fs::read_dir(parent).into_iter().flatten().flatten();
@@ -209,8 +209,8 @@ pub(super) fn clean_up_groups() {
 /// Does nothing unless the cgroup is delegated to Muster, for example by `systemd-run --scope -p
 /// Delegate=yes`. A cgroup counts as delegated if systemd has marked it so, or if all its processes
 /// run this executable.
-fn prepare_unified_parent() {
-    let Some(current_group) = unified_parent().or_else(|| current_group_directory("")) else {
+fn prepare_v2_parent() {
+    let Some(current_group) = find_v2_parent().or_else(|| current_group_directory("")) else {
         return;
     };
     let read = |name: &str| fs::read_to_string(current_group.join(name)).unwrap_or_default();
@@ -248,7 +248,7 @@ fn prepare_unified_parent() {
 
 /// Returns whether cgroups can limit the slots' memory. Otherwise memory use is polled.
 pub fn limits_memory() -> bool {
-    let parent = find_parent("memory", unified_parent().as_deref());
+    let parent = find_parent("memory", find_v2_parent().as_deref());
     parent.is_some_and(|(parent, _)| {
         rustix::fs::access(&parent, rustix::fs::Access::WRITE_OK).is_ok()
     })
@@ -266,7 +266,7 @@ fn find_parent(controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Ver
 }
 
 /// Finds the parent of the slots' cgroups in cgroup v2.
-fn unified_parent() -> Option<PathBuf> {
+fn find_v2_parent() -> Option<PathBuf> {
     let current_group = current_group_directory("")
         .filter(|current_group| current_group.ends_with(WORKER_GROUP))?;
     current_group.parent().map(Path::to_owned)

@@ -26,7 +26,7 @@ pub(super) struct DiskQuota {
     bytes_max: Option<u64>,
     files_max: u64,
     /// Input sizes by inode. Inputs do not count towards the quota.
-    inputs: HashMap<u64, u64>,
+    input_bytes_by_inode: HashMap<u64, u64>,
     next_check: Time,
     /// The highest measured disk usage in bytes.
     pub peak: u64,
@@ -43,7 +43,7 @@ impl DiskQuota {
         Self {
             bytes_max: run.disk_bytes_max,
             files_max: run.files_max.saturating_add(sandbox.staged.count()),
-            inputs: inputs.unwrap_or_default(),
+            input_bytes_by_inode: inputs.unwrap_or_default(),
             next_check: now + CHECK_INTERVAL,
             peak: 0,
         }
@@ -110,7 +110,8 @@ impl DiskQuota {
             };
             usage.files += 1;
             let dir = level.fd.as_fd();
-            let path = |end: &[u8]| Some([level.path.as_deref()?, name.to_bytes(), end].concat());
+            let path =
+                |suffix: &[u8]| Some([level.path.as_deref()?, name.to_bytes(), suffix].concat());
             if kind != FileType::Directory {
                 match rustix::fs::statat(dir, &name, AtFlags::SYMLINK_NOFOLLOW) {
                     // In an overlayfs sandbox, a character device (a whiteout) marks a removed
@@ -125,12 +126,12 @@ impl DiskQuota {
                         // Do not charge for an input's original size. This includes inputs that the
                         // overlay copied up when they were opened for writing.
                         let lower_layer_bytes = || Some(sandbox.lower_bytes(&path(b"")?));
-                        let input = self
-                            .inputs
+                        let input_bytes = self
+                            .input_bytes_by_inode
                             .get(&stat.st_ino)
                             .copied()
                             .or_else(lower_layer_bytes);
-                        usage.add(&stat, input.unwrap_or(0));
+                        usage.add(&stat, input_bytes.unwrap_or(0));
                     }
                     Err(Errno::NOENT | Errno::ACCESS) => {}
                     Err(error) => return Err(error.into()),

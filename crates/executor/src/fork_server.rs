@@ -93,7 +93,7 @@ pub struct SupervisorLink {
     /// How the supervisor confines task processes.
     pub confinement: Confinement,
     /// The generation of the fork server that started the supervisor.
-    pub server: u32,
+    pub server_generation: u32,
 }
 
 impl ForkServer {
@@ -235,7 +235,7 @@ impl ForkServer {
                     return Ok(SupervisorLink {
                         stream,
                         confinement,
-                        server: generation,
+                        server_generation: generation,
                     });
                 }
                 Some(FromSupervisor::Refused(reason)) => return Err(io::Error::other(reason)),

@@ -69,7 +69,7 @@ pub fn run_fork_server() -> ! {
 struct Supervisor {
     pid: Pid,
     /// Readable when the process has exited.
-    exit: OwnedFd,
+    exit_fd: OwnedFd,
 }
 
 impl Supervisor {
@@ -139,7 +139,7 @@ impl ForkServerLoop {
             fds.extend(
                 self.supervisors
                     .values()
-                    .map(|supervisor| PollFd::new(&supervisor.exit, PollFlags::IN)),
+                    .map(|supervisor| PollFd::new(&supervisor.exit_fd, PollFlags::IN)),
             );
             fds.extend(
                 self.relay
@@ -221,7 +221,7 @@ impl ForkServerLoop {
             Ok(Fork::Parent(pid)) => {
                 let exit = pidfd_open(pid, PidfdFlags::empty()).unwrap_or(exit);
                 self.supervisors
-                    .insert(request.slot, Supervisor { pid, exit });
+                    .insert(request.slot, Supervisor { pid, exit_fd: exit });
             }
             Ok(Fork::Child) => self.run_supervisor(request, confinement, &link, &exit_pipe_writer),
             Err(error) => send_refusal(

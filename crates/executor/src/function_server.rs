@@ -63,7 +63,7 @@ impl FunctionServer {
     pub fn start(
         starter: &mut ProgramStarter,
         run: &RunSpec,
-        place: &ProgramContext<'_>,
+        context: &ProgramContext<'_>,
     ) -> Result<Self, ExitReason> {
         let to_exit_reason =
             |error: io::Error| ExitReason::CannotStart(error.raw_os_error().unwrap_or(libc::EIO));
@@ -75,7 +75,7 @@ impl FunctionServer {
             .try_clone_to_owned()
             .map_err(to_exit_reason)?;
         sys::redirect(StandardStream::In, theirs.as_fd()).map_err(to_exit_reason)?;
-        let start_result = starter.start(run, place);
+        let start_result = starter.start(run, context);
         sys::redirect(StandardStream::In, saved_stdin.as_fd()).map_err(to_exit_reason)?;
         Ok(Self {
             pid: start_result?,

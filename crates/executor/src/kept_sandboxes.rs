@@ -42,13 +42,13 @@ fn save_variables(run: &RunSpec, copy: &Path) -> io::Result<()> {
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(kept_variables(copy))?;
+        .open(kept_variables_path(copy))?;
     file.write_all(&Vec::from_iter(run.user_variables().flat_map(entry)))
 }
 
 /// Returns the path of the file that holds a kept sandbox's environment variables, in the format of
 /// `/proc/PID/environ`.
-pub fn kept_variables(sandbox: &Path) -> PathBuf {
+pub fn kept_variables_path(sandbox: &Path) -> PathBuf {
     sandbox.with_extension("environ")
 }
 
@@ -65,7 +65,7 @@ pub fn remove_expired(dir: &Path) {
     for (_, expires_ms, path) in list_kept_sandboxes(dir) {
         if expires_ms <= now_ms {
             // Ignore errors, because another worker may be removing the same sandbox.
-            drop(fs::remove_file(kept_variables(&path)));
+            drop(fs::remove_file(kept_variables_path(&path)));
             drop(fs::remove_dir_all(path));
         }
     }

@@ -90,7 +90,7 @@ mod tests;
 pub use control_group::limits_memory;
 pub use fork_server::{ForkServer, ForkServerConfig, SupervisorLink, UserNamespace};
 pub use fork_server_main::run_fork_server;
-pub use kept_sandboxes::{find_kept_sandbox, kept_variables, remove_expired};
+pub use kept_sandboxes::{find_kept_sandbox, kept_variables_path, remove_expired};
 pub use message::{
     CheckpointSpec, Confinement, Decoder, ExitReason, FRAME_BYTES_MAX, FinishedRun, FromSupervisor,
     MalformedFrame, MissingOutput, MissingReason, RUNS_QUEUED_MAX, RunInPlace, RunSpec, SharedSpec,

@@ -18,9 +18,12 @@ pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
         return Vec::new();
     }
     let stages = processes.iter().map(|pid| Stage::read(*pid));
-    let (savers, mut others): (Vec<Stage>, Vec<Stage>) =
+    let (checkpointing_stages, mut others): (Vec<Stage>, Vec<Stage>) =
         stages.partition(|stage| stage.may_save_checkpoint);
-    let mut pipes: BTreeSet<Pipe> = savers.into_iter().flat_map(|saver| saver.outputs).collect();
+    let mut pipes: BTreeSet<Pipe> = checkpointing_stages
+        .into_iter()
+        .flat_map(|checkpointing_stage| checkpointing_stage.outputs)
+        .collect();
     let mut filters = Vec::new();
     loop {
         let reads_known_pipe =

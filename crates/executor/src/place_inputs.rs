@@ -19,7 +19,7 @@ use muster_proto::task::{FileAttributes, FileRef, InputFile, InputKind, MadeInpu
 use muster_proto::{Digest, HERE, RelPath};
 use muster_store::content::{
     COPIED_BYTES_MAX, CheckoutMode, ContentError, ContentStore, ExclusiveLink, FileUse, Stamp,
-    times_of,
+    mtime_only_timestamps,
 };
 use rustix::fs::{AtFlags, CWD, FileType, Mode};
 use rustix::io::Errno;
@@ -279,18 +279,18 @@ impl Sandbox {
             // Ignore errors, because the problem is detected when the file is next placed.
             let _ = store.repair_permissions(*digest, *usage);
         }
-        let is_suspect = |(linked, before): &(&ObjectKey, &Option<Stamp>)| {
-            if store.is_sealed(linked.0, linked.1) {
+        let is_suspect = |(object_key, before): &(&ObjectKey, &Option<Stamp>)| {
+            if store.is_sealed(object_key.0, object_key.1) {
                 return false;
             }
-            let current_stamp = store.stamp(linked.0, linked.1);
+            let current_stamp = store.stamp(object_key.0, object_key.1);
             let cutoff_ms = i128::from(staged_ms.saturating_sub(FILE_TIME_SLACK_MS));
             let is_old_enough =
                 |current_stamp: Stamp| current_stamp.mtime_ns / 1_000_000 < cutoff_ms;
             current_stamp != **before || !current_stamp.is_some_and(is_old_enough)
         };
         let suspects = links.linked.iter().filter(is_suspect);
-        let suspects = suspects.map(|(linked, _)| linked);
+        let suspects = suspects.map(|(object_key, _)| object_key);
         let suspects: BTreeSet<Digest> = suspects
             .chain(modified_links.into_keys())
             .map(|name| name.0)
@@ -331,7 +331,7 @@ impl Sandbox {
             {
                 self.place_link(store, input)
             }
-            InputKind::Data | InputKind::Program | InputKind::Archive if self.is_root => {
+            InputKind::Data | InputKind::Program | InputKind::Archive if self.runs_as_root => {
                 self.place_exclusively(store, input)
             }
             InputKind::Data | InputKind::Program | InputKind::Archive => {
@@ -349,7 +349,7 @@ impl Sandbox {
                 rustix::fs::utimensat(
                     CWD,
                     &name,
-                    &times_of(attributes.modified_ns),
+                    &mtime_only_timestamps(attributes.modified_ns),
                     AtFlags::SYMLINK_NOFOLLOW,
                 )?;
             } else {
@@ -517,7 +517,7 @@ impl DirectoryAttributes {
         let name = self.name.as_bytes();
         let mode = Mode::from_raw_mode(u32::from(self.attributes.mode) & 0o777);
         rustix::fs::chmodat(work, &*name, mode, AtFlags::empty())?;
-        let times = times_of(self.attributes.modified_ns);
+        let times = mtime_only_timestamps(self.attributes.modified_ns);
         rustix::fs::utimensat(work, &*name, &times, AtFlags::empty())?;
         Ok(())
     }
@@ -532,7 +532,7 @@ pub(super) fn path_of(name: &RelPath) -> PathBuf {
 pub(super) fn set_attributes(name: &std::path::Path, attributes: FileAttributes) -> io::Result<()> {
     let mode = Mode::from_raw_mode(u32::from(attributes.mode) & 0o777);
     rustix::fs::chmodat(CWD, name, mode, AtFlags::empty())?;
-    let times = times_of(attributes.modified_ns);
+    let times = mtime_only_timestamps(attributes.modified_ns);
     rustix::fs::utimensat(CWD, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
     Ok(())
 }

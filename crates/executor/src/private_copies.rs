@@ -23,7 +23,7 @@ use muster_transport::clock::wall_ms;
 use super::place_inputs::path_of;
 use super::sandbox::open_directory;
 use super::{remove_tree, sandbox};
-use muster_store::content::times_of;
+use muster_store::content::mtime_only_timestamps;
 
 /// The private copies of one slot.
 pub(super) struct PrivateCopies {
@@ -133,7 +133,7 @@ impl PrivateCopies {
 
     /// Removes the copies that the last run has changed, then evicts the least recently used copies
     /// until the limits are met. The caller must then empty the sandbox and call
-    /// [`record_attributes`](Self::record_attributes).
+    /// [`mark_returned_as_idle`](Self::record_attributes).
     pub fn reclaim(&mut self) -> io::Result<()> {
         if self.copies.is_empty() {
             return Ok(());
@@ -191,7 +191,7 @@ impl PrivateCopies {
     /// Makes the `Returned` copies idle. Their attributes are read again, because removing the
     /// sandbox's links has changed them. Discards all copies if the task has moved or replaced
     /// their directory.
-    pub fn record_attributes(&mut self) -> io::Result<()> {
+    pub fn mark_returned_as_idle(&mut self) -> io::Result<()> {
         remove_tree::clear_immutable(self.dir.as_fd());
         let open_dir_stat = rustix::fs::fstat(&self.dir)?;
         let path_stat = remove_tree::stat_entry(self.slot.as_fd(), COPIES_DIR);
@@ -275,7 +275,7 @@ impl PrivateCopies {
             let mode = Mode::from_raw_mode(u32::from(attributes.mode) & 0o777);
             rustix::fs::chmodat(&self.dir, &file, mode, AtFlags::empty())
                 .map_err(io::Error::from)?;
-            let times = times_of(attributes.modified_ns);
+            let times = mtime_only_timestamps(attributes.modified_ns);
             rustix::fs::utimensat(&self.dir, &file, &times, AtFlags::SYMLINK_NOFOLLOW)
                 .map_err(io::Error::from)?;
             return Ok(());

@@ -68,7 +68,7 @@ pub(super) fn signal_trees(roots: Vec<Pid>, signal: Signal) -> io::Result<()> {
     let mut signalled = BTreeSet::new();
     ProcessTable::open()?.visit_trees(roots, |process| {
         let target = SignalTarget::of(process);
-        if signalled.insert(target.key()) {
+        if signalled.insert(target.kill_argument()) {
             target.send(signal);
         }
         // Signal the process directly too, because it may have changed its group.
@@ -93,7 +93,7 @@ pub(super) fn terminate_descendants(spared: &[Pid]) -> io::Result<()> {
             } else {
                 SignalTarget::Process(process)
             };
-            if !spared.contains(&process) && seen_keys.insert(target.key()) {
+            if !spared.contains(&process) && seen_keys.insert(target.kill_argument()) {
                 targets.push(target);
             }
         })?;
@@ -132,7 +132,7 @@ impl SignalTarget {
     }
 
     /// Returns the `pid` argument of `kill` for this target.
-    fn key(self) -> i32 {
+    fn kill_argument(self) -> i32 {
         match self {
             Self::Group(group) => -group.as_raw_pid(),
             Self::Process(process) => process.as_raw_pid(),

@@ -150,7 +150,7 @@ impl RunningProgram {
     /// Returns the grace period for a stop that `PeriodicWork` requests. There is no grace period
     /// if disk usage keeps growing after SIGTERM, or if another attempt of the task is using the
     /// same directory.
-    pub fn grace_over_limit(&self, new_reason: &ExitReason) -> Span {
+    pub fn grace_for_periodic_stop(&self, new_reason: &ExitReason) -> Span {
         if *new_reason == ExitReason::Overlapped {
             return Span::ZERO;
         }
@@ -246,7 +246,7 @@ impl RunningProgram {
     }
 
     /// Returns the time until the program is stopped for a checkpoint, if one is scheduled.
-    pub fn time_to_stop(&self, run: &RunSpec) -> Option<Duration> {
+    pub fn time_until_checkpoint(&self, run: &RunSpec) -> Option<Duration> {
         Some(
             self.clock
                 .until(self.started + run.checkpoint.as_ref()?.stop_after?),
@@ -263,7 +263,7 @@ impl RunningProgram {
             None => self
                 .time_left(run)
                 .into_iter()
-                .chain(self.time_to_stop(run))
+                .chain(self.time_until_checkpoint(run))
                 .min(),
         };
         let next = self.clock.until(self.watch.next_check);

@@ -60,7 +60,7 @@ pub(super) struct Sandbox {
     /// Valid while the temporary directory is known to be empty.
     clean_temp: CleanMark,
     /// Whether tasks run as root, and so can write regardless of permissions.
-    pub(super) is_root: bool,
+    pub(super) runs_as_root: bool,
     /// Private copies of large inputs. Created on first use.
     pub(super) private_copies: Option<PrivateCopies>,
     shared_trees: SharedTrees,
@@ -98,7 +98,7 @@ impl Sandbox {
             clean_slot: CleanMark::default(),
             clean_root: CleanMark::default(),
             clean_temp: CleanMark::default(),
-            is_root: rustix::process::geteuid().is_root(),
+            runs_as_root: rustix::process::geteuid().is_root(),
             private_copies: None,
             shared_trees: SharedTrees::new(slot_path.as_ref(), cache_bytes_max),
             slot_trees: SlotTrees::default(),
@@ -314,7 +314,7 @@ impl Sandbox {
         if self.clean_slot.is_valid(self.slot.as_fd(), c"") {
             return Ok(());
         }
-        if self.is_root {
+        if self.runs_as_root {
             // A task that runs as root may have made the directory immutable.
             remove_tree::clear_immutable(self.slot.as_fd());
         }
@@ -341,7 +341,7 @@ impl Sandbox {
         )?;
         self.unmount_layer()?;
         self.enter(0)?;
-        if self.is_root {
+        if self.runs_as_root {
             remove_tree::clear_immutable(self.root.as_fd());
         }
         if let Some(private_copies) = &mut self.private_copies {
@@ -353,7 +353,7 @@ impl Sandbox {
         self.remove_stray_entries()?;
         self.private_copies
             .iter_mut()
-            .try_for_each(PrivateCopies::record_attributes)
+            .try_for_each(PrivateCopies::mark_returned_as_idle)
     }
 
     fn reset_directory(&mut self) -> io::Result<()> {

@@ -41,9 +41,9 @@ impl SharedTrees {
     /// Creates the handle for the slot in `slot_dir`.
     pub fn new(slot_dir: &Path, idle_bytes_max: u64) -> Self {
         // `slot_dir` is `STATE_DIR/slots/N`.
-        let worker = slot_dir.parent().and_then(Path::parent);
+        let state_dir = slot_dir.parent().and_then(Path::parent);
         Self {
-            dir: worker.unwrap_or(slot_dir).join(TREES_DIR),
+            dir: state_dir.unwrap_or(slot_dir).join(TREES_DIR),
             idle_bytes_max,
         }
     }

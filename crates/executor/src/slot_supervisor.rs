@@ -532,7 +532,7 @@ impl<'a> SlotSupervisor<'a> {
         finished.wall = exit_time.since(program.started);
         finished.user = Span(program.user_us);
         finished.system = Span(program.system_us);
-        finished.rss_bytes_max = program.rss_bytes_max.max(program.watch.peak);
+        finished.rss_bytes_max = program.rss_bytes_max.max(program.watch.peak_bytes);
         if let ExitReason::Exhausted {
             resource: Resource::Memory,
             measured,

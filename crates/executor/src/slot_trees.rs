@@ -169,11 +169,11 @@ impl SlotTrees {
 impl SlotTree {
     /// Moves an idle tree into the sandbox. If the tree has changed, deletes it and returns `None`.
     fn move_in(mut self, dirs: TreeDirectories<'_>) -> io::Result<Option<Self>> {
-        let (idle, key) = (open_idle(dirs.slot)?, self.digest.to_string());
+        let (idle, idle_name) = (open_idle(dirs.slot)?, self.digest.to_string());
         let TreeEntry { name, stamp } = &mut self.entries[0];
-        let is_same = read_stamp(idle.as_fd(), key.as_bytes())
+        let is_same = read_stamp(idle.as_fd(), idle_name.as_bytes())
             .is_ok_and(|current_stamp| current_stamp == *stamp);
-        if is_same && rename(idle.as_fd(), key.as_bytes(), dirs.work, name).is_ok() {
+        if is_same && rename(idle.as_fd(), idle_name.as_bytes(), dirs.work, name).is_ok() {
             // The move has changed the root's ctime, so renew its stamp before checking all
             // entries.
             *stamp = read_stamp(dirs.work, name)?;
@@ -188,10 +188,10 @@ impl SlotTree {
                 dirs.work,
                 &self.entries[0].name,
                 idle.as_fd(),
-                key.as_bytes(),
+                idle_name.as_bytes(),
             )?;
         }
-        remove_tree::remove_at(idle.as_fd(), &CString::new(key)?)?;
+        remove_tree::remove_at(idle.as_fd(), &CString::new(idle_name)?)?;
         Ok(None)
     }
 
@@ -204,10 +204,10 @@ impl SlotTree {
         if self.entries.is_empty() || !directories.all(|entry| is_unchanged(dirs.work, entry)) {
             return Ok(None);
         }
-        let (idle, key) = (open_idle(dirs.slot)?, self.digest.to_string());
+        let (idle, idle_name) = (open_idle(dirs.slot)?, self.digest.to_string());
         let TreeEntry { name, stamp } = &mut self.entries[0];
-        rename(dirs.work, name, idle.as_fd(), key.as_bytes())?;
-        *stamp = read_stamp(idle.as_fd(), key.as_bytes())?;
+        rename(dirs.work, name, idle.as_fd(), idle_name.as_bytes())?;
+        *stamp = read_stamp(idle.as_fd(), idle_name.as_bytes())?;
         Ok(Some(self))
     }
 }

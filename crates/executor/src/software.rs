@@ -79,9 +79,9 @@ pub(super) struct UnpackedEnvironment {
 impl SoftwareDir {
     /// Creates the handle for the slot in `slot_dir`.
     pub fn new(slot_dir: &Path, slot: u32) -> SoftwareDir {
-        let worker = slot_dir.parent().and_then(Path::parent);
+        let state_dir = slot_dir.parent().and_then(Path::parent);
         SoftwareDir {
-            path: worker.unwrap_or(slot_dir).join("software"),
+            path: state_dir.unwrap_or(slot_dir).join("software"),
             slot,
             current: None,
         }

@@ -83,11 +83,11 @@ const WORKER: &str = "a-worker-to-be-killed";
 
 /// Returns a command that runs only `test` from this test binary. Each extra argument is passed as
 /// the value of a `--skip` option.
-fn test_binary_command(test: &str, markers: &[&str]) -> Command {
+fn test_binary_command(test: &str, helper_args: &[&str]) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the test binary"));
     command.args([test, "--exact", "--nocapture", "--test-threads=1"]);
-    for marker in markers {
-        command.args(["--skip", marker]);
+    for helper_arg in helper_args {
+        command.args(["--skip", helper_arg]);
     }
     command
 }

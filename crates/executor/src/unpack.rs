@@ -22,7 +22,7 @@ use rustix::io::Errno;
 use super::message::RunSpec;
 use super::place_inputs::{create_directory, mask_default_mode};
 use super::sandbox::open_directory;
-use muster_store::content::times_of;
+use muster_store::content::mtime_only_timestamps;
 
 /// The reason why an archive was not unpacked.
 #[derive(Debug)]
@@ -311,7 +311,7 @@ impl<'a> Unpacker<'a> {
         let file = file.finish().map_err(UnpackError::Disk)?;
         let mode = Mode::from_raw_mode(u32::from(attributes.mode));
         rustix::fs::fchmod(&file, mode)?;
-        rustix::fs::futimens(&file, &times_of(attributes.modified_ns))?;
+        rustix::fs::futimens(&file, &mtime_only_timestamps(attributes.modified_ns))?;
         Ok(())
     }
 
@@ -328,7 +328,7 @@ impl<'a> Unpacker<'a> {
         }
         let (parent, file_name) = self.prepare_entry(name)?;
         rustix::fs::symlinkat(target, parent, &*file_name)?;
-        let times = times_of(attributes.modified_ns);
+        let times = mtime_only_timestamps(attributes.modified_ns);
         rustix::fs::utimensat(parent, &*file_name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
         Ok(())
     }

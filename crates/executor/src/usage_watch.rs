@@ -14,23 +14,23 @@ use super::process_tree;
 /// The memory limit and measured usage of one running task.
 #[derive(Debug)]
 pub(super) struct UsageWatch {
-    bytes_max: Option<u64>,
+    memory_bytes_max: Option<u64>,
     /// Whether a cgroup enforces the memory limit.
     has_cgroup_limit: bool,
     interval: Span,
     pub next_check: Time,
     /// The highest measured memory use, in bytes.
-    pub peak: u64,
+    pub peak_bytes: u64,
 }
 
 impl UsageWatch {
     pub fn new(bytes_max: Option<u64>, has_cgroup_limit: bool, now: Time) -> Self {
         Self {
-            bytes_max,
+            memory_bytes_max: bytes_max,
             has_cgroup_limit,
             interval: INTERVAL_MIN,
             next_check: now + INTERVAL_MIN,
-            peak: 0,
+            peak_bytes: 0,
         }
     }
 
@@ -39,7 +39,7 @@ impl UsageWatch {
     pub fn check(
         &mut self,
         clock: &Clock,
-        group: &ControlGroup,
+        cgroup: &ControlGroup,
         guard: &mut OrphanGuard<'_>,
     ) -> Option<ExitReason> {
         let started = clock.now();
@@ -48,11 +48,11 @@ impl UsageWatch {
         }
         let processes = process_tree::list_descendants().unwrap_or_default();
         guard.register_groups(&processes);
-        let exceeded = self.find_exceeded_limit(&processes, group);
+        let exceeded = self.find_exceeded_limit(&processes, cgroup);
         let now = clock.now();
         let pause = Span(now.since(started).0.saturating_mul(PAUSE_FACTOR));
         self.next_check = now + self.interval.max(pause);
-        if self.bytes_max.is_none() || self.has_cgroup_limit {
+        if self.memory_bytes_max.is_none() || self.has_cgroup_limit {
             // Back off, because no memory limit depends on polling in this case.
             self.interval = (self.interval + self.interval).min(INTERVAL_MAX);
         }
@@ -62,7 +62,7 @@ impl UsageWatch {
     fn find_exceeded_limit(
         &mut self,
         processes: &[Pid],
-        group: &ControlGroup,
+        cgroup: &ControlGroup,
     ) -> Option<ExitReason> {
         let count = processes.len() as u64;
         if count > PROCESSES_MAX {
@@ -74,16 +74,16 @@ impl UsageWatch {
         }
         let resident = processes.iter().map(|process| resident_bytes(*process));
         let mut measured: u64 = resident.sum();
-        let limit = self.bytes_max.unwrap_or(u64::MAX);
+        let limit = self.memory_bytes_max.unwrap_or(u64::MAX);
         if measured > limit {
             // Measure again with proportional set sizes, because summing resident sizes counts
             // shared pages once per process.
             let shares = processes.iter().map(|process| proportional_bytes(*process));
             measured = shares.sum();
         }
-        self.peak = self.peak.max(measured);
+        self.peak_bytes = self.peak_bytes.max(measured);
         if self.has_cgroup_limit {
-            self.exceeded_memory(group)
+            self.exceeded_memory(cgroup)
         } else {
             (measured > limit).then_some(ExitReason::Exhausted {
                 resource: Resource::Memory,
@@ -94,9 +94,9 @@ impl UsageWatch {
     }
 
     /// Returns the exit reason if the OOM killer has killed one of the task's processes.
-    pub fn exceeded_memory(&self, group: &ControlGroup) -> Option<ExitReason> {
-        let limit = self.bytes_max.filter(|_| self.has_cgroup_limit)?;
-        let measured = group.exceeded_memory()?;
+    pub fn exceeded_memory(&self, cgroup: &ControlGroup) -> Option<ExitReason> {
+        let limit = self.memory_bytes_max.filter(|_| self.has_cgroup_limit)?;
+        let measured = cgroup.exceeded_memory()?;
         Some(ExitReason::Exhausted {
             resource: Resource::Memory,
             measured,

@@ -115,7 +115,7 @@ async fn bytes_per_s(client: &Client, dir: &Path) -> Result<u64, CommandError> {
 /// Prepares short tasks that run one after the other in one slot.
 fn stage_sequential_tasks(kind: WorkloadKind, dir: &Path) -> Result<StagedWorkload, FileError> {
     let mut workload = Workload::new(kind, Some(SEQUENTIAL_TASKS), 0);
-    workload.lengths.fill(SEQUENTIAL_TASK_SLEEP);
+    workload.sleep_times.fill(SEQUENTIAL_TASK_SLEEP);
     workload_files::stage(&workload, dir)
 }
 
@@ -124,8 +124,8 @@ fn stage_sequential_tasks(kind: WorkloadKind, dir: &Path) -> Result<StagedWorklo
 async fn overhead_us(client: &Client, staged: &StagedWorkload) -> Result<u64, CommandError> {
     client.put_files(&staged.files).await?;
     let (elapsed, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
-    let sleep_us: u64 = staged.tasks.lengths.iter().map(|length| length.0).sum();
-    Ok(elapsed.0.saturating_sub(sleep_us) / staged.tasks.lengths.len().max(1) as u64)
+    let sleep_us: u64 = staged.tasks.sleep_times.iter().map(|length| length.0).sum();
+    Ok(elapsed.0.saturating_sub(sleep_us) / staged.tasks.sleep_times.len().max(1) as u64)
 }
 
 /// Measures by how much killing the only worker delays a task.
@@ -134,7 +134,7 @@ async fn worker_restart_us(federation: &EmbeddedFederation) -> Result<u64, Comma
     let empty_task = WorkloadTasks {
         template: template("nothing".to_owned()),
         bodies: vec![TaskBody::default()],
-        lengths: vec![Span::ZERO],
+        sleep_times: vec![Span::ZERO],
     };
     let (normal_time, _) = run_tasks(client, &empty_task, Clock::start()).await?;
     federation.kill_worker(0);

@@ -92,7 +92,7 @@ pub fn jobs_of(
             },
             names: Some(Box::new(TaskNames {
                 id: number.to_string(),
-                after: graph.needed[number as usize]
+                after: graph.predecessors[number as usize]
                     .iter()
                     .map(u32::to_string)
                     .collect(),

@@ -177,7 +177,7 @@ impl ManyWorkers {
     }
 
     /// Returns the CPU seconds used so far.
-    pub fn processor_seconds(&self) -> ByRole {
+    pub fn cpu_seconds(&self) -> ByRole {
         self.process_ids()
             .map(|pids| pids.into_iter().map(seconds_of).sum())
     }

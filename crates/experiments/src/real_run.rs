@@ -101,7 +101,8 @@ pub async fn at_site(
         proxy.address()
     });
     let site =
-        ChildProcesses::start_below(address, &keys, &plan("far", 1, SITE_WORKERS), false).await?;
+        ChildProcesses::start_for_master(address, &keys, &plan("far", 1, SITE_WORKERS), false)
+            .await?;
     client.put_files(inputs).await?;
     wait_for_slots(client, SITE_WORKERS * SITE_WORKER_CORES).await?;
     let summary = run_layers(client, category, layers).await;

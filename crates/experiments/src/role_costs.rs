@@ -57,7 +57,7 @@ pub struct CostMeter {
     workers: u32,
     /// Each role's resident memory before the measured tasks or workers were added.
     baseline_bytes: ByRole,
-    submits: u64,
+    submit_count: u64,
 }
 
 /// The clock and each role's CPU seconds at the start of a phase.
@@ -74,7 +74,7 @@ impl CostMeter {
             connect_s: 0.0,
             workers,
             baseline_bytes: [0.0; 3],
-            submits: 0,
+            submit_count: 0,
         };
         meter.measure_batches().await?;
         // Start fresh processes. The old ones could reuse freed memory, which would hide the memory
@@ -145,7 +145,7 @@ impl CostMeter {
                 .await?,
         );
         // Each task's `start..end`, in milliseconds since 1970.
-        let mut runs = Vec::new();
+        let mut task_intervals = Vec::new();
         let mut peak_bytes = [0.0_f64; 3];
         let watch_memory = async {
             loop {
@@ -160,7 +160,7 @@ impl CostMeter {
         };
         for outcome in outcomes {
             if let OutcomeKind::Ran { ran, .. } = outcome.kind {
-                runs.push(
+                task_intervals.push(
                     ran.measured
                         .ended_ms
                         .saturating_sub(ran.measured.wall.0 / 1_000)
@@ -168,14 +168,20 @@ impl CostMeter {
                 );
             }
         }
-        self.end_phase(&phase, runs.len() as f64, |role, us| role.task_us = us);
-        for (role, seconds) in self.federation.processor_seconds().into_iter().enumerate() {
+        self.end_phase(&phase, task_intervals.len() as f64, |role, us| {
+            role.task_us = us
+        });
+        for (role, seconds) in self.federation.cpu_seconds().into_iter().enumerate() {
             self.roles[role].seconds = seconds - phase.1[role];
             self.roles[role].busy_worker_bytes =
                 (peak_bytes[role] - self.baseline_bytes[role]) / workers as f64;
         }
-        let last_start = runs.iter().map(|run| run.start).max().unwrap_or(0);
-        let busy_ms: u64 = runs
+        let last_start = task_intervals
+            .iter()
+            .map(|run| run.start)
+            .max()
+            .unwrap_or(0);
+        let busy_ms: u64 = task_intervals
             .iter()
             .map(|run| run.end.min(last_start) - run.start)
             .sum();
@@ -247,11 +253,11 @@ impl CostMeter {
         &mut self,
         bodies: Vec<TaskBody>,
     ) -> Result<Vec<muster_proto::task_set::TaskRange>, CommandError> {
-        self.submits += 1;
+        self.submit_count += 1;
         Ok(self
             .federation
             .client
-            .submit(&template(format!("phase{}", self.submits)), bodies)
+            .submit(&template(format!("phase{}", self.submit_count)), bodies)
             .await?)
     }
 
@@ -293,7 +299,7 @@ impl CostMeter {
     }
 
     fn begin_phase(&self) -> Phase {
-        Phase(Clock::start(), self.federation.processor_seconds())
+        Phase(Clock::start(), self.federation.cpu_seconds())
     }
 
     /// Ends a phase and calls `record` with each role's CPU microseconds per item.
@@ -302,7 +308,7 @@ impl CostMeter {
         for ((role, now), before) in self
             .roles
             .iter_mut()
-            .zip(self.federation.processor_seconds())
+            .zip(self.federation.cpu_seconds())
             .zip(phase.1)
         {
             record(
@@ -337,7 +343,7 @@ pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError>
     let Phase(clock, before) = meter.begin_phase();
     let lengths = (0..SATURATING_TASKS).map(|n| Span::millis(250 + n % 100));
     meter.run(lengths.map(sleep_task).collect()).await?;
-    let used_us = 1e6 * (meter.federation.processor_seconds()[0] - before[0]);
+    let used_us = 1e6 * (meter.federation.cpu_seconds()[0] - before[0]);
     let speed = (used_us / clock.now().0 as f64).max(0.01);
     let message_us = (used_us / SATURATING_TASKS as f64 - meter.roles[0].batch_task_us) / 2.0;
     let costs = Costs {

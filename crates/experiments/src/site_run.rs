@@ -14,7 +14,7 @@ use std::time::Duration;
 use muster_proto::logs::event::Event;
 use muster_proto::logs::task_record::TaskState;
 use muster_sim::scenario::{PoolSpec, Scenario, WorkSpec};
-use muster_sim::validation::mean_ends_s;
+use muster_sim::validation::mean_completion_times_s;
 use muster_sim_report::validation::RunSummary;
 use muster_transport::clock::Clock;
 use tokio::time::sleep;
@@ -282,7 +282,7 @@ fn summarise(events: &[Event]) -> RunSummary {
     }
     summary.failed = summary.tasks - summary.results;
     summary.losses = summary.attempts.saturating_sub(summary.tasks);
-    summary.mean_ends_s = mean_ends_s(ends.into_iter());
+    summary.mean_ends_s = mean_completion_times_s(ends.into_iter());
     summary
 }
 

@@ -43,7 +43,7 @@ mod tests {
     fn task_output_size_matches_model() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut workload = Workload::new(WorkloadKind::Files, Some(1), 0);
-        workload.lengths[0] = Span::millis(1);
+        workload.sleep_times[0] = Span::millis(1);
         let staged = stage(&workload, dir.path()).expect("the inputs are written");
         // The second staged file is the task's own input.
         fs::copy(&staged.files[1].1, dir.path().join("own")).expect("copied");
@@ -55,6 +55,9 @@ mod tests {
         assert!(status.expect("the task's command starts").success());
         let input_bytes = workload.files.expect("files").own_bytes;
         let output = fs::metadata(dir.path().join(OUTPUT)).expect("an output");
-        assert_eq!(output.len(), output_bytes(input_bytes, workload.lengths[0]));
+        assert_eq!(
+            output.len(),
+            output_bytes(input_bytes, workload.sleep_times[0])
+        );
     }
 }

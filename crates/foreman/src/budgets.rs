@@ -46,7 +46,7 @@ impl Foreman {
             }
             return;
         }
-        let (mut spent, mut times_until_spent) = (Vec::new(), Vec::new());
+        let (mut exhausted, mut times_until_spent) = (Vec::new(), Vec::new());
         for budget in &self.policy.rules.budgets {
             let Some(Spending {
                 used,
@@ -56,7 +56,7 @@ impl Foreman {
                 continue;
             };
             if used >= budget.core_time {
-                spent.push(budget.clone());
+                exhausted.push(budget.clone());
             } else {
                 // The remaining core time divided by the cores in use, or `None` if nothing runs.
                 times_until_spent.extend(
@@ -75,8 +75,8 @@ impl Foreman {
             next_check_allowed: now + CHECK_INTERVAL_MIN,
             due: wait.map(|wait| now + wait),
         };
-        if spent != self.policy.spent {
-            self.policy.spent = spent;
+        if exhausted != self.policy.spent {
+            self.policy.spent = exhausted;
             self.links.parents.request_update();
             self.links.parents.withdraw_refusals();
             self.apply_reserve_rule();

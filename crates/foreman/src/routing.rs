@@ -23,7 +23,7 @@ use crate::{Effect, Foreman, ForemanInput, LocalRequest, SiteRules};
 impl Foreman {
     /// Dispatches any input other than a tick.
     pub(crate) fn route(&mut self, now: Time, input: Input<ForemanInput>, out: &mut Vec<Effect>) {
-        if may_concern_pools(&input) && self.pools.has_asked(OWN_POOLS) {
+        if may_concern_pools(&input) && self.pools.has_requested_demand(OWN_POOLS) {
             out.push(Output::Local(LocalRequest::WakePools));
         }
         match input {
@@ -283,7 +283,7 @@ impl Foreman {
         let idle_children = if demand.tasks.is_empty() {
             Vec::new()
         } else {
-            self.pools.take_idle()
+            self.pools.take_idle_foremen()
         };
         demand::set_demand(
             &self.pools,

@@ -84,7 +84,9 @@ impl Foreman {
     fn update_children(&mut self, now: Time) {
         self.advance_time(now);
         let Self { leases, links, .. } = self;
-        leases.sched.set_has_own_pool(self.pools.total_room() > 0);
+        leases
+            .sched
+            .set_has_own_pool(self.pools.total_spare_capacity() > 0);
         self.offers.end_quarantines(now, &mut leases.sched);
         losses::return_stranded(
             leases,

@@ -44,7 +44,7 @@ pub(crate) fn map_rows<T: Sync, R: Send>(rows: &[T], work: impl Fn(&T) -> R + Sy
 }
 
 /// Like [`map`], but passes the items to `work` by value.
-pub(crate) fn consume<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
+pub(crate) fn map_owned<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     let cells = Vec::from_iter(items.into_iter().map(|item| Mutex::new(Some(item))));
     map(&cells, |cell| cell.lock().ok()?.take().map(&work))
         .into_iter()

@@ -151,20 +151,20 @@ fn run(
     runtime.block_on(async {
         let client =
             Client::connect_within(options.client.clone(), options.connect_timeout).await?;
-        let mut position = SubmitProgress::default();
+        let mut progress = SubmitProgress::default();
         let numbering = client.numbering().await?;
         // The master serves only this application, so any tasks that it already has date from
         // before the application's restart. Resume the tasks whose outcomes are undelivered.
         if options.master_use == MasterUse::Exclusive {
             let all_tasks = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
             let pending = client.pending(&all_tasks).await?.unwrap_or_default();
-            let mut log_entries = submission_log::without_entries(&pending);
+            let mut log_entries = submission_log::empty_entries(&pending);
             if let Some(path) = &options.submission_log {
-                (position.log, log_entries) = SubmissionLog::open(path, &pending)?;
+                (progress.log, log_entries) = SubmissionLog::open(path, &pending)?;
             }
-            position.next_task = numbering.next_task();
+            progress.next_task = numbering.next_task();
             let keyed_entries = log_entries.iter().filter(|(_, entry)| entry.has_key);
-            position
+            progress
                 .keys
                 .add_earlier(keyed_entries.map(|(task, _)| *task));
             state.resume(numbering.last_used, log_entries);
@@ -172,6 +172,6 @@ fn run(
         let session = QueueSession::new(client, state, options);
         // This cannot fail, because `QueueConnection::start` is waiting on the receiver.
         connected_sender.send(Ok(())).ok();
-        session.run(position).await
+        session.run(progress).await
     })
 }

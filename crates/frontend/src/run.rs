@@ -78,7 +78,7 @@ pub struct RunPolicy {
     /// The `--output-dir` of `muster wait`, which overrides the directories given at submission.
     pub output_dir: Option<PathBuf>,
     /// Whether to collect the results of other users' tasks too.
-    pub takes_from_everyone: bool,
+    pub collects_all_users: bool,
     /// Whether to fetch the command lines of successful tasks from the master, not just those of
     /// failed tasks.
     pub lists_successes: bool,
@@ -92,7 +92,7 @@ impl Default for RunPolicy {
             is_windowed: false,
             is_recorded: true,
             output_dir: None,
-            takes_from_everyone: false,
+            collects_all_users: false,
             lists_successes: false,
         }
     }
@@ -218,23 +218,23 @@ impl<'a> Run<'a> {
                     .map(|adopted_task| (adopted_task.task, adopted_task.task)),
             );
         }
-        self.delivery.hold_records(&adopted.tasks).await;
+        self.delivery.lock_records(&adopted.tasks).await;
         let submitter =
             self.submitter
                 .insert(Submitter::begin(client, plan, policy, &adopted.tasks)?);
-        let (sender, parts) = mpsc::channel(SUBMITTED_PARTS_MAX);
+        let (sender, batches) = mpsc::channel(SUBMITTED_PARTS_MAX);
         self.sending.future = Some(Box::pin(submitter.send(
             client,
             self.stop.subscribe(),
             sender,
             window_end,
         )));
-        self.accepted_batches = Some(parts);
+        self.accepted_batches = Some(batches);
         if !recovered.is_empty() {
             self.delivery
                 .deliver(&recovered, Some(submitter), observer)
                 .await?;
-            adopted.remove_kept_files();
+            adopted.remove_saved_copies();
         }
         Ok(())
     }
@@ -278,7 +278,7 @@ impl<'a> Run<'a> {
         observer: &mut dyn RunObserver,
     ) -> Result<(), CommandError> {
         match arrival {
-            Arrival::Submitted(part) => self.add_batch(part, observer)?,
+            Arrival::Submitted(batch) => self.add_batch(batch, observer)?,
             Arrival::Ended(ended) => self.deliver(ended, observer).await?,
         }
         self.window
@@ -305,12 +305,12 @@ impl<'a> Run<'a> {
         &mut self,
         observer: &mut dyn RunObserver,
     ) -> Result<(), CommandError> {
-        while let Some(parts) = &mut self.accepted_batches {
-            let part = tokio::select! {
+        while let Some(batches) = &mut self.accepted_batches {
+            let batch = tokio::select! {
                 never = self.sending.drive() => match never {},
-                part = parts.recv() => part,
+                batch = batches.recv() => batch,
             };
-            self.add_batch(part, observer)?;
+            self.add_batch(batch, observer)?;
         }
         Ok(())
     }
@@ -383,7 +383,7 @@ impl<'a> Run<'a> {
 
     fn add_batch(
         &mut self,
-        part: Option<SubmittedPart>,
+        batch: Option<SubmittedPart>,
         observer: &mut dyn RunObserver,
     ) -> Result<(), CommandError> {
         let Some(submitter) = &mut self.submitter else {
@@ -392,17 +392,17 @@ impl<'a> Run<'a> {
         for warning in submitter.ensemble.take_warnings() {
             observer.observe(RunEvent::Warning(warning))?;
         }
-        let Some(part) = part else {
+        let Some(batch) = batch else {
             self.accepted_batches = None;
             submitter.complete(self.client, self.sending.error.as_ref())?;
             return self.sending.error.take().map_or(Ok(()), Err);
         };
-        if !part.unreadable.is_empty() {
-            self.ended_count += part.unreadable.len() as u64;
-            observer.observe(RunEvent::Unreadable(&submitter.ensemble, &part.unreadable))?;
+        if !batch.unreadable.is_empty() {
+            self.ended_count += batch.unreadable.len() as u64;
+            observer.observe(RunEvent::Unreadable(&submitter.ensemble, &batch.unreadable))?;
         }
-        self.watch.add(part.ranges.iter().copied());
-        submitter.add(self.client, part)
+        self.watch.add(batch.ranges.iter().copied());
+        submitter.add(self.client, batch)
     }
 
     async fn deliver(
@@ -423,7 +423,7 @@ impl<'a> Run<'a> {
         }
         let count = outcomes.len();
         self.ended_count += count as u64;
-        if self.submitter.is_none() && !self.delivery.policy.takes_from_everyone {
+        if self.submitter.is_none() && !self.delivery.policy.collects_all_users {
             let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
             self.left.extend(
                 self.client

@@ -99,7 +99,7 @@ impl Files {
         for site in self.intermediate_outputs.full_sites() {
             has_freed |= self
                 .full_sites
-                .relieve(state, sites, site, self.disk.space(), out);
+                .free_space_at(state, sites, site, self.disk.space(), out);
         }
         has_freed
     }

@@ -22,7 +22,7 @@ pub struct CatalogFollower {
     client: CatalogClient,
     credentials: Arc<Credentials>,
     view: RefCell<CatalogView>,
-    lists: Poll,
+    lists_poll: Poll,
     replicas: Poll,
 }
 
@@ -33,20 +33,20 @@ impl CatalogFollower {
             client: CatalogClient::new(addresses, Arc::clone(&credentials)),
             credentials,
             view: RefCell::default(),
-            lists: Poll::new(),
+            lists_poll: Poll::new(),
             replicas: Poll::new(),
         }
     }
 
     /// Polls the catalog whenever a reader requests fresh data.
     pub(crate) async fn run(&self) -> Infallible {
-        let lists = self.lists.serve(async || {
+        let lists = self.lists_poll.serve(async || {
             let error_message = self
                 .fetch_lists()
                 .await
                 .err()
                 .map(|error| error.to_string());
-            self.view.borrow_mut().trouble = error_message;
+            self.view.borrow_mut().last_error = error_message;
         });
         tokio::select! {
             never = lists => never,
@@ -59,12 +59,12 @@ impl CatalogFollower {
         self.view.borrow()
     }
 
-    /// Refreshes the cached lists, waiting at most `READER_TIMEOUT`. A slower reply appears in the
+    /// Refreshes the cached lists, waiting at most `REFRESH_WAIT_MAX`. A slower reply appears in the
     /// next refresh.
     pub(crate) async fn refresh(&self) {
         tokio::join!(
-            self.lists.refresh(LISTS_AGE_MAX, READER_TIMEOUT),
-            self.replicas.refresh(REPLICAS_AGE_MAX, READER_TIMEOUT),
+            self.lists_poll.refresh(LISTS_AGE_MAX, REFRESH_WAIT_MAX),
+            self.replicas.refresh(REPLICAS_AGE_MAX, REFRESH_WAIT_MAX),
         );
     }
 
@@ -146,6 +146,6 @@ const LISTS_AGE_MAX: Duration = Duration::from_secs(2);
 /// Replicas are polled less often, because each request opens a new connection.
 const REPLICAS_AGE_MAX: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-const READER_TIMEOUT: Duration = Duration::from_millis(700);
+const REFRESH_WAIT_MAX: Duration = Duration::from_millis(700);
 /// The maximum number of departed sites to remember.
 const GONE_SITES_MAX: usize = 1_000;

@@ -54,7 +54,7 @@ impl ProjectFollower {
         let overviews = self.overview.serve(async || {
             if let Err(error) = self.fetch_overview().await {
                 self.client.take();
-                self.project.borrow_mut().trouble = Some(error.to_string());
+                self.project.borrow_mut().last_error = Some(error.to_string());
             }
         });
         let statuses = self.status.serve(async || {
@@ -85,16 +85,16 @@ impl ProjectFollower {
     /// Refreshes the overview, or records that the master does not answer. The full status is
     /// refreshed less often, in the background.
     pub(crate) async fn refresh(&self) {
-        let is_unresponsive = self.project().trouble.is_some();
+        let is_unresponsive = self.project().last_error.is_some();
         let wait_max = if is_unresponsive {
             UNRESPONSIVE_TIMEOUT
         } else {
             ANSWER_TIMEOUT
         };
         if !self.overview.refresh(OVERVIEW_AGE_MAX, wait_max).await {
-            let trouble = &mut self.project.borrow_mut().trouble;
+            let trouble = &mut self.project.borrow_mut().last_error;
             trouble.get_or_insert_with(|| "no answer within 2 s".to_owned());
-        } else if self.project().trouble.is_none() {
+        } else if self.project().last_error.is_none() {
             let interval = self.project().status_interval();
             // Wait briefly for the status if there is no recent one, as at startup or after a time
             // without viewers.
@@ -115,7 +115,7 @@ impl ProjectFollower {
     pub(crate) async fn refresh_status(&self) {
         self.refresh().await;
         let age_max = self.project().status_interval().min(STATUS_AGE_MAX);
-        if self.project().trouble.is_none() {
+        if self.project().last_error.is_none() {
             self.status.refresh(age_max, ANSWER_TIMEOUT).await;
         }
     }
@@ -132,11 +132,13 @@ impl ProjectFollower {
     }
 
     /// Sends any other request to the master. Returns `None` on an error or timeout.
-    pub(crate) async fn ask<T>(
+    pub(crate) async fn request_details<T>(
         &self,
         request: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
     ) -> Option<T> {
-        let client = self.client().filter(|_| self.project().trouble.is_none())?;
+        let client = self
+            .client()
+            .filter(|_| self.project().last_error.is_none())?;
         timeout(DETAILS_TIMEOUT, request(&client)).await.ok()?.ok()
     }
 

@@ -9,7 +9,7 @@ use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{ExplainSubject, OutputSource};
-use muster_report::live::pages::{LiveOutput, TaskChoice, TaskKind};
+use muster_report::live::pages::{LiveOutput, PhaseFilter, TaskListFilter};
 use tokio::time::timeout;
 
 /// One page of search results.
@@ -30,23 +30,23 @@ pub(crate) struct TaskDetails {
     pub history: Vec<String>,
 }
 
-/// Finds the tasks in `within` that match `choice`. Stops when a page is full or after `LIST_REQUESTS_MAX`
+/// Finds the tasks in `within` that match `filter`. Stops when a page is full or after `LIST_REQUESTS_MAX`
 /// requests.
 pub(crate) async fn find_tasks(
     client: &Client,
-    choice: &TaskChoice,
+    filter: &TaskListFilter,
     within: &TaskSet,
 ) -> Result<FoundTasks, ClientError> {
     let includes_unfinished = !matches!(
-        choice.kind,
-        TaskKind::In(Phase::Done | Phase::Failed | Phase::Cancelled)
+        filter.kind,
+        PhaseFilter::In(Phase::Done | Phase::Failed | Phase::Cancelled)
     );
     let locations = if includes_unfinished {
-        TaskPlaces::ask(client).await?
+        TaskPlaces::query(client).await?
     } else {
         TaskPlaces::default()
     };
-    let pattern = match choice.like {
+    let wanted_failure = match filter.like {
         Some(task) => Some(
             fetch_record(client, task)
                 .await?
@@ -63,7 +63,7 @@ pub(crate) async fn find_tasks(
         .ranges()
         .next_back()
         .map_or(TaskId(0), |(_, last)| last);
-    let mut from = TaskId(choice.from);
+    let mut from = TaskId(filter.from);
     for _ in 0..LIST_REQUESTS_MAX {
         let Some((first, _)) = (from <= last)
             .then(|| within.present_in((from, last)).next())
@@ -71,7 +71,7 @@ pub(crate) async fn find_tasks(
         else {
             return Ok(found);
         };
-        let Some(records) = list(client, choice, (first, last)).await? else {
+        let Some(records) = list(client, filter, (first, last)).await? else {
             found
                 .notes
                 .push("The master runs an earlier release that cannot list tasks.".to_owned());
@@ -81,11 +81,11 @@ pub(crate) async fn find_tasks(
             return Ok(found);
         };
         for mut record in records {
-            locations.complete(&mut record);
-            let matches_pattern = pattern
+            locations.fill_in(&mut record);
+            let matches_pattern = wanted_failure
                 .as_ref()
-                .is_none_or(|pattern| *pattern == record.failure_pattern());
-            if matches_pattern && within.contains(record.task) && choice.includes(&record) {
+                .is_none_or(|wanted_failure| *wanted_failure == record.failure_pattern());
+            if matches_pattern && within.contains(record.task) && filter.includes(&record) {
                 if found.records.len() == TASKS_MAX {
                     found.next = Some(record.task.0);
                     return Ok(found);
@@ -101,13 +101,13 @@ pub(crate) async fn find_tasks(
 
 async fn list(
     client: &Client,
-    choice: &TaskChoice,
+    filter: &TaskListFilter,
     range: TaskRange,
 ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
-    match (choice.queue, choice.kind) {
+    match (filter.queue, filter.kind) {
         (Some(other), _) => client.list_queue(range, other).await,
-        (None, TaskKind::In(phase)) => client.list_phase(range, phase).await,
-        (None, TaskKind::All | TaskKind::Open) => client.list_tasks(range.0, range.1).await,
+        (None, PhaseFilter::In(phase)) => client.list_phase(range, phase).await,
+        (None, PhaseFilter::All | PhaseFilter::Open) => client.list_tasks(range.0, range.1).await,
     }
 }
 
@@ -136,8 +136,8 @@ pub(crate) async fn describe_task(
             tail(client, task, OutputSource::Stderr),
         );
         let (locations, stdout, stderr) =
-            tokio::try_join!(TaskPlaces::ask(client), tails.0, tails.1)?;
-        locations.complete(record);
+            tokio::try_join!(TaskPlaces::query(client), tails.0, tails.1)?;
+        locations.fill_in(record);
         details.output = LiveOutput { stdout, stderr };
     }
     Ok(details)

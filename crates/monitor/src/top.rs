@@ -106,18 +106,21 @@ async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
     view.borrow_mut().project.clone_from(&follower.project());
     match page {
         Page::Workers | Page::Worker => {
-            if let Some(workers) = follower.ask(async |client| client.workers().await).await {
+            if let Some(workers) = follower
+                .request_details(async |client| client.workers().await)
+                .await
+            {
                 view.borrow_mut().workers = workers;
             }
         }
         Page::Failed => {
-            if let Some(failed) = follower.ask(failed_tasks).await {
+            if let Some(failed) = follower.request_details(failed_tasks).await {
                 view.borrow_mut().failed = failed;
             }
         }
         Page::Task(task) => {
             if let Some(details) = follower
-                .ask(async |client| describe_task(client, task).await)
+                .request_details(async |client| describe_task(client, task).await)
                 .await
             {
                 view.borrow_mut().task = details;

@@ -24,7 +24,7 @@ pub fn select(matches: &ArgMatches) {
 fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
     let (command, command_args) = matches.subcommand()?;
     let (subcommand, args) = command_args.subcommand().unwrap_or(("", command_args));
-    let value = |id| {
+    let option_value = |id| {
         args.try_get_raw(id)
             .ok()??
             .next()?
@@ -32,7 +32,7 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
             .filter(|text| !text.is_empty())
     };
     // The given or default key directory may already belong to a site.
-    let given_keys = value("keys").map(PathBuf::from);
+    let given_keys = option_value("keys").map(PathBuf::from);
     if let Some(site) = given_keys
         .clone()
         .or_else(|| dirs::keys().ok())
@@ -40,7 +40,7 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
     {
         return Some(site);
     }
-    if given_keys.is_some() || value("identity").is_some() {
+    if given_keys.is_some() || option_value("identity").is_some() {
         return None;
     }
     // Finds the site whose keys may run a standby master for `project`.
@@ -60,20 +60,26 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
             site_keys::for_project(None)
         }
         ("key" | "join" | "site" | "service" | "sim" | "bench" | "__site", _) => None,
-        ("up" | "down", _) => match value("name") {
+        ("up" | "down", _) => match option_value("name") {
             Some(name) => SiteKeys::find(name).or_else(|| site_hosting_standby(name)),
             None => site_keys::for_project(None),
         },
-        ("master", "") if args.get_flag("standby") => site_keys::for_project(value("project")),
-        ("master", "") => site_hosting_standby(value("project")?),
-        ("foreman", _) | ("catalog", "start") => SiteKeys::find(value("site")?),
-        ("worker" | "pool" | "drain" | "undrain", _)
-            if value("site").and_then(SiteKeys::find).is_some() =>
-        {
-            SiteKeys::find(value("site")?)
+        ("master", "") if args.get_flag("standby") => {
+            site_keys::for_project(option_value("project"))
         }
-        _ => site_keys::for_project(value("project").or(value("on")).or(value("master")))
-            .filter(|_| !runs_locally(command) || value("on").is_some()),
+        ("master", "") => site_hosting_standby(option_value("project")?),
+        ("foreman", _) | ("catalog", "start") => SiteKeys::find(option_value("site")?),
+        ("worker" | "pool" | "drain" | "undrain", _)
+            if option_value("site").and_then(SiteKeys::find).is_some() =>
+        {
+            SiteKeys::find(option_value("site")?)
+        }
+        _ => site_keys::for_project(
+            option_value("project")
+                .or(option_value("on"))
+                .or(option_value("master")),
+        )
+        .filter(|_| !runs_locally(command) || option_value("on").is_some()),
     }
 }
 

@@ -62,7 +62,7 @@ const PROGRAMS: [EmulatedProgram; 15] = [
 
 /// Returns the names of all emulated programs.
 pub fn names() -> Vec<&'static str> {
-    PROGRAMS.map(|old| old.name).into()
+    PROGRAMS.map(|program| program.name).into()
 }
 
 /// Translates `argv` into Muster's syntax if it invokes an emulated program.

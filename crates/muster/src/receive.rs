@@ -51,7 +51,7 @@ pub struct Waiter<'a> {
 struct FailureRecorder<'a> {
     printer: &'a mut RunPrinter,
     /// The master, if the selector is `all`. Nothing is saved for other selectors.
-    all_of: Option<MasterId>,
+    master_if_all: Option<MasterId>,
 }
 
 impl RunObserver for FailureRecorder<'_> {
@@ -59,7 +59,7 @@ impl RunObserver for FailureRecorder<'_> {
         let previous_exit = self.printer.exit_code();
         self.printer.observe(event)?;
         let exit = self.printer.exit_code();
-        if let Some(master) = self.all_of.filter(|_| exit != previous_exit) {
+        if let Some(master) = self.master_if_all.filter(|_| exit != previous_exit) {
             LastWait {
                 exit,
                 is_complete: false,
@@ -87,7 +87,7 @@ impl<'a> Waiter<'a> {
         let streams_dir = scratch.iter().map(Scratch::path).collect();
         let policy = RunPolicy {
             output_dir: args.output_dir.clone(),
-            takes_from_everyone: people == Some(People::Everyone),
+            collects_all_users: people == Some(People::Everyone),
             lists_successes: args.json,
             ..RunPolicy::default()
         };
@@ -159,14 +159,15 @@ impl<'a> Waiter<'a> {
             .map_or(Duration::MAX, |span| Duration::from_micros(span.0));
         let complete = async {
             let selection = selection.await?;
-            let name = |task| selection.watched.contains(task).then(|| task.to_string());
+            let label_if_watched =
+                |task| selection.watched.contains(task).then(|| task.to_string());
             let exit = tokio::select! {
                 exit = complete(&selection, &mut self) => exit,
-                never = watch_blocked(client, &|| true, &name, print_note) => match never {},
+                never = watch_blocked(client, &|| true, &label_if_watched, print_note) => match never {},
             }?;
             let is_selected =
                 |task| selection.awaited.contains(task) || self.run.has_received(task);
-            if selection.all_of.is_some() {
+            if selection.master_name_if_all.is_some() {
                 // Also warn about possibly corrupt results that an earlier command fetched, but do
                 // not let them affect the exit status.
                 report_overlaps(client, exit, |task| !is_selected(task), print_note).await;
@@ -210,7 +211,10 @@ impl<'a> Waiter<'a> {
         self.printer.watched = selection.watched.clone();
         let mut observer = FailureRecorder {
             printer: &mut self.printer,
-            all_of: selection.all_of.is_some().then_some(selection.master),
+            master_if_all: selection
+                .master_name_if_all
+                .is_some()
+                .then_some(selection.master),
         };
         let (run, mut last_known) = (&mut self.run, selection.last_known);
         let mut new_tasks_tick =
@@ -240,7 +244,7 @@ async fn complete(
     waiter: &mut Waiter<'_>,
 ) -> Result<ExitCode, CommandError> {
     let last_wait = selection
-        .all_of
+        .master_name_if_all
         .as_deref()
         .map(|name| (name, LastWait::read(selection.master, name)));
     waiter.take_results(selection).await?;

@@ -17,7 +17,7 @@ pub fn probe_site(
 ) -> Result<Result<String, String>, CommandError> {
     let to_file_error = |source| FileError::new("muster submit", source);
     let mut submit = Command::new(env::current_exe().map_err(to_file_error)?);
-    submit.arg("submit").args(master.location().words()?);
+    submit.arg("submit").args(master.location().to_arguments()?);
     submit.args([
         "--algorithm",
         "hosts",

@@ -91,7 +91,7 @@ impl TaskFilter {
     }
 
     /// Returns whether `text` is a syntactically valid filter.
-    pub fn selects(text: &str) -> bool {
+    pub fn is_valid_filter(text: &str) -> bool {
         Property::parse(text).is_some() || TaskSelector::parse(text).is_ok()
     }
 
@@ -194,8 +194,7 @@ impl TaskFilter {
                     client.list_tasks(first, *last).await?
                 };
                 let mut page = page.ok_or(NotListed("tasks"))?;
-                page.iter_mut()
-                    .for_each(|record| locations.complete(record));
+                page.iter_mut().for_each(|record| locations.fill_in(record));
                 next = page.last().map(|record| TaskId(record.task.0 + 1));
                 let is_wanted = |record: &&TaskRecord| self.holds(record);
                 page.iter().filter(is_wanted).try_for_each(&mut visit)?;
@@ -226,7 +225,7 @@ impl TaskFilter {
 
 /// Asks the workers for their tasks, and warns if some have not answered.
 async fn fetch_task_locations(client: &Client) -> Result<TaskPlaces, CommandError> {
-    let locations = TaskPlaces::ask(client).await?;
+    let locations = TaskPlaces::query(client).await?;
     for note in locations.notes() {
         eprintln!(
             " warning: the phases of some tasks are unknown: {}",

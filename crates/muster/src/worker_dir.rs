@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use muster_deploy::task_protection::jobs_below;
+use muster_deploy::task_protection::batch_job_state_dir;
 use muster_frontend::local::scratch::{Cleanup, Scratch};
 use muster_frontend::records::dirs;
 use muster_node::{daemon, host};
@@ -27,7 +27,7 @@ impl JobDir {
     /// Creates the directory below `MUSTER_SCRATCH`, or else on the node's disk, or else in the
     /// state directory.
     pub fn create() -> Result<JobDir, CommandError> {
-        if let Some(base) = dirs::named_scratch() {
+        if let Some(base) = dirs::scratch_from_env() {
             match JobDir::below(&base) {
                 Ok(dir) => return Ok(dir),
                 Err(error) => tracing::warn!(
@@ -53,7 +53,7 @@ impl JobDir {
 
     /// Creates the directory below `base`, which other users and hosts may share.
     pub fn below(base: &Path) -> Result<JobDir, FileError> {
-        let parent = jobs_below(base);
+        let parent = batch_job_state_dir(base);
         let create =
             || claim_private(&parent).and_then(|()| Scratch::create(&parent, Cleanup::Remove));
         // Retry once, because an exiting worker may remove the parent between the two steps.

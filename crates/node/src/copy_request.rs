@@ -48,7 +48,7 @@ impl Diagnostic for CopyRequestError {
 
 /// A connection whose request was accepted.
 #[derive(Debug)]
-pub struct Accepted {
+pub struct AcceptedRequest {
     pub reply: Reply,
     pub link: Link,
     pub(crate) sending: SendStream,
@@ -59,11 +59,11 @@ pub struct Accepted {
 ///
 /// # Errors
 /// See [`CopyRequestError`].
-pub async fn ask(
+pub async fn send_request(
     address: SocketAddr,
     credentials: &Credentials,
     request: &CopyRequest,
-) -> Result<Accepted, CopyRequestError> {
+) -> Result<AcceptedRequest, CopyRequestError> {
     let dial_result = Backoff::default()
         .dial(address, credentials, LinkKind::Copies, &[Role::Master])
         .await;
@@ -91,7 +91,7 @@ pub async fn ask(
     if let Reply::Refused(refusal) = reply {
         return Err(CopyRequestError::Refused(refusal));
     }
-    Ok(Accepted {
+    Ok(AcceptedRequest {
         reply,
         link,
         sending: send_stream,

@@ -360,7 +360,7 @@ impl SiteStorage {
         };
         let existing = backend.find(relative_path, abort).map_err(to_failure)?;
         if let Some(existing) = &existing {
-            let is_needed = match self.find_mark(path, existing) {
+            let should_overwrite = match self.find_mark(path, existing) {
                 Some(old_mark)
                     if (&old_mark.project, &old_mark.person) == (&mark.project, &mark.person) =>
                 {
@@ -376,7 +376,7 @@ impl SiteStorage {
                 }
                 None => return Err(WriteFailure::ForeignFile),
             };
-            if !is_needed {
+            if !should_overwrite {
                 return Ok(());
             }
         }

@@ -144,10 +144,10 @@ impl TaskRunner {
         }
         // `start.after` names a run that this run should follow in the same slot. If there is no
         // such run or it has finished, any idle slot will do.
-        let ahead = start
+        let preceding = start
             .after
-            .and_then(|ahead| self.slot_by_run.get(&ahead).copied());
-        let slot = ahead
+            .and_then(|preceding| self.slot_by_run.get(&preceding).copied());
+        let slot = preceding
             .or_else(|| self.take_idle_slot(start))
             .unwrap_or_else(|| self.add_slot());
         let handle = &mut self.slots[slot];

@@ -22,7 +22,7 @@ impl Pool {
     /// jobs.
     pub fn ceiling_note(&self, now: WallMs) -> Option<String> {
         let is_reached =
-            |ceiling: &&Ceiling| ceiling.hold.is_on(now) && self.jobs.len() >= ceiling.jobs;
+            |ceiling: &&Ceiling| ceiling.hold.is_blocking(now) && self.jobs.len() >= ceiling.jobs;
         let Ceiling { jobs, hold } = self.ceiling.as_ref().filter(is_reached)?;
         Some(format!(
             "it has {jobs} job(s), and tries another when one ends; the last was refused: {}",
@@ -34,7 +34,8 @@ impl Pool {
     pub(crate) fn jobs_max(&self, now: WallMs, definition: &Definition) -> usize {
         let ceiling = self.ceiling.as_ref();
         // Once the back-off has ended, allow one job beyond the ceiling to test the limit.
-        let allowed = ceiling.map(|ceiling| ceiling.jobs + usize::from(!ceiling.hold.is_on(now)));
+        let allowed =
+            ceiling.map(|ceiling| ceiling.jobs + usize::from(!ceiling.hold.is_blocking(now)));
         definition.max_jobs().min(allowed.unwrap_or(usize::MAX))
     }
 
@@ -42,7 +43,7 @@ impl Pool {
     /// starting.
     ///
     /// A full pool reports 1, because it can replace a worker that does not fit the waiting tasks.
-    pub fn room(&self, now: WallMs, definition: &Definition) -> u32 {
+    pub fn startable_workers(&self, now: WallMs, definition: &Definition) -> u32 {
         let jobs = u32::try_from(self.jobs_max(now, definition)).unwrap_or(u32::MAX);
         let max_workers = if self.ceiling.is_some() {
             jobs.saturating_mul(definition.workers_per_job())
@@ -95,8 +96,8 @@ impl Pool {
         ceiling.jobs = jobs;
         // Extend the back-off only once, because jobs that were submitted together are all rejected
         // together.
-        if !ceiling.hold.is_on(now) {
-            ceiling.hold.postpone(now, reason);
+        if !ceiling.hold.is_blocking(now) {
+            ceiling.hold.record_temporary_refusal(now, reason);
         }
         true
     }
@@ -104,7 +105,7 @@ impl Pool {
     /// Lets the pool try an additional job. Called when a job starts or ends.
     pub(crate) fn retry_ceiling(&mut self) {
         if let Some(ceiling) = &mut self.ceiling {
-            ceiling.hold.succeed();
+            ceiling.hold.reset();
         }
     }
 

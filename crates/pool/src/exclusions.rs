@@ -86,7 +86,7 @@ impl Pool {
         tasks: &WaitingTasks,
     ) -> Option<String> {
         let names = || tasks.excluded.join(", ");
-        let is_named = host.is_some_and(|host| self.has_host(&tasks.excluded, host));
+        let is_named = host.is_some_and(|host| self.any_name_matches_host(&tasks.excluded, host));
         let matching = || {
             self.unserved_for(tasks)
                 .filter(|exclusion| exclusion.host.as_deref() == host)
@@ -107,14 +107,15 @@ impl Pool {
 
     /// Returns whether `job` is known to run on a host that `tasks` exclude.
     pub(crate) fn is_excluded(&self, job: &Job, tasks: &WaitingTasks) -> bool {
-        let is_match = |number: &u64| {
+        let is_this_job = |number: &u64| {
             self.jobs
                 .get(number)
                 .is_some_and(|candidate| std::ptr::eq(candidate, job))
         };
         // Either the job's host is known to be excluded, or this very job was seen to stay idle.
         job.host.is_some() && self.exclusion_reason(job.host.as_deref(), tasks).is_some()
-            || (self.unserved_for(tasks)).any(|exclusion| exclusion.idle_jobs.iter().any(is_match))
+            || (self.unserved_for(tasks))
+                .any(|exclusion| exclusion.idle_jobs.iter().any(is_this_job))
     }
 
     /// Returns the entries that apply to `tasks`: those whose hosts `tasks` all exclude.
@@ -150,7 +151,7 @@ impl Pool {
 
     /// Returns whether any of `names` refers to the pool's host `host`, which may have the form
     /// `USER@HOST`.
-    pub(crate) fn has_host<'a>(
+    pub(crate) fn any_name_matches_host<'a>(
         &self,
         names: impl IntoIterator<Item = &'a String>,
         host: &str,

@@ -36,7 +36,7 @@ pub(crate) struct ExpectedWorker {
 impl Pool {
     /// Records what connected workers offer. `samples` pairs each job name with its worker's
     /// limits.
-    pub fn learn(
+    pub fn record_samples(
         &mut self,
         now: WallMs,
         definition: &Definition,

@@ -46,7 +46,7 @@ impl Pool {
             return backlog;
         };
         // The start-up time of a job, estimated from the last working job's time in the queue.
-        let start_ms = working_job.queued_ms.min(definition.idle_ms).max(SETTLE_MS);
+        let startup_ms = working_job.queued_ms.min(definition.idle_ms).max(SETTLE_MS);
         let cores_milli = u64::from(
             working_job
                 .cores_milli
@@ -56,16 +56,16 @@ impl Pool {
         // longer the tasks probably are. After a wait of half the start-up time, the guess equals
         // the start-up time. The growth is quadratic so that the pool stays small in the first
         // seconds, before even short tasks could have reported a run time.
-        let unmeasured_ms = (2 * now.saturating_sub(since_ms)).saturating_pow(2) / start_ms;
+        let guessed_run_ms = (2 * now.saturating_sub(since_ms)).saturating_pow(2) / startup_ms;
         let useful_jobs = waiting.iter().map(|tasks| {
             let run_ms = if tasks.is_estimate {
                 tasks.span.0 / 1_000
             } else {
-                unmeasured_ms
+                guessed_run_ms
             };
             let slots = (cores_milli / u64::from(tasks.resources.cores_milli.max(1))).max(1);
-            if run_ms < start_ms {
-                tasks.count.saturating_mul(run_ms) / start_ms / slots
+            if run_ms < startup_ms {
+                tasks.count.saturating_mul(run_ms) / startup_ms / slots
             } else {
                 tasks.count
             }

@@ -311,13 +311,13 @@ impl Job {
     /// Returns how long the job has been queued since its submission or its last run.
     pub fn pending_ms(&self, now: WallMs) -> Option<u64> {
         Some(
-            self.waits_ms(now)?
+            self.queued_for_ms(now)?
                 .min(now.saturating_sub(self.live.active_ms)),
         )
     }
 
     /// Returns the time since the job's submission, if the job is queued.
-    pub fn waits_ms(&self, now: WallMs) -> Option<u64> {
+    pub fn queued_for_ms(&self, now: WallMs) -> Option<u64> {
         self.is_queued()
             .then(|| now.saturating_sub(self.submitted_ms))
     }

@@ -40,7 +40,7 @@ struct Inquiry {
 
 /// A job whose end the keeper should investigate.
 #[derive(Clone, Debug)]
-pub struct EndQuestion {
+pub struct JobToInvestigate {
     /// The number in the job's name.
     pub number: u64,
     /// The job as it was last known.
@@ -50,10 +50,10 @@ pub struct EndQuestion {
 }
 
 impl Pool {
-    /// Returns the jobs that are due to be investigated. Pass each finding to [`Pool::answer_end`].
-    pub fn end_questions(&self, now: WallMs) -> Vec<EndQuestion> {
+    /// Returns the jobs that are due to be investigated. Pass each finding to [`Pool::record_end_finding`].
+    pub fn jobs_to_investigate(&self, now: WallMs) -> Vec<JobToInvestigate> {
         let due = (self.ends.inquiries.iter()).filter(|(_, inquiry)| inquiry.next_check_ms <= now);
-        due.map(|(number, inquiry)| EndQuestion {
+        due.map(|(number, inquiry)| JobToInvestigate {
             number: *number,
             job: self.jobs.get(number).unwrap_or(&inquiry.job).clone(),
             has_stopped: self.has_stopped(*number),
@@ -62,7 +62,7 @@ impl Pool {
     }
 
     /// Records the cause found in a job's output or accounting, or that none was found.
-    pub fn answer_end(
+    pub fn record_end_finding(
         &mut self,
         now: WallMs,
         definition: &Definition,
@@ -134,7 +134,7 @@ impl Pool {
 
     /// Returns whether a job has recently lost its workers and the cause is still being
     /// investigated.
-    pub(crate) fn awaits_reason(&self, now: WallMs) -> bool {
+    pub(crate) fn awaits_end_cause(&self, now: WallMs) -> bool {
         (self.ends.inquiries.values()).any(|inquiry| {
             inquiry.life_ms.is_some()
                 && inquiry.next_check_ms > 0

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Definition, Desired, Job, JobChange, JobNumber, JobRequest, JobState, Pool, WallMs};
+use crate::{BatchJobId, Definition, Desired, Job, JobChange, JobRequest, JobState, Pool, WallMs};
 
 /// The batch system's list of a pool's jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct JobListing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedJob {
     pub name: String,
-    pub id: JobNumber,
+    pub id: BatchJobId,
     /// The cluster that was queried, unless it is the local cluster.
     pub cluster: Option<String>,
     pub state: ListedState,
@@ -46,7 +46,7 @@ pub enum ListedState {
 
 impl Pool {
     /// Updates the pool from a job listing, or records the listing's error.
-    pub fn listed(
+    pub fn apply_listing(
         &mut self,
         now: WallMs,
         definition: &Definition,
@@ -208,7 +208,7 @@ impl Pool {
                     self.jobs.remove(&number);
                     self.record_event(now, number, JobChange::Refused { reason });
                 }
-                Some(reason) => self.refused(now, definition, number, &reason),
+                Some(reason) => self.record_refusal(now, definition, number, &reason),
                 None => self.end(now, definition, number, String::new()),
             }
         }

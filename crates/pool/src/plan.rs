@@ -2,7 +2,7 @@
 //!
 //! [`Pool::plan`] starts from the waiting tasks:
 //!
-//! 1. `cover` subtracts what queued jobs and idle workers will take, so that no task gets two jobs.
+//! 1. `subtract_covered_tasks` subtracts what queued jobs and idle workers will take, so that no task gets two jobs.
 //! 2. `retire_jobs` drains the workers that must be replaced. `cancel_jobs` cancels the jobs that
 //!    are drained, queued for too long, unable to run tasks, or no longer needed.
 //! 3. `submit_jobs` adds jobs for the remaining tasks, and then for the pool's minimum.
@@ -51,7 +51,7 @@ impl Pool {
         self.misfit = misfits.next().unwrap_or_default();
         let queued_max = self.queued_jobs_max(now, definition, waiting);
         let mut waiting = waiting.to_vec();
-        let unneeded = self.cover(now, definition, &mut waiting);
+        let unneeded = self.subtract_covered_tasks(now, definition, &mut waiting);
         let mut plan = PoolPlan::default();
         for (number, job) in &mut self.jobs {
             job.unneeded_ms = unneeded
@@ -60,7 +60,7 @@ impl Pool {
         }
         self.retire_jobs(now, definition, &waiting);
         self.cancel_jobs(now, definition, &mut plan);
-        if definition.desired == Desired::Running && !self.hold.is_on(now) && !self.is_spent {
+        if definition.desired == Desired::Running && !self.hold.is_blocking(now) && !self.is_spent {
             self.submit_jobs(now, definition, waiting, queued_max, &mut plan);
         }
         plan.list = self.is_list_due(now, definition);
@@ -73,7 +73,7 @@ impl Pool {
     /// Subtracts from `waiting` the tasks that this pool's pending and idle workers can run.
     /// Returns the numbers of the unneeded jobs: queued or never used jobs for which no task is
     /// left.
-    pub fn cover(
+    pub fn subtract_covered_tasks(
         &self,
         now: WallMs,
         definition: &Definition,
@@ -93,7 +93,7 @@ impl Pool {
                 job.live.idle_workers * u32::from(counts_idle)
             };
             let is_late = job
-                .waits_ms(now)
+                .queued_for_ms(now)
                 .is_some_and(|waited_ms| waited_ms > definition.queue_time_ms);
             // Skip a job that has been queued for too long, because it is about to be cancelled and
             // its tasks need another job.
@@ -109,14 +109,14 @@ impl Pool {
     }
 
     fn cancel_jobs(&mut self, now: WallMs, definition: &Definition, plan: &mut PoolPlan) {
-        let mut spare = self.jobs.len().saturating_sub(definition.min_jobs());
+        let mut jobs_above_minimum = self.jobs.len().saturating_sub(definition.min_jobs());
         // If other jobs have started, a late job does not indicate a problem with the batch system.
         let has_workers = self.jobs.values().any(|job| job.connected_ms.is_some());
         let mut late_reason = None;
         // Go from newest to oldest, so that the jobs that have queued longest are the ones kept.
         for (number, job) in self.jobs.iter_mut().rev() {
             let is_unneeded = job.is_queued() && job.is_surplus(now);
-            let is_late = job.waits_ms(now) > Some(definition.queue_time_ms);
+            let is_late = job.queued_for_ms(now) > Some(definition.queue_time_ms);
             let should_cancel = match definition.desired {
                 Desired::Removed => true,
                 Desired::RemovedWithoutJobs => false,
@@ -130,7 +130,7 @@ impl Pool {
                     is_late
                         || job.is_drained(now)
                         || job.is_useless(now, definition)
-                        || is_unneeded && spare > 0 && !job.stays_when_idle
+                        || is_unneeded && jobs_above_minimum > 0 && !job.stays_when_idle
                 }
             };
             // Cancel only if a listing has confirmed that the id still belongs to this job. For SSH
@@ -152,7 +152,7 @@ impl Pool {
                 Some(at) if now.saturating_sub(at) >= CANCEL_GRACE_MS => plan.kill.push(*number),
                 Some(_) => continue,
             }
-            spare = spare.saturating_sub(1);
+            jobs_above_minimum = jobs_above_minimum.saturating_sub(1);
             if is_late && job.cancelled_ms.is_none() && definition.desired == Desired::Running {
                 late_reason = Some(job.reason.clone());
             }
@@ -160,7 +160,7 @@ impl Pool {
         }
         if let Some(reason) = late_reason.filter(|_| !has_workers) {
             self.hold
-                .refuse(now, &format!("jobs did not start in time: {reason}"));
+                .record_refusal(now, &format!("jobs did not start in time: {reason}"));
         }
     }
 
@@ -321,7 +321,7 @@ impl Pool {
         };
         let hosts = hosts.iter().copied().filter(|host| {
             let avoided = self.avoided_hosts.get(*host);
-            let is_drained = self.has_host(&self.drained_hosts, host);
+            let is_drained = self.any_name_matches_host(&self.drained_hosts, host);
             !is_drained
                 && avoided.is_none_or(|until| *until <= now)
                 && workers_on(host) < workers_per_host_max
@@ -345,7 +345,7 @@ impl Pool {
         let is_being_removed = definition.desired == Desired::Removed;
         let is_waiting = self.jobs.values().any(|job| job.connected_ms.is_none());
         let interval = match (
-            is_uncertain || is_being_removed || self.awaits_reason(now),
+            is_uncertain || is_being_removed || self.awaits_end_cause(now),
             is_waiting,
         ) {
             (true, _) => default_interval.min(FAST_LIST_INTERVAL_MS),

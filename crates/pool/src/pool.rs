@@ -100,18 +100,18 @@ pub struct WorkerUse {
 }
 
 /// The id that a batch system assigns to a job.
-pub type JobNumber = String;
+pub type BatchJobId = String;
 
 /// A job id, qualified by its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobId {
-    pub number: JobNumber,
+    pub number: BatchJobId,
     /// The cluster that assigned the id, if the batch system reported one.
     pub cluster: Option<String>,
 }
 
-impl From<JobNumber> for JobId {
-    fn from(number: JobNumber) -> JobId {
+impl From<BatchJobId> for JobId {
+    fn from(number: BatchJobId) -> JobId {
         JobId {
             number,
             cluster: None,
@@ -210,7 +210,7 @@ impl Pool {
             if !job.has_connected {
                 self.working_job = Some(WorkingJob::of(job));
                 self.failed_starts = 0;
-                self.hold.succeed();
+                self.hold.reset();
                 self.request_holds
                     .retain(|(request, _)| *request != job.request());
                 self.last_failure.clear();
@@ -244,7 +244,7 @@ impl Pool {
 
     /// Records the result of a submission: the job's id or an error. The job may exist even after
     /// an error.
-    pub fn submitted(&mut self, number: u64, answer: Result<JobId, String>) {
+    pub fn record_submission(&mut self, number: u64, answer: Result<JobId, String>) {
         let Some(job) = self.jobs.get_mut(&number) else {
             return;
         };
@@ -267,7 +267,13 @@ impl Pool {
     }
 
     /// Records that a submission was definitely refused. Removes the job and backs off.
-    pub fn refused(&mut self, now: WallMs, definition: &Definition, number: u64, reason: &str) {
+    pub fn record_refusal(
+        &mut self,
+        now: WallMs,
+        definition: &Definition,
+        number: u64,
+        reason: &str,
+    ) {
         let change = JobChange::Refused {
             reason: reason.to_owned(),
         };
@@ -283,13 +289,13 @@ impl Pool {
             // The pool keeps its other jobs, and replaces them as they end.
         } else if BatchSystem::is_job_limit(reason) {
             // Only postpone, because the limit frees up as the user's other jobs end.
-            if !self.hold.is_on(now) {
-                self.hold.postpone(now, reason);
+            if !self.hold.is_blocking(now) {
+                self.hold.record_temporary_refusal(now, reason);
             }
         } else if !job.excluded.is_empty() && job.time_limit_ms.is_none() {
             self.record_refused_exclusion(now, &job, reason);
         } else if !self.back_off_request(now, definition, job.request(), reason) {
-            self.hold.refuse(now, reason);
+            self.hold.record_refusal(now, reason);
         }
     }
 
@@ -326,15 +332,15 @@ impl Pool {
         held.map(|(_, hold)| {
             // Count only one refusal, because jobs that were submitted together are all refused
             // together.
-            if !hold.is_on(now) {
-                hold.refuse(now, reason);
+            if !hold.is_blocking(now) {
+                hold.record_refusal(now, reason);
             }
         })
         .is_some()
     }
 
     /// Returns whether this pool equals `other`, ignoring time accounting and other derived state.
-    pub fn is_like(&self, other: &Pool) -> bool {
+    pub fn equals_ignoring_time(&self, other: &Pool) -> bool {
         let without_time = |pool: &Pool| {
             let mut pool = pool.clone();
             (pool.ends, pool.growing_since_ms, pool.paid) = Default::default();
@@ -435,7 +441,7 @@ impl Pool {
                 "{} jobs in a row ended before their workers connected; {details}",
                 self.failed_starts
             );
-            self.hold.refuse(now, &reason);
+            self.hold.record_refusal(now, &reason);
         }
     }
 

@@ -45,7 +45,7 @@ impl Pool {
             Some(format!(
                 "it waits for `muster pool resume {name}`: {reason}"
             ))
-        } else if self.hold.is_on(now) {
+        } else if self.hold.is_blocking(now) {
             Some(format!("it tries again later: {reason}"))
         } else if let Some(error) = self.connect_error() {
             Some(error.to_owned())
@@ -85,7 +85,7 @@ impl Pool {
         tasks: &WaitingTasks,
         waiting: &[WaitingTasks],
     ) -> WaitingTasks {
-        let (mut largest, step) = (tasks.clone(), tasks.size().step());
+        let (mut largest, size_class) = (tasks.clone(), tasks.size().step());
         // `request_holds` remembers only a few refusals. Once several are stored, stop trying
         // optional enlargements, to leave space for essential requests.
         if definition.system.hosts().is_some() || self.request_holds.len() >= HALVINGS_MAX {
@@ -94,7 +94,7 @@ impl Pool {
         let concurrency = self.tasks_per_job(definition, tasks);
         for other in waiting {
             let is_same_class =
-                other.size().step() == step && other.with_size(tasks.size()).is_like(tasks);
+                other.size().step() == size_class && other.with_size(tasks.size()).is_like(tasks);
             // Also size the job for tasks that only need more memory. They will run in it anyway,
             // and would otherwise leave its cores idle.
             let shares_job = other.count >= concurrency
@@ -174,7 +174,7 @@ impl Pool {
         match self
             .request_holds
             .iter()
-            .find(|(refused_request, hold)| *refused_request == request && hold.is_on(now))
+            .find(|(refused_request, hold)| *refused_request == request && hold.is_blocking(now))
         {
             Some((_, hold)) => Err(format!(
                 "the job that some waiting tasks need was refused: {}",
@@ -225,7 +225,7 @@ impl Pool {
                 refused_request.shape == request.shape
                     && refused_request.time_limit_ms <= request.time_limit_ms
                     && (hold.is_final || now < hold.until_ms + TIME_REFUSAL_MS)
-                    && (refused_request.time_limit_ms.is_some() || hold.is_on(now))
+                    && (refused_request.time_limit_ms.is_some() || hold.is_blocking(now))
             };
             match self.request_holds.iter().find(rules_out) {
                 Some((_, hold)) => reason = &hold.reason,

@@ -46,11 +46,12 @@ impl Pool {
         if definition.desired == Desired::Running {
             // A surplus job is one whose tasks ran elsewhere before it started. Spare the oldest
             // job until its idle timeout, so that the next task need not wait in the batch queue.
-            let others = self.working_jobs().skip(1);
-            let surplus = others.filter(|(_, job)| job.is_surplus(now) && !job.stays_when_idle);
+            let younger_jobs = self.working_jobs().skip(1);
+            let surplus =
+                younger_jobs.filter(|(_, job)| job.is_surplus(now) && !job.stays_when_idle);
             retired.extend(surplus.map(|(number, _)| *number));
             retired.extend(self.undersized_jobs(now, definition, waiting));
-            if self.jobs.len() >= self.jobs_max(now, definition) && !self.hold.is_on(now) {
+            if self.jobs.len() >= self.jobs_max(now, definition) && !self.hold.is_blocking(now) {
                 self.retire_for_waiting_tasks(now, definition, waiting, &mut retired);
             }
         }
@@ -73,7 +74,7 @@ impl Pool {
         definition: &Definition,
         waiting: &[WaitingTasks],
     ) -> Vec<u64> {
-        if self.hold.is_on(now) || definition.system.has_whole_hosts() {
+        if self.hold.is_blocking(now) || definition.system.has_whole_hosts() {
             return Vec::new();
         }
         let groups = waiting.iter().filter(|tasks| tasks.count > 0);
@@ -174,8 +175,9 @@ impl Pool {
                 && other.size() != tasks.size()
                 && other.with_size(tasks.size()).is_like(tasks)
         });
-        let count = same_size_class.fold(tasks.count, |sum, other| sum.saturating_add(other.count));
-        let jobs_needed = usize::try_from(count.div_ceil(tasks_per_job)).unwrap_or(usize::MAX);
+        let task_count =
+            same_size_class.fold(tasks.count, |sum, other| sum.saturating_add(other.count));
+        let jobs_needed = usize::try_from(task_count.div_ceil(tasks_per_job)).unwrap_or(usize::MAX);
         unfit_jobs.retain(|(_, job)| {
             job.connected_ms
                 .is_some_and(|since| since + SETTLE_MS <= now)

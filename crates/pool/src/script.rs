@@ -36,8 +36,8 @@ pub struct JobFiles {
 pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> String {
     // A relative program path means that the job's host shares no directory with the foreman. The
     // job then runs a copy of this script, in its working directory.
-    let is_copy = !files.program.starts_with('/');
-    let path = if is_copy {
+    let is_script_copied = !files.program.starts_with('/');
+    let script_path = if is_script_copied {
         "\"$PWD/${0##*/}\"".to_owned()
     } else {
         quote(&format!("{}/script", files.directory))
@@ -49,7 +49,7 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
         script += &format!("if [ \"${{1-}}\" != --login ] && [ -r {file} ]; then . {file}; fi\n");
     }
     if definition.prolog.is_some() {
-        script += &login_lines(&path);
+        script += &login_lines(&script_path);
     }
     // Unset these so that the worker uses only its own identity file.
     script += "unset MUSTER_KEYS MUSTER_CATALOG\n";
@@ -62,7 +62,7 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     if let Some(prolog) = &definition.prolog {
         script += "muster_dir=$PWD\n";
         script += &prolog_lines(definition, prolog);
-        script += if is_copy {
+        script += if is_script_copied {
             "cd \"$muster_dir\" || exit 1\n"
         } else {
             ""
@@ -201,9 +201,9 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
         shape.cores_milli / 1_000,
         shape.memory_bytes.div_ceil(1 << 20),
     );
-    let has_grant = definition.system.reports_grant();
+    let reports_grant = definition.system.reports_grant();
     let mut options = Vec::new();
-    if has_grant {
+    if reports_grant {
         let stated_cores = if definition.has_whole_nodes() {
             0
         } else {
@@ -215,10 +215,10 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
             user_shape.gpus.unwrap_or(shape.gpus)
         ));
     }
-    if cores > 0 && (definition.cores_milli.is_some() || !has_grant) {
+    if cores > 0 && (definition.cores_milli.is_some() || !reports_grant) {
         options.push(format!("--cores={cores}"));
     }
-    if memory_mib > 0 && (definition.memory_bytes.is_some() || !has_grant) {
+    if memory_mib > 0 && (definition.memory_bytes.is_some() || !reports_grant) {
         options.push(format!("--memory={memory_mib}M"));
     }
     if shape.disk_bytes > 0 {
@@ -229,7 +229,7 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     }
     // State the GPU count if the pool defines it, or if neither the batch system's grant, the
     // submit options nor the host determine it.
-    if definition.gpus.is_some() || !has_grant && !user_shape.fixes_gpus {
+    if definition.gpus.is_some() || !reports_grant && !user_shape.fixes_gpus {
         options.push(format!("--gpus={}", shape.gpus));
     }
     options

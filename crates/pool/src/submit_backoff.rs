@@ -23,7 +23,7 @@ pub struct SubmitBackoff {
 
 impl SubmitBackoff {
     /// Records a refusal, and lengthens the back-off or pauses the pool.
-    pub fn refuse(&mut self, now: WallMs, reason: &str) {
+    pub fn record_refusal(&mut self, now: WallMs, reason: &str) {
         reason.clone_into(&mut self.reason);
         match BACKOFF_MINUTES.get(self.refusals as usize) {
             Some(minutes) => self.until_ms = now + minutes * 60_000,
@@ -33,13 +33,13 @@ impl SubmitBackoff {
     }
 
     /// Records a temporary refusal, which delays the next job but never pauses the pool.
-    pub(crate) fn postpone(&mut self, now: WallMs, reason: &str) {
+    pub(crate) fn record_temporary_refusal(&mut self, now: WallMs, reason: &str) {
         self.refusals = self.refusals.min(BACKOFF_MINUTES.len() as u32 - 1);
-        self.refuse(now, reason);
+        self.record_refusal(now, reason);
     }
 
     /// Resets the back-off, for example because a worker has connected.
-    pub fn succeed(&mut self) {
+    pub fn reset(&mut self) {
         let resumed = self.resumed;
         *self = SubmitBackoff {
             resumed,
@@ -51,7 +51,7 @@ impl SubmitBackoff {
     pub fn reset_if_resumed(&mut self, resumed: u32) -> bool {
         let is_resumed = std::mem::replace(&mut self.resumed, resumed) != resumed;
         if is_resumed {
-            self.succeed();
+            self.reset();
         }
         is_resumed
     }
@@ -63,7 +63,7 @@ impl SubmitBackoff {
     }
 
     /// Returns whether submissions are currently blocked.
-    pub fn is_on(&self, now: WallMs) -> bool {
+    pub fn is_blocking(&self, now: WallMs) -> bool {
         self.is_final || now < self.until_ms
     }
 }

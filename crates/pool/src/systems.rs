@@ -20,7 +20,7 @@ mod templates;
 
 pub(crate) use ec2::may_be_unlisted;
 pub use ec2::sign_program_url;
-pub use handler::{Handler, Signs};
+pub use handler::{DetectionHints, Handler};
 pub use job_shape::JobShape;
 pub use slurm::SRUN_ON_EACH_NODE;
 pub use slurm_size::{SizeOption, SlurmSize};
@@ -100,11 +100,12 @@ impl JobSubmission<'_> {
     }
 
     /// The time limit in minutes, rounded up.
-    fn minutes(&self) -> Option<u64> {
-        self.seconds().map(|seconds| seconds.div_ceil(60))
+    fn time_limit_minutes(&self) -> Option<u64> {
+        self.time_limit_seconds()
+            .map(|seconds| seconds.div_ceil(60))
     }
 
-    fn seconds(&self) -> Option<u64> {
+    fn time_limit_seconds(&self) -> Option<u64> {
         let limit = self.job.time_limit_ms.or(self.definition.time_limit_ms);
         limit.map(|limit| limit.div_ceil(1_000))
     }
@@ -122,7 +123,7 @@ impl BatchSystem {
     /// The systems that need no settings, in the order in which `muster up` tries to detect them.
     /// Grid Engine must come before PBS: both have a `qsub` command, so Grid Engine would otherwise
     /// be mistaken for PBS.
-    pub const PLAIN: [BatchSystem; 5] = [
+    pub const WITHOUT_SETTINGS: [BatchSystem; 5] = [
         BatchSystem::Slurm,
         BatchSystem::GridEngine,
         BatchSystem::Pbs,
@@ -130,9 +131,9 @@ impl BatchSystem {
         BatchSystem::Local,
     ];
 
-    /// Finds one of [`BatchSystem::PLAIN`] by its name or an alias.
+    /// Finds one of [`BatchSystem::WITHOUT_SETTINGS`] by its name or an alias.
     pub fn named(name: &str) -> Option<BatchSystem> {
-        BatchSystem::PLAIN
+        BatchSystem::WITHOUT_SETTINGS
             .into_iter()
             .find(|system| system.name() == name || system.aliases().contains(&name))
     }

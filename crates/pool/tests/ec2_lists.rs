@@ -19,14 +19,14 @@ fn unlisted_instance_counts_as_ended_only_after_five_minutes() {
     let (mut pool, start) = (Pool::default(), 1_700_000_000_000);
     let number = pool.plan(start, &definition, &[]).submit[0];
     let id = (definition.system).job_id(r#"{"Instances": [{"InstanceId": "i-1"}]}"#);
-    pool.submitted(number, id.ok_or_else(String::new));
+    pool.record_submission(number, id.ok_or_else(String::new));
 
     for now in (start..start + 300_000).step_by(10_000) {
-        pool.listed(now, &definition, Ok(JobListing::default()));
+        pool.apply_listing(now, &definition, Ok(JobListing::default()));
         assert!(pool.jobs.contains_key(&number));
         assert!(pool.plan(now, &definition, &[]).submit.is_empty());
     }
-    pool.listed(start + 300_000, &definition, Ok(JobListing::default()));
+    pool.apply_listing(start + 300_000, &definition, Ok(JobListing::default()));
 
     assert!(!pool.jobs.contains_key(&number));
 }

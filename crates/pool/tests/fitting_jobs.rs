@@ -85,7 +85,7 @@ fn random_task_class(rng: &mut Rng) -> ClassSpec {
             gpu_share_milli: if gpus == 1 { *rng.pick(&[0, 250]) } else { 0 },
             counted: Counted::from_iter([("port", *rng.pick(&[0, 0, 0, 1, 3]))]),
         },
-        of_project: Counted::NONE,
+        project_resources: Counted::NONE,
         policy: Policy {
             wall_max: seconds.map(Span::secs),
             ..Policy::default()
@@ -215,10 +215,10 @@ fn submit_until_served(definition: &Definition, class: &ClassSpec, node: &Node) 
         if takes_task(&mut scheduler_with_task(class), &worker) {
             return (true, idle_jobs);
         }
-        pool.submitted(number, Ok(number.to_string().into()));
+        pool.record_submission(number, Ok(number.to_string().into()));
         let connected = BTreeMap::from([(name.clone(), WorkerUse { slots: 1, tasks: 0 })]);
         pool.observe(now, definition, &connected);
-        pool.learn(now, definition, &[(name.clone(), worker)]);
+        pool.record_samples(now, definition, &[(name.clone(), worker)]);
         now += 300_000;
         pool.observe(now, definition, &BTreeMap::new());
         let ended = ListedJob {
@@ -229,7 +229,7 @@ fn submit_until_served(definition: &Definition, class: &ClassSpec, node: &Node) 
             state: ListedState::Ended,
             reason: String::new(),
         };
-        pool.listed(
+        pool.apply_listing(
             now,
             definition,
             Ok(JobListing {
@@ -302,13 +302,13 @@ fn a_pool_learns_the_size_of_exclusive_nodes_and_halves_a_refused_request() {
         },
         time_limit: None,
     };
-    pool.submitted(1, Ok("1".to_owned().into()));
+    pool.record_submission(1, Ok("1".to_owned().into()));
     pool.observe(
         now,
         &definition,
         &BTreeMap::from([(name.clone(), WorkerUse { slots: 8, tasks: 1 })]),
     );
-    pool.learn(
+    pool.record_samples(
         now,
         &definition,
         &[(name, worker_from_script("worker", &node))],
@@ -316,7 +316,7 @@ fn a_pool_learns_the_size_of_exclusive_nodes_and_halves_a_refused_request() {
 
     assert_eq!(pool.plan(now + 60_000, &definition, &waiting).submit, [2]);
     assert_eq!(pool.jobs[&2].shape.memory_bytes, 8 << 30);
-    pool.refused(
+    pool.record_refusal(
         now + 60_000,
         &definition,
         2,

@@ -59,7 +59,7 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
     for (cores, retired) in [(1, 0), (4, 1)] {
         let (definition, mut pool) = (definition(BatchSystem::Slurm, "-p whole"), Pool::default());
         pool.plan(NOW, &definition, &[tasks(1)]);
-        pool.submitted(1, Ok("7".to_owned().into()));
+        pool.record_submission(1, Ok("7".to_owned().into()));
         let limits = WorkerLimits {
             shape: tasks(cores).resources,
             counted: Default::default(),
@@ -78,7 +78,7 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
                 },
             )]),
         );
-        pool.learn(NOW, &definition, &[(definition.job_name(1), limits)]);
+        pool.record_samples(NOW, &definition, &[(definition.job_name(1), limits)]);
 
         // Use two groups, because tasks that wait at the foreman are reported separately from the
         // master's.

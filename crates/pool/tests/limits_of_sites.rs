@@ -27,7 +27,7 @@ fn any_rejection_while_other_jobs_work_is_a_job_limit() {
     assert_eq!(site.jobs.len(), 2);
     assert!(site.refused < 20, "{} refusals", site.refused);
     assert_eq!(
-        site.pool.room(site.now, &site.definition),
+        site.pool.startable_workers(site.now, &site.definition),
         1,
         "a full pool reports room for one replacement worker"
     );
@@ -52,7 +52,7 @@ fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
     site.run_for(60);
     assert_eq!(site.pool.retired_jobs().count(), 0);
     // A full pool must still report capacity, or masters would not tell it about the wider task.
-    assert_eq!(site.pool.room(site.now, &site.definition), 1);
+    assert_eq!(site.pool.startable_workers(site.now, &site.definition), 1);
 
     (site.tasks.resources, site.tasks.count) = (Resources::cores(2), 1);
     site.run_for(600);
@@ -109,7 +109,7 @@ fn a_resumed_pool_cancels_the_jobs_that_cannot_connect() {
     let listing = site.listing();
     site.pool
         .observe(site.now, &site.definition, &BTreeMap::new());
-    (site.pool).listed(site.now, &site.definition, Ok(listing));
+    (site.pool).apply_listing(site.now, &site.definition, Ok(listing));
     "no answer".clone_into(&mut site.pool.jobs.get_mut(&1).expect("a job").connect_error);
     let cancel = |site: &mut Site| site.pool.plan(site.now, &site.definition, &[]).cancel;
     assert_eq!(cancel(&mut site), [0; 0]);
@@ -349,7 +349,7 @@ fn whole_node_pbs_job_requests_the_smallest_node_size() {
 fn job_with_more_nodes_than_workers_causes_a_warning() {
     let mut pool = Pool::default();
     let listed = "Job Id: 7.h\n    Job_Name = muster-p-0a-1\n    exec_host = a/0+a/1+b/0\n";
-    pool.compare_nodes(&pbs("-q wide"), listed);
+    pool.warn_of_unused_nodes(&pbs("-q wide"), listed);
     assert!(
         pool.unused_nodes.contains("--nodes 2"),
         "{}",
@@ -431,10 +431,11 @@ impl Site {
             let plan = (self.pool).plan(now, definition, std::slice::from_ref(&self.tasks));
             plan.submit.iter().for_each(|number| self.submit(*number));
             if plan.list {
-                self.pool.listed(now, definition, Ok(self.listing()));
+                self.pool.apply_listing(now, definition, Ok(self.listing()));
             }
-            for question in self.pool.end_questions(now) {
-                self.pool.answer_end(now, definition, question.number, None);
+            for question in self.pool.jobs_to_investigate(now) {
+                self.pool
+                    .record_end_finding(now, definition, question.number, None);
             }
         }
     }
@@ -443,11 +444,14 @@ impl Site {
         let minutes = self.pool.jobs[&number].time_limit_ms.unwrap_or(0) / 60_000;
         if self.jobs.len() >= self.jobs_max || minutes > self.minutes_max {
             self.refused += 1;
-            return self.pool.submitted(number, Err(self.refusal.to_owned()));
+            return self
+                .pool
+                .record_submission(number, Err(self.refusal.to_owned()));
         }
         self.accepted_jobs += 1;
         self.jobs.insert(number, "running");
-        self.pool.submitted(number, Ok(number.to_string().into()));
+        self.pool
+            .record_submission(number, Ok(number.to_string().into()));
     }
 
     fn listing(&self) -> JobListing {

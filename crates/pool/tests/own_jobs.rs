@@ -56,7 +56,8 @@ impl PoolFixture {
     fn submit(&mut self, stdout: &str) -> u64 {
         let number = self.step().0[0];
         let id = self.definition.system.job_id(stdout);
-        self.pool.submitted(number, id.ok_or_else(String::new));
+        self.pool
+            .record_submission(number, id.ok_or_else(String::new));
         number
     }
 
@@ -74,7 +75,8 @@ impl PoolFixture {
             jobs: jobs.collect(),
             ..JobListing::default()
         };
-        self.pool.listed(self.now, &self.definition, Ok(listing));
+        self.pool
+            .apply_listing(self.now, &self.definition, Ok(listing));
     }
 
     fn remove(&mut self) -> Vec<String> {
@@ -133,7 +135,7 @@ fn b1_job_is_still_tracked_when_renamed_or_when_listings_fail() {
         if round < 100 {
             fixture.list(&[(None, "7", "renamed-by-the-site")]);
         } else {
-            fixture.pool.listed(
+            fixture.pool.apply_listing(
                 fixture.now,
                 &fixture.definition,
                 Err("no answer".to_owned()),
@@ -152,7 +154,7 @@ fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connect
         for number in fixture.step().0 {
             fixture
                 .pool
-                .submitted(number, Ok(number.to_string().into()));
+                .record_submission(number, Ok(number.to_string().into()));
             submitted += 1;
         }
         fixture.list(&[]);
@@ -282,7 +284,7 @@ fn charged_time_follows_the_slurm_listing() {
             .system
             .listed(&definition, &pool.jobs, &line)
             .expect("a list");
-        pool.listed(
+        pool.apply_listing(
             now + seconds * 1_000,
             &definition,
             Ok(JobListing {

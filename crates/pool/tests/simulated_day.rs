@@ -185,12 +185,12 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
         let plan = pool.plan(now, &definition, std::slice::from_ref(&waiting));
         for number in &plan.submit {
             let answer = batch.submit(now, *number);
-            pool.submitted(*number, answer.map(JobId::from));
+            pool.record_submission(*number, answer.map(JobId::from));
         }
         batch.cancel(now, &plan);
         if plan.list {
             let answer = batch.list(now, &definition);
-            pool.listed(now, &definition, answer);
+            pool.apply_listing(now, &definition, answer);
         }
         for event in pool.take_events() {
             // Round-trip the event through the log format.
@@ -273,7 +273,7 @@ fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
                 "up" => Ok("7".to_owned()),
                 _ => Err("connection refused".to_owned()),
             };
-            pool.submitted(*number, answer.map(JobId::from));
+            pool.record_submission(*number, answer.map(JobId::from));
             submitted.push(host);
         }
         if plan.list {
@@ -291,7 +291,7 @@ fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
                 jobs: jobs.into_iter().collect(),
                 silent_hosts: BTreeSet::from(["down".to_owned()]),
             };
-            pool.listed(now, &definition, Ok(listing));
+            pool.apply_listing(now, &definition, Ok(listing));
         }
     }
     assert_eq!(

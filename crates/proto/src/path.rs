@@ -94,12 +94,12 @@ impl RelPath {
             return Ok(Self(text.into()));
         }
         // Check the decoded components too, because an escape could hide a dot or a slash.
-        let mut is_leading = true;
+        let mut only_parents_so_far = true;
         for part in text.split('/') {
-            if is_leading && part == PARENT {
+            if only_parents_so_far && part == PARENT {
                 continue;
             }
-            is_leading = false;
+            only_parents_so_far = false;
             let name = os_text::decode(part);
             if name.len() > PART_BYTES_MAX {
                 return Err(InvalidPath::LongPart);
@@ -108,7 +108,7 @@ impl RelPath {
                 return Err(InvalidPath::Component);
             }
         }
-        if is_leading {
+        if only_parents_so_far {
             Err(InvalidPath::Component)
         } else {
             Ok(Self(text.into()))

@@ -54,12 +54,12 @@ impl Core {
             host: fields.get_item("host")?.extract()?,
             ports: fields.get_item("ports")?.extract()?,
             base: fields.get_item("base")?.extract()?,
-            kept: fields.get_item("kept")?.extract()?,
+            persistent_dir: fields.get_item("kept")?.extract()?,
             keys: fields.get_item("keys")?.extract()?,
             register: fields.get_item("register")?.extract()?,
             catalog: fields.get_item("catalog")?.extract()?,
         };
-        let queue = py.detach(|| QueueHandle::open(&settings, PROGRAM));
+        let queue = py.detach(|| QueueHandle::open(&settings, CLIENT_TYPE));
         Ok(Core(Arc::new(queue.map_err(to_python)?)))
     }
 
@@ -79,7 +79,7 @@ impl Core {
             base: None,
             reconnect_timeout: patience.map(parse_seconds).transpose()?,
         };
-        let queue = py.detach(|| QueueHandle::connect(project, remote, PROGRAM));
+        let queue = py.detach(|| QueueHandle::connect(project, remote, CLIENT_TYPE));
         Ok(Core(Arc::new(queue.map_err(to_python)?)))
     }
 
@@ -98,13 +98,13 @@ impl Core {
     /// Stops the foremen and workers that were started last.
     fn drop_sites(&self, py: Python<'_>, kill: bool) -> PyResult<()> {
         let stop_mode = if kill { StopMode::Kill } else { StopMode::Ask };
-        py.detach(|| self.0.drop_sites(stop_mode))
+        py.detach(|| self.0.stop_last_sites(stop_mode))
             .map_err(to_python)
     }
 
     /// Reserves the number of a task.
     fn reserve(&self) -> PyResult<u64> {
-        self.0.check_process().map_err(to_python)?;
+        self.0.check_not_forked().map_err(to_python)?;
         Ok(self.0.state().reserve_number())
     }
 
@@ -209,7 +209,7 @@ impl Core {
 
     /// Returns the number of tasks of earlier processes whose outcomes have not been taken.
     fn untaken(&self) -> u64 {
-        self.0.state().untaken_earlier()
+        self.0.state().earlier_pending_count()
     }
 
     /// Changes tasks like `muster update`; returns how many had no outcome.
@@ -331,6 +331,6 @@ pub fn parse_seconds(seconds: f64) -> PyResult<Duration> {
 }
 
 /// The client type shown on status pages.
-const PROGRAM: &str = "python";
+const CLIENT_TYPE: &str = "python";
 /// Interval at which a waiting call checks for Ctrl-C; short enough to seem immediate.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(20);

@@ -87,17 +87,19 @@ impl MapFiles {
                 .iter()
                 .flat_map(|input| self.files.expand(&encode_path(&input.0))),
         );
-        let names: SentFiles = inputs.iter().map(|(_, name)| name).collect();
-        let mut sent = names.clone();
+        let explicit_names: SentFiles = inputs.iter().map(|(_, name)| name).collect();
+        let mut sent = explicit_names.clone();
         sent.extend(&paths);
         let declared = Declarations {
             outputs: &|| &self.outputs,
             inputs: &|| sent.clone(),
         };
         if number == 1 {
-            self.shared = self.files.shared(command, &declared);
+            self.shared = self.files.shared_files(command, &declared);
         }
-        let task_files = self.files.own(command, &row, &sandbox_row, &declared);
+        let task_files = self
+            .files
+            .files_of_row(command, &row, &sandbox_row, &declared);
         sent.extend(
             task_files
                 .iter()
@@ -106,7 +108,7 @@ impl MapFiles {
         self.sent.push(sent);
         if self.sample.len() < SAMPLED_TASKS {
             paths.extend(task_files.iter().map(|file| file.path.clone()));
-            paths.extend(relative_words(command.own_words(&row)));
+            paths.extend(relative_words(command.row_words(&row)));
             self.sample.push(paths);
         }
         // An explicit input takes precedence over a detected file with the same name.
@@ -114,7 +116,7 @@ impl MapFiles {
             .shared
             .iter()
             .chain(&task_files)
-            .filter(|file| !names.covers(file.name.as_str()));
+            .filter(|file| !explicit_names.covers(file.name.as_str()));
         detected
             .map(|file| (local_path(&file.path), file.name.as_str().to_owned()))
             .collect()

@@ -62,9 +62,9 @@ pub struct History {
     pub slots: Slots,
     /// The workers of each pool over time.
     pub pools: PoolSizes,
-    pub sites: BTreeMap<String, Work>,
+    pub sites: BTreeMap<String, TaskStats>,
     pub people: people::People,
-    pub categories: BTreeMap<String, Work>,
+    pub categories: BTreeMap<String, TaskStats>,
     /// Failed tasks, grouped by failure pattern.
     pub failures: FailureGroups,
     /// A min-heap of the slowest tasks: run time in milliseconds, task ID and description.
@@ -75,7 +75,7 @@ pub struct History {
 
 /// Statistics for the ended tasks of one site or category.
 #[derive(Clone, Debug, Default)]
-pub struct Work {
+pub struct TaskStats {
     /// Tasks that succeeded.
     pub done: u64,
     pub failed: u64,
@@ -102,7 +102,7 @@ pub struct SlowTask {
     /// The run time in milliseconds.
     pub wall_ms: u64,
     /// The site, host and command.
-    pub what: String,
+    pub description: String,
 }
 
 impl History {
@@ -161,7 +161,7 @@ impl History {
                 at_ms: Some(at_ms),
                 ..
             } => {
-                self.buckets.begin(*at_ms);
+                self.buckets.extend_to(*at_ms);
                 self.slots.set(*at_ms, site.clone(), name.clone(), *slots);
             }
             Event::PoolChanged {
@@ -170,20 +170,22 @@ impl History {
                 size,
                 at_ms: Some(at_ms),
             } => {
-                self.buckets.begin(*at_ms);
+                self.buckets.extend_to(*at_ms);
                 self.pools.set(*at_ms, pool_label(site, pool), *size);
             }
             Event::TasksStarted {
                 at_ms: Some(at_ms), ..
-            } => self.buckets.begin(*at_ms),
+            } => self.buckets.extend_to(*at_ms),
             Event::LoadSampled(sample) => {
-                self.buckets.begin(sample.begin_ms());
-                self.buckets.begin(sample.at_ms);
+                self.buckets.extend_to(sample.begin_ms());
+                self.buckets.extend_to(sample.at_ms);
                 self.load.add(sample.clone());
             }
             Event::CoreTimeUsed {
                 person, core_time, ..
-            } => self.people.set_ledger_time(person, core_time.as_secs_f64()),
+            } => self
+                .people
+                .set_all_attempts_time(person, core_time.as_secs_f64()),
             Event::SlotsChanged { .. }
             | Event::PoolChanged { .. }
             | Event::TasksStarted { .. }
@@ -261,7 +263,7 @@ impl History {
             .map(|(wall_ms, task, description)| SlowTask {
                 task: *task,
                 wall_ms: *wall_ms,
-                what: description.clone(),
+                description: description.clone(),
             });
         tasks.collect()
     }
@@ -359,7 +361,7 @@ impl History {
     }
 }
 
-impl Work {
+impl TaskStats {
     fn add(&mut self, record: &TaskRecord, core_s: f64) {
         match record.state {
             TaskState::Done => {

@@ -42,7 +42,7 @@ pub struct LiveProject {
     /// The command of each submit in the overview, keyed by the submit's first task.
     pub commands: BTreeMap<TaskId, String>,
     /// The error of the last request, if the master does not answer.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
     /// Notes that appear in the full status but not in the overview.
     site_notes: Vec<Sentence<Note>>,
 }
@@ -60,7 +60,7 @@ impl LiveProject {
 
     /// Replaces the overview and appends a load sample to the history.
     pub fn set_overview(&mut self, overview: Overview) {
-        (self.overview, self.trouble) = (overview, None);
+        (self.overview, self.last_error) = (overview, None);
         let (at_ms, phases) = (self.overview.at_ms, self.phases());
         let last = self.history.samples().last();
         // An idle project whose counts have not changed needs no new sample.
@@ -177,14 +177,14 @@ impl LiveProject {
     pub fn progress(&self) -> String {
         let rate = self.rate().map_or_else(|| "-".to_owned(), number);
         let end = self
-            .expected_s()
+            .remaining_s()
             .map(|remaining_s| format!(", done in {}", about(remaining_s)));
         format!("{rate} tasks a second{}", end.unwrap_or_default())
     }
 
     /// Estimates the seconds until all tasks have ended, at the current rate. Returns `None` if the
     /// project cannot make progress, or if some tasks fit no worker.
-    pub fn expected_s(&self) -> Option<f64> {
+    pub fn remaining_s(&self) -> Option<f64> {
         let is_working = self.overview.status.can_progress();
         let is_blocked = self.overview.queues.iter().any(|queue| queue.is_blocked);
         let rate = self
@@ -195,9 +195,9 @@ impl LiveProject {
 
     /// Estimates the seconds until a submit finishes. Uses the project's current rate if all open
     /// tasks belong to the submit, and otherwise the submit's own mean rate.
-    pub fn expected_s_of(&self, submit: &SubmitProgress) -> Option<f64> {
+    pub fn remaining_s_of(&self, submit: &SubmitProgress) -> Option<f64> {
         if submit.open > 0 && submit.open == self.phases().open() {
-            return self.expected_s();
+            return self.remaining_s();
         }
         let mut blocked = self.overview.queues.iter().filter(|queue| queue.is_blocked);
         let contains_task = |task| {
@@ -216,7 +216,7 @@ impl LiveProject {
         // The submit's mean rate includes the initial wait for workers and can be too pessimistic,
         // so cap the estimate at the estimate for the whole project.
         Some(
-            self.expected_s()
+            self.remaining_s()
                 .map_or(submit_s, |project_s| submit_s.min(project_s)),
         )
     }

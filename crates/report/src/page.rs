@@ -74,7 +74,7 @@ pub fn section(heading: &str, parts: impl IntoIterator<Item = Markup>) -> Markup
 }
 
 /// Places parts side by side where the page is wide enough.
-pub fn beside(parts: impl IntoIterator<Item = Markup>) -> Markup {
+pub fn side_by_side(parts: impl IntoIterator<Item = Markup>) -> Markup {
     tag("div").with("class", "beside").holding(parts)
 }
 

@@ -114,7 +114,9 @@ mod tests {
         }
         timeline.add_line(r#"{"event":"tasks_submitted","first":1}"#);
         let trace: Value = serde_json::from_str(&timeline.to_json()).expect("JSON");
-        let runs = trace["traceEvents"].as_array().expect("the trace has a list of events");
+        let runs = trace["traceEvents"]
+            .as_array()
+            .expect("the trace has a list of events");
         let rows: Vec<&Value> = runs[1..].iter().map(|run| &run["tid"]).collect();
         assert_eq!(rows, [&json!(1), &json!(2), &json!(1)]);
         assert_eq!(

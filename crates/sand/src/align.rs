@@ -59,7 +59,7 @@ pub struct Alignment {
     pub ends: [i32; 2],
     pub score: i32,
     /// The error rate: gaps and mismatches per base of the overlap.
-    pub quality: f64,
+    pub error_rate: f64,
     /// The steps in forward order.
     pub steps: Vec<AlignmentStep>,
 }
@@ -112,7 +112,7 @@ fn trace_back(
         starts,
         ends,
         score,
-        quality: f64::from(errors) / f64::from(overlap),
+        error_rate: f64::from(errors) / f64::from(overlap),
         steps,
     }
 }

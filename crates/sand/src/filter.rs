@@ -15,7 +15,7 @@ use crate::reads::Read;
 
 /// Settings for choosing the k-mers that are compared.
 #[derive(Clone, Debug)]
-pub struct Pieces {
+pub struct KmerSettings {
     /// The k-mer length, up to 32 bases.
     pub length: u32,
     /// The number of consecutive k-mers from which one minimizer is chosen.
@@ -48,7 +48,7 @@ struct Minimizer {
     start: u32,
 }
 
-impl Pieces {
+impl KmerSettings {
     /// Reads k-mers that must not be used as minimizers, from `>COUNT PIECE` lines as `meryl`
     /// writes them.
     ///
@@ -119,7 +119,7 @@ impl Pieces {
                 minimizers.push(minimizer);
             }
         };
-        for (position, base) in bases_in_pieces(&read.bases).enumerate() {
+        for (position, base) in kmer_bases(&read.bases).enumerate() {
             kmer = (kmer << 2 | base) & self.mask();
             complement = complement >> 2 | (3 - base) << top_base_shift;
             let Some(start) = (position + 1).checked_sub(length) else {
@@ -165,7 +165,7 @@ impl Pieces {
 
 /// Returns the bases from which SAND builds k-mers. SAND packs eight bases into a word and shifts a
 /// partial last word left, which this reproduces.
-fn bases_in_pieces(bases: &[u8]) -> impl Iterator<Item = u64> {
+fn kmer_bases(bases: &[u8]) -> impl Iterator<Item = u64> {
     let (full, rest) = bases.split_at(bases.len() / 8 * 8);
     let shifted = rest.iter().skip(8 - rest.len()).copied();
     let shifted = shifted.chain(std::iter::repeat(0)).take(rest.len());
@@ -174,7 +174,7 @@ fn bases_in_pieces(bases: &[u8]) -> impl Iterator<Item = u64> {
 
 /// Returns the candidate pairs within `first`, or between `first` and `second` if `second` is not
 /// empty. The reads in `second` are numbered after the reads in `first`.
-pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candidate> {
+pub fn candidates(first: &[Read], second: &[Read], pieces: &KmerSettings) -> Vec<Candidate> {
     let mut minimizers = Vec::new();
     for (number, read) in (0..).zip(first.iter().chain(second)) {
         pieces.add_minimizers(number, read, &mut minimizers);
@@ -229,7 +229,7 @@ pub fn write_candidates(
     output: &mut impl Write,
     candidate_pairs: &[Candidate],
     reads: [&[Read]; 2],
-    pieces: &Pieces,
+    pieces: &KmerSettings,
 ) -> Result<(), io::Error> {
     let [first, second] = reads;
     let read = |number: u32| {
@@ -255,7 +255,7 @@ pub fn write_candidates(
     Ok(())
 }
 
-/// A mask of every other base. `Pieces::sort_key` inverts these bases.
+/// A mask of every other base. `KmerSettings::sort_key` inverts these bases.
 const ODD_BASES: u64 = 0x3333_3333_3333_3333;
 
 #[cfg(test)]
@@ -288,8 +288,8 @@ mod tests {
         (0..36).map(read).collect()
     }
 
-    fn pieces() -> Pieces {
-        Pieces {
+    fn pieces() -> KmerSettings {
+        KmerSettings {
             length: 22,
             window: 22,
             repeats: FxHashSet::default(),

@@ -137,7 +137,7 @@ fn align(
     let reads = [&first.bases[..], &second.bases[..]];
     let alignment = aligner.align(reads, method);
     // An overlap of length zero has a NaN or infinite error rate, so this check skips it too.
-    if alignment.quality <= options.max_errors {
+    if alignment.error_rate <= options.max_errors {
         let names = [&first.name[..], &second.name[..]];
         let result = match options.format {
             Format::Messages => record::write_message(output, &alignment, names, is_reverse),

@@ -194,8 +194,8 @@ fn base_code(letter: u8) -> Option<u8> {
 
 /// Returns the byte offset and bit shift of the base at index `base` in the packed data.
 fn bit_position(base: usize) -> (usize, usize) {
-    let is_low = usize::from(base % 8 < 4);
-    (base / 8 * 2 + is_low, 6 - base % 4 * 2)
+    let in_second_byte = usize::from(base % 8 < 4);
+    (base / 8 * 2 + in_second_byte, 6 - base % 4 * 2)
 }
 
 fn pack(bases: &[u8]) -> Vec<u8> {

@@ -54,7 +54,7 @@ pub fn write_message(
     writeln!(
         output,
         "\nori:{direction}\nolt:{kind}\nahg:{a_hang}\nbhg:{b_hang}\nqua:{:.6}\nmno:{length}\nmxo:{}\npct:0\n}}",
-        alignment.quality, alignment.score
+        alignment.error_rate, alignment.score
     )
 }
 
@@ -70,7 +70,7 @@ pub fn write_line(
     output.write_all(b" ")?;
     output.write_all(names[1])?;
     let direction = if is_reverse { 'I' } else { 'N' };
-    let percent = alignment.quality * 100.0;
+    let percent = alignment.error_rate * 100.0;
     writeln!(
         output,
         " {direction} {a_hang} {b_hang} {percent:.1} {percent:.1}"
@@ -88,7 +88,7 @@ pub fn write_title(
     output.write_all(names[0])?;
     output.write_all(b" and ")?;
     output.write_all(names[1])?;
-    writeln!(output, " (quality {:.6}):\n", alignment.quality)
+    writeln!(output, " (quality {:.6}):\n", alignment.error_rate)
 }
 
 /// Writes the two reads one below the other. `.` marks a gap, and `*` a position outside a read.
@@ -105,7 +105,7 @@ pub fn write_alignment(
     };
     let [first, second] = alignment.starts;
     let prefix_len = first.max(second);
-    let mut rows: Vec<[u8; 2]> = (0..prefix_len)
+    let mut letter_pairs: Vec<[u8; 2]> = (0..prefix_len)
         .map(|column| {
             [
                 letter(0, column - prefix_len + first),
@@ -119,26 +119,26 @@ pub fn write_alignment(
             *step != AlignmentStep::Second,
             *step != AlignmentStep::First,
         );
-        let row = [
+        let pair = [
             if has_first { letter(0, i) } else { b'.' },
             if has_second { letter(1, j) } else { b'.' },
         ];
-        rows.push(row);
+        letter_pairs.push(pair);
         i += i32::from(has_first);
         j += i32::from(has_second);
     }
     let rest = (alignment.lengths[0] - i).max(alignment.lengths[1] - j);
-    rows.extend((0..rest).map(|column| [letter(0, i + column), letter(1, j + column)]));
-    for part in rows.chunks(LINE_WIDTH) {
+    letter_pairs.extend((0..rest).map(|column| [letter(0, i + column), letter(1, j + column)]));
+    for part in letter_pairs.chunks(LINE_WIDTH) {
         for read in [0, 1] {
-            let line: Vec<u8> = part.iter().map(|row| row[read]).collect();
+            let line: Vec<u8> = part.iter().map(|pair| pair[read]).collect();
             output.write_all(&line)?;
             output.write_all(b"\n")?;
         }
         output.write_all(b"\n")?;
     }
     // If the last block is full, write an extra empty block, as the original SAND tools do.
-    if rows.len().is_multiple_of(LINE_WIDTH) {
+    if letter_pairs.len().is_multiple_of(LINE_WIDTH) {
         output.write_all(b"\n\n\n")?;
     }
     Ok(())

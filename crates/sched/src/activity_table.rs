@@ -87,9 +87,9 @@ impl ActivityTable {
     }
 
     /// Records the time at which a worker will exit.
-    pub fn set_end(&mut self, link: LinkId, ends: Time) {
+    pub fn set_end(&mut self, link: LinkId, exits_at: Time) {
         if let Some(child) = self.children.get_mut(&link) {
-            child.exits_at = Some(ends);
+            child.exits_at = Some(exits_at);
         }
     }
 
@@ -122,8 +122,11 @@ impl ActivityTable {
                 }
                 Some((Activity::Sites(_), _)) | None => None,
             });
-        let (workers, bytes) = copy_sizes.fold((0, 0_u64), |sum, bytes| {
-            (sum.0 + 1, sum.1.saturating_add(bytes))
+        let (workers, bytes) = copy_sizes.fold((0, 0_u64), |workers_and_bytes, bytes| {
+            (
+                workers_and_bytes.0 + 1,
+                workers_and_bytes.1.saturating_add(bytes),
+            )
         });
         (bytes >= COPIES_NOTED_BYTES_MIN).then_some(NoteKind::SlotCopies { workers, bytes })
     }
@@ -161,10 +164,10 @@ impl ActivityTable {
     pub fn sites(&self, children: &ChildRegistry, sched: &Scheduler) -> Vec<SiteActivity> {
         let mut sites = BTreeMap::new();
         if let Some(foreman) = &self.foreman {
-            self.entry(&mut sites, &foreman.site);
+            self.site_summary(&mut sites, &foreman.site);
         }
         for child in self.children.values() {
-            let site = self.entry(&mut sites, self.site_of(&child.peer));
+            let site = self.site_summary(&mut sites, self.site_of(&child.peer));
             if child.peer.role == Role::Worker {
                 site.workers = site.workers.saturating_add(1);
                 site.cores_milli = site
@@ -185,7 +188,7 @@ impl ActivityTable {
                 Some((Activity::Worker(worker), _)) => add_worker(site, worker),
                 Some((Activity::Sites(reported_sites), _)) => {
                     for reported in reported_sites {
-                        add_site(self.entry(&mut sites, &reported.site), reported);
+                        add_site(self.site_summary(&mut sites, &reported.site), reported);
                     }
                 }
                 None => add_estimate(site, child, sched),
@@ -195,7 +198,7 @@ impl ActivityTable {
             let Some(peer) = children.peer_of(child) else {
                 continue;
             };
-            let site = self.entry(&mut sites, self.site_of(peer));
+            let site = self.site_summary(&mut sites, self.site_of(peer));
             site.is_silent |= peer.role == Role::Foreman;
             for key in sched.leases_of(child) {
                 let load = site.load_mut(key.master);
@@ -204,7 +207,7 @@ impl ActivityTable {
         }
         for (site, pools) in self.paused_pools.values() {
             let site = self.foreman.as_ref().map_or(site, |foreman| &foreman.site);
-            add_paused(self.entry(&mut sites, site), pools);
+            add_paused(self.site_summary(&mut sites, site), pools);
         }
         sites.into_values().take(SITES_LISTED_MAX).collect()
     }
@@ -276,7 +279,7 @@ impl ActivityTable {
 
     /// Returns a site's summary, and creates the summary if necessary. At a foreman, any other site
     /// starts out as a child of the foreman's own site.
-    fn entry<'a, 'b>(
+    fn site_summary<'a, 'b>(
         &self,
         sites: &'b mut BTreeMap<&'a str, SiteActivity>,
         site: &'a str,

@@ -89,14 +89,14 @@ impl<K> Default for ResultFetches<K> {
 }
 
 impl<K: Ord + Copy> ResultFetches<K> {
-    /// Starts to fetch a file over `link`, unless the fetch is already in progress. `result` is the
+    /// Starts to fetch a file over `link`, unless the fetch is already in progress. `result_key` is the
     /// result that needs the file, if any.
     pub fn start<E, C>(
         &mut self,
         link: LinkId,
         file: FileRef,
         urgency: Urgency,
-        result: Option<K>,
+        result_key: Option<K>,
         out: &mut Vec<Output<E, C>>,
     ) {
         let FileRef { digest, bytes } = file;
@@ -116,8 +116,8 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 waiting: BTreeSet::new(),
             }
         });
-        fetch.is_requested |= result.is_none();
-        fetch.waiting.extend(result);
+        fetch.is_requested |= result_key.is_none();
+        fetch.waiting.extend(result_key);
     }
 
     /// Handles the end of a fetch. A failed fetch is retried a few times, and a fetch that found
@@ -126,7 +126,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
         &mut self,
         link: LinkId,
         digest: Digest,
-        result: FetchResult,
+        fetch_result: FetchResult,
         out: &mut Vec<Output<E, C>>,
     ) -> ResultFetchEnd<K> {
         let Some(mut fetch) = self.fetches.remove(&(link, digest)) else {
@@ -134,7 +134,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
         };
         self.out_of_space.remove(&(link, digest));
         let bytes = fetch.bytes;
-        match result {
+        match fetch_result {
             FetchResult::Stored => {
                 return ResultFetchEnd::Stored(FileRef { digest, bytes }, fetch.waiting);
             }
@@ -149,7 +149,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 return ResultFetchEnd::Failed(fetch.waiting);
             }
         }
-        if result == FetchResult::DiskFull {
+        if fetch_result == FetchResult::DiskFull {
             self.out_of_space.insert((link, digest));
         }
         out.push(Output::Fetch {

@@ -103,11 +103,11 @@ impl Tree {
             self.workers[number].address = address;
             return number;
         }
-        let last = self.workers.len();
-        let ancestors = std::iter::successors(parent_of(last), |number| parent_of(*number));
+        let next_number = self.workers.len();
+        let ancestors = std::iter::successors(parent_of(next_number), |number| parent_of(*number));
         // Replace the departed ancestor that is closest to the source, or else append the worker.
         let is_free = |number: &usize| !is_connected(&self.workers[*number]);
-        let number = ancestors.filter(is_free).last().unwrap_or(last);
+        let number = ancestors.filter(is_free).last().unwrap_or(next_number);
         let name = name.to_owned();
         self.numbers.insert(name.clone(), number);
         let worker = SitePeer { name, address };
@@ -209,9 +209,13 @@ mod tests {
     #[test]
     fn departed_non_serving_and_unreachable_workers_are_skipped() {
         let mut trees = BroadcastTrees::default();
-        let closed = SocketAddr::new(address(0).ip(), 0);
+        let non_serving = SocketAddr::new(address(0).ip(), 0);
         for number in 0..14 {
-            let address = if number == 2 { closed } else { address(number) };
+            let address = if number == 2 {
+                non_serving
+            } else {
+                address(number)
+            };
             trees.join(FILE_DIGEST, &worker(number), address, |_| true);
         }
         let mut peers_for = |number: usize, address, departed_number: usize| {

@@ -107,7 +107,7 @@ struct CachedFile {
     urgency: Option<Urgency>,
     /// Whether the file entered the store in another way, for example as an output, while a fetch
     /// was pending.
-    has_arrived: bool,
+    is_stored_without_fetch: bool,
     /// Whether to evict the file as soon as it is idle, because no later task reads it.
     is_obsolete: bool,
 }
@@ -123,7 +123,7 @@ impl CachedFile {
             request_count: 0,
             fetches: 0,
             urgency: None,
-            has_arrived: false,
+            is_stored_without_fetch: false,
             is_obsolete: false,
         }
     }
@@ -213,8 +213,8 @@ impl Cache {
             state: FileState::Fetching(PendingFetch::default()),
             ..CachedFile::stored(file.bytes)
         });
-        let is_first = entry.pins == 0;
-        if is_first {
+        let is_first_pin = entry.pins == 0;
+        if is_first_pin {
             self.bytes_needed += entry.bytes;
         }
         entry.pins += 1;
@@ -242,7 +242,7 @@ impl Cache {
             }) => {
                 waiting.insert(task);
                 // `joined` counts the requests that share a fetch with an earlier request.
-                self.counts.joined += u64::from(!is_first || source.is_some());
+                self.counts.joined += u64::from(!is_first_pin || source.is_some());
                 if source.is_none() && link.is_some() {
                     *source = link;
                     entry.fetches += 1;
@@ -402,7 +402,7 @@ impl Cache {
     /// idle and is eventually evicted.
     fn abandon_fetch(&mut self, digest: Digest) {
         match self.files.get_mut(&digest) {
-            Some(entry) if entry.has_arrived => {
+            Some(entry) if entry.is_stored_without_fetch => {
                 entry.state = FileState::Stored;
                 self.stored.add(entry.bytes);
                 self.mark_idle(digest);
@@ -440,7 +440,7 @@ impl Cache {
     /// Adds a file that came into the store without a request, such as an output, and pins it once.
     pub fn insert_pinned(&mut self, file: FileRef) {
         let entry = self.entry(file);
-        entry.has_arrived = true;
+        entry.is_stored_without_fetch = true;
         entry.pins += 1;
         if entry.pins == 1 {
             let (bytes, last_used) = (entry.bytes, entry.last_used);
@@ -495,7 +495,7 @@ impl Cache {
             return None;
         }
         self.stored.remove(entry.bytes);
-        entry.has_arrived = false;
+        entry.is_stored_without_fetch = false;
         self.counts.spoiled += 1;
         self.idle.remove(&(entry.last_used, digest));
         if entry.pins == 0 {

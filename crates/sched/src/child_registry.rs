@@ -178,14 +178,14 @@ impl ChildRegistry {
         let child = self.by_link.remove(&link)?;
         self.inventories.remove(&child);
         let entry = self.children.get_mut(&child)?;
-        let (mut until, mut long) = (now + WORKER_GRACE, BTreeMap::new());
+        let (mut until, mut extended_ends) = (now + WORKER_GRACE, BTreeMap::new());
         // A site keeps working without its link. The more run time a restart would waste, the
         // longer the task's grace period. See `SiteGrace`.
         if entry.peer.role == Role::Foreman {
             let end = |at_stake| now + self.site_grace.of(&entry.peer.site, at_stake);
             until = end(Span::ZERO);
             let running = sched.running_at(child).into_iter();
-            long.extend(
+            extended_ends.extend(
                 running
                     .map(|key| (key, end(at_stake(key))))
                     .filter(|(_, end)| *end > until),
@@ -198,7 +198,7 @@ impl ChildRegistry {
         }
         entry.link = LinkState::Disconnected {
             until,
-            extended_graces: long,
+            extended_graces: extended_ends,
         };
         self.disconnected.insert((until, child));
         sched.pause(child);
@@ -349,7 +349,7 @@ impl ChildRegistry {
             return Vec::new();
         }
         let Some(InventoryProgress {
-            confirmed_tasks: listed,
+            confirmed_tasks: confirmed,
             ..
         }) = self.inventories.remove(&child)
         else {
@@ -358,7 +358,7 @@ impl ChildRegistry {
         let held = sched
             .leases_of(child)
             .chain(entry.slotless_tasks.iter().copied());
-        let missing: Vec<TaskKey> = held.filter(|key| !listed.contains(key)).collect();
+        let missing: Vec<TaskKey> = held.filter(|key| !confirmed.contains(key)).collect();
         for key in &missing {
             entry.slotless_tasks.remove(key);
         }
@@ -421,18 +421,18 @@ impl ChildRegistry {
         let entry = self.children.get_mut(&child)?;
         let LinkState::Disconnected {
             until,
-            extended_graces: long,
+            extended_graces: extended_ends,
         } = &mut entry.link
         else {
             return None;
         };
-        long.retain(|key, end| *end > now && sched.child_of(*key) == Some(child));
+        extended_ends.retain(|key, end| *end > now && sched.child_of(*key) == Some(child));
         // Check at most once per second, because a site may have thousands of tasks.
-        *until = (*long.values().min()?).max(now + Span::secs(1));
+        *until = (*extended_ends.values().min()?).max(now + Span::secs(1));
         self.disconnected.insert((*until, child));
         let mut held: Vec<TaskKey> = sched
             .leases_of(child)
-            .filter(|key| !long.contains_key(key))
+            .filter(|key| !extended_ends.contains_key(key))
             .collect();
         held.extend(std::mem::take(&mut entry.slotless_tasks));
         Some(ExpiredChild {
@@ -448,11 +448,13 @@ impl ChildRegistry {
         for (_, child) in std::mem::take(&mut self.disconnected) {
             if let Some(LinkState::Disconnected {
                 until,
-                extended_graces: long,
+                extended_graces: extended_ends,
             }) = self.children.get_mut(&child).map(|entry| &mut entry.link)
             {
                 *until = *until + extension;
-                long.values_mut().for_each(|end| *end = *end + extension);
+                extended_ends
+                    .values_mut()
+                    .for_each(|end| *end = *end + extension);
                 self.disconnected.insert((*until, child));
             }
         }

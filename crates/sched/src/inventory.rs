@@ -107,7 +107,7 @@ impl AwaitedInventories {
     }
 
     /// Describes which inventories are missing, and how much longer the parent waits for them.
-    pub fn to_restart(&self, now: Time) -> Restart {
+    pub fn to_restart_status(&self, now: Time) -> Restart {
         Restart {
             first: self.peers.first().cloned(),
             others: self.peers.len().saturating_sub(1) as u64,
@@ -154,7 +154,9 @@ mod tests {
         });
         let awaited = AwaitedInventories::new(peers, Time(0) + Span::secs(46));
 
-        let note = awaited.to_restart(Time(0) + Span::secs(6)).to_string();
+        let note = awaited
+            .to_restart_status(Time(0) + Span::secs(6))
+            .to_string();
 
         assert!(
             note.contains("at most 40 s for a/head and 1 more"),

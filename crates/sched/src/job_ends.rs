@@ -28,7 +28,7 @@ pub struct JobEnds {
     /// The pools that may request more time or memory for their jobs.
     growable: Vec<GrowablePool>,
     /// Reports that are ready to be sent to masters.
-    explained: Vec<JobEnded>,
+    ready_reports: Vec<JobEnded>,
 }
 
 /// The way in which a worker leaves.
@@ -119,7 +119,7 @@ impl JobEnds {
     }
 
     /// Matches the ended jobs in a pool's report to departed workers.
-    pub fn accept(&mut self, frame: &Pools) {
+    pub fn apply_pool_report(&mut self, frame: &Pools) {
         self.growable.clone_from(&frame.growable);
         if frame.ended.is_empty() {
             return;
@@ -136,7 +136,7 @@ impl JobEnds {
 
     /// Removes and returns the job ends whose causes are known.
     pub fn take_explained(&mut self) -> Vec<JobEnded> {
-        std::mem::take(&mut self.explained)
+        std::mem::take(&mut self.ready_reports)
     }
 
     /// Queues a `JobEnded` frame for each master. If no cause was `reported`, the worker reached
@@ -159,7 +159,7 @@ impl JobEnds {
             by_master.entry(*master).or_default().push(*attempt);
         }
         for (master, attempts) in by_master {
-            self.explained
+            self.ready_reports
                 .extend(cut(attempts, |_| 0).into_iter().map(|attempts| JobEnded {
                     master,
                     end: JobEnd {

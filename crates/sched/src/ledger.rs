@@ -79,8 +79,8 @@ impl Ledger {
         let increase = total
             .minus(table.total(&account))
             .minus(self.pending.get(&account).copied().unwrap_or_default());
-        let (reported, due) = self.pools.entry(pool.to_owned()).or_default();
-        let is_growing = std::mem::replace(reported, total) != total;
+        let (previous_total, due) = self.pools.entry(pool.to_owned()).or_default();
+        let is_growing = std::mem::replace(previous_total, total) != total;
         if increase == Usage::default() || is_growing && now < *due {
             return None;
         }

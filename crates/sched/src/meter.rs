@@ -22,7 +22,7 @@ use muster_proto::{AttemptId, Peer, Span, TaskKey, Time};
 pub struct Meter {
     /// The time that it takes to notice that a worker has died.
     link_timeout: Span,
-    workers: BTreeMap<Peer, BTreeMap<TaskKey, MeteredRun>>,
+    workers: BTreeMap<Peer, BTreeMap<TaskKey, MeteredAttempt>>,
     /// The recently charged results, as `(attempt, run time)`. Prevents double charging when a
     /// worker resends an unacknowledged result.
     charged_results: BTreeSet<(AttemptId, Span)>,
@@ -32,7 +32,7 @@ pub struct Meter {
 
 /// The measurements of one attempt on one worker.
 #[derive(Debug)]
-struct MeteredRun {
+struct MeteredAttempt {
     /// The cores and GPUs that the attempt occupies, and the person to charge.
     cost: RunCost,
     state: RunState,
@@ -78,10 +78,10 @@ impl Meter {
             let Some(cost) = costs.remove(&task.key).or_else(|| cost_of(task.key)) else {
                 continue;
             };
-            let mut run = MeteredRun {
+            let mut run = MeteredAttempt {
                 state: RunState::Running,
                 run_time,
-                ..MeteredRun::ended(
+                ..MeteredAttempt::ended(
                     now,
                     RunCost {
                         cores_milli: task.cores_milli,
@@ -113,7 +113,7 @@ impl Meter {
         }
         for (key, cost) in costs {
             runs.entry(key)
-                .or_insert_with(|| MeteredRun::ended(now, cost));
+                .or_insert_with(|| MeteredAttempt::ended(now, cost));
         }
         entries
     }
@@ -139,7 +139,7 @@ impl Meter {
             .workers
             .get_mut(worker)
             .and_then(|runs| runs.remove(&attempt.key));
-        let mut run = run.or_else(|| Some(MeteredRun::ended(now, lease_cost?)))?;
+        let mut run = run.or_else(|| Some(MeteredAttempt::ended(now, lease_cost?)))?;
         let AttemptEnd::Ran(ran) = end else {
             return run.interrupt(now, Span::ZERO, attempt.key, worker);
         };
@@ -167,7 +167,7 @@ impl Meter {
             (run.state, run.reported_at) = (RunState::Disconnected, now);
         }
         // Forget the workers that have had no running attempt for `RESERVE_LIFETIME`.
-        let may_report = |run: &MeteredRun| {
+        let may_report = |run: &MeteredAttempt| {
             run.state == RunState::Running || now.since(run.reported_at) < RESERVE_LIFETIME
         };
         self.workers.retain(|_, runs| runs.values().any(may_report));
@@ -209,9 +209,9 @@ impl Meter {
     }
 }
 
-impl MeteredRun {
-    fn ended(now: Time, cost: RunCost) -> MeteredRun {
-        MeteredRun {
+impl MeteredAttempt {
+    fn ended(now: Time, cost: RunCost) -> MeteredAttempt {
+        MeteredAttempt {
             cost,
             state: RunState::Ended,
             run_time: Span::ZERO,

@@ -13,19 +13,19 @@ use muster_proto::wire::{PoolNote, WaitingTasks};
 /// The spare capacity and the notes that were last reported over each link.
 #[derive(Debug, Default)]
 pub struct PoolCapacities {
-    rooms: BTreeMap<LinkId, u32>,
+    spare_by_link: BTreeMap<LinkId, u32>,
     notes: BTreeMap<LinkId, Vec<PoolNote>>,
 }
 
 impl PoolCapacities {
     /// Records how many workers the pools behind a link can still start.
-    pub fn set_room(&mut self, link: LinkId, workers: u32) {
-        self.rooms.insert(link, workers);
+    pub fn set_spare_capacity(&mut self, link: LinkId, workers: u32) {
+        self.spare_by_link.insert(link, workers);
     }
 
     /// Returns whether the pools at a link have reported their spare capacity.
     pub fn contains(&self, link: LinkId) -> bool {
-        self.rooms.contains_key(&link)
+        self.spare_by_link.contains_key(&link)
     }
 
     /// Replaces the notes of the pools behind a link.
@@ -57,12 +57,12 @@ impl PoolCapacities {
 
     /// Returns whether the pools behind a link have spare capacity and report no obstacle.
     pub fn is_ready(&self, link: LinkId) -> bool {
-        self.has_room(link) && !self.notes.contains_key(&link)
+        self.has_spare_capacity(link) && !self.notes.contains_key(&link)
     }
 
     /// Returns whether the pools behind a link can start a worker.
-    pub fn has_room(&self, link: LinkId) -> bool {
-        self.rooms
+    pub fn has_spare_capacity(&self, link: LinkId) -> bool {
+        self.spare_by_link
             .get(&link)
             .is_some_and(|spare_workers| *spare_workers > 0)
     }
@@ -70,13 +70,13 @@ impl PoolCapacities {
     /// Removes a lost link. Returns whether it had pools.
     pub fn disconnect(&mut self, link: LinkId) -> bool {
         self.notes.remove(&link);
-        self.rooms.remove(&link).is_some()
+        self.spare_by_link.remove(&link).is_some()
     }
 
     /// Returns the total number of workers that all pools can still start.
     pub fn total(&self) -> u32 {
         let sum: u64 = self
-            .rooms
+            .spare_by_link
             .values()
             .map(|spare_workers| u64::from(*spare_workers))
             .sum();
@@ -85,7 +85,7 @@ impl PoolCapacities {
 
     /// Returns the spare capacity of each link whose pools have not refused these tasks.
     fn capacities_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = (LinkId, u32)> {
-        self.rooms
+        self.spare_by_link
             .iter()
             .map(|(link, spare_workers)| (*link, *spare_workers))
             .filter(|(link, _)| !self.refuses(*link, tasks))
@@ -107,8 +107,8 @@ mod tests {
     #[test]
     fn b1_a_refusal_is_reported_only_if_no_other_pool_has_room() {
         let mut capacities = PoolCapacities::default();
-        capacities.set_room(LinkId(1), 1);
-        capacities.set_room(LinkId(2), 50);
+        capacities.set_spare_capacity(LinkId(1), 1);
+        capacities.set_spare_capacity(LinkId(2), 50);
         let tasks = WaitingTasks {
             resources: Resources::cores(1),
             ..WaitingTasks::default()

@@ -44,8 +44,8 @@ impl PoolTracker {
     }
 
     /// Records how many workers the pools behind a link can still start.
-    pub fn set_room(&mut self, link: LinkId, workers: u32) {
-        self.capacities.set_room(link, workers);
+    pub fn set_spare_capacity(&mut self, link: LinkId, workers: u32) {
+        self.capacities.set_spare_capacity(link, workers);
         self.update_notes();
     }
 
@@ -55,17 +55,17 @@ impl PoolTracker {
     }
 
     /// Returns how many workers all pools can still start.
-    pub fn total_room(&self) -> u32 {
+    pub fn total_spare_capacity(&self) -> u32 {
         self.capacities.total()
     }
 
     /// Returns whether the pools at a link have asked for the demand.
-    pub fn has_asked(&self, link: LinkId) -> bool {
+    pub fn has_requested_demand(&self, link: LinkId) -> bool {
         self.capacities.contains(link)
     }
 
     /// Removes and returns the foremen to notify now that tasks are waiting again.
-    pub fn take_idle(&mut self) -> Vec<LinkId> {
+    pub fn take_idle_foremen(&mut self) -> Vec<LinkId> {
         std::mem::take(&mut self.idle_foremen).into_iter().collect()
     }
 
@@ -93,7 +93,7 @@ impl PoolTracker {
             .and_then(|child| children.peer_of(child));
         let is_wanted = |tasks: &&WaitingTasks| {
             tasks.count > 0
-                && self.capacities.has_room(link)
+                && self.capacities.has_spare_capacity(link)
                 && foreman.is_none_or(|peer| !tasks.excluded.contains(&peer.site))
         };
         let mut tasks = Vec::from_iter(waiting.iter().filter(is_wanted).take(SHAPES_MAX).cloned());

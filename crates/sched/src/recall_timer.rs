@@ -46,7 +46,7 @@ impl RecallTimer {
     pub fn take_due(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
         let mut to_recall = sched.take_displaced_tasks();
         to_recall.extend(sched.take_overdue(RECALLED_MAX));
-        self.note_wanted(&to_recall);
+        self.note_other_recalls(&to_recall);
         self.due = None;
         if !sched.may_have_unstarted() {
             self.backoff = Span::ZERO;
@@ -59,7 +59,7 @@ impl RecallTimer {
     }
 
     /// Records tasks that were recalled outside the periodic search.
-    pub fn note_wanted(&mut self, to_recall: &[Placement]) {
+    pub fn note_other_recalls(&mut self, to_recall: &[Placement]) {
         if self.other_recalls.len() > 16 * RECALLED_MAX {
             // Clear the set to bound its size. Most entries are stale, because their tasks ran
             // instead of being returned.
@@ -69,7 +69,7 @@ impl RecallTimer {
     }
 
     fn search(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
-        let min_interval = Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT));
+        let min_interval = Span(WAIT_MIN.0 * (1 + sched.open_child_count() / CHILDREN_PER_WAIT));
         self.next_search = now + min_interval;
         let to_recall = sched.find_recall_candidates(RECALLED_MAX);
         let is_repeat = to_recall

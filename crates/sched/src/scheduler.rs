@@ -336,28 +336,28 @@ impl Scheduler {
     /// # Panics
     /// Panics if the child is unknown or `class` has been released.
     pub fn adopt(&mut self, key: TaskKey, class: ClassId, child: ChildId) {
-        let number = self
+        let child_number = self
             .children
             .find(child)
             .expect("a child is added before it lists tasks");
         match self.tasks.find(key) {
             None => {
                 let state = SchedulingState::Leased {
-                    child: number,
+                    child: child_number,
                     since: self.now,
                 };
                 let task = self.tasks.insert(key, class.0, state);
-                self.begin_lease(task, number);
+                self.begin_lease(task, child_number);
             }
             Some(task) => match self.tasks.get(task).state.child() {
-                Some(holder) if holder == number => {}
+                Some(holder) if holder == child_number => {}
                 Some(_) => {
                     self.end_lease(task);
-                    self.begin_lease(task, number);
+                    self.begin_lease(task, child_number);
                 }
                 None => {
                     self.dequeue(task);
-                    self.begin_lease(task, number);
+                    self.begin_lease(task, child_number);
                 }
             },
         }
@@ -391,14 +391,14 @@ impl Scheduler {
         let Some(task) = self.tasks.find(key) else {
             return;
         };
-        let number = self.tasks.get(task).class;
-        let category = self.classes.get(number).category;
+        let class_number = self.tasks.get(task).class;
+        let category = self.classes.get(class_number).category;
         self.estimates.finish_fetch(self.now, task);
         self.recalled.remove(&key);
         // Allow the class to be prefetched again, now that there is a fresh run time measurement.
-        self.classes.get_mut(number).was_recalled = false;
+        self.classes.get_mut(class_number).was_recalled = false;
         self.classes
-            .change_shares(number, |share, _| share.run_times.add(wall));
+            .change_shares(class_number, |share, _| share.run_times.add(wall));
         self.categories.get_mut(category).run_times.add(wall);
         if let Some(child) = self.tasks.get(task).state.child() {
             // Also record the run time for the site and the child. `Algorithm::FastestTime`
@@ -409,7 +409,7 @@ impl Scheduler {
                 self.estimates
                     .add_run(self.now, holder.site_number, estimate, wall);
             }
-            holder.end_probe(number, task, self.now, Some(wall));
+            holder.end_probe(class_number, task, self.now, Some(wall));
             holder
                 .run_times
                 .or_insert_with(category, RunTimes::default)
@@ -450,7 +450,7 @@ impl Scheduler {
     /// Returns `(master, actual share, fair share)` for each master, in percent of the total usage.
     /// Returns nothing if there is only one master.
     pub fn shares(&self) -> Vec<(MasterId, u64, u64)> {
-        self.classes.projects.parts(&self.total)
+        self.classes.projects.share_percentages(&self.total)
     }
 
     /// Returns the numbers of waiting and of leased tasks.
@@ -504,27 +504,27 @@ impl Scheduler {
         if !self.affinities.is_empty() {
             self.affinities.remove(&self.tasks.get(task).key);
         }
-        self.count_run(task, child);
-        let number = self.tasks.get(task).class;
-        self.reservations.note_lease(number, child);
-        self.touch_work(number, child).leased += 1;
-        let class = self.classes.get_mut(number);
+        self.count_attempt(task, child);
+        let class_number = self.tasks.get(task).class;
+        self.reservations.note_lease(class_number, child);
+        self.touch_work(class_number, child).leased += 1;
+        let class = self.classes.get_mut(class_number);
         class.leased += 1;
-        self.project.occupy(&class.spec.of_project);
+        self.project.occupy(&class.spec.project_resources);
         self.counts.leased += 1;
         let mean = self.categories.get(class.category).run_times.recent();
         let holder = self.children.get_mut(child);
         self.tasks.push_back(&mut holder.leases, task);
         self.file_groups.begin_lease(task);
         if let Some(site) = &mut holder.report {
-            site.begin_lease(number, &class.spec.request);
+            site.begin_lease(class_number, &class.spec.request);
         }
         // The lease either gets a slot or is prefetched. `1, 0` means one task added and none
         // removed.
-        if holder.add_lease(number, &class.spec.request, mean) {
-            self.classes.change_running(number, 1, 0);
+        if holder.add_lease(class_number, &class.spec.request, mean) {
+            self.classes.change_running(class_number, 1, 0);
         } else {
-            self.classes.change_waiting(number, 1, 0);
+            self.classes.change_waiting(class_number, 1, 0);
             self.prefetched += 1;
         }
     }
@@ -536,30 +536,30 @@ impl Scheduler {
         };
         self.unwatch(task);
         self.count_end(task);
-        let number = self.tasks.get(task).class;
+        let class_number = self.tasks.get(task).class;
         self.estimates.abandon_fetch(self.now, task);
-        self.touch_work(number, child).leased -= 1;
+        self.touch_work(class_number, child).leased -= 1;
         // Record when the lease ended, because the task's master may send a new task as soon as it
         // gets the result. See `replying_master`.
         self.classes
-            .change_shares(number, |share, _| share.last_task_ended_at = self.now);
-        self.classes.get_mut(number).leased -= 1;
+            .change_shares(class_number, |share, _| share.last_task_ended_at = self.now);
+        self.classes.get_mut(class_number).leased -= 1;
         self.counts.leased -= 1;
         let holder = self.children.get_mut(child);
         self.tasks.unlink(&mut holder.leases, task);
-        holder.end_probe(number, task, self.now, None);
+        holder.end_probe(class_number, task, self.now, None);
         if let Some(group) = self.file_groups.end_lease(task) {
             holder.note_ended_file(group.file);
         }
-        let request = self.classes.get(number).spec.request.clone();
+        let request = self.classes.get(class_number).spec.request.clone();
         self.project
-            .release(&self.classes.get(number).spec.of_project);
+            .release(&self.classes.get(class_number).spec.project_resources);
         if let Some(site) = &mut holder.report {
-            site.end_lease(number, &request);
+            site.end_lease(class_number, &request);
         }
         // The freed slot may let a prefetched lease run, so recount the child's prefetched leases.
         self.prefetched -= holder.prefetched_leases();
-        holder.remove_lease(number, &request, &mut self.classes);
+        holder.remove_lease(class_number, &request, &mut self.classes);
         self.prefetched += holder.prefetched_leases();
         self.children.mark_changed(child);
     }
@@ -584,7 +584,7 @@ impl Scheduler {
         let number = self.tasks.get(task).class;
         // Read the rank before changing the queue, because it is the key of the class's entry in
         // `order`.
-        let old = self.rank(number);
+        let old_rank = self.rank(number);
         let class = self.classes.get_mut(number);
         class.queue.insert(&mut self.tasks, task);
         if class.spec.policy.algorithm == Algorithm::CachedFiles {
@@ -592,15 +592,15 @@ impl Scheduler {
         }
         self.counts.ready += 1;
         self.categories.get_mut(class.category).estimate.queued += 1;
-        self.update_rank(number, old);
+        self.update_rank(number, old_rank);
     }
 
     /// Takes a ready task out of its queue.
     fn dequeue(&mut self, task: u32) {
         let class = self.tasks.get(task).class;
-        let old = self.rank(class);
+        let old_rank = self.rank(class);
         self.leave_queue(task);
-        self.update_rank(class, old);
+        self.update_rank(class, old_rank);
     }
 
     /// Takes a ready task out of its queue. This may change the rank of its class, which the caller
@@ -663,18 +663,18 @@ impl Scheduler {
         })
     }
 
-    /// Repositions a class in the scheduling order after its queue has changed. `old` is its
+    /// Repositions a class in the scheduling order after its queue has changed. `old_rank` is its
     /// previous rank.
-    fn update_rank(&mut self, number: u32, old: Option<Rank>) {
+    fn update_rank(&mut self, number: u32, old_rank: Option<Rank>) {
         let new = self.rank(number);
-        if new == old {
+        if new == old_rank {
             return;
         }
         self.order
-            .replace(old, new, self.classes.get(number).spec.size());
-        if new.is_some() != old.is_some() {
+            .replace(old_rank, new, self.classes.get(number).spec.size());
+        if new.is_some() != old_rank.is_some() {
             self.classes
-                .change_queued(number, new.is_some().into(), old.is_some().into());
+                .change_queued(number, new.is_some().into(), old_rank.is_some().into());
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_sim::run::RunReport;
-use muster_sim::validation::{HostParameters, MASTER, mean_ends_s};
+use muster_sim::validation::{HostParameters, MASTER, mean_completion_times_s};
 use serde::Serialize;
 
 use muster_report::amounts;
@@ -48,7 +48,7 @@ impl RunSummary {
         let links = links.filter(|link| link.upper == MASTER);
         RunSummary {
             makespan_s: report.makespan_s,
-            mean_ends_s: mean_ends_s(
+            mean_ends_s: mean_completion_times_s(
                 report
                     .tasks
                     .iter()
@@ -108,7 +108,7 @@ impl ValidationResult {
     }
 
     /// Returns whether the simulated makespan is within [`Self::error_max`] of the real one.
-    pub fn is_near(&self) -> bool {
+    pub fn is_within_tolerance(&self) -> bool {
         (self.ratio() - 1.0).abs() <= self.error_max()
     }
 
@@ -168,7 +168,11 @@ impl ValidationResult {
     fn verdict_line(&self) -> String {
         let (error_percent, tolerance_percent) =
             ((self.ratio() - 1.0) * 100.0, self.error_max() * 100.0);
-        let check = if self.is_near() { "within" } else { "beyond" };
+        let check = if self.is_within_tolerance() {
+            "within"
+        } else {
+            "beyond"
+        };
         format!(
             "  the simulated makespan is off by {error_percent:+.1} %, {check} {tolerance_percent:.0} %; simulating took {:.2} s\n",
             self.simulating_s
@@ -176,9 +180,9 @@ impl ValidationResult {
     }
 }
 
-type Count = fn(&RunSummary) -> u64;
+type CountGetter = fn(&RunSummary) -> u64;
 
-const COUNTS: [(&str, Count); 5] = [
+const COUNTS: [(&str, CountGetter); 5] = [
     ("tasks", |side| side.tasks),
     ("attempts", |side| side.attempts),
     ("results", |side| side.results),
@@ -218,7 +222,11 @@ mod tests {
     #[test]
     fn tolerance_is_ten_percent_in_both_directions() {
         for (simulated_s, is_near) in [(9.01, true), (10.99, true), (8.9, false), (11.1, false)] {
-            assert_eq!(result(simulated_s).is_near(), is_near, "{simulated_s}");
+            assert_eq!(
+                result(simulated_s).is_within_tolerance(),
+                is_near,
+                "{simulated_s}"
+            );
         }
     }
 

@@ -238,10 +238,10 @@ fn run_phases(
         operator.finish(world);
     }
     let deadline = world.now() + RECOVERY_MAX + generated.total_work;
-    let (mut runs, mut last_run_at) = (0, world.now());
+    let (mut previous_run_count, mut last_run_at) = (0, world.now());
     while !is_finished(world) {
-        let started = world.observer.checkers.totals().runs;
-        if std::mem::replace(&mut runs, started) < started
+        let run_count = world.observer.checkers.totals().runs;
+        if std::mem::replace(&mut previous_run_count, run_count) < run_count
             || world
                 .actors()
                 .any(|actor| world.running(actor).next().is_some())
@@ -252,7 +252,7 @@ fn run_phases(
         if world.now() > deadline.min(last_run_at + RECOVERY_MAX) {
             return report_unfinished(world);
         }
-        check_reasons(world);
+        check_wait_reasons(world);
         let now = world.now();
         world.observer.checkers.check_idle_fit(now);
         let until = world.now() + FINISH_POLL_INTERVAL;
@@ -282,7 +282,7 @@ fn advance(world: &mut ChaosWorld, until: Time) -> bool {
 /// Checks that replaying each journal reproduces the live state, and that caches respect their
 /// limits.
 fn check_actors(world: &mut ChaosWorld) {
-    check_reasons(world);
+    check_wait_reasons(world);
     for actor in world.actors() {
         check_cache_limit(world, actor);
         let records = world.journal(actor).records();
@@ -297,11 +297,11 @@ fn check_actors(world: &mut ChaosWorld) {
 }
 
 /// Checks that each master can name a reason for every waiting task (guarantee M14).
-fn check_reasons(world: &mut ChaosWorld) {
+fn check_wait_reasons(world: &mut ChaosWorld) {
     let unexplained = |actor| {
         world
             .state_machine(actor)?
-            .find_unexplained(world.local_time(actor))
+            .find_unexplained_wait(world.local_time(actor))
     };
     if let Some(key) = world.actors().find_map(unexplained) {
         add_violation(
@@ -322,7 +322,7 @@ fn check_cache_limit(world: &mut ChaosWorld, actor: ActorId) {
     }
     let limit = world.role_config(actor).cache_bytes_max();
     let cache = &world.observer.checkers.cache;
-    let files = cache.unneeded(actor, world.contents(actor));
+    let files = cache.unneeded_files(actor, world.contents(actor));
     let unneeded: u64 = files.values().sum();
     if unneeded > limit {
         let name = world.identity(actor).to_string();
@@ -341,7 +341,7 @@ fn is_finished(world: &ChaosWorld) -> bool {
 
 /// Reports the tasks without outcome and the processes that are not idle.
 fn report_unfinished(world: &mut ChaosWorld) {
-    let open = world.observer.checkers.unfinished();
+    let unfinished_tasks = world.observer.checkers.unfinished();
     let busy = |actor: &ActorId| {
         !world
             .state_machine(*actor)
@@ -353,7 +353,7 @@ fn report_unfinished(world: &mut ChaosWorld) {
         .map(|actor| {
             let name = world.identity(actor);
             let awaited = if let Some(RoleMachine::User(user)) = world.state_machine(actor) {
-                user.awaited()
+                user.describe_wait()
             } else {
                 None
             };
@@ -363,7 +363,7 @@ fn report_unfinished(world: &mut ChaosWorld) {
             )
         })
         .collect();
-    let (checker, description) = if open.is_empty() {
+    let (checker, description) = if unfinished_tasks.is_empty() {
         (
             "nothing_left",
             format!("held long after the end, by {}", busy.join(", ")),
@@ -373,19 +373,26 @@ fn report_unfinished(world: &mut ChaosWorld) {
             "liveness",
             format!(
                 "{} task(s) have no outcome; busy: {}; {}",
-                open.len(),
+                unfinished_tasks.len(),
                 busy.join(", "),
-                explain(world, &open)
+                explain(world, &unfinished_tasks)
             ),
         )
     };
-    let held = world
+    let held_tasks = world
         .actors()
         .flat_map(|actor| match world.state_machine(actor) {
-            Some(RoleMachine::Foreman(foreman)) if open.is_empty() => foreman.held_tasks(),
+            Some(RoleMachine::Foreman(foreman)) if unfinished_tasks.is_empty() => {
+                foreman.held_tasks()
+            }
             _ => Vec::new(),
         });
-    let tasks = open.iter().copied().chain(held).take(3).collect();
+    let tasks = unfinished_tasks
+        .iter()
+        .copied()
+        .chain(held_tasks)
+        .take(3)
+        .collect();
     add_violation(world, checker, description, tasks);
 }
 

@@ -60,7 +60,7 @@ pub enum Quirk {
     None,
     /// The program fails without the input [`CORRECTION`].
     NeedsCorrection,
-    /// The program gets SIGILL on a CPU whose level is below [`LATE_PROCESSOR`].
+    /// The program gets SIGILL on a CPU whose level is below [`NEWER_CPU_LEVEL`].
     NeedsLateProcessor,
     /// The program exits immediately with [`EXIT_NOT_FOUND`] on a host where it is not installed.
     NeedsProgram,
@@ -75,7 +75,7 @@ pub(crate) const SEATS: (&str, u32) = ("seat", 3);
 /// The exit code of a shell that does not find a command.
 pub const EXIT_NOT_FOUND: i32 = 127;
 /// The CPU microarchitecture level that some programs need.
-pub const LATE_PROCESSOR: u8 = 3;
+pub const NEWER_CPU_LEVEL: u8 = 3;
 
 impl OnSignal {
     /// All variants, in discriminant order.

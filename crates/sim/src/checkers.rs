@@ -108,11 +108,11 @@ pub struct ActorsByRole {
 
 impl ActorsByRole {
     /// Returns the `MasterId` of `actor`, or `None` if it is not a master.
-    pub fn queue_of(&self, actor: ActorId) -> Option<MasterId> {
+    pub fn master_id_of(&self, actor: ActorId) -> Option<MasterId> {
         self.masters
             .iter()
             .find(|(master, _)| *master == actor)
-            .map(|(_, queue)| *queue)
+            .map(|(_, master_id)| *master_id)
     }
 
     /// Returns the foremen and workers directly below an actor.
@@ -132,14 +132,18 @@ impl ActorsByRole {
     }
 
     /// Returns the workers below the master with this ID.
-    fn workers_of(&self, queue: MasterId) -> impl Iterator<Item = ActorId> {
-        let masters = self.masters.iter().filter(move |(_, id)| *id == queue);
+    fn workers_of(&self, master_id: MasterId) -> impl Iterator<Item = ActorId> {
+        let masters = self.masters.iter().filter(move |(_, id)| *id == master_id);
         masters.flat_map(|(master, _)| self.workers_below(*master))
     }
 
     /// Returns the workers that are eligible for a task and have its program installed.
-    fn eligible_workers(&self, queue: MasterId, task: &SentTask) -> impl Iterator<Item = ActorId> {
-        let master = self.masters.iter().find(|(_, id)| *id == queue);
+    fn eligible_workers(
+        &self,
+        master_id: MasterId,
+        task: &SentTask,
+    ) -> impl Iterator<Item = ActorId> {
+        let master = self.masters.iter().find(|(_, id)| *id == master_id);
         let template = &task.template;
         let is_excluded = |actor: &ActorId| {
             let peer = &self.peers[actor.0];
@@ -176,7 +180,8 @@ impl ActorsByRole {
 
     /// Returns the key of a master's task.
     pub fn task_key(&self, actor: ActorId, task: TaskId) -> Option<TaskKey> {
-        self.queue_of(actor).map(|master| TaskKey { master, task })
+        self.master_id_of(actor)
+            .map(|master| TaskKey { master, task })
     }
 }
 
@@ -303,10 +308,10 @@ impl Checkers {
                 .dependencies
                 .iter()
                 .filter(|dependency| dependency.output().is_some());
-            for producer in
+            for predecessor in
                 awaited.flat_map(|dependency| self.book.family(state.master, dependency.last))
             {
-                if let Some((outcome, _)) = &producer.outcome
+                if let Some((outcome, _)) = &predecessor.outcome
                     && let OutcomeKind::Ran { ran, .. } = &outcome.kind
                 {
                     kept.extend(ran.outputs.iter().map(|output| output.file.digest));
@@ -400,7 +405,7 @@ impl Checkers {
 impl Observer for Checkers {
     fn observe(&mut self, now: Time, observation: &Observation<'_>) {
         if let Observation::RecordDurable { actor, record } = observation
-            && let Some(master) = self.actors.queue_of(*actor)
+            && let Some(master) = self.actors.master_id_of(*actor)
         {
             self.check_record(now, *actor, master, record);
         }

@@ -13,7 +13,7 @@ use crate::actor::{LocalEffect, LocalInput};
 #[derive(Debug)]
 pub struct DemandReader {
     /// The number of workers that the pool can still start.
-    pub room: u32,
+    pub remaining_capacity: u32,
     /// The pool's maximum size, if it is reported.
     pub limit: Option<muster_proto::wire::PoolLimit>,
     /// The workers that should get no more tasks.
@@ -22,7 +22,7 @@ pub struct DemandReader {
     had_retiring: bool,
     /// The time between two polls.
     pub interval: Span,
-    next_at: Time,
+    next_poll_at: Time,
     waiting: BTreeMap<LinkId, Vec<WaitingTasks>>,
 }
 
@@ -30,12 +30,12 @@ impl DemandReader {
     /// Creates a reader for a pool that can start up to `capacity` workers.
     pub fn new(now: Time, capacity: u32) -> DemandReader {
         DemandReader {
-            room: capacity,
+            remaining_capacity: capacity,
             retiring: Vec::new(),
             had_retiring: false,
             limit: None,
             interval: INTERVAL_MAX,
-            next_at: now,
+            next_poll_at: now,
             waiting: BTreeMap::new(),
         }
     }
@@ -61,8 +61,14 @@ impl Machine for DemandReader {
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
         match input {
             Input::Tick => {
-                self.next_at = now + self.interval;
-                self.send(&PoolCapacity { workers: self.room }.into(), out);
+                self.next_poll_at = now + self.interval;
+                self.send(
+                    &PoolCapacity {
+                        workers: self.remaining_capacity,
+                    }
+                    .into(),
+                    out,
+                );
                 if self.had_retiring || !self.retiring.is_empty() || self.limit.is_some() {
                     let retiring = self.retiring.clone();
                     self.send(
@@ -101,7 +107,7 @@ impl Machine for DemandReader {
 
     fn deadline(&self) -> Option<Deadline> {
         Some(Deadline {
-            at: self.next_at,
+            at: self.next_poll_at,
             why: "the next question",
         })
     }

@@ -70,8 +70,8 @@ impl EventHash {
     }
 
     /// Hashes an event as one word. `tag` is an arbitrary number for each kind of observation.
-    fn add_pair(&mut self, tag: u64, a: ActorId, b: u64) {
-        self.add_word(tag << 56 | (a.0 as u64) << 32 | b);
+    fn add_event(&mut self, tag: u64, actor: ActorId, detail: u64) {
+        self.add_word(tag << 56 | (actor.0 as u64) << 32 | detail);
     }
 
     fn add_frame(&mut self, frame: &Frame) {
@@ -83,8 +83,8 @@ impl EventHash {
     }
 
     /// Hashes an observation that concerns an attempt.
-    fn add_attempt_of(&mut self, kind: u64, actor: ActorId, value: u64, attempt: AttemptId) {
-        self.add_pair(kind, actor, value);
+    fn add_attempt_event(&mut self, tag: u64, actor: ActorId, value: u64, attempt: AttemptId) {
+        self.add_event(tag, actor, value);
         self.add_attempt(attempt);
     }
 
@@ -115,11 +115,11 @@ impl Observer for EventHash {
         self.add_word(now.0);
         match observation {
             Observation::ProcessStarted { actor, incarnation } => {
-                self.add_pair(1, *actor, u64::from(*incarnation))
+                self.add_event(1, *actor, u64::from(*incarnation))
             }
-            Observation::ProcessKilled { actor } => self.add_pair(2, *actor, 0),
-            Observation::LinkUp { actor, peer } => self.add_pair(3, *actor, peer.0 as u64),
-            Observation::LinkDown { actor, peer } => self.add_pair(4, *actor, peer.0 as u64),
+            Observation::ProcessKilled { actor } => self.add_event(2, *actor, 0),
+            Observation::LinkUp { actor, peer } => self.add_event(3, *actor, peer.0 as u64),
+            Observation::LinkDown { actor, peer } => self.add_event(4, *actor, peer.0 as u64),
             Observation::FrameSent {
                 from,
                 to,
@@ -127,7 +127,7 @@ impl Observer for EventHash {
                 bytes,
                 ..
             } => {
-                self.add_pair(5, *from, to.0 as u64);
+                self.add_event(5, *from, to.0 as u64);
                 match self.hashed_content {
                     HashedContent::Everything => self.add_frame(frame),
                     HashedContent::KindsAndLengths => {
@@ -138,11 +138,11 @@ impl Observer for EventHash {
             Observation::FrameReceived {
                 from, to, frame, ..
             } => {
-                self.add_pair(6, *from, to.0 as u64);
+                self.add_event(6, *from, to.0 as u64);
                 self.add_word(frame.kind() as u64);
             }
             Observation::RecordDurable { actor, record } => {
-                self.add_pair(7, *actor, 0);
+                self.add_event(7, *actor, 0);
                 self.add_bytes(record);
             }
             Observation::FetchEnded {
@@ -151,28 +151,28 @@ impl Observer for EventHash {
                 result,
                 ..
             } => {
-                self.add_pair(8, *actor, *result as u64);
+                self.add_event(8, *actor, *result as u64);
                 self.add_digest(*digest);
             }
             Observation::DataWritten { file, .. } => self.add_digest(file.digest),
             Observation::ContentDeleted { actor, digest } => {
-                self.add_pair(9, *actor, 0);
+                self.add_event(9, *actor, 0);
                 self.add_digest(*digest);
             }
             Observation::RunStarted { actor, run } => {
-                self.add_attempt_of(10, *actor, 0, run.attempt);
+                self.add_attempt_event(10, *actor, 0, run.attempt);
             }
             Observation::RunEnded {
                 actor,
                 attempt,
                 result,
-            } => self.add_attempt_of(11, *actor, u64::from(result.result.is_ok()), *attempt),
+            } => self.add_attempt_event(11, *actor, u64::from(result.result.is_ok()), *attempt),
             Observation::RunKilled { actor, attempt, .. } => {
-                self.add_attempt_of(12, *actor, 0, *attempt);
+                self.add_attempt_event(12, *actor, 0, *attempt);
             }
-            Observation::Operated { actor, .. } => self.add_pair(15, *actor, 0),
-            Observation::DiskStalled { actor } => self.add_pair(16, *actor, 0),
-            Observation::DiskLost { actor } => self.add_pair(13, *actor, 0),
+            Observation::Operated { actor, .. } => self.add_event(15, *actor, 0),
+            Observation::DiskStalled { actor } => self.add_event(16, *actor, 0),
+            Observation::DiskLost { actor } => self.add_event(13, *actor, 0),
             Observation::InvariantBroken {
                 checker,
                 description,

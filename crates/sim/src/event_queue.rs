@@ -21,7 +21,7 @@ pub struct EventQueue<E> {
     minute: u64,
     /// Events after the current minute, by minute.
     minutes: Buckets<E>,
-    scheduled: u64,
+    scheduled_count: u64,
 }
 
 type Buckets<E> = BTreeMap<u64, Vec<Reverse<Entry<E>>>>;
@@ -39,14 +39,14 @@ impl<E> EventQueue<E> {
             seconds: BTreeMap::new(),
             minute: 0,
             minutes: BTreeMap::new(),
-            scheduled: 0,
+            scheduled_count: 0,
         }
     }
 
     pub fn schedule(&mut self, at: Time, event: E) {
-        self.scheduled += 1;
+        self.scheduled_count += 1;
         let entry = Reverse(Entry {
-            due: (at, self.scheduled),
+            due: (at, self.scheduled_count),
             event,
         });
         let second = at.0 >> BUCKET_SECOND_BITS;

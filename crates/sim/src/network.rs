@@ -72,7 +72,7 @@ pub struct Endpoint {
     /// The state of the connection as seen from this end.
     pub state: EndpointState,
     /// Incremented whenever `is_silent` changes, to identify outdated idle timeouts.
-    pub silence_no: u32,
+    pub silence_generation: u32,
     /// Whether this end currently receives no packets.
     pub is_silent: bool,
 }
@@ -218,7 +218,7 @@ impl Network {
         let end = |actor, state| Endpoint {
             actor,
             state,
-            silence_no: 0,
+            silence_generation: 0,
             is_silent: false,
         };
         let endpoints = [

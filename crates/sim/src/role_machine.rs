@@ -118,7 +118,7 @@ impl RoleMachine {
             }
             RoleMachine::Foreman(foreman) => foreman.is_idle(),
             RoleMachine::Worker(worker) => worker.is_idle(),
-            RoleMachine::User(user) => user.is_satisfied(),
+            RoleMachine::User(user) => user.is_finished(),
             RoleMachine::DemandReader(_) => true,
         }
     }
@@ -144,7 +144,7 @@ impl RoleMachine {
 
     /// Returns a waiting task for which a master cannot name a reason, which would violate
     /// guarantee M14.
-    pub fn find_unexplained(&self, now: Time) -> Option<TaskKey> {
+    pub fn find_unexplained_wait(&self, now: Time) -> Option<TaskKey> {
         let RoleMachine::Master(master) = self else {
             return None;
         };
@@ -192,15 +192,15 @@ impl RoleMachine {
 
 /// Returns `state` after a round trip through a compacted journal.
 fn compacted<S: RecordedState>(state: &S) -> S {
-    fold(&state.to_encoded_records())
+    replay_records(&state.to_encoded_records())
 }
 
 fn compact_records<S: RecordedState>(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    fold::<S>(records).to_encoded_records()
+    replay_records::<S>(records).to_encoded_records()
 }
 
 /// Replays `records` and returns the resulting state.
-pub(crate) fn fold<S: RecordedState>(records: &[Vec<u8>]) -> S {
+pub(crate) fn replay_records<S: RecordedState>(records: &[Vec<u8>]) -> S {
     let mut state = S::default();
     decode_records(records).for_each(|record| state.apply(&record));
     state
@@ -338,7 +338,7 @@ fn start_master(
     let events: Vec<MasterEvent> = decode_records(records).collect();
     let location = settings.location;
     let has_started_here =
-        fold::<muster_master::DurableState>(records).location() == Some(location);
+        replay_records::<muster_master::DurableState>(records).location() == Some(location);
     let config = muster_master::MasterConfig {
         is_promoted: false,
         seed,

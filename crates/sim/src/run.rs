@@ -110,7 +110,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
     if let Some(end) = end.filter(|_| world.observer.tasks_ended() < submitted) {
         world.run_until(end);
     }
-    let (job_time, ended_pools) = (pools.job_time(), pools.ended(scenario));
+    let (job_time, ended_pools) = (pools.job_time(), pools.exhausted_pools(scenario));
     metrics::make_report(scenario, options, world, job_time, ended_pools, submitted)
 }
 

@@ -354,7 +354,7 @@ pub struct PoolSpec {
     pub hosts: Option<HostTimes>,
     /// The period during which an evicted worker is restarted, counted from the time when the
     /// worker was first requested. `None` means no restarts.
-    pub returns_for: Option<Dist>,
+    pub restart_period: Option<Dist>,
     /// The `muster pool` options, if the pool starts workers on demand.
     pub kept: Option<OnDemandSpec>,
 }
@@ -499,7 +499,7 @@ impl Default for LinkSpec {
 
 impl LinkSpec {
     /// Returns the usable bandwidth, after subtracting the bandwidth consumed by lost packets.
-    pub fn carried_bytes_per_s(&self) -> u64 {
+    pub fn usable_bytes_per_s(&self) -> u64 {
         (self.bandwidth.0 as f64 * (1.0 - self.loss)) as u64
     }
 

@@ -57,7 +57,7 @@ pub struct StandbyCounts {
 
 /// A broken guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct BrokenGuarantee {
     /// The checker that found the violation.
     pub checker: &'static str,
     /// The virtual time.
@@ -69,7 +69,10 @@ pub struct Broken {
 ///
 /// # Errors
 /// Fails if a guarantee is broken.
-pub fn run_seed(seed: u64, mutant: Option<StandbyMutant>) -> Result<StandbyCounts, Broken> {
+pub fn run_seed(
+    seed: u64,
+    mutant: Option<StandbyMutant>,
+) -> Result<StandbyCounts, BrokenGuarantee> {
     World::new(seed, FaultPlan::draw(seed), mutant).run()
 }
 
@@ -90,7 +93,7 @@ pub fn report_seed(seed: u64, profile: &'static str) -> ChaosReport {
             tasks: counts.acknowledged,
             ..report
         },
-        Err(Broken {
+        Err(BrokenGuarantee {
             checker,
             at,
             description,
@@ -125,16 +128,16 @@ mod tests {
                     .unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"))
             })
             .collect();
-        let worlds_with = |count: fn(&StandbyCounts) -> u64| {
+        let seeds_with = |count: fn(&StandbyCounts) -> u64| {
             all_counts.iter().filter(|counts| count(counts) > 0).count()
         };
 
         // The seeds must cover each kind of recovery, and most seeds must be recoverable.
-        assert!(worlds_with(|counts| counts.take_overs) > 100);
-        assert!(worlds_with(|counts| counts.recovered_disks) > 30);
-        assert!(worlds_with(|counts| counts.fenced) > 30);
-        assert!(worlds_with(|counts| counts.resumed) > 3);
-        assert!(worlds_with(|counts| counts.unrecoverable) < 60);
+        assert!(seeds_with(|counts| counts.take_overs) > 100);
+        assert!(seeds_with(|counts| counts.recovered_disks) > 30);
+        assert!(seeds_with(|counts| counts.fenced) > 30);
+        assert!(seeds_with(|counts| counts.resumed) > 3);
+        assert!(seeds_with(|counts| counts.unrecoverable) < 60);
     }
 
     #[test]
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_gives_the_same_world() {
+    fn same_seed_gives_the_same_result() {
         assert_eq!(run_seed(7, None), run_seed(7, None));
     }
 }

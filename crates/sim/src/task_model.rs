@@ -44,7 +44,7 @@ pub struct RandomTasks {
     /// Whether outputs that other tasks read stay at their sites.
     pub keeps_intermediates: bool,
     /// The index of the job list, mixed into file digests to keep them distinct between lists.
-    pub list: u64,
+    pub list_index: u64,
     /// Derived from the simulation's seed, and mixed into all random draws.
     pub salt: u64,
 }
@@ -156,7 +156,7 @@ impl TaskModel {
             .min()
             .unwrap_or_default();
         // If `wall` differs from `remaining`, the run hit its time limit or was stopped early.
-        let mut ran = match self {
+        let mut run_result = match self {
             _ if remaining != Some(wall) && self.time_to_limit(run) == Some(wall) => {
                 RunResult::without_run(String::new(), Err(Failure::TimeLimit))
             }
@@ -178,14 +178,14 @@ impl TaskModel {
             ),
             TaskModel::Recorded(recorded) => recorded.run_result(attempt).clone(),
         };
-        (ran.measured.wall, ran.measured.cpu) = (wall, wall);
-        ran
+        (run_result.measured.wall, run_result.measured.cpu) = (wall, wall);
+        run_result
     }
 }
 
 /// Returns whether a named output stays at its site or is returned to the master.
 pub(crate) fn location_of(file: &LinkedFile, keeps_intermediates: bool) -> OutputLocation {
-    if file.stays || keeps_intermediates && file.readers > 0 {
+    if file.stays_at_site || keeps_intermediates && file.readers > 0 {
         OutputLocation::Site
     } else {
         OutputLocation::Master
@@ -195,11 +195,11 @@ pub(crate) fn location_of(file: &LinkedFile, keeps_intermediates: bool) -> Outpu
 /// Returns the work saved in a run's checkpoint, in microseconds at speed 1. Simulated files have
 /// no contents, so the value is stored in the last bytes of the digest.
 fn saved_work_us(run: &SimulatedRun) -> u64 {
-    let state = run
+    let digest_tail = run
         .checkpoint
         .as_ref()
         .and_then(|checkpoint| checkpoint.files.first()?.file.digest.0.last_chunk());
-    state.map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    digest_tail.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// Returns the job that a command line names.
@@ -212,15 +212,15 @@ impl ReplayedTasks {
     /// Panics if the attempt belongs to another task model.
     fn run_result(&self, attempt: AttemptId) -> &RunResult {
         let n = attempt.key.task.0.checked_sub(self.first_task.0);
-        let ran = n.and_then(|n| self.results.get(usize::try_from(n).ok()?));
-        ran.expect("each replayed task has a recorded result")
+        let run_result = n.and_then(|n| self.results.get(usize::try_from(n).ok()?));
+        run_result.expect("each replayed task has a recorded result")
     }
 }
 
 impl RandomTasks {
     fn draw_run_time(&self, attempt: AttemptId) -> Span {
-        let task = attempt.key.master.0 ^ mix(attempt.key.task.0 ^ self.salt);
-        self.run_time.draw(&mut Rng::new(mix(task)))
+        let task_seed = attempt.key.master.0 ^ mix(attempt.key.task.0 ^ self.salt);
+        self.run_time.draw(&mut Rng::new(mix(task_seed)))
     }
 
     fn run_result(&self, attempt: AttemptId, output_bytes: u64) -> RunResult {
@@ -230,7 +230,7 @@ impl RandomTasks {
         } else {
             Ok(())
         };
-        let writes = result.is_ok() && output_bytes > 0;
+        let has_output = result.is_ok() && output_bytes > 0;
         let output = || {
             ReturnedFile::new(
                 output_name(0),
@@ -242,7 +242,7 @@ impl RandomTasks {
             )
         };
         RunResult {
-            outputs: writes.then(output).into_iter().collect(),
+            outputs: has_output.then(output).into_iter().collect(),
             ..RunResult::without_run(String::new(), result)
         }
     }
@@ -257,25 +257,26 @@ impl RandomTasks {
         } else {
             0
         };
-        let mut ran = self.run_result(attempt, job.output_bytes.unwrap_or(default_bytes));
+        let mut run_result = self.run_result(attempt, job.output_bytes.unwrap_or(default_bytes));
         // Derive digests from the task instead of the attempt, so that recomputing a lost output
         // gives the same contents.
-        let task =
+        let task_seed =
             mix(attempt.key.master.0 << 40
                 | job.links.as_ref().map_or(0, |links| links.number as u64));
-        for output in named_outputs.iter().filter(|_| ran.result.is_ok()) {
-            let digest = digest_from_seed(mix(task ^ mix(self.list << 32 | output.number)));
+        for output in named_outputs.iter().filter(|_| run_result.result.is_ok()) {
+            let digest =
+                digest_from_seed(mix(task_seed ^ mix(self.list_index << 32 | output.number)));
             let file = FileRef {
                 digest,
                 bytes: output.bytes.unwrap_or(self.output_bytes),
             };
-            ran.outputs.push(ReturnedFile::new(
+            run_result.outputs.push(ReturnedFile::new(
                 output.name.clone(),
                 file,
                 location_of(output, self.keeps_intermediates),
             ));
         }
-        ran
+        run_result
     }
 
     /// Returns the result of a run that is stopped after `wall`, having done `work_us` of work.
@@ -283,7 +284,7 @@ impl RandomTasks {
         let mut digest = digest_from_seed(self.attempt_seed(run.attempt));
         // Store the total work in the digest's last 8 bytes, where `saved_work_us` reads it.
         digest.0[24..].copy_from_slice(&(saved_work_us(run) + work_us).to_le_bytes());
-        let state = InputFile {
+        let checkpoint_file = InputFile {
             name: path("checkpoint"),
             file: FileRef {
                 digest,
@@ -292,7 +293,7 @@ impl RandomTasks {
             kind: InputKind::Data,
         };
         let checkpoint = (work_us > 0).then(|| Checkpoint {
-            files: vec![state],
+            files: vec![checkpoint_file],
             run_time: run.saved_time() + wall,
             ..Checkpoint::default()
         });
@@ -318,8 +319,8 @@ impl RandomTasks {
     fn attempt_seed(&self, attempt: AttemptId) -> u64 {
         let attempt_no =
             u64::from(attempt.attempt_no.epoch.0) << 32 | u64::from(attempt.attempt_no.n);
-        let task = mix(attempt.key.task.0 ^ self.salt ^ mix(attempt_no));
-        mix(attempt.key.master.0 ^ task)
+        let task_seed = mix(attempt.key.task.0 ^ self.salt ^ mix(attempt_no));
+        mix(attempt.key.master.0 ^ task_seed)
     }
 }
 

@@ -127,7 +127,7 @@ pub struct User {
     /// The sequence number of the latest request in this session.
     sequence: u64,
     /// The request that is repeated until it is answered.
-    unanswered: Option<Frame>,
+    pending_request: Option<Frame>,
     /// The first and last task ID of each submit, in order.
     submits: Vec<(TaskId, TaskId)>,
     /// The cumulative number of tasks after each submit.
@@ -145,16 +145,16 @@ pub struct User {
     /// Whether the script contains a `Retry` action.
     has_retries: bool,
     /// The deliveries that are not confirmed yet, if the user defers them.
-    deferred: Option<Vec<TaskId>>,
+    deferred_deliveries: Option<Vec<TaskId>>,
     /// Set once the master has been restored from a backup. After each reconnect, the user then
     /// asks which tasks the master still has.
     checks_for_lost_tasks: bool,
     /// The tasks that the master lost when it was restored from a backup.
     lost: BTreeSet<TaskId>,
-    /// When to resend the `unanswered` request after it was rejected.
+    /// When to resend the `pending_request` request after it was rejected.
     resubmit_at: Option<Time>,
     /// The ranges of tasks whose outcomes the user expects.
-    ranges: Vec<(TaskId, TaskId)>,
+    expected_ranges: Vec<(TaskId, TaskId)>,
     delivered: TaskSet,
     /// The outputs that are still being downloaded for each task, with their sizes.
     pending_downloads: BTreeMap<TaskId, BTreeMap<Digest, u64>>,
@@ -174,7 +174,7 @@ impl User {
     pub fn new(now: Time, script: &Script) -> Self {
         let is_graph = |(_, action): &(Time, UserAction)| matches!(action, UserAction::Submit(_, bodies) if bodies.iter().any(|body| !body.dependencies.is_empty()));
         Self {
-            deferred: (script.defers_deliveries && script.actions.iter().any(is_graph))
+            deferred_deliveries: (script.defers_deliveries && script.actions.iter().any(is_graph))
                 .then(Vec::new),
             session: script.session,
             actions: script.actions.iter().cloned().collect(),
@@ -182,7 +182,7 @@ impl User {
             next_status_at: now + script.status_interval,
             link: None,
             sequence: 0,
-            unanswered: None,
+            pending_request: None,
             submits: Vec::new(),
             task_counts: Vec::new(),
             retriable: BTreeMap::new(),
@@ -197,7 +197,7 @@ impl User {
                 .iter()
                 .any(|(_, action)| matches!(action, UserAction::Retry)),
             resubmit_at: None,
-            ranges: Vec::new(),
+            expected_ranges: Vec::new(),
             delivered: TaskSet::default(),
             pending_downloads: BTreeMap::new(),
             site_outputs: BTreeSet::new(),
@@ -207,12 +207,12 @@ impl User {
     }
 
     /// Describes what the user is still waiting for, if anything.
-    pub fn awaited(&self) -> Option<String> {
-        if let Some(request) = &self.unanswered {
+    pub fn describe_wait(&self) -> Option<String> {
+        if let Some(request) = &self.pending_request {
             return Some(format!("the answer to {:?}", request.kind()));
         }
         let mut task_ids = self
-            .ranges
+            .expected_ranges
             .iter()
             .flat_map(|(first, last)| first.0..=last.0)
             .map(TaskId);
@@ -221,18 +221,19 @@ impl User {
     }
 
     /// Returns whether all actions are done and all outcomes received.
-    pub fn is_satisfied(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         let task_count: u64 = self
-            .ranges
+            .expected_ranges
             .iter()
             .map(|(first, last)| last.0 - first.0 + 1)
             .sum();
-        let has_no_pending_requests = self.unanswered.is_none() && self.output_requests.is_empty();
-        // Comparing the counts first avoids most calls of `awaited`, which searches all tasks.
+        let has_no_pending_requests =
+            self.pending_request.is_none() && self.output_requests.is_empty();
+        // Comparing the counts first avoids most calls of `describe_wait`, which searches all tasks.
         self.actions.is_empty()
             && has_no_pending_requests
             && task_count <= self.delivered.len
-            && self.awaited().is_none()
+            && self.describe_wait().is_none()
     }
 
     fn send(&self, frame: impl Into<Frame>, out: &mut UserOutputs) {
@@ -259,16 +260,16 @@ impl User {
             self.request_output(out);
         }
         while self.link.is_some()
-            && self.unanswered.is_none()
+            && self.pending_request.is_none()
             && self.actions.front().is_some_and(|(at, _)| *at <= now)
         {
             if let Some((_, action)) = self.actions.pop_front() {
                 self.perform(action, out);
             }
         }
-        if self.unanswered.is_none() {
+        if self.pending_request.is_none() {
             let tasks = self
-                .deferred
+                .deferred_deliveries
                 .as_mut()
                 .map(std::mem::take)
                 .unwrap_or_default();
@@ -279,7 +280,7 @@ impl User {
     }
 
     fn confirm_deliveries(&mut self, tasks: Vec<TaskId>, out: &mut UserOutputs) {
-        match &mut self.deferred {
+        match &mut self.deferred_deliveries {
             Some(deferred) => deferred.extend(tasks),
             None => self.send(Delivered { tasks }, out),
         }
@@ -288,7 +289,7 @@ impl User {
     /// Requests the live output of a pseudo-randomly chosen task.
     fn request_output(&mut self, out: &mut UserOutputs) {
         let task_ids = self
-            .ranges
+            .expected_ranges
             .iter()
             .flat_map(|(first, last)| first.0..=last.0);
         self.output_requests_sent += 1;
@@ -320,17 +321,17 @@ impl User {
     }
 
     fn watch_outcomes(&self, out: &mut UserOutputs) {
-        if self.watches_all || self.ranges.len() > requests::SEPARATE_RANGES_MAX {
+        if self.watches_all || self.expected_ranges.len() > requests::SEPARATE_RANGES_MAX {
             let ranges = vec![(TaskId(1), TaskId(u64::MAX))];
             self.send(Watch { ranges }, out);
-        } else if !self.ranges.is_empty() {
-            let ranges = self.ranges.clone();
+        } else if !self.expected_ranges.is_empty() {
+            let ranges = self.expected_ranges.clone();
             self.send(Watch { ranges }, out);
         }
     }
 
     fn handle_outcomes(&mut self, outcomes: Vec<Outcome>, out: &mut UserOutputs) {
-        let mut tasks = Vec::new();
+        let mut delivered_tasks = Vec::new();
         for outcome in outcomes {
             self.track_outcome(&outcome);
             let files: BTreeMap<Digest, u64> = match &outcome.kind {
@@ -352,7 +353,7 @@ impl User {
             };
             if self.delivered.contains(outcome.task) || files.is_empty() {
                 self.delivered.insert(outcome.task);
-                tasks.push(outcome.task);
+                delivered_tasks.push(outcome.task);
             } else if let Some(link) = self.link
                 && !self.pending_downloads.contains_key(&outcome.task)
             {
@@ -373,8 +374,8 @@ impl User {
                 self.pending_downloads.insert(outcome.task, files);
             }
         }
-        if !tasks.is_empty() {
-            self.confirm_deliveries(tasks, out);
+        if !delivered_tasks.is_empty() {
+            self.confirm_deliveries(delivered_tasks, out);
         }
     }
 
@@ -382,7 +383,7 @@ impl User {
         &mut self,
         link: LinkId,
         digest: Digest,
-        end: FetchResult,
+        result: FetchResult,
         out: &mut UserOutputs,
     ) {
         let bytes = self
@@ -392,7 +393,7 @@ impl User {
         let Some(bytes) = bytes.filter(|_| self.link == Some(link)) else {
             return;
         };
-        match end {
+        match result {
             FetchResult::Failed | FetchResult::DiskFull => out.push(Output::Fetch {
                 link,
                 digest,
@@ -468,11 +469,11 @@ impl Machine for User {
     }
 
     fn deadline(&self) -> Option<Deadline> {
-        let ready = self.link.is_some() && self.unanswered.is_none();
+        let ready = self.link.is_some() && self.pending_request.is_none();
         let action = self.actions.front().filter(|_| ready).map(|(at, _)| *at);
         // Deferred confirmations are due immediately once no request is pending.
         let confirmation = self
-            .deferred
+            .deferred_deliveries
             .as_ref()
             .filter(|tasks| ready && !tasks.is_empty())
             .map(|_| Time(0));

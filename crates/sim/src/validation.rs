@@ -22,7 +22,7 @@ pub use workload::{SITES, WORKERS, Workload, WorkloadFiles, WorkloadKind};
 /// the makespan, this depends on the order in which tasks are served.
 ///
 /// Each item of `tasks` is a category and the range from submit time to outcome time.
-pub fn mean_ends_s<'a>(
+pub fn mean_completion_times_s<'a>(
     tasks: impl Iterator<Item = (&'a str, Range<f64>)>,
 ) -> BTreeMap<String, f64> {
     let (mut first_submit_s, mut sums) = (f64::MAX, BTreeMap::<&str, (f64, f64)>::new());

@@ -114,7 +114,7 @@ pub struct WorldConfig {
     /// largest task.
     pub cache_disk_bytes: Option<u64>,
     /// The workers whose hosts lack the program that some tasks need.
-    pub lacking_program: std::collections::BTreeSet<ActorId>,
+    pub workers_without_program: std::collections::BTreeSet<ActorId>,
     /// Whether a crash drops the files that were not synced.
     pub has_power_cuts: bool,
     /// Whether masters and foremen account for core time, which adds many events.
@@ -171,7 +171,7 @@ impl Default for WorldConfig {
             fetch_failure_permille: 0,
             disk_full_permille: 0,
             cache_disk_bytes: None,
-            lacking_program: std::collections::BTreeSet::new(),
+            workers_without_program: std::collections::BTreeSet::new(),
             has_power_cuts: false,
             has_ledgers: false,
             transfer_bytes_per_s: 100_000_000,
@@ -201,7 +201,7 @@ struct Host<B: RoleStateMachine> {
     /// The machine's relative speed; 1 is the reference.
     speed: f64,
     /// Real time spent in the state machine, in nanoseconds, if measured.
-    machine_ns: u64,
+    state_machine_ns: u64,
     /// The number of inputs that the state machine has handled.
     inputs: u64,
     journal: SimulatedJournal,
@@ -346,7 +346,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             is_paused: false,
             role: actor_spec.peer.role,
             speed: 1.0,
-            machine_ns: 0,
+            state_machine_ns: 0,
             inputs: 0,
             journal: SimulatedJournal::default(),
             processor: None,
@@ -405,7 +405,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 return true;
             }
             if self.bandwidth.has_changed() {
-                self.bandwidth.share(self.now);
+                self.bandwidth.recompute_rates(self.now);
                 return true;
             }
             if let Some(at) = self.bandwidth.next_completion()
@@ -569,7 +569,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let start_ns = stopwatch.map(|clock| clock());
         process.state_machine.handle(now, input, &mut out);
         if let (Some(clock), Some(start_ns)) = (stopwatch, start_ns) {
-            host.machine_ns += clock().saturating_sub(start_ns);
+            host.state_machine_ns += clock().saturating_sub(start_ns);
         }
         host.inputs += 1;
         if host.inputs.is_multiple_of(self.config.check_interval) {
@@ -712,8 +712,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Returns how many inputs an actor's state machine has handled, and how many nanoseconds they
     /// took, if measured.
-    pub fn machine_cost(&self, actor: ActorId) -> (u64, u64) {
-        (self.actors[actor.0].inputs, self.actors[actor.0].machine_ns)
+    pub fn state_machine_cost(&self, actor: ActorId) -> (u64, u64) {
+        (
+            self.actors[actor.0].inputs,
+            self.actors[actor.0].state_machine_ns,
+        )
     }
 
     /// Moves a host whose process is down to another machine, with a new configuration and speed.

@@ -67,7 +67,9 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
         job: job.into(),
     };
     let files = allocation.files();
-    let restarts = files.run().map_or(0, |previous| previous.restarts + 1);
+    let restarts = files
+        .read_attempt()
+        .map_or(0, |previous| previous.restarts + 1);
     if restarts > 0 && allocation.job.is_never_requeued {
         return ScriptEnd::Interrupted.report();
     }
@@ -78,7 +80,7 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
         restarts,
         is_running: true,
     };
-    files.write_run(&run)?;
+    files.write_attempt(&run)?;
     let script = start_script(&allocation, restarts)?;
     match supervise_script(script, &allocation.job, &files).await? {
         Some(status) => status
@@ -89,7 +91,7 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
             )
             .report(),
         None => {
-            files.write_run(&Run {
+            files.write_attempt(&Run {
                 is_running: false,
                 ..run
             })?;
@@ -101,7 +103,7 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
 fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
     let files = allocation.files();
     let launch = files
-        .launch()
+        .read_launch()
         .context("cannot read the job's script and settings")?;
     let [input, output, error] = allocation.stream_paths();
     let (output, mut error) = (
@@ -160,21 +162,26 @@ async fn supervise_script(
     );
     let clock = Clock::start();
     // The signal that `--signal` requests before the time limit, as (due time, request).
-    let mut warning = job
-        .warning
-        .zip(job.limit_minutes)
-        .map(|(warning, minutes)| {
-            let request = if warning.is_for_script {
-                ControlRequest::SignalScript(warning.signal)
-            } else {
-                ControlRequest::SignalSteps(warning.signal, None)
-            };
-            // Wait at least one second, so that the script can install its signal handler.
-            (
-                clock.now() + Span::secs((60 * minutes).saturating_sub(warning.before_s).max(1)),
-                request,
-            )
-        });
+    let mut time_limit_signal =
+        job.warning
+            .zip(job.limit_minutes)
+            .map(|(time_limit_signal, minutes)| {
+                let request = if time_limit_signal.is_for_script {
+                    ControlRequest::SignalScript(time_limit_signal.signal)
+                } else {
+                    ControlRequest::SignalSteps(time_limit_signal.signal, None)
+                };
+                // Wait at least one second, so that the script can install its signal handler.
+                (
+                    clock.now()
+                        + Span::secs(
+                            (60 * minutes)
+                                .saturating_sub(time_limit_signal.before_s)
+                                .max(1),
+                        ),
+                    request,
+                )
+            });
     let (mut handled_count, mut requeue_at) = (0, None);
     loop {
         let (status, requests) = (script.try_wait()?, files.requests());
@@ -186,7 +193,7 @@ async fn supervise_script(
         } else if status.is_some() {
             return Ok(status);
         }
-        let due = warning
+        let due = time_limit_signal
             .take_if(|(deadline, _)| clock.now() >= *deadline)
             .map(|(_, request)| request);
         for request in requests.iter().copied().skip(handled_count).chain(due) {

@@ -31,14 +31,14 @@ impl Dependencies {
         for part in text.split(',').filter(|part| !part.is_empty()) {
             // `singleton` waits for the user's unfinished jobs that have the same name.
             if part == "singleton" {
-                let mut namesakes = list_open(client).await?;
-                namesakes.retain(|predecessor| {
+                let mut same_name_jobs = list_open(client).await?;
+                same_name_jobs.retain(|predecessor| {
                     predecessor.is_open()
                         && (&predecessor.job().name, predecessor.job().uid) == (&job.name, job.uid)
                 });
                 dependencies
                     .common
-                    .extend(dependencies_on(&namesakes, &DependencyKind::Ended));
+                    .extend(dependencies_on(&same_name_jobs, &DependencyKind::Ended));
                 continue;
             }
             // A bare job ID inherits the previous dependency type.

@@ -16,7 +16,7 @@ pub fn document(jobs: impl Iterator<Item = Value>) -> String {
 
 /// Formats a job for `squeue --json`. `exit_code` is a `wait` status: the script's exit code in the
 /// high byte, and the signal in the low byte.
-pub fn of_queue(entry: &JobWithState) -> Value {
+pub fn squeue_job(entry: &JobWithState) -> Value {
     let (job, element) = (entry.job(), entry.allocation.element);
     let [input, output, error] = entry
         .allocation
@@ -52,7 +52,7 @@ pub fn of_queue(entry: &JobWithState) -> Value {
 }
 
 /// Formats a job for `sacct --json`.
-pub fn of_accounting(entry: &JobWithState) -> Value {
+pub fn sacct_job(entry: &JobWithState) -> Value {
     let (job, element) = (entry.job(), entry.allocation.element);
     let exit = match entry.exit() {
         (0, 0) => json!({ "status": "SUCCESS", "return_code": 0 }),

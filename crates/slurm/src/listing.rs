@@ -135,7 +135,7 @@ impl JobWithState {
     /// Returns the job's latest attempt, if there was one and this user may read it.
     pub fn run(&self) -> Option<&Run> {
         self.latest_attempt
-            .get_or_init(|| self.allocation.files().run())
+            .get_or_init(|| self.allocation.files().read_attempt())
             .as_ref()
     }
 

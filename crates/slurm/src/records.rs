@@ -43,15 +43,15 @@ pub async fn submit(
 pub async fn check_not_lost(client: &Client, numbers: impl Iterator<Item = u64>) -> Result<()> {
     let numbering = client.numbering().await?;
     let history = SubmitHistory::read(&project::name()?, &numbering).ok();
-    let recorded = history
+    let recorded_as_lost = history
         .as_ref()
         .map(SubmitHistory::lost)
         .unwrap_or_default();
-    let is_lost = |task: &TaskId| recorded.contains(*task) || numbering.is_skipped(*task);
+    let is_lost = |task: &TaskId| recorded_as_lost.contains(*task) || numbering.is_skipped(*task);
     let lost = numbers.map(TaskId).filter(is_lost);
     let lost: TaskSet = lost.map(|task| (task, task)).collect();
     if let Some((task, _)) = lost.ranges().next() {
-        history.inspect(|history| history.note_lost(&lost));
+        history.inspect(|history| history.mark_loss_reported(&lost));
         bail!(ClientError::TasksLost { task });
     }
     Ok(())

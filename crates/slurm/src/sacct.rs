@@ -113,7 +113,7 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
             && job.submit_s() <= args.endtime.or(Some(u64::MAX))
     });
     if args.json {
-        return print(&json::document(jobs.iter().map(json::of_accounting)));
+        return print(&json::document(jobs.iter().map(json::sacct_job)));
     }
     let mut rows = Vec::new();
     for job in jobs.into_iter().map(Row::from_job) {
@@ -126,7 +126,7 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
             selection.ids.is_empty()
                 || selection
                     .ids
-                    .naming(&row.entry.allocation)
+                    .selectors_for(&row.entry.allocation)
                     .any(|id| id.step.is_none() || id.step == row.step)
         };
         rows.extend([job].into_iter().chain(steps).filter(is_selected));

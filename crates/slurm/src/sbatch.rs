@@ -30,7 +30,7 @@ use crate::project::{self, with_client, with_reconnect_timeout};
 use crate::records;
 use crate::spool::{self, Launch};
 use crate::table::print;
-use crate::values::{ArraySpec, TimeLimitSignal, parse_array, parse_warning};
+use crate::values::{ArraySpec, TimeLimitSignal, parse_array, parse_time_limit_signal};
 
 /// Submit a script as a job to a Muster master
 #[derive(Parser, Debug)]
@@ -51,7 +51,7 @@ struct Args {
     #[arg(long = "kill-on-invalid-dep", value_parser = ["yes"])]
     _kill_on_invalid_dep: Option<String>,
     /// Signal before the time limit: [B:]SIGNAL[@SECONDS]
-    #[arg(long, value_parser = parse_warning)]
+    #[arg(long, value_parser = parse_time_limit_signal)]
     signal: Option<TimeLimitSignal>,
     /// Lower the job's priority by this amount
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "100")]

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::host::user_name;
 use crate::listing::State;
 use crate::project::with_client;
-use crate::selection::{JobIds, JobSelection, or_open, parse_state};
+use crate::selection::{JobIds, JobSelection, or_unfinished_states, parse_state};
 use crate::spool::ControlRequest;
 use crate::values::parse_signal;
 
@@ -76,7 +76,7 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
         users: args.user.clone(),
         partitions: args.partition.clone(),
         accounts: args.account.clone(),
-        states: or_open(args.state.clone()),
+        states: or_unfinished_states(args.state.clone()),
     };
     with_client(async |client| {
         let mut cancelled = BTreeSet::new();
@@ -88,7 +88,7 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
         {
             let steps = selection
                 .ids
-                .naming(&job.allocation)
+                .selectors_for(&job.allocation)
                 .map(|id| id.step.as_deref());
             // `None` stands for the whole job, which is the target if no job IDs were given.
             for step in steps.chain(selection.ids.is_empty().then_some(None)) {

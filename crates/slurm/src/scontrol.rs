@@ -16,7 +16,7 @@ use crate::project::with_client;
 use crate::records;
 use crate::selection::{JobIds, JobSelection};
 use crate::spool::{ControlRequest, Run};
-use crate::table::{print, shown};
+use crate::table::{print, printable};
 use crate::values::ARRAY_MAX;
 use crate::{CLUSTER, SLURM_VERSION, json};
 
@@ -47,7 +47,7 @@ pub async fn scontrol(args: Args) -> Result<u8> {
         .flat_map(|word| word.splitn(2, '='))
         .collect();
     let format_block = |lines: Vec<String>| {
-        let lines: Vec<String> = lines.iter().map(|line| shown(line)).collect();
+        let lines: Vec<String> = lines.iter().map(|line| printable(line)).collect();
         if args.oneliner {
             lines.join(" ") + "\n"
         } else {
@@ -57,7 +57,7 @@ pub async fn scontrol(args: Args) -> Result<u8> {
     print(&match arguments[..] {
         ["show", "job" | "jobs" | "jobid" | "JobId", ref ids @ ..] => {
             match with_client(async |client| find_jobs(client, ids).await).await? {
-                jobs if args.json => json::document(jobs.iter().map(json::of_queue)),
+                jobs if args.json => json::document(jobs.iter().map(json::squeue_job)),
                 jobs if jobs.is_empty() => "No jobs in the system\n".to_owned(),
                 jobs => jobs.iter().map(describe_job).map(format_block).collect(),
             }
@@ -74,7 +74,7 @@ pub async fn scontrol(args: Args) -> Result<u8> {
             expand_hosts(&list.context("host list is empty")?)
                 .map_err(anyhow::Error::msg)?
                 .iter()
-                .map(|host| shown(host) + "\n")
+                .map(|host| printable(host) + "\n")
                 .collect()
         }
         ["requeue", _, ..] => {
@@ -119,15 +119,15 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
             allocation.id()
         );
         let launch = files
-            .launch()
+            .read_launch()
             .with_context(|| format!("the script of job {} cannot be read", allocation.id()))?;
         if entry.state() == State::RUNNING {
             files.add_request(ControlRequest::Requeue)?;
         } else if !entry.is_open() {
             files
-                .run()
+                .read_attempt()
                 .map(|run| {
-                    files.write_run(&Run {
+                    files.write_attempt(&Run {
                         is_running: false,
                         ..run
                     })

@@ -91,7 +91,7 @@ impl JobIds {
 
     /// Returns the selectors that match `job`. An array element can be selected through its array
     /// (`12` or `12_3`), or by its own job number.
-    pub fn naming(&self, job: &Allocation) -> impl Iterator<Item = &JobSelector> {
+    pub fn selectors_for(&self, job: &Allocation) -> impl Iterator<Item = &JobSelector> {
         let index = job.element.map(|element| element.index);
         let by_array = self.0.get(&job.array_number()).into_iter().flatten();
         let by_array = by_array.filter(move |id| {
@@ -126,7 +126,7 @@ impl JobSelection {
         };
         records::check_not_lost(client, self.ids.numbers()).await?;
         let mut jobs = list_from(client, first).await?;
-        jobs.retain(|job| self.ids.naming(&job.allocation).next().is_some());
+        jobs.retain(|job| self.ids.selectors_for(&job.allocation).next().is_some());
         Ok(jobs)
     }
 
@@ -148,7 +148,7 @@ impl JobSelection {
 }
 
 /// Returns `states`, or the states of unfinished jobs if `states` is empty.
-pub fn or_open(states: Vec<String>) -> Vec<String> {
+pub fn or_unfinished_states(states: Vec<String>) -> Vec<String> {
     if states.is_empty() {
         vec!["PD".to_owned(), "R".to_owned()]
     } else {

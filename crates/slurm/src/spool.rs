@@ -121,11 +121,11 @@ impl SpooledJob {
         self.spool.join(SCRIPT)
     }
 
-    pub fn launch(&self) -> io::Result<Launch> {
+    pub fn read_launch(&self) -> io::Result<Launch> {
         read_json(&self.spool.join(LAUNCH))
     }
 
-    pub fn run(&self) -> Option<Run> {
+    pub fn read_attempt(&self) -> Option<Run> {
         read_json(&self.job_dir.join(RUN)).ok()
     }
 
@@ -137,7 +137,7 @@ impl SpooledJob {
         fs::write(self.job_dir.join(REQUESTS), "")
     }
 
-    pub fn write_run(&self, run: &Run) -> io::Result<()> {
+    pub fn write_attempt(&self, run: &Run) -> io::Result<()> {
         write_json_atomically(&self.job_dir.join(RUN), run)
     }
 

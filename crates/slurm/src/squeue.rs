@@ -10,7 +10,7 @@ use crate::host::user_name;
 use crate::json;
 use crate::listing::{JobWithState, State};
 use crate::project::with_client;
-use crate::selection::{JobIds, JobSelection, or_open, parse_state};
+use crate::selection::{JobIds, JobSelection, or_unfinished_states, parse_state};
 use crate::table::{Field, TableFormat, lettered, named, print};
 
 /// List a Muster master's pending and running jobs
@@ -94,7 +94,7 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
         users: args.user,
         partitions: args.partition,
         accounts: args.account,
-        states: or_open(args.states),
+        states: or_unfinished_states(args.states),
     };
     let mut jobs = with_client(async |client| selection.candidates(client).await).await?;
     ensure!(
@@ -103,7 +103,7 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
     );
     jobs.retain(|job| selection.allows(job) && (job.is_recent() || !selection.ids.is_empty()));
     if args.json {
-        return print(&json::document(jobs.iter().map(json::of_queue)));
+        return print(&json::document(jobs.iter().map(json::squeue_job)));
     }
     // List pending jobs first. Without `--array`, an array's pending elements share one row.
     jobs.sort_by_key(|job| job.state() != State::PENDING);

@@ -191,11 +191,11 @@ impl<'a, R> TableFormat<'a, R> {
     fn line(&self, cell: impl Fn(&Column<'_, R>) -> String) -> String {
         let mut line = self.prefix.clone();
         for column in &self.columns {
-            let (text, letters) = (cell(column), column.char_width());
+            let (text, width) = (cell(column), column.char_width());
             line += &match column.width {
                 0 => text,
-                ..0 => format!("{text:<letters$.letters$}"),
-                1.. => format!("{text:>letters$.letters$}"),
+                ..0 => format!("{text:<width$.width$}"),
+                1.. => format!("{text:>width$.width$}"),
             };
             line += &column.suffix;
         }
@@ -209,12 +209,12 @@ impl<R> Column<'_, R> {
     }
 
     fn value(&self, row: &R) -> String {
-        shown(&(self.field.value)(row))
+        printable(&(self.field.value)(row))
     }
 }
 
 /// Escapes user-supplied text so that it prints on one line.
-pub fn shown(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     escape_control(&os_text::display(text))
 }
 

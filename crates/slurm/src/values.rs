@@ -78,7 +78,7 @@ pub fn parse_array(text: &str) -> Result<ArraySpec> {
 }
 
 /// Parses the value of `--signal`: `[B:]SIGNAL[@SECONDS]`.
-pub fn parse_warning(text: &str) -> Result<TimeLimitSignal> {
+pub fn parse_time_limit_signal(text: &str) -> Result<TimeLimitSignal> {
     let (flags, rest) = text.split_once(':').unwrap_or(("", text));
     ensure!(
         flags.chars().all(|flag| "BR".contains(flag)),

@@ -15,9 +15,9 @@ use muster_proto::{Digest, Lsn, Time};
 pub struct Backlog {
     entries: VecDeque<Entry>,
     /// The number of confirmed entries that have been removed from the front.
-    released: u64,
+    released_count: u64,
     /// The LSN of the last record that was added.
-    last: Lsn,
+    last_lsn: Lsn,
     bytes: usize,
 }
 
@@ -55,7 +55,7 @@ pub struct Cursor {
     /// The last record that the standby had when the connection began.
     start: Lsn,
     /// The number of entries that the cursor has passed, including released entries.
-    passed: u64,
+    passed_count: u64,
     /// The files that the standby already has, or will receive through earlier steps.
     files: BTreeSet<Digest>,
 }
@@ -84,15 +84,15 @@ impl Backlog {
     pub fn after(last: Lsn) -> Backlog {
         Backlog {
             entries: VecDeque::new(),
-            released: 0,
-            last,
+            released_count: 0,
+            last_lsn: last,
             bytes: 0,
         }
     }
 
     /// Adds the next record, with the files that it refers to.
     pub fn push_record(&mut self, now: Time, bytes: Vec<u8>, files: Vec<Digest>) {
-        self.last.0 += 1;
+        self.last_lsn.0 += 1;
         self.push(Change::Record {
             at: now,
             bytes: bytes.into(),
@@ -113,7 +113,7 @@ impl Backlog {
             .filter(|entry| entry.is_covered_by(durable))
         {
             self.bytes -= entry.memory_bytes();
-            self.released += 1;
+            self.released_count += 1;
             self.entries.pop_front();
         }
     }
@@ -124,7 +124,7 @@ impl Backlog {
     }
 
     /// Returns when the oldest unconfirmed record was added.
-    pub fn oldest(&self) -> Option<Time> {
+    pub fn oldest_record_time(&self) -> Option<Time> {
         self.entries.iter().find_map(|entry| match entry.change {
             Change::Record { at, .. } => Some(at),
             Change::Forget(_) => None,
@@ -133,7 +133,7 @@ impl Backlog {
 
     fn push(&mut self, change: Change) {
         let entry = Entry {
-            lsn: self.last,
+            lsn: self.last_lsn,
             change,
         };
         self.bytes += entry.memory_bytes();
@@ -146,7 +146,7 @@ impl Cursor {
     pub fn new(start: Lsn, files: BTreeSet<Digest>) -> Cursor {
         Cursor {
             start,
-            passed: 0,
+            passed_count: 0,
             files,
         }
     }
@@ -154,14 +154,15 @@ impl Cursor {
     /// Returns the next steps, or none if everything was sent. A file precedes the record that
     /// refers to it.
     pub fn next_steps(&mut self, backlog: &Backlog) -> Vec<Step> {
-        self.passed = self.passed.max(backlog.released);
+        self.passed_count = self.passed_count.max(backlog.released_count);
         let mut steps = Vec::new();
-        let first = usize::try_from(self.passed - backlog.released).unwrap_or(usize::MAX);
+        let first =
+            usize::try_from(self.passed_count - backlog.released_count).unwrap_or(usize::MAX);
         for entry in backlog.entries.range(first.min(backlog.entries.len())..) {
             if steps.len() >= STEPS_MAX {
                 break;
             }
-            self.passed += 1;
+            self.passed_count += 1;
             match &entry.change {
                 _ if entry.is_covered_by(self.start) => {}
                 Change::Record { bytes, files, .. } => {

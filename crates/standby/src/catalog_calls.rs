@@ -22,14 +22,14 @@ pub enum CatalogCall {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatalogAnswer {
     /// The record that was read or written.
-    Found(Option<Recorded>),
+    Found(Option<VersionedRecord>),
     /// The call was refused or not answered. A swap may still take effect, at any later time.
     Failed,
 }
 
 /// The catalog's record, with its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recorded {
+pub struct VersionedRecord {
     /// The version that a swap must expect in order to replace this record.
     pub version: u64,
     /// The current primary, and its standby if that is in sync.
@@ -57,7 +57,7 @@ impl NextCall {
     }
 
     /// Makes the next read due immediately, unless a call is pending.
-    pub fn hurry(&mut self, now: Time) {
+    pub fn make_due(&mut self, now: Time) {
         if let NextCall::At(at) = self {
             *at = now;
         }

@@ -20,7 +20,7 @@ pub(crate) struct Mirror {
     /// Whether the queue of unconfirmed records overflowed, so that the standby cannot catch up.
     pub is_broken: bool,
     /// Whether the catalog's last answer listed this mirror as in sync.
-    pub was_named: bool,
+    pub is_listed_in_catalog: bool,
     stage: Stage,
     last_report_at: Time,
     /// When the standby last stored something or was fully caught up.
@@ -54,7 +54,7 @@ impl Mirror {
             link: Some(link),
             confirmed: None,
             is_broken: false,
-            was_named: false,
+            is_listed_in_catalog: false,
             stage: Stage::Snapshot,
             last_report_at: now,
             last_progress_at: now,
@@ -64,7 +64,7 @@ impl Mirror {
 
     /// Returns the last record that the primary may acknowledge, or `None` if acknowledgements do
     /// not wait for the standby yet.
-    pub fn limit(&self) -> Option<Lsn> {
+    pub fn ack_limit(&self) -> Option<Lsn> {
         match self.stage {
             Stage::Snapshot | Stage::CatchingUp { .. } => None,
             Stage::Synchronous { from } => Some(self.confirmed.map_or(from, |lsn| lsn.max(from))),
@@ -72,8 +72,8 @@ impl Mirror {
     }
 
     /// Returns whether the standby has everything that may have been acknowledged.
-    pub fn is_complete(&self) -> bool {
-        self.confirmed.is_some() && self.limit() == self.confirmed
+    pub fn has_all_acknowledged(&self) -> bool {
+        self.confirmed.is_some() && self.ack_limit() == self.confirmed
     }
 
     /// Returns when the standby will be considered failed, unless it reports first.
@@ -82,7 +82,7 @@ impl Mirror {
         if self.link.is_none() || self.is_broken {
             // The standby has already failed.
             Time(0)
-        } else if self.limit().is_some() {
+        } else if self.ack_limit().is_some() {
             silent_at.min(self.last_progress_at + STALL_TIMEOUT)
         } else {
             silent_at
@@ -101,33 +101,33 @@ impl Mirror {
         (self.link, self.last_report_at, self.items) = (Some(link), now, 0);
     }
 
-    /// Handles a progress report from the standby. `last` is the primary's last record.
-    pub fn add_progress(&mut self, now: Time, progress: Progress, last: Lsn) {
+    /// Handles a progress report from the standby. `last_lsn` is the primary's last record.
+    pub fn add_progress(&mut self, now: Time, progress: Progress, last_lsn: Lsn) {
         self.last_report_at = now;
         self.confirmed = self
             .confirmed
-            .max(progress.durable.map(|lsn| lsn.min(last)));
-        if progress.items != self.items || self.confirmed == Some(last) {
+            .max(progress.durable.map(|lsn| lsn.min(last_lsn)));
+        if progress.items != self.items || self.confirmed == Some(last_lsn) {
             (self.items, self.last_progress_at) = (progress.items, now);
         }
         let Some(confirmed) = self.confirmed else {
             return;
         };
         let next_round = |round| Stage::CatchingUp {
-            target: last,
+            target: last_lsn,
             since: now,
             round,
         };
         self.stage = match self.stage {
             Stage::Synchronous { .. } => return,
             Stage::CatchingUp { target, .. } if confirmed < target => return,
-            Stage::Snapshot if confirmed < last => next_round(1),
+            Stage::Snapshot if confirmed < last_lsn => next_round(1),
             Stage::CatchingUp { since, round, .. }
                 if now.since(since) > SHORT_ROUND && round < ROUNDS_MAX =>
             {
                 next_round(round + 1)
             }
-            Stage::Snapshot | Stage::CatchingUp { .. } => Stage::Synchronous { from: last },
+            Stage::Snapshot | Stage::CatchingUp { .. } => Stage::Synchronous { from: last_lsn },
         };
         self.last_progress_at = now;
     }

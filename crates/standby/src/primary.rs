@@ -13,7 +13,7 @@ use muster_proto::wire::StandbyState;
 use muster_proto::wire::copies::{CopyRefusal, MirrorPosition, Progress};
 use muster_proto::{LinkId, Lsn, MirrorId, Span, Time};
 
-use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, Recorded};
+use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, VersionedRecord};
 use crate::mirror::Mirror;
 
 /// The settings of a primary.
@@ -32,8 +32,8 @@ impl PrimaryConfig {
         // The record may have our own epoch if it refers to our state directory. This happens when
         // the previous process wrote its epoch to the catalog, but crashed before writing the epoch
         // to the journal.
-        let is_repeated = found.epoch == own.epoch && found.copy == own.copy;
-        let is_earlier = found.epoch < own.epoch || is_repeated;
+        let is_same_epoch_and_copy = found.epoch == own.epoch && found.copy == own.copy;
+        let is_earlier = found.epoch < own.epoch || is_same_epoch_and_copy;
         // Another process's record may be replaced only if it is older. If it names a standby, this
         // process must also have been told to take over.
         found.process == own.process || is_earlier && (found.standby.is_none() || self.takes_over)
@@ -80,7 +80,7 @@ pub enum PrimaryOutput {
     /// No standby can take over any more, so a restarted master need not consult the catalog.
     Alone,
     /// Start a backlog. Send a snapshot on the link, and then the backlog.
-    Begin(LinkId, MirrorId),
+    BeginMirror(LinkId, MirrorId),
     /// Send the backlog from this position on.
     Resume(LinkId, MirrorPosition),
     /// Refuse a standby.
@@ -88,7 +88,7 @@ pub enum PrimaryOutput {
     /// Close a link.
     Close(LinkId),
     /// Drop the backlog.
-    End,
+    EndMirror,
     /// Tell the standby to take over.
     AskToTakeOver(LinkId),
     /// The requested hand-over to the standby has failed.
@@ -150,13 +150,13 @@ impl Primary {
     }
 
     /// Returns the last journal record that may be acknowledged once it is on the primary's disk.
-    pub fn limit(&self) -> Lsn {
+    pub fn ack_limit(&self) -> Lsn {
         if self.is_replaced {
             return Lsn(0);
         }
         self.mirror
             .as_ref()
-            .and_then(Mirror::limit)
+            .and_then(Mirror::ack_limit)
             .unwrap_or(Lsn(u64::MAX))
     }
 
@@ -175,7 +175,7 @@ impl Primary {
         let mirror = self.mirror.as_ref()?;
         Some(if !self.is_healthy(mirror) {
             StandbyState::Blocking
-        } else if mirror.was_named {
+        } else if mirror.is_listed_in_catalog {
             StandbyState::InSync
         } else {
             StandbyState::CatchingUp
@@ -198,17 +198,19 @@ impl Primary {
                 is_own: false,
                 standby: None,
             }),
-            CatalogAnswer::Found(Some(Recorded { record, .. }))
+            CatalogAnswer::Found(Some(VersionedRecord { record, .. }))
                 if !self.config.may_replace(&record) =>
             {
                 self.is_replaced = true;
                 return out.push(PrimaryOutput::Replaced(record));
             }
-            CatalogAnswer::Found(Some(Recorded { version, record })) => Some(RecordSummary {
-                version,
-                is_own: record.process == self.config.own.process,
-                standby: record.standby,
-            }),
+            CatalogAnswer::Found(Some(VersionedRecord { version, record })) => {
+                Some(RecordSummary {
+                    version,
+                    is_own: record.process == self.config.own.process,
+                    standby: record.standby,
+                })
+            }
         };
         let is_urgent =
             self.hand_over_until.is_some() || self.found.is_none() && self.mirror.is_some();
@@ -222,7 +224,7 @@ impl Primary {
         );
         let Some(found) = self.found else { return };
         if let Some(mirror) = &mut self.mirror {
-            mirror.was_named = found.standby == Some(mirror.id);
+            mirror.is_listed_in_catalog = found.standby == Some(mirror.id);
         }
         self.is_recorded |= found.is_own;
         // No standby can take over once our own record names no mirror, and its version is so high
@@ -256,7 +258,7 @@ impl Primary {
             (None, _) => {
                 let id = MirrorId(self.rng.next());
                 self.mirror = Some(Mirror::new(self.now, id, link));
-                out.push(PrimaryOutput::Begin(link, id));
+                out.push(PrimaryOutput::BeginMirror(link, id));
             }
         }
     }
@@ -267,7 +269,7 @@ impl Primary {
             _ if self.hand_over_until.is_some() => {}
             Some(link) if is_in_sync => {
                 self.hand_over_until = Some(self.now + HAND_OVER_TIMEOUT);
-                self.next_call.hurry(self.now);
+                self.next_call.make_due(self.now);
                 out.push(PrimaryOutput::AskToTakeOver(link));
             }
             Some(_) | None => out.push(PrimaryOutput::HandOverFailed(CopyRefusal::NotInSync)),
@@ -289,23 +291,23 @@ impl Primary {
             .as_ref()
             .filter(|mirror| self.is_healthy(mirror));
         let mirror_to_name = healthy_mirror
-            .filter(|mirror| mirror.is_complete() && self.allows_take_over)
+            .filter(|mirror| mirror.has_all_acknowledged() && self.allows_take_over)
             .map(|mirror| mirror.id);
         if healthy_mirror.is_none()
             && self.named_at.is_none()
             && let Some(mirror) = self.mirror.take()
         {
             out.extend(mirror.link.map(PrimaryOutput::Close));
-            out.push(PrimaryOutput::End);
+            out.push(PrimaryOutput::EndMirror);
         }
         if self.next_call == NextCall::Pending {
             return;
         }
         // An earlier swap that names the mirror may still be in flight. Write the record even if it
         // is unchanged, so that the new version makes that swap fail.
-        let must_cancel = mirror_to_name.is_none() && self.named_at.is_some();
+        let must_cancel_swap = mirror_to_name.is_none() && self.named_at.is_some();
         let call = match self.found {
-            Some(found) if !found.is_own || found.standby != mirror_to_name || must_cancel => {
+            Some(found) if !found.is_own || found.standby != mirror_to_name || must_cancel_swap => {
                 if mirror_to_name.is_some() {
                     self.named_at = Some(found.version);
                 }
@@ -388,7 +390,10 @@ impl Machine for Primary {
     }
 
     fn check(&self) {
-        let is_complete = self.mirror.as_ref().is_some_and(Mirror::is_complete);
+        let is_complete = self
+            .mirror
+            .as_ref()
+            .is_some_and(Mirror::has_all_acknowledged);
         assert!(
             self.named_at.is_none() || is_complete,
             "a mirror that the catalog may name has all that was acknowledged"

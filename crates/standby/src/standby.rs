@@ -9,7 +9,7 @@ use muster_proto::machine::{Deadline, Machine};
 use muster_proto::{CopyId, Epoch, MirrorId, Span, Time};
 
 use crate::PRIMARY_TIMEOUT;
-use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, Recorded};
+use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, VersionedRecord};
 
 /// The copy of a master's state on this process's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub enum StandbyInput {
     /// The answer to a catalog call.
     Catalog(CatalogAnswer),
     /// The primary has sent a heartbeat.
-    Heard,
+    HeartbeatReceived,
     /// This process was suspended for so long that its connections have ended.
     WokeUp,
     /// The primary asks this standby to take over.
@@ -81,14 +81,14 @@ impl Standby {
         answer: CatalogAnswer,
         out: &mut Vec<StandbyOutput>,
     ) {
-        let is_urgent = now < self.take_over_request_until || now >= self.primary_deadline;
+        let wants_take_over = now < self.take_over_request_until || now >= self.primary_deadline;
         let next_regular_read = self.primary_deadline.min(now + READ_INTERVAL);
-        self.next_call = NextCall::At(if is_urgent {
+        self.next_call = NextCall::At(if wants_take_over {
             now + RETRY_INTERVAL
         } else {
             next_regular_read
         });
-        let (CatalogAnswer::Found(Some(Recorded { version, record })), Some(copy)) =
+        let (CatalogAnswer::Found(Some(VersionedRecord { version, record })), Some(copy)) =
             (answer, self.copy)
         else {
             return;
@@ -96,12 +96,12 @@ impl Standby {
         let epoch = Epoch(copy.epoch.0.saturating_add(1));
         // If the record names this directory, this process is a restarted primary and may resume.
         // Compare epochs too, in case the directory was rolled back to an older state.
-        let is_primary = record.copy == copy.id && record.epoch <= epoch;
+        let is_restarted_primary = record.copy == copy.id && record.epoch <= epoch;
         let is_in_sync = copy.mirror.is_some() && record.standby == copy.mirror;
         if record.process == self.process {
             self.next_call = NextCall::Pending;
             out.push(StandbyOutput::Promote);
-        } else if is_primary || is_in_sync && is_urgent {
+        } else if is_restarted_primary || is_in_sync && wants_take_over {
             let record = PrimaryRecord {
                 project: self.project.clone(),
                 epoch,
@@ -126,13 +126,13 @@ impl Machine for Standby {
         match input {
             StandbyInput::Tick => {}
             StandbyInput::Catalog(answer) => self.handle_catalog_answer(now, answer, out),
-            StandbyInput::Heard => {
+            StandbyInput::HeartbeatReceived => {
                 self.primary_deadline = self.primary_deadline.max(now + PRIMARY_TIMEOUT)
             }
             StandbyInput::WokeUp => self.primary_deadline = now + RECONNECT_TIMEOUT,
             StandbyInput::AskedToTakeOver => {
                 self.take_over_request_until = now + TAKE_OVER_REQUEST_TIMEOUT;
-                self.next_call.hurry(now);
+                self.next_call.make_due(now);
             }
             StandbyInput::Installed(copy) => {
                 // Restart the timeout. The time without heartbeats before this snapshot must not

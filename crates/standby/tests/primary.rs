@@ -10,7 +10,8 @@ use muster_proto::wire::StandbyState;
 use muster_proto::wire::copies::{CopyRefusal, MirrorPosition, Progress};
 use muster_proto::{CopyId, Epoch, LinkId, Lsn, MirrorId, Span, Time};
 use muster_standby::{
-    CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput, Recorded,
+    CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput,
+    VersionedRecord,
 };
 
 #[test]
@@ -58,12 +59,12 @@ fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
             record: own_record()
         })]
     );
-    assert_eq!(script.primary.limit(), Lsn(10));
+    assert_eq!(script.primary.ack_limit(), Lsn(10));
     assert_eq!(
         script.answer_from_catalog(2, None),
-        [PrimaryOutput::Alone, PrimaryOutput::End]
+        [PrimaryOutput::Alone, PrimaryOutput::EndMirror]
     );
-    assert_eq!(script.primary.limit(), Lsn(u64::MAX));
+    assert_eq!(script.primary.ack_limit(), Lsn(u64::MAX));
 }
 
 #[test]
@@ -123,7 +124,7 @@ fn a_primary_that_shuts_down_leaves_its_standby_in_the_record() {
     script.step(PrimaryInput::Leaving);
 
     assert_eq!(script.step(PrimaryInput::Disconnected(LINK)), []);
-    assert_eq!(script.primary.limit(), Lsn(10));
+    assert_eq!(script.primary.ack_limit(), Lsn(10));
 }
 
 const LINK: LinkId = LinkId(1);
@@ -165,7 +166,7 @@ impl Script {
         script.step(PrimaryInput::Appended(Lsn(10)));
         script.step(PrimaryInput::Tick);
         script.answer_from_catalog(1, None);
-        let [PrimaryOutput::Begin(_, mirror)] = script.step(PrimaryInput::Connected {
+        let [PrimaryOutput::BeginMirror(_, mirror)] = script.step(PrimaryInput::Connected {
             link: LINK,
             position: None,
         })[..] else {
@@ -195,7 +196,7 @@ impl Script {
             ..own_record()
         };
         self.step(PrimaryInput::Catalog(CatalogAnswer::Found(Some(
-            Recorded { version, record },
+            VersionedRecord { version, record },
         ))))
     }
 

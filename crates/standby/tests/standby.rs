@@ -4,8 +4,8 @@ use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;
 use muster_proto::{CopyId, Epoch, MirrorId, Span, Time};
 use muster_standby::{
-    CatalogAnswer, CatalogCall, LocalCopy, PRIMARY_TIMEOUT, Recorded, Standby, StandbyInput,
-    StandbyOutput,
+    CatalogAnswer, CatalogCall, LocalCopy, PRIMARY_TIMEOUT, Standby, StandbyInput, StandbyOutput,
+    VersionedRecord,
 };
 
 #[test]
@@ -28,7 +28,7 @@ fn installing_a_snapshot_restarts_the_take_over_timeout() {
 
     let tried_take_over = [Span::secs(1), PRIMARY_TIMEOUT].map(|delay| {
         let (found, mut outputs) = (
-            Recorded {
+            VersionedRecord {
                 version: 3,
                 record: record.clone(),
             },
@@ -71,7 +71,7 @@ fn suspended_standby_waits_to_reconnect_before_taking_over() {
 
     let tried_take_over = [1, 15].map(|seconds| {
         let (found, mut outputs) = (
-            CatalogAnswer::Found(Some(Recorded {
+            CatalogAnswer::Found(Some(VersionedRecord {
                 version: 3,
                 record: record.clone(),
             })),

@@ -73,7 +73,7 @@ pub use segments::CompactionNeed;
 pub use small_files::SmallFiles;
 pub use store_copy::LinkPolicy;
 pub use upload::Upload;
-pub use user_attributes::times_of;
+pub use user_attributes::mtime_only_timestamps;
 pub use verified_write::{VerifiedWriter, WriteProgress};
 pub use writer::Writer;
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use muster_proto::task::DirectInput;
 use rustix::fs::OFlags;
 
-use crate::content::{copy_contents, times_of};
+use crate::content::{copy_contents, mtime_only_timestamps};
 use crate::publish::{Durability, flush};
 
 /// Copies the file `source` to the new file `target`. `input` gives the size and ctime that
@@ -42,7 +42,7 @@ pub fn copy_input(source: &Path, input: &DirectInput, target: &Path) -> io::Resu
         flush(&copy, Durability::Unsynced)?;
         let mode = u32::from(input.attributes.mode) & 0o777;
         copy.set_permissions(Permissions::from_mode(mode))?;
-        let times = times_of(input.attributes.modified_ns);
+        let times = mtime_only_timestamps(input.attributes.modified_ns);
         Ok(rustix::fs::futimens(&copy, &times)?)
     };
     write_copy().inspect_err(|_| drop(fs::remove_file(target)))

@@ -184,11 +184,15 @@ pub(crate) mod fault {
     }
 
     pub(super) fn inject_fault() -> io::Result<()> {
-        let step = STEPS.get();
-        STEPS.set(step + 1);
+        let call_index = STEPS.get();
+        STEPS.set(call_index + 1);
         match PLAN.get() {
-            Some((Plan::Once(failing_step), errno)) if failing_step == step => Err(errno.into()),
-            Some((Plan::From(failing_step), errno)) if failing_step <= step => Err(errno.into()),
+            Some((Plan::Once(failing_index), errno)) if failing_index == call_index => {
+                Err(errno.into())
+            }
+            Some((Plan::From(failing_index), errno)) if failing_index <= call_index => {
+                Err(errno.into())
+            }
             Some(_) | None => Ok(()),
         }
     }

@@ -82,7 +82,9 @@ impl DiskHashCache {
         };
         let mut options = OpenOptions::new();
         options.append(true).create(true).mode(0o600);
-        let mut file = options.custom_flags(FLAGS.bits() as i32).open(path)?;
+        let mut file = options
+            .custom_flags(CACHE_OPEN_FLAGS.bits() as i32)
+            .open(path)?;
         // Use a single write, so that records of concurrent commands do not interleave.
         file.write_all(&encode(fingerprint, digest))
     }
@@ -94,7 +96,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut options = OpenOptions::new();
     let mut file: File = options
         .read(true)
-        .custom_flags(FLAGS.bits() as i32)
+        .custom_flags(CACHE_OPEN_FLAGS.bits() as i32)
         .open(path)?;
     let metadata = file.metadata()?;
     let owner = rustix::process::geteuid().as_raw();
@@ -163,7 +165,7 @@ fn decode(record: &[u8]) -> Option<(Fingerprint, Digest)> {
     (encode(&fingerprint, digest) == record).then_some((fingerprint, digest))
 }
 
-const FLAGS: OFlags = OFlags::NOFOLLOW.union(OFlags::NONBLOCK);
+const CACHE_OPEN_FLAGS: OFlags = OFlags::NOFOLLOW.union(OFlags::NONBLOCK);
 /// The size of a record: a fingerprint, a digest, and a truncated hash of both as a checksum.
 const RECORD_BYTES: usize = 8 * 5 + 32 + CHECKSUM_BYTES;
 const CHECKSUM_BYTES: usize = 8;

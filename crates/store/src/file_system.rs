@@ -83,7 +83,7 @@ impl FileSystem {
             return None;
         }
         create_probe_file(dir)
-            .and_then(|file| fill(&file, PROBE_BYTES))
+            .and_then(|file| write_incompressible(&file, PROBE_BYTES))
             .err()
             .filter(disk::is_full)
     }
@@ -127,7 +127,7 @@ pub fn create_probe_file(dir: impl AsFd) -> io::Result<File> {
 }
 
 /// Writes incompressible bytes, and flushes them to detect a delayed write error.
-pub(crate) fn fill(mut file: &File, bytes: usize) -> io::Result<()> {
+pub(crate) fn write_incompressible(mut file: &File, bytes: usize) -> io::Result<()> {
     let mut contents = vec![0; bytes];
     blake3::Hasher::new().finalize_xof().fill(&mut contents);
     file.write_all(&contents)?;

@@ -141,18 +141,18 @@ impl DirLock {
             Ok(_) | Err(_) => {}
         }
         let mut file = options.open(&path).map_err(LockError::Disk)?;
-        let is_locked = match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        let has_flock = match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => true,
             Err(Errno::WOULDBLOCK) => {
                 let recorded = RecordedHolder::read(&mut file);
                 let by = recorded.map(|recorded| recorded.into_holder(this_host));
                 return Err(LockError::Held { by });
             }
-            Err(errno) if cannot_lock(errno) => false,
+            Err(errno) if is_locking_unsupported(errno) => false,
             Err(errno) => return Err(LockError::Disk(errno.into())),
         };
         if let Some(recorded) = RecordedHolder::read(&mut file)
-            && recorded.may_be_alive(this_host, is_locked, &file)
+            && recorded.may_be_alive(this_host, has_flock, &file)
         {
             let by = Some(recorded.into_holder(this_host));
             return Err(LockError::Held { by });
@@ -198,7 +198,7 @@ impl Drop for DirLock {
 }
 
 /// Returns whether `errno` means that the file system does not support locks.
-pub(crate) fn cannot_lock(errno: Errno) -> bool {
+pub(crate) fn is_locking_unsupported(errno: Errno) -> bool {
     [
         Errno::NOLCK,
         Errno::OPNOTSUPP,
@@ -258,17 +258,17 @@ impl RecordedHolder {
         file.write_all(text.as_bytes()).map(|()| text)
     }
 
-    /// Returns whether the recorded holder may still be running. `is_locked` is true if our `flock`
+    /// Returns whether the recorded holder may still be running. `has_flock` is true if our `flock`
     /// succeeded, and false if the file system does not support locks.
-    fn may_be_alive(&self, this_host: &HostId, is_locked: bool, file: &File) -> bool {
+    fn may_be_alive(&self, this_host: &HostId, has_flock: bool, file: &File) -> bool {
         match &self.host {
             Some(host) if host.name != this_host.name => is_recent(file),
             // The host has rebooted since the file was written.
             Some(host) if host.boot != this_host.boot => false,
             Some(_) | None => {
                 // On the same host, our `flock` proves that the holder is gone. Else check its PID.
-                let is_other = self.pid != std::process::id();
-                !is_locked && is_other && Path::new(&format!("/proc/{}", self.pid)).exists()
+                let is_other_process = self.pid != std::process::id();
+                !has_flock && is_other_process && Path::new(&format!("/proc/{}", self.pid)).exists()
             }
         }
     }

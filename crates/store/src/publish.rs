@@ -73,7 +73,7 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
     // Sync each directory once. The map holds the result for each (device, inode).
     let mut directories = BTreeMap::new();
     let mut sync_once = |dir: &File| {
-        let sync_result = directories.entry(identify(dir)?);
+        let sync_result = directories.entry(device_and_inode(dir)?);
         (*sync_result.or_insert_with(|| sync(dir).map_err(|error| error.kind())))
             .map_err(io::Error::from)
     };
@@ -159,7 +159,7 @@ pub fn sync(file: &File) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if the descriptor is stale.
-pub fn identify(file: impl AsFd) -> io::Result<(u64, u64)> {
+pub fn device_and_inode(file: impl AsFd) -> io::Result<(u64, u64)> {
     match statx(
         &file,
         c"",

@@ -107,7 +107,8 @@ impl ProtectedTree {
         file("empty", "", 0o600);
         file("box/out", "an output", 0o600);
         file("twin", "two names", 0o600);
-        fs::hard_link(root.join("twin"), root.join("inner/twin")).expect("the hard link is created");
+        fs::hard_link(root.join("twin"), root.join("inner/twin"))
+            .expect("the hard link is created");
         symlink("precious", root.join("link")).expect("a link");
         symlink("inner", root.join("way")).expect("a link");
         symlink("nowhere", root.join("store-gone")).expect("a link");
@@ -140,10 +141,10 @@ impl ProtectedTree {
     /// Panics if the tree has changed. The message names the change and the `case`.
     pub fn assert_untouched(&self, case: &str) {
         let current = self.snapshot();
-        for (path, leaf) in &self.before {
+        for (path, initial_state) in &self.before {
             assert_eq!(
                 current.get(path),
-                Some(leaf),
+                Some(initial_state),
                 "{case}: {} of the protected tree",
                 path.display()
             );

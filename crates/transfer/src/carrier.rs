@@ -132,7 +132,7 @@ impl Streams {
             TransferError::ConnectionLost | TransferError::Stalled
         );
         let tcp = self.sending.tcp.as_ref().or(self.receiving.tcp.as_ref());
-        is_broken && tcp.inspect(|tcp| tcp.pause_path(&error)).is_some()
+        is_broken && tcp.inspect(|tcp| tcp.fall_back_to_quic(&error)).is_some()
     }
 }
 

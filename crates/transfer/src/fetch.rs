@@ -245,10 +245,10 @@ impl SmallFileFetch<'_> {
             pushed = self.request_files(link, missing) => pushed?,
         };
         let (mut not_received, mut is_pushing) = (Vec::new(), true);
-        for (index, number) in pushed {
+        for (index, push_number) in pushed {
             // After one push has stalled, stop waiting for the others. The files are requested
             // again below, which reports the error.
-            is_pushing = is_pushing && pushes.wait_for_push(number).await.is_ok();
+            is_pushing = is_pushing && pushes.wait_for_push(push_number).await.is_ok();
             match pushes.take(self.wanted[index].digest) {
                 Some(contents) => self.add_to_pack(index, contents).await,
                 None => not_received.push(index),
@@ -276,7 +276,9 @@ impl SmallFileFetch<'_> {
         missing: &[usize],
     ) -> Result<Vec<(usize, u64)>, ReceiveError> {
         let bytes = self.total_bytes(missing);
-        let _credit = link.is_distant().then(|| link.window().receive(bytes));
+        let _credit = link
+            .is_distant()
+            .then(|| link.window().reserve_receive(bytes));
         let request = BulkRequest::Get(self.digests(missing));
         let (mut sending, mut receiving) = send_request(link, &request).await?;
         let mut pushed = Vec::new();

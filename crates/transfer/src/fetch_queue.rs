@@ -23,7 +23,7 @@ pub struct FetchQueue {
     /// All digests that are being fetched, including fetches on links that have closed.
     in_progress: BTreeMap<Digest, InProgress>,
     /// Files to remove from the store, until `take_forgotten` collects them.
-    forgotten: BTreeSet<Digest>,
+    to_remove: BTreeSet<Digest>,
     /// Links that may have fetches to start.
     dirty_links: BTreeSet<LinkId>,
 }
@@ -77,7 +77,7 @@ impl FetchQueue {
         let in_progress = self.in_progress.entry(wanted.digest).or_default();
         in_progress.count += 1;
         in_progress.forget = false;
-        self.forgotten.remove(&wanted.digest);
+        self.to_remove.remove(&wanted.digest);
         let queue = self.queues.entry(link).or_default();
         *queue.pending_results.entry(wanted.digest).or_default() += 1;
         queue
@@ -103,21 +103,21 @@ impl FetchQueue {
         match self.in_progress.get_mut(&digest) {
             Some(in_progress) => in_progress.forget = true,
             None => {
-                self.forgotten.insert(digest);
+                self.to_remove.insert(digest);
             }
         }
     }
 
     /// Cancels the removal of a file that is needed again.
     pub fn cancel_forget(&mut self, digest: Digest) {
-        self.forgotten.remove(&digest);
+        self.to_remove.remove(&digest);
         if let Some(in_progress) = self.in_progress.get_mut(&digest) {
             in_progress.forget = false;
         }
     }
 
     /// Returns whether a file is queued or being fetched on any link except `except`.
-    pub fn is_under_way(&self, digest: Digest, except: Option<LinkId>) -> bool {
+    pub fn is_in_progress(&self, digest: Digest, except: Option<LinkId>) -> bool {
         let queue = except.and_then(|link| self.queues.get(&link));
         let excluded_count = queue.and_then(|queue| queue.pending_results.get(&digest));
         let in_progress = self.in_progress.get(&digest);
@@ -204,17 +204,17 @@ impl FetchQueue {
 
     /// Takes the digests of the files to remove.
     pub fn take_forgotten(&mut self) -> Vec<Digest> {
-        std::mem::take(&mut self.forgotten).into_iter().collect()
+        std::mem::take(&mut self.to_remove).into_iter().collect()
     }
 
     /// Requeues files that could not be removed yet.
     pub fn restore_forgotten(&mut self, digests: Vec<Digest>) {
-        self.forgotten.extend(digests);
+        self.to_remove.extend(digests);
     }
 
     /// Returns whether any files are waiting to be removed.
     pub fn has_forgotten(&self) -> bool {
-        !self.forgotten.is_empty()
+        !self.to_remove.is_empty()
     }
 
     fn end_fetch(&mut self, digest: Digest) {
@@ -224,7 +224,7 @@ impl FetchQueue {
         in_progress.count -= 1;
         if in_progress.count == 0 {
             if in_progress.forget {
-                self.forgotten.insert(digest);
+                self.to_remove.insert(digest);
             }
             self.in_progress.remove(&digest);
         }
@@ -242,9 +242,9 @@ impl LinkQueue {
 
     /// Dequeues the files for one stream: several small files, or one large file.
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
-        let pack = self.small.take_batch();
-        if pack.is_some() || self.large.is_postponed() {
-            return pack;
+        let batch = self.small.take_batch();
+        if batch.is_some() || self.large.is_postponed() {
+            return batch;
         }
         self.large.take_batch()
     }
@@ -307,17 +307,17 @@ impl SizeClass {
             return None;
         }
         self.streams.push(urgency);
-        let (mut pack, mut bytes) = (Vec::new(), 0_u64);
+        let (mut batch, mut bytes) = (Vec::new(), 0_u64);
         while let Some(next) = self.waiting.first_entry() {
-            let is_first = pack.is_empty();
+            let is_first = batch.is_empty();
             bytes = bytes.saturating_add(next.get().bytes);
-            let is_large = bytes > PACK_BYTES || next.get().bytes > SMALL_BYTES;
-            if !is_first && (is_large || pack.len() == PACK_FILES) {
+            let does_not_fit = bytes > PACK_BYTES || next.get().bytes > SMALL_BYTES;
+            if !is_first && (does_not_fit || batch.len() == PACK_FILES) {
                 break;
             }
-            pack.push(next.remove());
+            batch.push(next.remove());
         }
-        Some((pack, urgency))
+        Some((batch, urgency))
     }
 
     /// Removes a stream that has ended.
@@ -483,7 +483,7 @@ mod tests {
         batch.wanted.remove(0);
         assert_eq!(queue.finish_early(LINK, vec![early.digest]), [early.digest]);
 
-        assert!(!queue.is_under_way(early.digest, None));
+        assert!(!queue.is_in_progress(early.digest, None));
         assert_eq!(queue.remove_link(LINK), [late.digest]);
         assert_eq!(queue.finish(&batch, vec![FetchResult::Failed]), []);
         assert!(queue.in_progress.is_empty());
@@ -511,11 +511,11 @@ mod tests {
     #[test]
     fn fetch_from_the_requesting_peer_does_not_count_as_under_way() {
         let (mut queue, digest) = (FetchQueue::default(), file(1, 10).digest);
-        assert!(!queue.is_under_way(digest, None));
+        assert!(!queue.is_in_progress(digest, None));
         queue.push(LINK, file(1, 10), Urgency::Staging);
-        assert!(queue.is_under_way(digest, None));
-        assert!(!queue.is_under_way(digest, Some(LINK)));
+        assert!(queue.is_in_progress(digest, None));
+        assert!(!queue.is_in_progress(digest, Some(LINK)));
         queue.push(LinkId(8), file(1, 10), Urgency::Staging);
-        assert!(queue.is_under_way(digest, Some(LINK)));
+        assert!(queue.is_in_progress(digest, Some(LINK)));
     }
 }

@@ -42,7 +42,7 @@ struct Outgoing {
     known_by_age: VecDeque<Digest>,
     queue: VecDeque<FileRef>,
     queued_bytes: u64,
-    count: u64,
+    last_push_number: u64,
     is_closed: bool,
 }
 
@@ -53,7 +53,7 @@ struct Incoming {
     /// from `files`.
     by_age: VecDeque<(Digest, u64)>,
     bytes: u64,
-    count: u64,
+    last_push_number: u64,
     is_closed: bool,
 }
 
@@ -70,8 +70,8 @@ impl Pushes {
                 break;
             }
             if !outgoing.known.contains_key(&file.digest) {
-                outgoing.count += 1;
-                let number = Some(outgoing.count);
+                outgoing.last_push_number += 1;
+                let number = Some(outgoing.last_push_number);
                 outgoing.remember(file.digest, number);
                 outgoing.queued_bytes += file.bytes + ENTRY_BYTES;
                 outgoing.queue.push_back(file);
@@ -235,7 +235,7 @@ impl Outgoing {
 impl Incoming {
     /// Counts a push and caches its contents, evicting the oldest files if necessary.
     fn add(&mut self, digest: Digest, contents: Option<Vec<u8>>) {
-        self.count += 1;
+        self.last_push_number += 1;
         let Some(contents) = contents else { return };
         let bytes = contents.len() as u64 + ENTRY_BYTES;
         self.files.insert(digest, contents);
@@ -250,7 +250,7 @@ impl Incoming {
     }
 
     fn has_received_or_closed(&self, number: u64) -> bool {
-        self.count >= number || self.is_closed
+        self.last_push_number >= number || self.is_closed
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{CHUNK_BYTES, PACK_BYTES, SEGMENT_BYTES, STALL_TIMEOUT};
 /// Returns whether a file of this length is transferred in ranges. For a nearby peer, a single
 /// stream is just as fast.
 pub fn is_sent_in_ranges(link: &Link, bytes: u64) -> bool {
-    bytes > PACK_BYTES && link.is_distant() && link.has_current_bulk_protocol()
+    bytes > PACK_BYTES && link.is_distant() && link.supports_ranges_and_parallel()
 }
 
 /// Reads a peer's file in order.
@@ -86,7 +86,7 @@ impl RangeReader {
 
     async fn request_ahead(&mut self) -> Result<(), TransferError> {
         while self.offset < self.file.bytes
-            && (self.requested.is_empty() || self.link.window().room() > 0)
+            && (self.requested.is_empty() || self.link.window().free_bytes() > 0)
         {
             // Wait for a new stream only if no range is pending. Otherwise the wait could deadlock,
             // because the peer may allow another stream only after we have read a pending range.
@@ -102,7 +102,7 @@ impl RangeReader {
             let (mut sending, stream) = opened.map_err(|_| TransferError::ConnectionLost)?;
             let (digest, offset) = (self.file.digest, self.offset);
             let bytes_left = (self.file.bytes - offset).min(SEGMENT_BYTES);
-            let credit = self.link.window().receive(bytes_left);
+            let credit = self.link.window().reserve_receive(bytes_left);
             sending.set_priority(stream::REQUEST_PRIORITY).ok();
             stream::write(
                 &mut sending,

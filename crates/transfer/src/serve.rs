@@ -48,13 +48,13 @@ pub fn serve(
             let (link, store) = (link.clone(), store.clone());
             streams.spawn("pushes", async move { pushes.send(&link, &store).await });
         }
-        let sender = Arc::new(Uploader {
+        let uploader = Arc::new(Uploader {
             number: NEXT_UPLOADER_NUMBER.fetch_add(1, Ordering::Relaxed),
             was_refused: AtomicBool::new(false),
         });
         while let Ok((sending, receiving)) = link.accept().await {
             let handler = RequestHandler {
-                sender: Arc::clone(&sender),
+                uploader: Arc::clone(&uploader),
                 link: link.clone(),
                 connections: Arc::clone(&connections),
                 store: store.clone(),
@@ -69,8 +69,8 @@ pub fn serve(
             // A user may come back after a broken connection, unless an upload was rejected.
             let has_closed = matches!(link.closed().await, CloseReason::Closed(_));
             store.report(StoreEvent::SenderGone {
-                sender: sender.number,
-                may_return: !has_closed && !sender.was_refused.load(Ordering::Relaxed),
+                sender: uploader.number,
+                may_return: !has_closed && !uploader.was_refused.load(Ordering::Relaxed),
             });
         }
     })
@@ -120,7 +120,7 @@ const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Handles the requests of one peer.
 struct RequestHandler {
-    sender: Arc<Uploader>,
+    uploader: Arc<Uploader>,
     link: Link,
     connections: Arc<ConnectionPool>,
     store: StoreHandle,
@@ -184,7 +184,7 @@ impl RequestHandler {
         receiving: &mut Direction<RecvStream>,
     ) -> Result<(), RequestError> {
         let RequestHandler {
-            sender,
+            uploader,
             link,
             connections,
             store,
@@ -196,7 +196,9 @@ impl RequestHandler {
                 // Give small files priority over large transfers on the connection. This fails only
                 // if the stream has ended.
                 sending.quic.set_priority(1).ok();
-                let credit = link.is_distant().then(|| link.window().send(PACK_BYTES));
+                let credit = link
+                    .is_distant()
+                    .then(|| link.window().reserve_send(PACK_BYTES));
                 self.answer_get(&digests, sending).await?;
                 finish_answer(sending, credit).await;
                 Ok(())
@@ -231,7 +233,7 @@ impl RequestHandler {
             // Only roles that may submit tasks may upload, because uploaded files determine what is
             // run. Foremen and workers send outputs only on request.
             BulkRequest::Put(digests) if role.may_submit() => {
-                receive_files(digests, store, sender, receiving).await?;
+                receive_files(digests, store, uploader, receiving).await?;
                 Ok(stream::write(sending, &[1]).await?)
             }
             BulkRequest::SourceUrl(digest) if role == Role::Foreman => {
@@ -271,7 +273,7 @@ impl RequestHandler {
         let _credit = sending
             .tcp
             .is_none()
-            .then(|| self.link.window().send(bytes));
+            .then(|| self.link.window().reserve_send(bytes));
         let mut send_result = parts::send(digest, groups, &self.store, &self.link, sending).await;
         if send_result.is_ok() {
             sending.finish();
@@ -295,7 +297,7 @@ impl RequestHandler {
         bytes: u64,
         sending: &mut Direction<SendStream>,
     ) -> Result<(), RequestError> {
-        let credit = self.link.window().send(bytes);
+        let credit = self.link.window().reserve_send(bytes);
         let Some(OutgoingFile::Large(mut file)) =
             open_pack(&self.store, vec![digest], self.link.peer())
                 .await?
@@ -311,7 +313,7 @@ impl RequestHandler {
     }
 
     async fn receive_offered(&self, offered: FileRef) -> Result<(), RequestError> {
-        self.sender
+        self.uploader
             .wait_for_free_space(&self.store, offered.bytes)
             .await?;
         let file = IncomingFile::create(&self.store, offered)
@@ -337,7 +339,7 @@ impl RequestHandler {
                 .await
                 .map_err(RequestError::Local)?;
             if let offset @ 1.. = file.received_bytes() {
-                self.sender
+                self.uploader
                     .wait_for_free_space(&self.store, offered.bytes - offset)
                     .await?;
                 stream::write(sending, &offset.to_le_bytes()).await?;
@@ -368,7 +370,7 @@ impl RequestHandler {
         sending: &mut Direction<SendStream>,
     ) -> Result<(), RequestError> {
         if self.link.peer().role.may_submit() {
-            self.store.report_announced(&digests, self.sender.number);
+            self.store.report_announced(&digests, self.uploader.number);
         }
         let is_stored = self.store.contains(digests).await;
         let is_stored = is_stored.map_err(|_| RequestError::Local(RefusalReason::Disk))?;
@@ -505,7 +507,7 @@ async fn open_pack(
 async fn receive_files(
     digests: Vec<Digest>,
     store: &StoreHandle,
-    sender: &Uploader,
+    uploader: &Uploader,
     receiving: &mut Direction<RecvStream>,
 ) -> Result<(), RequestError> {
     let mut pack = Vec::new();
@@ -516,7 +518,7 @@ async fn receive_files(
             return Err(TransferError::Protocol.into());
         }
         if bytes > SMALL_BYTES {
-            sender.wait_for_free_space(store, bytes).await?;
+            uploader.wait_for_free_space(store, bytes).await?;
             let mut file = IncomingFile::create(store, FileRef { digest, bytes })
                 .await
                 .map_err(RequestError::Local)?;
@@ -538,19 +540,19 @@ async fn receive_files(
         ));
         pack_bytes += bytes;
         if pack_bytes > PACK_BYTES || pack.len() == PACK_FILES {
-            store_pack(std::mem::take(&mut pack), store, sender).await?;
+            store_pack(std::mem::take(&mut pack), store, uploader).await?;
             pack_bytes = 0;
         }
     }
-    store_pack(pack, store, sender).await
+    store_pack(pack, store, uploader).await
 }
 
 async fn store_pack(
     pack: Vec<(Digest, Vec<u8>)>,
     store: &StoreHandle,
-    sender: &Uploader,
+    uploader: &Uploader,
 ) -> Result<(), RequestError> {
-    sender
+    uploader
         .wait_for_free_space(
             store,
             pack.iter().map(|(_, contents)| contents.len() as u64).sum(),

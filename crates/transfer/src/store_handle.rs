@@ -161,7 +161,7 @@ impl StoreHandle {
 
     /// Makes fetches look for files in `source` before asking a peer.
     #[must_use]
-    pub fn with_own_source(mut self, source: Arc<dyn LocalSource>) -> StoreHandle {
+    pub fn with_local_source(mut self, source: Arc<dyn LocalSource>) -> StoreHandle {
         self.own_source = Some(source);
         self
     }
@@ -482,7 +482,7 @@ impl StoreHandle {
     }
 
     /// Waits until [`StoreHandle::try_forget`] may succeed; cancel safe.
-    pub async fn wait_for_room(&self) {
+    pub async fn wait_for_queue_space(&self) {
         self.jobs.reserve().await.ok();
     }
 

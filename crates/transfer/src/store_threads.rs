@@ -74,11 +74,11 @@ impl StoreThreads {
         loop {
             let (open, pool) = (open.clone(), self.pool.clone());
             match self
-                .run_long(move || open().map(|files| pool.own(files)))
+                .run_long(move || open().map(|files| pool.drop_on_pool(files)))
                 .await?
             {
                 Err(ContentError::Disk(error)) if limits::lacks_descriptors(&error) => {
-                    limits::note_refusal(&error)
+                    limits::warn_limit_reached(&error)
                 }
                 result => return result,
             }
@@ -89,7 +89,7 @@ impl StoreThreads {
     /// Wraps a value that holds open files, so that it is dropped on the pool instead of the
     /// caller's thread.
     pub(crate) fn drop_on_pool<T: Send + 'static>(&self, value: T) -> DropOn<T> {
-        self.pool.own(value)
+        self.pool.drop_on_pool(value)
     }
 
     /// Completes when the disk has stalled and no transfer has made progress for [`BUSY_TIMEOUT`].

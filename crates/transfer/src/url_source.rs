@@ -240,11 +240,11 @@ impl Download<'_> {
         let mut chunk = Vec::new();
         for first in gap.clone().step_by(PROOF_GROUPS_MAX as usize) {
             let section = first..gap.end.min(first + u64::from(PROOF_GROUPS_MAX));
-            let pairs = self
+            let proof = self
                 .request_proof(&section)
                 .await
                 .ok_or(DownloadError::NoProof)?;
-            let mut interleaver = ProofInterleaver::new(tree, &section, pairs);
+            let mut interleaver = ProofInterleaver::new(tree, &section, proof);
             let mut writer = self
                 .store
                 .threads()
@@ -340,7 +340,7 @@ impl Download<'_> {
                 stream::read_framed(&mut answer, PROOF_BYTES_MAX).await
             };
             match response.await {
-                Ok(pairs) => return Some(pairs).filter(|pairs| !pairs.is_empty()),
+                Ok(proof) => return Some(proof).filter(|proof| !proof.is_empty()),
                 Err(TransferError::ConnectionLost | TransferError::Stalled) => {}
                 Err(TransferError::Refused(_) | TransferError::Protocol) => return None,
             }

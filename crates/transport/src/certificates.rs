@@ -84,17 +84,17 @@ pub async fn redeem_worker_token(
 /// Fails if no process answers, or the authority refuses the request.
 pub async fn derive(
     host: &Credentials,
-    wanted: &Peer,
+    requested_peer: &Peer,
     addresses: &[SocketAddr],
 ) -> Result<Credentials, IdentityError> {
     let applicant = Applicant::new(host.federation().to_owned())?;
-    let request = applicant.request_with_credentials(host, wanted)?;
+    let request = applicant.request_with_credentials(host, requested_peer)?;
     let derived = match request_certificate(&applicant, addresses, &request).await? {
         Answer::Issued(leaf, trust) => {
             host.trusted().learn(&trust);
             applicant.accept(leaf, host.trusted().clone())?
         }
-        Answer::Reserve(shared) => accept_shared(host, &shared, wanted)?,
+        Answer::Reserve(shared) => accept_shared(host, &shared, requested_peer)?,
     };
     addresses
         .iter()
@@ -138,32 +138,34 @@ pub(crate) async fn renew_with_signer(
 }
 
 fn should_adopt_shared(current: &Credentials, shared: &Credentials) -> bool {
-    !current.need().is_usable()
-        || current.need() == Need::UrgentRenewal && current.expires_ms() < shared.expires_ms()
+    !current.renewal_need().is_usable()
+        || current.renewal_need() == Need::UrgentRenewal
+            && current.expires_ms() < shared.expires_ms()
 }
 
-/// Returns a foreman's `shared` credentials under the name of the worker `wanted`.
+/// Returns a foreman's `shared` credentials under the name of the worker `requested_peer`.
 ///
 /// Fails if `current` does not trust the issuer of `shared`, or if `shared` is for a different role
 /// or site.
 fn accept_shared(
     current: &Credentials,
     shared: &Credentials,
-    wanted: &Peer,
+    requested_peer: &Peer,
 ) -> Result<Credentials, IdentityError> {
     shared
         .trusted()
         .signed()
         .map(|trust| current.trusted().learn(&trust));
     let issuer = current.trusted().issuer_of(shared.certificate().leaf());
-    if issuer.is_none() || (wanted.role, &wanted.site) != (shared.peer().role, &shared.peer().site)
+    if issuer.is_none()
+        || (requested_peer.role, &requested_peer.site) != (shared.peer().role, &shared.peer().site)
     {
         return Err(IdentityError::OtherAuthority);
     }
     // An older foreman (wire version 8) sends credentials that already have a name, so use those
     // unchanged.
     if shared.is_shared() {
-        shared.with_worker_name(&wanted.name)
+        shared.with_worker_name(&requested_peer.name)
     } else {
         Ok(shared.clone())
     }

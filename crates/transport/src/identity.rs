@@ -220,13 +220,13 @@ impl Authority {
         )
     }
 
-    /// Issues a certificate for `key`. If a host's key authenticated the request, `holder` is the
+    /// Issues a certificate for `key`. If a host's key authenticated the request, `host_key` is the
     /// digest of that key, and is recorded in the certificate.
     fn certify(
         &self,
         key: &impl PublicKeyData,
         identity: &Peer,
-        holder: Option<Digest>,
+        host_key: Option<Digest>,
         lifetime: Duration,
     ) -> Result<CertificateDer<'static>, IdentityError> {
         for name in [&identity.site, &identity.name] {
@@ -239,9 +239,9 @@ impl Authority {
             self.federation, identity.site, identity.role, identity.name
         );
         let mut params = certificate_params(&identity.to_string(), lifetime);
-        if let Some(holder) = holder {
+        if let Some(host_key) = host_key {
             let unit = DnType::OrganizationalUnitName;
-            params.distinguished_name.push(unit, holder.to_string());
+            params.distinguished_name.push(unit, host_key.to_string());
         }
         params.subject_alt_names = vec![
             SanType::DnsName(SERVER_NAME.try_into()?),

@@ -18,7 +18,7 @@ use crate::identity::{Authority, Credentials, IdentityError};
 use crate::runtime::{Runtime, limits};
 
 pub(crate) use joined_host::account_dir;
-pub use joined_host::{JoinedHost, KnownReplicas, confirm_role, join_host, joined_by};
+pub use joined_host::{JoinedHost, KnownReplicas, confirm_role, join_host, role_joined_with};
 pub use renewal::{keep_renewed, recover};
 
 /// The contents of a key directory.

@@ -51,7 +51,7 @@ pub fn release_freed() {
 /// encrypting it.
 ///
 /// This retains a few more megabytes, so only a process with fast transfers calls it.
-pub fn keep_chunks() {
+pub fn reuse_transfer_buffers() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if IS_TUNED.load(Relaxed) {
         set_parameter(libc::M_MMAP_THRESHOLD, 1 << 20);

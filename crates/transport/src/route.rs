@@ -76,7 +76,7 @@ pub struct RouteLogin {
 /// The SSH tunnel configured in a key directory.
 #[derive(Clone, Debug)]
 pub struct SshRoute {
-    keys: PathBuf,
+    key_dir: PathBuf,
     pub settings: RouteSettings,
 }
 
@@ -89,7 +89,7 @@ impl SshRoute {
         }
         Some(SshRoute {
             settings: read_settings(dir)?,
-            keys: dir.to_owned(),
+            key_dir: dir.to_owned(),
         })
     }
 
@@ -100,7 +100,7 @@ impl SshRoute {
 
     /// Returns the key directory.
     pub fn keys(&self) -> &Path {
-        &self.keys
+        &self.key_dir
     }
 
     /// Returns the placeholder address of a destination.
@@ -108,7 +108,7 @@ impl SshRoute {
         let (mut table, entry) = (
             placeholders(),
             Placeholder {
-                keys: self.keys.clone(),
+                key_dir: self.key_dir.clone(),
                 destination,
             },
         );
@@ -124,14 +124,14 @@ impl SshRoute {
 
     /// Returns a name for `destination` that can be used in place of `HOST:PORT`. [`resolve`] maps
     /// the name to a placeholder address.
-    pub fn text(&self, destination: Destination) -> String {
+    pub fn name_for(&self, destination: Destination) -> String {
         describe(self.address(destination))
     }
 
     /// Inserts the tunnel name for `destination` at the front of `addresses`. The direct addresses
     /// remain as a fallback.
     pub fn prepend(&self, destination: Destination, addresses: &mut Vec<String>) {
-        let text = self.text(destination);
+        let text = self.name_for(destination);
         // Drop loopback addresses, which are only valid at the other end of the tunnel.
         addresses.retain(|other| {
             *other != text
@@ -146,8 +146,8 @@ impl SshRoute {
     ///
     /// # Errors
     /// Fails if the tunnel is down.
-    pub async fn ask(&self, request: &RouteRequest) -> io::Result<Vec<String>> {
-        Ok(send_tunnel_request(&self.keys, request).await?.1)
+    pub async fn query_tunnel(&self, request: &RouteRequest) -> io::Result<Vec<String>> {
+        Ok(send_tunnel_request(&self.key_dir, request).await?.1)
     }
 }
 
@@ -205,7 +205,7 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     match (RELAY.get(), placeholder_at(address)) {
         (Some(relay), _) => relay(address).await,
         (None, Some(entry)) => Ok(send_tunnel_request(
-            &entry.keys,
+            &entry.key_dir,
             &RouteRequest::Connect(entry.destination),
         )
         .await?
@@ -270,7 +270,7 @@ async fn send_tunnel_request(
 
 #[derive(Clone, PartialEq, Eq)]
 struct Placeholder {
-    keys: PathBuf,
+    key_dir: PathBuf,
     destination: Destination,
 }
 
@@ -281,7 +281,7 @@ impl fmt::Display for Placeholder {
         write!(
             f,
             "ssh-tunnel-{:.6}/",
-            blake3::hash(self.keys.as_os_str().as_encoded_bytes()).to_hex()
+            blake3::hash(self.key_dir.as_os_str().as_encoded_bytes()).to_hex()
         )?;
         match &self.destination {
             Destination::Project(name) => write!(f, "project/{name}"),

@@ -100,17 +100,17 @@ impl Worker {
         });
         let staging = staging.map(|(key, _)| (*key, None, Resources::default()));
         let tasks: Vec<_> = running.chain(staging).take(ACTIVE_TASKS_MAX).collect();
-        let sent = Some((
+        let snapshot = Some((
             link,
             tasks
                 .iter()
                 .map(|(key, started_at, _)| (*key, *started_at))
                 .collect(),
         ));
-        if activity.last_sent == sent && activity.copies_bytes == copies_bytes {
+        if activity.last_sent == snapshot && activity.copies_bytes == copies_bytes {
             return;
         }
-        (activity.last_sent, activity.copies_bytes) = (sent, copies_bytes);
+        (activity.last_sent, activity.copies_bytes) = (snapshot, copies_bytes);
         let tasks = tasks.into_iter().map(|(key, started_at, used)| ActiveTask {
             key,
             run_time: started_at.map(|started_at| now.since(started_at)),

@@ -228,7 +228,10 @@ impl Worker {
             usize::MAX => usize::MAX,
             max => max.saturating_sub(self.slots.running_count()),
         };
-        let (mut free, mut runs_left) = (self.slots.free(), self.slots.room().min(allowed));
+        let (mut free, mut runs_left) = (
+            self.slots.free(),
+            self.slots.remaining_run_capacity().min(allowed),
+        );
         let (mut chosen, mut skipped) = (Vec::new(), 0);
         for position in &self.waiting {
             let Some(attempt) = self.attempts.get(&position.key) else {
@@ -273,8 +276,8 @@ impl Worker {
             return;
         }
         let (mut slots, queued_max) = self.slots.open_slots(now);
-        slots.retain(|slot| !self.devices.has_grant(slot.running));
-        while !slots.is_empty() && self.slots.room() > 0 {
+        slots.retain(|slot| !self.devices.holds_gpu_or_counted(slot.running));
+        while !slots.is_empty() && self.slots.remaining_run_capacity() > 0 {
             let Some(key) = self.waiting.first().map(|position| position.key) else {
                 return;
             };
@@ -326,8 +329,8 @@ impl Worker {
             resources: self.request_of(attempt).resources,
             gpus: self.devices.gpus_of(run),
             cpus: self.devices.cpus_of(run).to_vec(),
-            checkpoint: self.checkpoint_run(now, attempt),
-            ..attempt.start_run(key, run, after)
+            checkpoint: self.checkpoint_settings(now, attempt),
+            ..attempt.to_start_command(key, run, after)
         };
         if let (true, Some(link)) = (attempt.is_start_reported(), self.link()) {
             self.outbox.report_started(link, spec.attempt);
@@ -397,7 +400,7 @@ impl Worker {
             }
         }
         if let AttemptEnd::Ran(run_result) = &mut end {
-            self.note_working_kind(now, key, run_result);
+            self.note_similar_task_runs(now, key, run_result);
             self.end_with_result(key, run_result);
         } else {
             self.end_attempt(key);
@@ -481,7 +484,7 @@ impl Worker {
     /// Sets `kind_works_here` in a failed result, to tell the parent that the host can run tasks
     /// with this template. The evidence is another task with the same template that has been
     /// running on the worker for at least `AT_ONCE_MAX`.
-    fn note_working_kind(&self, now: Time, key: TaskKey, run_result: &mut Arc<RunResult>) {
+    fn note_similar_task_runs(&self, now: Time, key: TaskKey, run_result: &mut Arc<RunResult>) {
         let Some(failed) = self
             .attempts
             .get(&key)
@@ -595,7 +598,7 @@ impl ActiveAttempt {
     }
 
     /// Builds the task runner's command for this attempt.
-    fn start_run(&self, key: TaskKey, run: RunId, after: Option<RunId>) -> StartRun {
+    fn to_start_command(&self, key: TaskKey, run: RunId, after: Option<RunId>) -> StartRun {
         let template = &self.template;
         let task_specific = &self.body.argv;
         // For a function call, the command starts the server and the task's arguments are the call.
@@ -617,9 +620,11 @@ impl ActiveAttempt {
             input.kind != InputKind::Archive && task_specific.contains(&input.name)
         };
         let shared = template.inputs.iter().filter(|input| !is_replaced(input));
-        let received = self.body.made_inputs();
-        let received_names: BTreeSet<&str> =
-            received.iter().map(|input| input.name.as_str()).collect();
+        let produced_inputs = self.body.made_inputs();
+        let produced_names: BTreeSet<&str> = produced_inputs
+            .iter()
+            .map(|input| input.name.as_str())
+            .collect();
         // Whether another task's output has this input's path, or the path of one of its parent
         // directories.
         let is_shadowed = |input: &&InputFile| {
@@ -628,12 +633,12 @@ impl ActiveAttempt {
                 .match_indices('/')
                 .map(|(index, _)| &name[..index])
                 .chain([name]);
-            !received.is_empty() && prefixes.any(|prefix| received_names.contains(prefix))
+            !produced_inputs.is_empty() && prefixes.any(|prefix| produced_names.contains(prefix))
         };
         let inputs = shared
             .chain(&self.body.inputs)
             .filter(|input| !is_shadowed(input));
-        let inputs = inputs.chain(received.iter().flat_map(|input| &input.files));
+        let inputs = inputs.chain(produced_inputs.iter().flat_map(|input| &input.files));
         // Subtract the time that earlier attempts have used, because all attempts share one time
         // limit.
         let charged = self
@@ -650,7 +655,7 @@ impl ActiveAttempt {
             template: Arc::clone(template),
             inputs: inputs.cloned().collect(),
             direct_inputs: self.body.direct_inputs.to_vec(),
-            made_inputs: received.to_vec(),
+            made_inputs: produced_inputs.to_vec(),
             checkpoint: None,
             outputs: outputs.cloned().collect(),
             resources: template.resources,

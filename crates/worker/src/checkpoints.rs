@@ -15,7 +15,7 @@ use crate::{CheckpointRun, Effect, RunnerCommand, Worker};
 
 impl Worker {
     /// Returns the longest grace time among the running attempts that save a checkpoint.
-    pub fn saving_time(&self) -> Span {
+    pub fn longest_grace_time(&self) -> Span {
         let running = self
             .attempts
             .values()
@@ -68,7 +68,7 @@ impl Worker {
 
     /// Returns the checkpoint settings for an attempt that starts now: the checkpoint to resume
     /// from, and when to stop and save again. Returns `None` if the task does not use checkpoints.
-    pub(crate) fn checkpoint_run(
+    pub(crate) fn checkpoint_settings(
         &self,
         now: Time,
         attempt: &ActiveAttempt,

@@ -161,7 +161,7 @@ impl Devices {
     }
 
     /// Returns whether a run occupies a GPU or a counted resource.
-    pub fn has_grant(&self, run: RunId) -> bool {
+    pub fn holds_gpu_or_counted(&self, run: RunId) -> bool {
         self.grants
             .get(&run)
             .is_some_and(|grant| !grant.gpus.is_empty() || !grant.counted.is_empty())

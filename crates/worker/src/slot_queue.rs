@@ -120,7 +120,7 @@ impl SlotQueues {
     }
 
     /// Returns how many more runs the task runner can accept.
-    pub fn room(&self) -> usize {
+    pub fn remaining_run_capacity(&self) -> usize {
         RUNS_MAX.saturating_sub(self.runs.len())
     }
 

@@ -96,7 +96,7 @@ pub struct RuleFile {
     /// An index into [`Makeflow::files`].
     pub file: u32,
     /// The name in the sandbox, if the file is renamed.
-    pub name_there: Option<Box<str>>,
+    pub sandbox_name: Option<Box<str>>,
 }
 
 /// The resources that a rule requests. Each is optional.
@@ -215,9 +215,9 @@ impl Rule {
     }
 
     /// Returns whether any of the rule's files has a different name in the sandbox.
-    pub fn renames(&self) -> bool {
+    pub fn has_renamed_files(&self) -> bool {
         let mut files = self.inputs.iter().chain(&self.outputs);
-        files.any(|file| file.name_there.is_some())
+        files.any(|file| file.sandbox_name.is_some())
     }
 }
 

@@ -40,10 +40,10 @@ impl Pairs {
     pub fn take_mirrored(&mut self, [in_second, in_first]: &[Vec<Option<usize>>; 2]) {
         // For each column whose file is in both sets, the first column that has the same file.
         let first_occurrences = Vec::from_iter(in_second.iter().map(|index| in_first[(*index)?]));
-        for (row, mirrored) in in_first.iter().enumerate() {
+        for (row, row_file_column) in in_first.iter().enumerate() {
             for (column, first_occurrence) in first_occurrences.iter().enumerate() {
                 // If both files are in both sets, keep only the order with the earlier file first.
-                if mirrored.is_some() && first_occurrence > mirrored {
+                if row_file_column.is_some() && first_occurrence > row_file_column {
                     self.take(column, row);
                 }
             }

@@ -44,7 +44,7 @@ pub struct Exchange {
     /// The replica on each rung.
     replicas: Vec<usize>,
     energies: Vec<Statistics>,
-    pairs: Vec<Pair>,
+    pairs: Vec<SwapStats>,
     /// For each replica, its rung at the start and after each round.
     paths: Vec<Vec<usize>>,
 }
@@ -58,7 +58,7 @@ impl Exchange {
             round: 0,
             replicas: (0..rungs).collect(),
             energies: vec![Statistics::default(); rungs],
-            pairs: vec![Pair::default(); rungs - 1],
+            pairs: vec![SwapStats::default(); rungs - 1],
             paths: (0..rungs).map(|rung| vec![rung]).collect(),
         }
     }
@@ -193,7 +193,7 @@ impl Exchange {
 
     /// Returns the swap statistics since equilibration for each pair of neighbouring rungs, coldest
     /// first.
-    pub fn pairs(&self) -> &[Pair] {
+    pub fn pairs(&self) -> &[SwapStats] {
         &self.pairs
     }
 
@@ -258,14 +258,14 @@ pub enum SwapResult {
 
 /// Swap statistics for two neighbouring rungs.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Pair {
+pub struct SwapStats {
     pub tried: u32,
     pub accepted: u32,
     /// The sum of the acceptance probabilities of all tried swaps.
     pub probability_sum: f64,
 }
 
-impl Pair {
+impl SwapStats {
     /// Returns the fraction of swaps that were accepted, or `None` if none was tried.
     pub fn acceptance(&self) -> Option<f64> {
         (self.tried > 0).then(|| f64::from(self.accepted) / f64::from(self.tried))

@@ -5,7 +5,7 @@ use muster_report::charts::list_events;
 use muster_report::charts::rank_plot::RankPlot;
 use muster_report::charts::stacked_bars::{StackedBar, StackedBarChart};
 use muster_report::markup::Markup;
-use muster_report::page::{self, CheckResult, Headline, beside, headlines, section};
+use muster_report::page::{self, CheckResult, Headline, headlines, section, side_by_side};
 use muster_report::table::Table;
 use muster_workflow::replica_exchange::Exchange;
 
@@ -30,12 +30,15 @@ pub fn page(exchange: &Exchange, record: &Record, checks: &[(CheckResult, String
         ),
         section(
             "Energy and exchanges",
-            [beside([energy_chart(exchange), acceptance_chart(exchange)])],
+            [side_by_side([
+                energy_chart(exchange),
+                acceptance_chart(exchange),
+            ])],
         ),
         section("Replicas on the ladder", [replica_paths_chart(exchange)]),
         section(
             "Numbers",
-            [beside([
+            [side_by_side([
                 summary::energies(exchange, record).html(),
                 summary::pairs(exchange).html(),
                 summary::ledger(record).html(),

@@ -96,7 +96,7 @@ pub extern "C" fn muster_queue_free(queue: Option<Box<muster_queue>>) {
     catch_panic(|| {
         if let Err(error) = queue
             .as_ref()
-            .map_or(Ok(()), |queue| queue.queue.check_process())
+            .map_or(Ok(()), |queue| queue.queue.check_not_forked())
         {
             // Leak the queue, because after a fork its locks may be held by threads that no longer
             // exist.
@@ -333,7 +333,7 @@ fn run_on_masked_thread<T: Send>(call: impl Send + FnOnce() -> T) -> std::io::Re
 }
 
 fn check_queue(queue: Option<&muster_queue>) -> Result<&muster_queue, CallError> {
-    present(queue).and_then(|queue| queue.queue.check_process().map(|()| queue))
+    present(queue).and_then(|queue| queue.queue.check_not_forked().map(|()| queue))
 }
 
 /// The client type shown on status pages.

@@ -31,7 +31,7 @@ impl Directory {
         {
             return Err(Refusal::Outdated);
         }
-        let is_replaced = match self.claim_of(key) {
+        let must_remove_old_registration = match self.claim_of(key) {
             Some(existing) if existing.master == claim.master => false,
             Some(existing)
                 if replaces
@@ -49,7 +49,7 @@ impl Directory {
                         .is_some_and(|item| item.owner == *requester)
             }
         };
-        if is_replaced {
+        if must_remove_old_registration {
             self.remove_item(key);
         }
         let version = self.register(requester, key, value, lease)?;

@@ -37,12 +37,12 @@ impl Directory {
     }
 
     /// Updates the member entries after a membership change. Removes the entry of each replica that
-    /// is not in `nodes`, and adds an entry for `new` if that replica is in `nodes`.
+    /// is not in `nodes`, and adds an entry for `new_member` if that replica is in `nodes`.
     pub(crate) fn set_members(
         &mut self,
         requester: &Peer,
         nodes: &BTreeSet<NodeId>,
-        new: Option<&Member>,
+        new_member: Option<&Member>,
     ) {
         let first_member_key = member_key(NodeId(0));
         let gone = |key: &Key| !nodes.iter().any(|node| member_key(*node) == *key);
@@ -50,7 +50,7 @@ impl Directory {
         let members = keys.take_while(|key| key.kind == KeyKind::Member);
         let gone: Vec<Key> = members.filter(|key| gone(key)).cloned().collect();
         gone.iter().for_each(|key| self.remove_item(key));
-        if let Some(member) = new.filter(|member| nodes.contains(&member.node)) {
+        if let Some(member) = new_member.filter(|member| nodes.contains(&member.node)) {
             let item = self.new_item(requester, Value::Member(member.clone()), None);
             self.insert_item(member_key(member.node), item);
         }

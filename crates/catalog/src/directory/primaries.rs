@@ -85,13 +85,13 @@ impl Directory {
         let Value::Primary(record) = &item.value else {
             return false;
         };
-        let name = Key {
+        let project_key = Key {
             kind: KeyKind::Project,
             name: record.project.clone(),
         };
-        let has_name = self
-            .claim_of(&name)
+        let holds_project_name = self
+            .claim_of(&project_key)
             .is_some_and(|claim| Key::of_primary(claim.master) == *key);
-        !has_name && record.standby.is_none()
+        !holds_project_name && record.standby.is_none()
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct Session {
 }
 
 impl Directory {
-    pub(super) fn open_session(&mut self, index: u64, requester: &Peer) -> CommandReply {
+    pub(super) fn open_session(&mut self, log_index: u64, requester: &Peer) -> CommandReply {
         let client_sessions = self.sessions_by_owner.get(requester);
         let is_at_limit = client_sessions
             .is_some_and(|client_sessions| client_sessions.len() >= SESSIONS_PER_CLIENT_MAX);
@@ -41,14 +41,14 @@ impl Directory {
         if let Some((_, oldest)) = oldest.copied() {
             self.remove_session(oldest);
         }
-        let reply = CommandReply::SessionOpened { session: index };
+        let reply = CommandReply::SessionOpened { session: log_index };
         let session = Session {
             owner: requester.clone(),
-            last_used: index,
+            last_used: log_index,
             seq: 0,
             reply: reply.clone(),
         };
-        self.insert_session(index, session);
+        self.insert_session(log_index, session);
         reply
     }
 
@@ -56,7 +56,7 @@ impl Directory {
     /// reply instead.
     pub(super) fn run_once(
         &mut self,
-        index: u64,
+        log_index: u64,
         command_id: CommandId,
         requester: &Peer,
         command: &CatalogCommand,
@@ -75,7 +75,7 @@ impl Directory {
         self.remove_session(command_id.session);
         let session = Session {
             owner: requester.clone(),
-            last_used: index,
+            last_used: log_index,
             seq: command_id.seq,
             reply: reply.clone(),
         };

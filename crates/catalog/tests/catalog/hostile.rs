@@ -35,8 +35,8 @@ impl Victim {
         let others = world
             .hosts
             .iter()
-            .map(|host| host.storage)
-            .filter(|id| *id != world.hosts[host].storage);
+            .map(|host| host.node_id)
+            .filter(|id| *id != world.hosts[host].node_id);
         let others = others.collect();
         let entries = world.entries(host);
         let lsn = world.hosts[host].last_record();

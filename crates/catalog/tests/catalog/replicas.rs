@@ -140,7 +140,7 @@ fn every_replica_answers_reads_and_only_the_leader_takes_commands() {
             else {
                 panic!("{response:?}");
             };
-            assert_eq!(hint.node, world.hosts[leader].storage);
+            assert_eq!(hint.node, world.hosts[leader].node_id);
             assert_eq!(hint.addresses, [format!("c{leader}:7000")]);
         }
     }
@@ -408,7 +408,7 @@ fn invalid_membership_change_is_refused() {
     let mut world = running_catalog(7, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let (leader_id, other) = (
-        world.hosts[leader].storage,
+        world.hosts[leader].node_id,
         world.member_of((leader + 1) % 3),
     );
     for invalid_change in [
@@ -449,7 +449,7 @@ fn removing_the_leader_elects_a_new_one() {
     let mut world = running_catalog(8, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
     let session = open_session(&mut world, leader, &user());
-    let leader_id = world.hosts[leader].storage;
+    let leader_id = world.hosts[leader].node_id;
     assert_eq!(
         world.request_and_wait(
             leader,
@@ -460,7 +460,7 @@ fn removing_the_leader_elects_a_new_one() {
     );
     advance_time(&mut world, 5 * SECOND);
     let next = world.current_leader().expect("a new leader is elected");
-    assert_ne!(world.hosts[next].storage, leader_id);
+    assert_ne!(world.hosts[next].node_id, leader_id);
     assert!(matches!(
         write(&mut world, session, 1, 7),
         Some(Response::Applied(CommandReply::Done { .. }))

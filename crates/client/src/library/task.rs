@@ -10,7 +10,7 @@ use muster_proto::allocation::AllocationMode;
 use muster_proto::task::{Algorithm, Dependency, DependencyKind};
 use muster_proto::{TaskId, os_text};
 
-use muster_frontend::describe::sandbox_path::split_made_input;
+use muster_frontend::describe::sandbox_path::split_input_from;
 use muster_frontend::describe::task_options::{OptionValue, TaskOptions};
 use muster_frontend::queue::{
     CallError, CheckedOptions, InputSource, NewInput, NewOutput, NewTask, QueueHandle, input_name,
@@ -489,7 +489,7 @@ impl Task {
                 let (output, input) = if let OptionValue::Named(input, _) = value {
                     (output, input.as_str())
                 } else {
-                    split_made_input(output)
+                    split_input_from(output)
                 };
                 (
                     task,

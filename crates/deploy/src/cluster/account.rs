@@ -47,7 +47,7 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
 
 /// Returns whether `name` refers to a site that this account has joined, rather than to one of the
 /// account's own projects.
-pub fn is_only_site(name: &str) -> Result<bool, CommandError> {
+pub fn is_joined_site_only(name: &str) -> Result<bool, CommandError> {
     if site_keys::selected().is_some_and(|site| site.name == name) {
         return Ok(true);
     }

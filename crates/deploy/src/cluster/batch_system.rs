@@ -10,7 +10,7 @@ use std::path::Path;
 use clap::ValueEnum;
 use muster_node::host::real_program;
 use muster_node::pools::run_command;
-use muster_pool::systems::{CommandLine, Signs};
+use muster_pool::systems::{CommandLine, DetectionHints};
 use muster_pool::{BatchSystem, Definition};
 
 use super::ClusterError;
@@ -48,19 +48,19 @@ impl PoolChoice {
 /// would run tasks on a login node.
 pub fn detect() -> Result<BatchSystem, ClusterError> {
     let mut installed = Vec::from_iter(
-        BatchSystem::PLAIN
+        BatchSystem::WITHOUT_SETTINGS
             .into_iter()
             .filter_map(|system| Some((system.signs()?, system))),
     );
-    installed.retain(|(signs, _)| is_installed(signs.program));
+    installed.retain(|(hints, _)| is_installed(hints.program));
     // Try systems whose environment variable is set first, because the variable shows that the user
     // has loaded that system's module.
-    installed.sort_by_key(|(signs, _)| !has_variable(signs));
+    installed.sort_by_key(|(hints, _)| !has_variable(hints));
     let mut outage = None;
-    for (signs, system) in installed {
+    for (hints, system) in installed {
         match list_jobs(&system) {
             Ok(()) => return Ok(system),
-            Err(error_text) if is_configured(&signs, &error_text) => {
+            Err(error_text) if is_configured(&hints, &error_text) => {
                 outage.get_or_insert(ClusterError::SilentBatchSystem {
                     system: system.name(),
                     answer: error_text.lines().next().unwrap_or_default().to_owned(),
@@ -90,16 +90,16 @@ fn is_installed(program: &str) -> bool {
         .is_ok_and(|program| env::split_paths(&search_path).any(|dir| dir.join(&program).is_file()))
 }
 
-fn has_variable(signs: &Signs) -> bool {
-    env::var_os(signs.variable).is_some_and(|value| !value.is_empty())
+fn has_variable(hints: &DetectionHints) -> bool {
+    env::var_os(hints.variable).is_some_and(|value| !value.is_empty())
 }
 
 /// Returns whether a batch system is set up on this host, judging by its environment variable, its
 /// configuration file or an error that indicates an outage.
-fn is_configured(signs: &Signs, error_text: &str) -> bool {
-    has_variable(signs)
-        || signs.file.is_some_and(|file| Path::new(file).exists())
-        || signs
+fn is_configured(hints: &DetectionHints, error_text: &str) -> bool {
+    has_variable(hints)
+        || hints.file.is_some_and(|file| Path::new(file).exists())
+        || hints
             .outage_texts
             .iter()
             .any(|text| error_text.contains(text))

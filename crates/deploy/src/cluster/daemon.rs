@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use muster_frontend::connect::find_master::state_dir_here;
 use muster_frontend::connect::joined;
 use muster_frontend::records::{dirs, site_keys};
-use muster_node::catalog::addresses::any_address;
+use muster_node::catalog::addresses::wildcard_address;
 use muster_node::daemon::CATALOG_PORT;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
@@ -255,7 +255,7 @@ impl Daemon {
         let arguments = if self.installed.is_some() {
             self.words().to_vec()
         } else {
-            on_any_port(command)
+            with_listen_option(command)
         };
         self.converge(manager, &self.definition(&arguments)?)
     }
@@ -364,10 +364,10 @@ fn is_certified_by_site(state_dir: &Path) -> bool {
 
 /// Appends `--listen` with port 0, which makes a daemon reuse its last port or else pick a free
 /// one.
-pub fn on_any_port(command: &[&str]) -> Vec<String> {
+pub fn with_listen_option(command: &[&str]) -> Vec<String> {
     let command = command.iter().map(|word| (*word).to_owned());
     command
-        .chain(["--listen".to_owned(), any_address(0).to_string()])
+        .chain(["--listen".to_owned(), wildcard_address(0).to_string()])
         .collect()
 }
 

@@ -37,7 +37,7 @@ pub fn plan(
     {
         choice = previous_system;
     } else if ![PoolChoice::Auto, previous_system].contains(&choice) {
-        arguments.retain(|argument| OfferedDataArgs::is_word(argument));
+        arguments.retain(|argument| OfferedDataArgs::is_data_argument(argument));
     }
     let (kind, previous) = (SiteKind::Joined, GivenOptions::from_words(arguments));
     let options = given.clone().or(previous).parse().map_err(|error| {
@@ -80,7 +80,7 @@ fn current_options(
 ) -> Result<(PoolChoice, Vec<String>), CommandError> {
     let (kind, mut arguments) = (
         SiteKind::Joined,
-        OfferedDataArgs::words_among(Daemon::foreman(site)?.words()),
+        OfferedDataArgs::data_arguments_in(Daemon::foreman(site)?.words()),
     );
     let pool = kind.main_pool(site, choice)?;
     arguments.extend(

@@ -52,7 +52,7 @@ impl PoolChange {
     }
 
     /// Returns whether the desired pool submits different batch jobs than the existing pool.
-    pub fn has_other_jobs(&self) -> bool {
+    pub fn changes_batch_jobs(&self) -> bool {
         matches!(self.kind, PoolChangeKind::New | PoolChangeKind::Jobs)
     }
 
@@ -78,7 +78,7 @@ impl PoolChange {
             PoolChangeKind::Same | PoolChangeKind::Limits => {}
         }
         dir.define(&self.target)?;
-        dir.mark_tried();
+        dir.mark_trial_passed();
         let description = describe(&self.target);
         let before = self.existing.as_ref().map(describe);
         let before = before.filter(|before| *before != description);

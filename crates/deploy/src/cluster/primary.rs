@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, find_on_this_host};
-use muster_node::copy_request::{CopyRequestError, ask};
+use muster_node::copy_request::{CopyRequestError, send_request};
 use muster_node::runtime::runtime;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
@@ -50,7 +50,8 @@ pub fn request(
 ) -> Result<(String, Reply), CommandError> {
     runtime()?.block_on(async {
         let client = location.connect(CONNECT_TIMEOUT).await?;
-        let response = ask(client.current_address(), client.credentials(), request).await?;
+        let response =
+            send_request(client.current_address(), client.credentials(), request).await?;
         let project = response.link.peer().name.clone();
         tokio::join!(response.link.finish(CloseCode::Done), client.close());
         Ok((project, response.reply))
@@ -105,7 +106,7 @@ pub fn hand_over(location: &MasterLocation) -> Result<(SocketAddr, u32), Command
     runtime()?.block_on(async {
         let client = location.connect(HAND_OVER_TIMEOUT).await?;
         let epoch = client.status().await?.epoch;
-        match ask(
+        match send_request(
             client.current_address(),
             client.credentials(),
             &CopyRequest::HandOver,

@@ -49,7 +49,7 @@ pub fn set_default_rule(site: &Site) -> Result<Vec<Step>, FileError> {
 /// Warns about each site that may have missed the master's request to withdraw its reserve.
 /// `status` must have been fetched after that request. `tasks` describes the affected tasks in the
 /// warning.
-pub fn warn_of_unreached(status: &StatusReply, tasks: &str) {
+pub fn warn_of_unreachable_sites(status: &StatusReply, tasks: &str) {
     unreached(status).for_each(|reserve| warn_of_site(&reserve.site, tasks));
 }
 
@@ -94,7 +94,7 @@ pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
     let result =
         runtime()?.block_on(async { tokio::time::timeout(ANSWER_TIMEOUT, withdraw).await });
     if let Ok(Ok(Some(status))) = result {
-        warn_of_unreached(&status, &tasks);
+        warn_of_unreachable_sites(&status, &tasks);
     } else if let Some(stopped) = StoppedMaster::read(&master.state_dir) {
         stopped
             .sites_with_reserve

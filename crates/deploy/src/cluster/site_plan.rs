@@ -14,14 +14,14 @@ use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::CommandError;
 
 use super::batch_system::{self, PoolChoice};
-use super::daemon::{Daemon, on_any_port};
+use super::daemon::{Daemon, with_listen_option};
 use super::pool_change::PoolChange;
 use super::{ClusterError, project_rule};
 use crate::notice::{Notice, notify};
 use crate::options::offered_data::OfferedDataArgs;
 use crate::options::overlay::OverlayName;
 use crate::options::site_options::SiteOptions;
-use crate::pool_site::{PoolError, Site, check_with_batch_system, note_loopback, remove_pools};
+use crate::pool_site::{PoolError, Site, check_with_batch_system, remove_pools, warn_if_loopback};
 use crate::private_file;
 use crate::services::definition::ServiceLocation;
 use crate::services::{self, Manager, environment};
@@ -100,8 +100,8 @@ impl SitePlan {
         let (foreman, mut data) = (Daemon::foreman(&site)?, options.data.words());
         foreman.refuse_manual_start()?;
         if data.is_empty() {
-            data = OfferedDataArgs::words_among(foreman.words());
-        } else if kind == SiteKind::OfProject && has_own_options(&foreman, kind) {
+            data = OfferedDataArgs::data_arguments_in(foreman.words());
+        } else if kind == SiteKind::OfProject && has_custom_options(&foreman, kind) {
             return Err(ClusterError::OwnService(services::foreman_name(name)).into());
         }
         let mut plan = SitePlan {
@@ -161,7 +161,7 @@ impl SitePlan {
         }
         options.check(&desired).map_err(PoolError::BadOption)?;
         let change = PoolChange::new(existing.filter(|pool| pool.name == name), desired);
-        if change.has_other_jobs() {
+        if change.changes_batch_jobs() {
             let check_result = check_with_batch_system(
                 site,
                 &PoolDir::new(&site.pools(), name),
@@ -210,7 +210,7 @@ impl SitePlan {
     fn describe_leftovers(&self) -> Result<Vec<Step>, CommandError> {
         let (mut steps, mut withdrawn) = (
             Vec::new(),
-            OfferedDataArgs::words_among(self.foreman.words()),
+            OfferedDataArgs::data_arguments_in(self.foreman.words()),
         );
         withdrawn.retain(|argument| !self.data_arguments.contains(argument));
         if !withdrawn.is_empty() {
@@ -234,7 +234,7 @@ impl SitePlan {
         let foreman = &self.foreman;
         let was_single_project = self.kind == SiteKind::OfProject
             && foreman.installed.is_some()
-            && !has_own_options(foreman, self.kind)
+            && !has_custom_options(foreman, self.kind)
             && !foreman.has_argument("--projects");
         let existing = self
             .kind
@@ -259,13 +259,13 @@ impl SitePlan {
         parent: Option<SocketAddr>,
     ) -> Result<Vec<Step>, CommandError> {
         let foreman = &self.foreman;
-        if self.kind == SiteKind::OfProject && has_own_options(foreman, self.kind) {
+        if self.kind == SiteKind::OfProject && has_custom_options(foreman, self.kind) {
             return foreman.start_if_installed(manager);
         }
         let mut arguments = foreman.words().to_vec();
-        arguments.retain(|argument| !OfferedDataArgs::is_word(argument));
-        if !has_own_options(foreman, self.kind) {
-            arguments = on_any_port(&["foreman", "--site", &self.site.name]);
+        arguments.retain(|argument| !OfferedDataArgs::is_data_argument(argument));
+        if !has_custom_options(foreman, self.kind) {
+            arguments = with_listen_option(&["foreman", "--site", &self.site.name]);
             if let Some(parent) = parent {
                 arguments.extend(
                     ["--parent", &parent.to_string(), "--projects", ".*"].map(str::to_owned),
@@ -296,7 +296,7 @@ impl SitePlan {
                 &PoolDir::new(&site.pools(), &change.definition().name),
             )?;
             private_file::remove(&marker)?;
-            note_loopback(site, change.definition())?;
+            warn_if_loopback(site, change.definition())?;
             return Ok(steps);
         }
         if self.choice == PoolChoice::None {
@@ -314,10 +314,10 @@ impl SitePlan {
 
 /// Returns whether the user has customised the foreman's service with options that `muster up` and
 /// `muster site add` do not generate.
-pub fn has_own_options(foreman: &Daemon, kind: SiteKind) -> bool {
+pub fn has_custom_options(foreman: &Daemon, kind: SiteKind) -> bool {
     let arguments = foreman.words().iter().map(String::as_str);
     let arguments =
-        Vec::from_iter(arguments.filter(|argument| !OfferedDataArgs::is_word(argument)));
+        Vec::from_iter(arguments.filter(|argument| !OfferedDataArgs::is_data_argument(argument)));
     // The patterns are the command lines that `muster up` and `muster site add` generate.
     match (kind, &arguments[..]) {
         (_, [])

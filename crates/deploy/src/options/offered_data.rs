@@ -68,17 +68,17 @@ impl OfferedDataArgs {
     }
 
     /// Returns the arguments in `command` that [`OfferedDataArgs::words`] generated.
-    pub fn words_among(command: &[String]) -> Vec<String> {
+    pub fn data_arguments_in(command: &[String]) -> Vec<String> {
         command
             .iter()
-            .filter(|argument| Self::is_word(argument))
+            .filter(|argument| Self::is_data_argument(argument))
             .cloned()
             .collect()
     }
 
     /// Returns whether `argument` is a data option in the form that [`OfferedDataArgs::words`]
     /// generates.
-    pub fn is_word(argument: &str) -> bool {
+    pub fn is_data_argument(argument: &str) -> bool {
         let option = argument.split_once('=').map(|(option, _)| option);
         matches!(option, Some("--data" | "--writable-data" | "--remote-data"))
     }

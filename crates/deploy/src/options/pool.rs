@@ -158,7 +158,7 @@ impl PoolOptions {
             environment: pool_variables(&defaults.system),
             job_dir: self.job_dir()?,
             scratch: self.scratch.clone().or_else(|| {
-                muster_frontend::records::dirs::named_scratch()?
+                muster_frontend::records::dirs::scratch_from_env()?
                     .into_os_string()
                     .into_string()
                     .ok()

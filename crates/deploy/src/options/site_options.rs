@@ -47,7 +47,7 @@ impl GivenOptions {
                 .named
                 .values()
                 .flatten()
-                .any(|argument| !OfferedDataArgs::is_word(argument))
+                .any(|argument| !OfferedDataArgs::is_data_argument(argument))
     }
 
     /// Merges in the `previous` options, except those that `self` overrides or conflicts with.

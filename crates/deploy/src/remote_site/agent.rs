@@ -140,7 +140,7 @@ fn serve(site: &Site) -> Result<(), FileError> {
             }
             Request::Drain => send_result(removal::drain(site)),
             Request::RemoveServices => send_result(removal::remove_services(site)),
-            Request::RemoveRest => send_result(removal::remove_rest(site)),
+            Request::RemoveRest => send_result(removal::remove_replica_and_keys(site)),
         }?;
     }
     Ok(())
@@ -193,7 +193,7 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
     if site_keys::selected().is_some() {
         return Ok(());
     }
-    let manager = Manager::lasting();
+    let manager = Manager::find_persistent();
     Daemon::foreman(site)?.adopt_process(manager, &["foreman", "--site", &site.name])?;
     Daemon::catalog()?.adopt_process(manager, &["catalog", "start", "--site", &site.name])?;
     for entry in std::fs::read_dir(dirs::state()?.join("masters"))
@@ -216,7 +216,7 @@ fn join(site: &Site, spec: &Wanted, tokens: &[(String, String)]) -> Result<Vec<S
     let parents =
         || joined::host(None).map(|host| std::collections::BTreeSet::from_iter(host.parents()));
     let previous_parents = parents();
-    keys::describe(spec)?;
+    keys::save_site_settings(spec)?;
     for (role, token) in tokens {
         let token = token
             .parse::<Token>()
@@ -249,7 +249,11 @@ fn join(site: &Site, spec: &Wanted, tokens: &[(String, String)]) -> Result<Vec<S
 
 fn set_up(site: &Site, spec: &Wanted) -> Result<Vec<Step>, CommandError> {
     crate::services::environment::warn_of_fatal_limits();
-    let (manager, project, catalog) = (Manager::lasting(), &spec.project, Daemon::catalog()?);
+    let (manager, project, catalog) = (
+        Manager::find_persistent(),
+        &spec.project,
+        Daemon::catalog()?,
+    );
     let mut steps = Vec::new();
     if spec.has_replica || catalog.installed.is_some() {
         steps.push(Step::Daemon(

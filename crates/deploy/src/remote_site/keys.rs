@@ -53,7 +53,7 @@ pub fn check_federation(site: &Site, federation: &str) -> Result<(), CommandErro
 
 /// Saves the site's tunnel settings. Also records the host and project names, which later commands
 /// use to find the site's keys.
-pub fn describe(spec: &Wanted) -> Result<(), CommandError> {
+pub fn save_site_settings(spec: &Wanted) -> Result<(), CommandError> {
     let keys = dirs::keys()?;
     match &spec.route {
         Some(settings) => private_file::write(&route::settings_file(&keys), settings)?,

@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use muster_node::catalog::addresses::{advertised_addresses, any_address};
+use muster_node::catalog::addresses::{advertised_addresses, wildcard_address};
 use muster_transport::runtime::limits::spawn_thread;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ impl Responder {
     /// Listens at `port`, or at a free port if that is taken.
     pub fn start(option: &str, port: u16) -> io::Result<(Responder, Listening)> {
         let bind = |port| {
-            let udp = UdpSocket::bind(any_address(port))?;
+            let udp = UdpSocket::bind(wildcard_address(port))?;
             io::Result::Ok((TcpListener::bind(udp.local_addr()?)?, udp))
         };
         // Try port 0 twice, because the free UDP port may be in use for TCP.

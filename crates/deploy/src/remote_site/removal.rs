@@ -9,7 +9,7 @@ use std::{fs, thread};
 
 use muster_frontend::FileError;
 use muster_frontend::records::{dirs, site_keys};
-use muster_node::catalog::addresses::near_address;
+use muster_node::catalog::addresses::same_host_address;
 use muster_node::daemon::{SiteState, read_spool};
 use muster_node::pools::PoolDir;
 use muster_node::runtime::runtime;
@@ -48,7 +48,7 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
         ))
         .into());
     }
-    let (manager, mut standbys) = (Manager::lasting(), Vec::new());
+    let (manager, mut standbys) = (Manager::find_persistent(), Vec::new());
     Daemon::foreman(site)?
         .on_this_host()?
         .start_if_installed(manager)?;
@@ -99,7 +99,10 @@ pub fn drain(site: &Site) -> Result<(), CommandError> {
         if read_spool(&site.state_dir).is_some_and(|spool| spool.projects_with_files().is_empty()) {
             return Ok(());
         }
-        Daemon::foreman(site)?.start(Manager::lasting(), &["foreman", "--site", &site.name])?;
+        Daemon::foreman(site)?.start(
+            Manager::find_persistent(),
+            &["foreman", "--site", &site.name],
+        )?;
     }
     let previous_order =
         StopOrder::read(&site.state_dir).filter(|order| order.state != SiteState::Leaving);
@@ -231,9 +234,13 @@ fn foreman_status(site: &Site) -> Option<StatusReply> {
         .parse()
         .ok()?;
     runtime().ok()?.block_on(async {
-        let client = connect(near_address(address), Role::Foreman, &dirs::keys().ok()?)
-            .await
-            .ok()?;
+        let client = connect(
+            same_host_address(address),
+            Role::Foreman,
+            &dirs::keys().ok()?,
+        )
+        .await
+        .ok()?;
         let status = client.status().await.ok();
         client.close().await;
         status
@@ -245,7 +252,7 @@ pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
     let pools = remove_pools(site, &PoolDir::all(&site.pools()))?;
     let mut steps = Vec::from_iter(pools.into_iter().map(Step::PoolRemoved));
     let foreman = Daemon::foreman(site)?;
-    let data = OfferedDataArgs::words_among(foreman.words());
+    let data = OfferedDataArgs::data_arguments_in(foreman.words());
     if !data.is_empty() {
         steps.push(Step::DataLeft(data));
     }
@@ -265,7 +272,7 @@ pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
 
 /// The last step of a removal. Removes the catalog replica, and also the keys if only this site
 /// uses them.
-pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
+pub fn remove_replica_and_keys(site: &Site) -> Result<Vec<Step>, CommandError> {
     crate::cluster::joined_site::forget(site)?;
     let (catalog, mut steps) = (Daemon::catalog()?, Vec::new());
     if has_role(site, Role::Catalog) && catalog.installed.is_some() {

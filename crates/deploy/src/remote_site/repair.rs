@@ -97,7 +97,7 @@ fn repair(
         record.needs_login = true;
         private_file::write(&SiteRecord::path(site)?, &record)?;
     }
-    Ok(session?.ask(&Request::Repair(addresses))?)
+    Ok(session?.send_request(&Request::Repair(addresses))?)
 }
 
 /// Waits for the running sites to connect to the master, and returns the connected sites. A site
@@ -179,7 +179,7 @@ pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
         if let Some(service) = &daemon.installed
             && service.whereabouts()? == ServiceLocation::Stopped
         {
-            launches.push(Manager::lasting().install(service)?);
+            launches.push(Manager::find_persistent().install(service)?);
         }
     }
     for launch in &mut launches {

@@ -65,7 +65,7 @@ impl Session {
     }
 
     /// Sends a request, and returns the agent's answer.
-    pub fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, SiteError> {
+    pub fn send_request<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, SiteError> {
         protocol::send(
             self.ssh
                 .stdin

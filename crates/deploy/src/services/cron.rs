@@ -37,7 +37,7 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
 /// exited.
 fn service_lines(definition: &ServiceDefinition) -> String {
     let program = definition.program().to_string_lossy().into_owned();
-    let arguments = Vec::from_iter([program].into_iter().chain(definition.start_words()));
+    let arguments = Vec::from_iter([program].into_iter().chain(definition.start_arguments()));
     let log = [definition.log().to_string_lossy().into_owned()];
     let command = format!("{} >> {} 2>&1", quote_line(&arguments), quote_line(&log));
     // Escape percent signs, because cron treats one as the end of the command.

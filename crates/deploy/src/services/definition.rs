@@ -104,13 +104,14 @@ impl ServiceDefinition {
     /// Gives the service the ssh agent and the Kerberos tickets of this login, if it has any.
     #[must_use]
     pub fn with_current_login(mut self) -> ServiceDefinition {
-        self.environment
-            .extend(environment::of_login(&environment::all_variables()));
+        self.environment.extend(environment::per_login_variables(
+            &environment::all_variables(),
+        ));
         self
     }
 
     pub fn login_variables(&self) -> Variables {
-        environment::of_login(&self.environment)
+        environment::per_login_variables(&self.environment)
     }
 
     /// Overrides the service's state directory (`MUSTER_STATE`).
@@ -146,7 +147,7 @@ impl ServiceDefinition {
 
     /// Returns the `muster` arguments that start the service. They include the services directory,
     /// because cron and systemd lack the variables that locate it.
-    pub fn start_words(&self) -> [String; 5] {
+    pub fn start_arguments(&self) -> [String; 5] {
         let dir = self.place.parent().unwrap_or(&self.place).to_string_lossy();
         ["service", "start", &self.name, "--dir", &dir].map(str::to_owned)
     }
@@ -220,7 +221,7 @@ impl ServiceDefinition {
             .is_ok_and(|executable| executable == desired.program)
             && (&self.words, &self.directory) == (&desired.words, &desired.directory)
             && self.settings == desired.settings
-            && environment::are_alike(&self.environment, &desired.environment)
+            && environment::equal_ignoring_login(&self.environment, &desired.environment)
     }
 
     /// Returns whether the service's arguments or environment name a catalog.

@@ -125,14 +125,14 @@ pub fn lacks_secrets(pid: u32) -> bool {
 }
 
 /// Returns the variables that change with each login.
-pub fn of_login(variables: &Variables) -> Variables {
+pub fn per_login_variables(variables: &Variables) -> Variables {
     let mut variables = variables.clone();
     variables.retain(|name, _| PER_LOGIN_VARIABLES.contains(&name.as_str()));
     variables
 }
 
 /// Returns whether two environments are equal, ignoring variables that change with each login.
-pub fn are_alike(first: &Variables, second: &Variables) -> bool {
+pub fn equal_ignoring_login(first: &Variables, second: &Variables) -> bool {
     let is_compared =
         |variable: &(&String, &String)| !PER_LOGIN_VARIABLES.contains(&variable.0.as_str());
     first

@@ -32,12 +32,12 @@ impl Launch {
         let log_bytes = log.metadata().map_or(0, |log| log.len());
         let stderr = log.try_clone().map_err(DaemonError::System)?;
         let mut command = Command::new(definition.program());
-        command.args(definition.start_words());
+        command.args(definition.start_arguments());
         command.stdin(Stdio::null()).stdout(log).stderr(stderr);
         Ok(Launch {
             process: Some(command.spawn().map_err(DaemonError::System)?),
             log_bytes,
-            ..Launch::earlier(definition)
+            ..Launch::already_running(definition)
         })
     }
 
@@ -47,12 +47,12 @@ impl Launch {
         super::systemd::restart(definition)?;
         Ok(Launch {
             log_bytes,
-            ..Launch::earlier(definition)
+            ..Launch::already_running(definition)
         })
     }
 
     /// Returns a `Launch` for a service that is already running.
-    pub fn earlier(definition: &ServiceDefinition) -> Launch {
+    pub fn already_running(definition: &ServiceDefinition) -> Launch {
         Launch {
             definition: definition.clone(),
             process: None,
@@ -68,7 +68,7 @@ impl Launch {
     /// Returns its address.
     pub fn wait_until_ready(&mut self) -> Result<String, CommandError> {
         let (definition, clock) = (self.definition.clone(), Clock::start());
-        let is_other_program = self.uses_different_executable();
+        let is_different_executable = self.uses_different_executable();
         let started = clock.now();
         self.wait(|| {
             let Some(address) = definition.ready_address() else {
@@ -76,7 +76,7 @@ impl Launch {
                 // ready once it has run for `SPAWN_TIMEOUT`.
                 let is_running =
                     matches!(definition.whereabouts(), Ok(ServiceLocation::Process(_)));
-                return (is_other_program
+                return (is_different_executable
                     && is_running
                     && clock.now().since(started) > SPAWN_TIMEOUT)
                     .then(String::new);

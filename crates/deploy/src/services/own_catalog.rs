@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use muster_frontend::connect::joined;
 use muster_frontend::records::dirs;
-use muster_node::catalog::addresses::{is_own_address, near_address};
+use muster_node::catalog::addresses::{is_own_address, same_host_address};
 use muster_proto::diagnostic::CommandError;
 use muster_transport::keys::KnownReplicas;
 
@@ -22,7 +22,7 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
     let (Ok(address), None) = (address.parse(), joined::catalog(None)) else {
         return Ok(Vec::new());
     };
-    KnownReplicas::write(&dirs::keys()?, &[near_address(address).to_string()])?;
+    KnownReplicas::write(&dirs::keys()?, &[same_host_address(address).to_string()])?;
     let mut steps = Vec::new();
     for master in definition::of_current_keys()? {
         let runs_here = matches!(master.whereabouts()?, ServiceLocation::Process(_));

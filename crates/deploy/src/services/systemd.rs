@@ -87,7 +87,7 @@ fn render_unit(definition: &ServiceDefinition) -> String {
     };
     let arguments = [definition.program().to_string_lossy().into_owned()]
         .into_iter()
-        .chain(definition.start_words());
+        .chain(definition.start_arguments());
     let (name, host, command) = (
         definition.name(),
         this_host(),

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use muster_frontend::connect::find_master::{MasterLocation, find_on_this_host, projects_here};
 use muster_frontend::connect::joined;
 use muster_frontend::user_credentials;
-use muster_node::catalog::addresses::near_address;
+use muster_node::catalog::addresses::same_host_address;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::KnownReplicas;
 use muster_transport::route;
@@ -71,7 +71,7 @@ impl KnownDaemons {
                     local_replica: Daemon::catalog()
                         .ok()
                         .and_then(|daemon| daemon.installed?.last_address()?.parse().ok())
-                        .map(near_address),
+                        .map(same_host_address),
                 }
             }
             Source::Person(keys) => {

@@ -100,7 +100,7 @@ impl Pipes {
         );
         // Tune the allocator, because yamux allocates a buffer for each frame.
         muster_transport::memory::return_large_buffers();
-        muster_transport::memory::keep_chunks();
+        muster_transport::memory::reuse_transfer_buffers();
         let mut config = yamux::Config::default();
         config
             .set_max_num_streams(STREAMS_MAX)

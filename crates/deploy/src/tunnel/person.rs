@@ -102,7 +102,10 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
     let lock =
         File::create(keys.join("route-lock")).map_err(|source| FileError::new(keys, source))?;
     lock.lock().ok();
-    if runtime()?.block_on(route.ask(&RouteRequest::Ping)).is_ok() {
+    if runtime()?
+        .block_on(route.query_tunnel(&RouteRequest::Ping))
+        .is_ok()
+    {
         return Ok(());
     }
     let (service, can_prompt) = (

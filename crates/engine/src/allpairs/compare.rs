@@ -12,7 +12,7 @@ use muster_workflow::pairs::{PairBlock, cells};
 
 use super::Sets;
 use crate::find_program;
-use crate::jobs::Calls;
+use crate::jobs::ChildProcesses;
 
 /// The function that compares two files, with the two lists of files to which it applies.
 #[derive(Debug)]
@@ -49,9 +49,9 @@ impl CompareFunction {
         self.program.as_deref()
     }
 
-    /// Compares the pairs in a block. Returns the results in the format that [`frames`] parses, and
+    /// Compares the pairs in a block. Returns the results in the format that [`parse_results`] parses, and
     /// the first failure.
-    pub fn compute(&self, block: &PairBlock, calls: &Calls) -> (Vec<u8>, Option<String>) {
+    pub fn compute(&self, block: &PairBlock, calls: &ChildProcesses) -> (Vec<u8>, Option<String>) {
         let (mut output, mut failure) = (Vec::new(), None);
         for (column, row) in cells(block) {
             let (first, second) = (&self.files[0][column], &self.files[1][row]);
@@ -93,7 +93,7 @@ fn count_different_bytes(first: &Path, second: &Path) -> Result<Vec<u8>, String>
 }
 
 /// Parses encoded results. Each is a header line `COLUMN ROW LENGTH` followed by `LENGTH` bytes.
-pub fn frames(mut output: &[u8]) -> impl Iterator<Item = (usize, usize, &[u8])> {
+pub fn parse_results(mut output: &[u8]) -> impl Iterator<Item = (usize, usize, &[u8])> {
     std::iter::from_fn(move || {
         let end = output.iter().position(|byte| *byte == b'\n')?;
         let mut fields = str::from_utf8(&output[..end]).ok()?.split(' ');

@@ -24,7 +24,7 @@ pub struct SetMember {
     /// The name shown in results.
     pub name: String,
     /// The file name in a worker's sandbox.
-    pub there: String,
+    pub sandbox_name: String,
 }
 
 impl Sets {
@@ -53,7 +53,7 @@ impl Sets {
                 } else {
                     base_name(path).to_owned()
                 },
-                there: sandbox_names.get(&**path).cloned().unwrap_or_default(),
+                sandbox_name: sandbox_names.get(&**path).cloned().unwrap_or_default(),
             };
             list.iter().map(member).collect::<Vec<SetMember>>()
         });
@@ -84,10 +84,12 @@ impl Sets {
                 fields.next()?,
             ))
         });
-        lines.flat_map(|(firsts, seconds, result)| {
-            firsts
-                .iter()
-                .flat_map(move |first| seconds.iter().map(move |second| (*first, *second, result)))
+        lines.flat_map(|(first_indices, second_indices, result)| {
+            first_indices.iter().flat_map(move |first| {
+                second_indices
+                    .iter()
+                    .map(move |second| (*first, *second, result))
+            })
         })
     }
 
@@ -104,7 +106,7 @@ impl Sets {
     }
 
     /// Returns, for each member, the first index of the same file in the other set, if any.
-    pub fn places_in_other(&self) -> [Vec<Option<usize>>; 2] {
+    pub fn indices_in_other_set(&self) -> [Vec<Option<usize>>; 2] {
         [0, 1].map(|set| {
             let others = self.members[1 - set].iter().enumerate().rev();
             let indices: BTreeMap<&Path, usize> = others

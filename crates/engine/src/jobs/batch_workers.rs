@@ -37,7 +37,7 @@ struct Factory {
     /// A custom resource that ties jobs to this factory. Each of the factory's workers has one
     /// unit, and each job requests one unit, so a worker runs one job at a time.
     job_resource: Counted,
-    open_jobs: usize,
+    unfinished_jobs: usize,
 }
 
 impl BatchWorkers {
@@ -63,7 +63,7 @@ impl BatchWorkers {
     /// Returns whether a job with these options can be added without exceeding `FACTORIES_MAX`.
     pub fn has_room_for(&self, options: Option<&str>) -> bool {
         let other_active = self.factories.iter().filter(|(factory_options, factory)| {
-            factory.open_jobs > 0 && factory_options.as_deref() != options
+            factory.unfinished_jobs > 0 && factory_options.as_deref() != options
         });
         other_active.count() < FACTORIES_MAX
     }
@@ -76,16 +76,16 @@ impl BatchWorkers {
             .factories
             .remove(&key)
             .map_or_else(|| self.start_factory(options), Ok)?;
-        factory.open_jobs += 1;
-        let counted = factory.job_resource.clone();
+        factory.unfinished_jobs += 1;
+        let resource = factory.job_resource.clone();
         self.factories.insert(key, factory);
-        Ok(counted)
+        Ok(resource)
     }
 
     /// Records that a job has ended.
     pub fn remove_job(&mut self, options: Option<&str>) {
         if let Some(factory) = self.factories.get_mut(&options.map(str::to_owned)) {
-            factory.open_jobs = factory.open_jobs.saturating_sub(1);
+            factory.unfinished_jobs = factory.unfinished_jobs.saturating_sub(1);
         }
     }
 
@@ -106,10 +106,9 @@ impl BatchWorkers {
 
     fn start_factory(&mut self, options: Option<&str>) -> io::Result<Factory> {
         // At the limit, stop an idle factory to make way for the new one.
-        let idle = self
-            .factories
-            .iter()
-            .find(|(_, factory)| factory.open_jobs == 0 && self.factories.len() >= FACTORIES_MAX);
+        let idle = self.factories.iter().find(|(_, factory)| {
+            factory.unfinished_jobs == 0 && self.factories.len() >= FACTORIES_MAX
+        });
         if let Some(mut idle) = idle
             .map(|(key, _)| key.clone())
             .and_then(|key| self.factories.remove(&key))
@@ -118,7 +117,7 @@ impl BatchWorkers {
             self.stopping_processes.push(idle.process);
         }
         self.started_count += 1;
-        let counted = Counted::from_iter(
+        let resource = Counted::from_iter(
             options.map(|_| (format!("{OPTIONS_RESOURCE}{}", self.started_count), 1)),
         );
         let job_options = options.map(|options| {
@@ -149,7 +148,7 @@ impl BatchWorkers {
             format!("--max-workers={}", self.workers_max),
             format!("--batch-options={all_options}"),
         ]);
-        command.args((!counted.is_empty()).then(|| format!("--resource={counted}")));
+        command.args((!resource.is_empty()).then(|| format!("--resource={resource}")));
         command.arg("localhost").arg(self.master_port.to_string());
         let process = command
             .env("MUSTER_KEYS", &self.master_keys)
@@ -157,8 +156,8 @@ impl BatchWorkers {
             .spawn()?;
         Ok(Factory {
             process,
-            job_resource: counted,
-            open_jobs: 0,
+            job_resource: resource,
+            unfinished_jobs: 0,
         })
     }
 }

@@ -11,23 +11,23 @@ use muster_proto::diagnostic::CommandError;
 use muster_transport::clock::Clock;
 use rustix::process::Signal;
 
-use super::{Calls, JobEnd, JobManager, WorkflowJob, WorkflowJobEvent, send_interrupts};
+use super::{ChildProcesses, JobEnd, JobManager, WorkflowJob, WorkflowJobEvent, send_interrupts};
 use crate::{Place, Reporter};
 
 /// A local computation. Returns the block's output, and an error message if it is incomplete.
-pub type Compute = Box<dyn FnOnce(&Calls) -> (Vec<u8>, Option<String>) + Send>;
+pub type Compute = Box<dyn FnOnce(&ChildProcesses) -> (Vec<u8>, Option<String>) + Send>;
 
 /// Executes blocks on a local thread pool or on workers.
 pub struct Blocks {
     /// Sends each block's number and computation to the local threads.
     compute: Sender<(u64, Compute)>,
     /// The child processes of local blocks. They are stopped when the user interrupts the command.
-    calls: Arc<Calls>,
+    calls: Arc<ChildProcesses>,
     /// The queue at the master, if blocks run on workers.
     manager: Option<JobManager>,
     event_receiver: Receiver<WorkflowJobEvent>,
     running: usize,
-    limit: usize,
+    running_max: usize,
 }
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Blocks {
         let manager = place.open_manager(&events, reporter)?;
         let (compute, blocks) = mpsc::channel();
         let blocks = Arc::new(Mutex::new(blocks));
-        let calls = Arc::new(Calls::default());
+        let calls = Arc::new(ChildProcesses::default());
         let clock = Clock::start();
         let threads = if manager.is_none() {
             place.max_local
@@ -84,7 +84,7 @@ impl Blocks {
             manager,
             event_receiver,
             running: 0,
-            limit,
+            running_max: limit,
         })
     }
 
@@ -97,7 +97,7 @@ impl Blocks {
 
     /// Returns whether another block can be started.
     pub fn has_room(&self) -> bool {
-        self.running < self.limit && !self.calls.is_ended()
+        self.running < self.running_max && !self.calls.is_ended()
     }
 
     /// Queues a block for a local thread.
@@ -138,7 +138,7 @@ impl Blocks {
                 Ok(WorkflowJobEvent::Ended(end)) => {
                     self.running -= 1;
                     if let Some(manager) = &self.manager {
-                        manager.accept(end.task);
+                        manager.acknowledge(end.task);
                     }
                     return Ok(BlockEvent::Ended(end));
                 }
@@ -149,7 +149,7 @@ impl Blocks {
                     } else {
                         Signal::TERM
                     };
-                    self.calls.end(signal);
+                    self.calls.stop_all(signal);
                 }
                 Ok(WorkflowJobEvent::ManagerFailed(error)) => {
                     return Err(error.into());
@@ -164,7 +164,7 @@ impl Blocks {
 
 fn compute_blocks(
     blocks: &Mutex<Receiver<(u64, Compute)>>,
-    calls: &Calls,
+    calls: &ChildProcesses,
     clock: Clock,
     events: &Sender<WorkflowJobEvent>,
 ) {

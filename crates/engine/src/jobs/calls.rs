@@ -10,16 +10,16 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::local::describe;
+use super::local::describe_exit;
 
 /// Tracks running child processes so that they can be stopped on an interrupt.
 #[derive(Debug, Default)]
-pub struct Calls {
+pub struct ChildProcesses {
     running: Mutex<Vec<Pid>>,
-    is_ended: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
-impl Calls {
+impl ChildProcesses {
     /// Runs a program, and returns what it writes to standard output.
     ///
     /// # Errors
@@ -59,22 +59,22 @@ impl Calls {
         if status.success() {
             Ok(output)
         } else {
-            Err(describe(status))
+            Err(describe_exit(status))
         }
     }
 
     /// Sends `signal` to all running programs. Programs started later get SIGTERM at once.
-    pub fn end(&self, signal: Signal) {
-        self.is_ended.store(true, Ordering::SeqCst);
+    pub fn stop_all(&self, signal: Signal) {
+        self.is_stopped.store(true, Ordering::SeqCst);
         for pid in self.lock().iter() {
             // Ignore a failure, because the process may have exited already.
             kill_process_group(*pid, signal).ok();
         }
     }
 
-    /// Returns whether `end` has been called.
+    /// Returns whether `stop_all` has been called.
     pub fn is_ended(&self) -> bool {
-        self.is_ended.load(Ordering::SeqCst)
+        self.is_stopped.load(Ordering::SeqCst)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Pid>> {

@@ -53,9 +53,9 @@ impl LocalJobs {
     /// Fails if a thread or a file cannot be created.
     pub fn new(slots: usize, events: &Sender<WorkflowJobEvent>) -> Result<LocalJobs, CommandError> {
         let clock = Clock::start();
-        let slot = |_| {
+        let create_slot = |_| {
             let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
-            let (started, receiver) = mpsc::channel::<RunningJob>();
+            let (sender, receiver) = mpsc::channel::<RunningJob>();
             let mut streams = [stdout.try_clone()?, stderr.try_clone()?];
             let (events, clock) = (events.clone(), clock);
             let wait = move || {
@@ -69,13 +69,13 @@ impl LocalJobs {
             let thread = thread::Builder::new().name("job".to_owned());
             thread.spawn(wait)?;
             Ok(Slot {
-                job_sender: started,
+                job_sender: sender,
                 stdout,
                 stderr,
                 running: None,
             })
         };
-        let slots: io::Result<Vec<Slot>> = (0..slots).map(slot).collect();
+        let slots: io::Result<Vec<Slot>> = (0..slots).map(create_slot).collect();
         Ok(LocalJobs {
             slots: slots.map_err(SystemError)?,
             clock,
@@ -100,7 +100,10 @@ impl LocalJobs {
     pub fn start(&mut self, job: WorkflowJob) -> io::Result<u32> {
         let slot = self.slots.iter_mut().find(|slot| slot.running.is_none());
         let slot = slot.ok_or_else(|| io::Error::other("all slots are taken"))?;
-        let directory = job.is_apart.then(|| create_sandbox(&job)).transpose()?;
+        let directory = job
+            .needs_local_sandbox
+            .then(|| create_sandbox(&job))
+            .transpose()?;
         let mut command = Command::new("/bin/sh");
         let text = os_text::decode(&job.command);
         command.arg("-c").arg(as_os(&text));
@@ -159,9 +162,9 @@ fn create_sandbox(job: &WorkflowJob) -> io::Result<TempDir> {
         .prefix(".makeflow-")
         .tempdir_in(&current_dir)?;
     for input in &job.inputs {
-        let sandbox_path = directory.path().join(&input.there);
+        let sandbox_path = directory.path().join(&input.sandbox_name);
         create_parent_dir(&sandbox_path)?;
-        match &input.here {
+        match &input.source {
             JobSource::Path(path) => {
                 std::os::unix::fs::symlink(current_dir.join(path), sandbox_path)?
             }
@@ -169,13 +172,13 @@ fn create_sandbox(job: &WorkflowJob) -> io::Result<TempDir> {
             JobSource::Made(_) => {
                 return Err(io::Error::other(format!(
                     "the input {} has not been created yet",
-                    input.there
+                    input.sandbox_name
                 )));
             }
         }
     }
     for output in &job.outputs {
-        create_parent_dir(&directory.path().join(&output.there))?;
+        create_parent_dir(&directory.path().join(&output.sandbox_name))?;
     }
     Ok(directory)
 }
@@ -194,7 +197,7 @@ fn wait(mut running: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobE
     let missing = collect_outputs(&running);
     let failure = match status {
         Ok(Some(status)) if status.success() => describe_full_disk().or(missing),
-        Ok(Some(status)) => Some(describe(status)),
+        Ok(Some(status)) => Some(describe_exit(status)),
         Ok(None) => {
             let limit = running.job.wall_max.unwrap_or(wall);
             Some(format!("ran longer than its time limit of {limit}"))
@@ -248,16 +251,16 @@ fn wait_until(child: &mut Child, clock: &Clock, deadline: Time) -> io::Result<Op
 fn collect_outputs(running: &RunningJob) -> Option<String> {
     let mut missing = None;
     for output in &running.job.outputs {
-        let JobSource::Path(destination) = &output.here else {
+        let JobSource::Path(destination) = &output.source else {
             continue;
         };
         if let Some(directory) = &running.directory {
-            let sandbox_path = directory.path().join(&output.there);
+            let sandbox_path = directory.path().join(&output.sandbox_name);
             let move_result = fs::symlink_metadata(&sandbox_path)
                 .and_then(|_| create_parent_dir(destination))
                 .and_then(|()| merge_path(&sandbox_path, destination));
             if let Err(error) = move_result {
-                missing.get_or_insert(format!("did not make {}: {error}", output.there));
+                missing.get_or_insert(format!("did not make {}: {error}", output.sandbox_name));
             }
         } else if fs::symlink_metadata(destination).is_err() {
             missing.get_or_insert(format!("did not make {}", destination.display()));
@@ -298,7 +301,7 @@ pub fn move_path(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-pub fn describe(status: ExitStatus) -> String {
+pub fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("ended with exit code {code}"),
         (None, Some(signal)) => format!("was killed by signal {signal}"),

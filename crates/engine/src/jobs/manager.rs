@@ -128,7 +128,7 @@ impl JobManager {
     }
 
     /// Records that a job with these batch options has ended.
-    pub fn note_end(&mut self, batch_options: Option<&str>) {
+    pub fn record_job_end(&mut self, batch_options: Option<&str>) {
         self.batch
             .iter_mut()
             .for_each(|batch| batch.remove_job(batch_options));
@@ -148,7 +148,7 @@ impl JobManager {
 
     /// Returns whether a worker could not find the directory of an in-place job (a job that runs in
     /// the user's directory instead of a sandbox).
-    pub fn has_missed_directory(&self) -> bool {
+    pub fn has_worker_without_directory(&self) -> bool {
         let losses = self
             .queue
             .request(QueueRequest::Status)
@@ -162,7 +162,7 @@ impl JobManager {
 
     /// Cancels the given jobs unless a worker already has them. Errors are ignored, because a lost
     /// master is reported as an event.
-    pub fn take_back_waiting(&self, jobs: impl Iterator<Item = u64>) {
+    pub fn cancel_waiting(&self, jobs: impl Iterator<Item = u64>) {
         let mut numbers: BTreeSet<u64> = jobs.map(to_queue_number).collect();
         if let Ok(running) = self
             .queue
@@ -180,13 +180,13 @@ impl JobManager {
     /// # Errors
     /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.
     pub fn submit(&mut self, job: &WorkflowJob) -> Result<Vec<InputFile>, CommandError> {
-        let counted = self
+        let custom_resources = self
             .batch
             .as_mut()
             .map(|batch| batch.add_job(job.batch_options.as_deref()));
         let task = self.prepare(
             job,
-            counted
+            custom_resources
                 .transpose()
                 .map_err(SystemError)?
                 .unwrap_or_default(),
@@ -213,7 +213,7 @@ impl JobManager {
     ///
     /// # Errors
     /// Fails if the master is no longer reachable, or if `on_ids` fails.
-    pub fn follow_ids(
+    pub fn wait_for_task_ids(
         &self,
         mut on_ids: impl FnMut(Vec<(u64, TaskIdentity)>) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
@@ -238,13 +238,13 @@ impl JobManager {
         }
     }
 
-    /// Starts recording the task IDs that `follow_ids` reports.
-    pub fn collect_ids(&self) {
+    /// Starts recording the task IDs that `wait_for_task_ids` reports.
+    pub fn start_recording_ids(&self) {
         self.queue.state().take_new_ids();
     }
 
     /// Acknowledges a job's result, so that the master may discard it.
-    pub fn accept(&self, task: Option<TaskId>) {
+    pub fn acknowledge(&self, task: Option<TaskId>) {
         self.queue.state().accept_outcomes(task);
     }
 
@@ -269,7 +269,11 @@ impl JobManager {
 
     /// Converts a job into a task that is ready to send. An in-place job also gets this process's
     /// environment, which the job's own variables override.
-    fn prepare(&self, job: &WorkflowJob, counted: Counted) -> Result<PendingTask, CommandError> {
+    fn prepare(
+        &self,
+        job: &WorkflowJob,
+        custom_resources: Counted,
+    ) -> Result<PendingTask, CommandError> {
         let mut environment = job
             .in_place
             .as_ref()
@@ -283,7 +287,7 @@ impl JobManager {
         let template = Template {
             environment,
             in_place: job.in_place.clone(),
-            counted,
+            counted: custom_resources,
             resources: job.resources,
             policy: Policy {
                 retries: job.retries,
@@ -357,12 +361,12 @@ fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallEr
 fn inputs(job: &WorkflowJob) -> Result<Vec<NewInput>, CommandError> {
     let mut inputs = Vec::new();
     for input in &job.inputs {
-        let source = match &input.here {
+        let source = match &input.source {
             JobSource::Bytes(bytes) => InputSource::Bytes(bytes.to_vec().into()),
             JobSource::Path(path) => InputSource::Path(path.clone()),
             JobSource::Made(_) => continue,
         };
-        let name = parse_sandbox_name(&input.there)?.as_str().to_owned();
+        let name = parse_sandbox_name(&input.sandbox_name)?.as_str().to_owned();
         inputs.push(NewInput {
             source,
             name,
@@ -376,13 +380,13 @@ fn inputs(job: &WorkflowJob) -> Result<Vec<NewInput>, CommandError> {
 fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
     let mut dependencies = Vec::new();
     for input in &job.inputs {
-        if let JobSource::Made(producer) = input.here {
+        if let JobSource::Made(producer) = input.source {
             // The queue translates this number to the master's task ID.
             let (first, last) = (
                 TaskId(to_queue_number(producer)),
                 TaskId(to_queue_number(producer)),
             );
-            let kind = DependencyKind::Output(parse_sandbox_name(&input.there)?);
+            let kind = DependencyKind::Output(parse_sandbox_name(&input.sandbox_name)?);
             dependencies.push(Dependency { first, last, kind });
         }
     }
@@ -399,22 +403,24 @@ fn to_job_number(number: u64) -> u64 {
     number - 1
 }
 
-/// How often `follow_ids` reports new task IDs.
+/// How often `wait_for_task_ids` reports new task IDs.
 const IDS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the outputs of a job, with their local destinations.
 fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
     let mut outputs = Vec::with_capacity(job.outputs.len());
     for output in &job.outputs {
-        let JobSource::Path(local_path) = &output.here else {
+        let JobSource::Path(local_path) = &output.source else {
             continue;
         };
-        let name = parse_sandbox_name(&output.there)?.as_str().to_owned();
+        let name = parse_sandbox_name(&output.sandbox_name)?
+            .as_str()
+            .to_owned();
         // Download destinations must be absolute.
         let path = std::path::absolute(local_path).map_err(SystemError)?;
         let mut declared = NewOutput::required(name, path);
         // Keep the output at the worker's site on success, and download it only on failure.
-        if job.staying.contains(&output.there) {
+        if job.outputs_kept_at_site.contains(&output.sandbox_name) {
             outputs.push(NewOutput {
                 name: declared.name.clone(),
                 path: None,

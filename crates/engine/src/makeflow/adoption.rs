@@ -52,7 +52,7 @@ impl Engine<'_> {
             adopted
         })?;
         for number in adopted.keys() {
-            self.is_at_project[*number as usize] = true;
+            self.is_submitted_to_project[*number as usize] = true;
         }
         self.site_files.adopted = adopted.keys().copied().collect();
         self.site_files.identities = adopted
@@ -70,12 +70,12 @@ impl Engine<'_> {
             };
             if !self.place_of(*number).is_in_place {
                 job.outputs = self.job_files(&self.makeflow.rules[*number as usize].outputs, false);
-                job.staying = self.staying_names(*number);
+                job.outputs_kept_at_site = self.site_output_names(*number);
             }
             (job, adopted.task.task)
         });
         if let Some(manager) = &self.manager {
-            manager.collect_ids();
+            manager.start_recording_ids();
             if !adopted.is_empty() {
                 manager.adopt(jobs.collect())?;
             }
@@ -85,7 +85,7 @@ impl Engine<'_> {
             let running = self.observe_start(*number);
             self.running.insert(*number, running);
         }
-        self.at_workers += adopted.len();
+        self.remote_job_count += adopted.len();
         self.submit_planned(planned)
     }
 
@@ -93,15 +93,17 @@ impl Engine<'_> {
     /// needed if every rule that reads it is complete or adopted.
     fn skip_unneeded_rules(&mut self) {
         for number in self.graph.order().into_iter().rev() {
-            let is_done_or_adopted =
-                |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
+            let is_done_or_adopted = |rule: &u32| {
+                self.is_submitted_to_project[*rule as usize] || self.schedule.is_complete(*rule)
+            };
             if self.statuses[number as usize] == RuleStatus::Collected
-                && !self.is_at_project[number as usize]
-                && self.graph.followers[number as usize]
+                && !self.is_submitted_to_project[number as usize]
+                && self.graph.successors[number as usize]
                     .iter()
                     .all(is_done_or_adopted)
             {
-                self.schedule.pass_over(self.makeflow, self.graph, number);
+                self.schedule
+                    .skip_as_complete(self.makeflow, self.graph, number);
                 self.statuses[number as usize] = RuleStatus::UpToDate;
             }
         }
@@ -112,7 +114,7 @@ impl Engine<'_> {
     pub fn task_key(&self, rule: &Rule, job: &WorkflowJob, inputs: &[InputFile]) -> String {
         let (sources, generated): (Vec<&RuleFile>, _) =
             rule.inputs.iter().partition(|input| self.is_source(input));
-        let generated = generated.iter().map(|input| self.name_there(input));
+        let generated = generated.iter().map(|input| self.sandbox_name_of(input));
         let generated: BTreeSet<RelPath> = generated
             .filter_map(|name| parse_sandbox_path(name).ok())
             .collect();
@@ -135,7 +137,7 @@ impl Engine<'_> {
         }
         // Workers read these files from a shared file system, so they have no digest. Use their
         // size and modification time.
-        let shared = sources.iter().map(|input| self.name_there(input));
+        let shared = sources.iter().map(|input| self.sandbox_name_of(input));
         for name in shared.filter(|name| name.starts_with('/') || job.in_place.is_some()) {
             let bytes = fs::metadata(local_path(name)).map_or(0, |metadata| metadata.len());
             add(&format!("{name} {bytes} {}", changed_us(name).unwrap_or(0)));
@@ -210,7 +212,7 @@ impl Engine<'_> {
             };
             if self.schedule.is_waiting(number)
                 && !rule.is_local
-                && self.graph.needed[number as usize]
+                && self.graph.predecessors[number as usize]
                     .iter()
                     .all(is_producer_unchanged)
                 && let Some(key) = self.unchanged_key(number, entry)?
@@ -228,24 +230,27 @@ impl Engine<'_> {
         };
         let sources = rule.inputs.iter().filter(|input| self.is_source(input));
         let sources: Vec<RuleFile> = sources.cloned().collect();
-        let mut job = self.job(number, rule, &self.place_of(number))?;
+        let mut job = self.build_job(number, rule, &self.place_of(number))?;
         if job.in_place.is_none() {
             // Of the rule's own inputs, hash only the sources, because the others may not exist
             // yet.
-            let generated = self.job_files(&rule.inputs, false);
-            job.inputs
-                .retain(|input| generated.iter().all(|file| file.there != input.there));
+            let rule_inputs = self.job_files(&rule.inputs, false);
+            job.inputs.retain(|input| {
+                rule_inputs
+                    .iter()
+                    .all(|file| file.sandbox_name != input.sandbox_name)
+            });
             job.inputs.splice(0..0, self.job_files(&sources, false));
         }
         let key = self.task_key(rule, &job, &manager.hash_inputs(&job)?);
-        let is_older = |input| {
+        let predates_task = |input| {
             changed_us(self.makeflow.name(input))
                 .is_some_and(|modified_us| modified_us <= entry.at_us)
         };
         let is_unchanged = match &entry.key {
             Some(logged) => *logged == key,
             // The entry has no key, so fall back to comparing modification times.
-            None => sources.iter().all(is_older),
+            None => sources.iter().all(predates_task),
         };
         Ok(is_unchanged.then_some(key))
     }
@@ -268,12 +273,12 @@ impl Engine<'_> {
     }
 
     fn is_source(&self, input: &RuleFile) -> bool {
-        self.graph.maker_of(self.makeflow, input.file).is_none()
+        self.graph.producer_of(self.makeflow, input.file).is_none()
     }
 
     /// Returns a file's name in the job's sandbox.
-    pub fn name_there<'a>(&'a self, input: &'a RuleFile) -> &'a str {
-        let renamed = input.name_there.as_deref();
+    pub fn sandbox_name_of<'a>(&'a self, input: &'a RuleFile) -> &'a str {
+        let renamed = input.sandbox_name.as_deref();
         renamed.unwrap_or_else(|| self.makeflow.name(input))
     }
 }

@@ -72,7 +72,7 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
                 CleanWhat::Intermediates => is_intermediate,
                 CleanWhat::Cache => false,
             };
-            if is_selected && graph.maker_of(makeflow, output.file).is_some() {
+            if is_selected && graph.producer_of(makeflow, output.file).is_some() {
                 count += usize::from(remove(&local_path(makeflow.name(output)))?);
             }
         }
@@ -142,7 +142,7 @@ fn remove_log(path: &Path) -> Result<(), FileError> {
     if lines.is_empty() {
         return remove(path).map(drop);
     }
-    fs::write(path, lines + log::release_line(Decimals::default()))
+    fs::write(path, lines + log::run_start_line(Decimals::default()))
         .map_err(|error| FileError::new(path, error))
 }
 

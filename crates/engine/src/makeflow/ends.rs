@@ -17,7 +17,7 @@ use crate::jobs::{JobEnd, Skipped, move_path};
 
 impl Engine<'_> {
     /// Handles a finished job. A job has the same number as its rule.
-    pub fn ended(&mut self, end: JobEnd) -> Result<(), CommandError> {
+    pub fn handle_job_end(&mut self, end: JobEnd) -> Result<(), CommandError> {
         let number = u32::try_from(end.number).unwrap_or(u32::MAX);
         let running = self.running.remove(&number).unwrap_or_default();
         self.release_resources(number);
@@ -31,19 +31,19 @@ impl Engine<'_> {
         if end.has_too_much_output
             && self.has_project()
             && !self.is_local(number)
-            && !self.staying_outputs(number).is_empty()
+            && !self.outputs_to_keep_at_site(number).is_empty()
         {
             // The rule has too many output files to keep at the worker's site: many small files are
             // packed into archives, and archives cannot stay there. Rerun the rule in the next pass
             // over the workflow, and download its outputs instead.
-            self.site_files.too_many.insert(number);
+            self.site_files.rules_with_too_many_files.insert(number);
             self.site_files.needs_pass = true;
             self.skip(number, Skipped::Dependency);
             return self.log_change(number, RuleState::Waiting);
         }
         self.reporter.clear_progress();
         // If the job failed because a site lost a file, hold the rule back until the next pass.
-        if end.failure.is_some() && self.void_lost_rules(number, &end)? {
+        if end.failure.is_some() && self.invalidate_lost_rules(number, &end)? {
             self.skip(number, Skipped::Dependency);
             return self.log_change(number, RuleState::Waiting);
         }
@@ -74,7 +74,7 @@ impl Engine<'_> {
         let files = rule.inputs.iter().chain(&rule.outputs);
         let files = files.map(|file| self.makeflow.name(file)).collect();
         let pattern = FailurePattern::new(cause, &end.stderr, &files);
-        let tries = &mut self.tries[number as usize];
+        let tries = &mut self.failure_counts[number as usize];
         // A project's master, which runs as a separate process, has already done the retries.
         let is_retried = *tries < self.options.retries && self.options.place.project().is_none();
         let is_reported = if is_retried {
@@ -113,8 +113,8 @@ impl Engine<'_> {
         let rule = &self.makeflow.rules[number as usize];
         let options = self.batch_options(rule);
         if let Some(manager) = self.manager.as_mut().filter(|_| !rule.is_local) {
-            self.at_workers -= 1;
-            manager.note_end(options.as_deref());
+            self.remote_job_count -= 1;
+            manager.record_job_end(options.as_deref());
         } else {
             self.local.free(number.into());
             self.load.remove(&self.makeflow.resources(rule));
@@ -166,7 +166,7 @@ impl Engine<'_> {
     ) -> Result<(), CommandError> {
         let rule = &self.makeflow.rules[number as usize];
         let unneeded = self.schedule.succeed(self.makeflow, self.graph, number);
-        if self.tries[number as usize] > 0 {
+        if self.failure_counts[number as usize] > 0 {
             remove(&failed_directory(number as usize))?;
         }
         self.close_outputs(number, true)?;
@@ -184,13 +184,13 @@ impl Engine<'_> {
             },
         };
         let mut lines = stamp.lines(number, fingerprint(self.makeflow, rule));
-        lines += &self.note_site_files(number, end);
+        lines += &self.record_site_files(number, end);
         if !self.is_local(number) {
             lines += &muster_workflow::makeflow::log::run_time_line(number, end.wall.0);
         }
         for file in unneeded {
             let name = self.makeflow.files.name(file);
-            if !self.outputs.has_other_files(name) {
+            if !self.outputs.has_unowned_files(name) {
                 remove(&local_path(name))?;
                 lines += &FileLog::removal_line(name);
             }
@@ -213,7 +213,7 @@ impl Engine<'_> {
             let path = local_path(name);
             if let Some(file_name) = path
                 .file_name()
-                .filter(|_| path.exists() && self.outputs.is_all_own(number, name))
+                .filter(|_| path.exists() && self.outputs.owns_everything_at(number, name))
             {
                 let mut destination = directory.join(file_name).into_os_string();
                 if fs::symlink_metadata(&destination).is_ok() {

@@ -43,7 +43,7 @@ pub struct Engine<'a> {
     pub files: HostFiles<'a>,
     pub load: LocalLoad,
     /// Set if workers run rules directly in the user's directory instead of in sandboxes.
-    pub shared: Option<SharedDirectory>,
+    pub shared_directory: Option<SharedDirectory>,
     /// Whether any rule sets `BATCH_OPTIONS`.
     pub has_batch_options: bool,
     /// How many rules start each nested workflow.
@@ -51,14 +51,14 @@ pub struct Engine<'a> {
     pub local: LocalJobs,
     /// The queue at the master, or `None` if no rule runs on workers.
     pub manager: Option<JobManager>,
-    pub received: Receiver<WorkflowJobEvent>,
+    pub events: Receiver<WorkflowJobEvent>,
     /// The number of times that each rule has failed.
-    pub tries: Vec<u16>,
+    pub failure_counts: Vec<u16>,
     pub failures: Failures,
     /// The number of unfinished rules submitted to workers.
-    pub at_workers: usize,
+    pub remote_job_count: usize,
     /// For each rule, whether the rule was submitted to a master that runs as a separate process.
-    pub is_at_project: Vec<bool>,
+    pub is_submitted_to_project: Vec<bool>,
     /// The key (a hash of the command and inputs) of each submitted rule. A key is held here until
     /// the rule's task ID is logged.
     pub task_keys: BTreeMap<u32, String>,
@@ -78,7 +78,7 @@ impl Engine<'_> {
         let [_, _, done, _] = self.schedule.counts();
         let total = self.makeflow.rules.len();
         if done == total {
-            if self.void_changed_rules()? {
+            if self.invalidate_changed_rules()? {
                 return Ok(None);
             }
             self.reporter.message(&format!(
@@ -96,30 +96,31 @@ impl Engine<'_> {
         self.adopt_rules()?;
         loop {
             self.start_ready()?;
-            self.note_tasks()?;
-            if self.local.running() + self.at_workers == 0 {
-                return if self.void_changed_rules()? {
+            self.log_task_ids()?;
+            if self.local.running() + self.remote_job_count == 0 {
+                return if self.invalidate_changed_rules()? {
                     Ok(None)
                 } else {
                     self.finish().map(Some)
                 };
             }
-            match self.received.recv_timeout(PROGRESS_INTERVAL) {
+            match self.events.recv_timeout(PROGRESS_INTERVAL) {
                 Ok(WorkflowJobEvent::Ended(end)) => {
                     let (number, task) = (u32::try_from(end.number).unwrap_or(u32::MAX), end.task);
-                    let is_too_deep = end.failure.is_some() && Nesting::is_refusal(&end.stderr);
+                    let is_too_deep =
+                        end.failure.is_some() && Nesting::has_too_deep_error(&end.stderr);
                     if is_too_deep {
                         self.local.free(end.number);
                     } else {
-                        self.ended(end)?;
+                        self.handle_job_end(end)?;
                     }
-                    self.accept_result(number, task);
+                    self.acknowledge_result(number, task);
                     // Workflows are nested too deeply. Stop now, because other rules and retries
                     // would hit the same limit again at every nesting level.
                     if is_too_deep {
                         self.stop_local_jobs();
                         self.log.end("FAILED")?;
-                        return Err(self.nesting.refusal().into());
+                        return Err(self.nesting.too_deep_error().into());
                     }
                 }
                 Ok(WorkflowJobEvent::Interrupted) => return self.interrupt().map(Some),
@@ -129,7 +130,7 @@ impl Engine<'_> {
                 }
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                     self.show_progress();
-                    self.look_after_workers()?;
+                    self.check_workers()?;
                 }
             }
         }
@@ -210,7 +211,7 @@ impl Engine<'_> {
         self.local.signal(Signal::TERM);
         let mut signal = Signal::TERM;
         while self.local.running() > 0 {
-            match self.received.recv_timeout(GRACE) {
+            match self.events.recv_timeout(GRACE) {
                 Ok(WorkflowJobEvent::Ended(end)) => self.local.free(end.number),
                 Ok(WorkflowJobEvent::ManagerFailed(_)) => {}
                 Ok(WorkflowJobEvent::Interrupted)
@@ -242,7 +243,12 @@ impl Engine<'_> {
         self.log.end("ABORTED")?;
         let [_, _, complete, _] = self.schedule.counts();
         let total = self.makeflow.rules.len();
-        match self.options.place.project().filter(|_| self.at_workers > 0) {
+        match self
+            .options
+            .place
+            .project()
+            .filter(|_| self.remote_job_count > 0)
+        {
             Some(project) => self.reporter.message(&format!(
                 "{complete} of {total} rules are complete. The rules submitted to {project} keep \
                  running; run the same command again to fetch their outputs"

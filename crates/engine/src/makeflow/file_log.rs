@@ -93,7 +93,7 @@ impl FileLog {
         };
         // Mark an incomplete last line as truncated before appending to the log.
         if bytes.last().is_some_and(|last| *last != b'\n') {
-            log.write(log::CUT)?;
+            log.write(log::TRUNCATION_MARKER)?;
         }
         Ok((log, logged))
     }
@@ -166,7 +166,7 @@ fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
             .get(*rule as usize)
             .map(|rule| [b"/bin/sh\0-c\0", &*os_text::decode(&rule.command()), b"\0"].concat());
         let is_rule_process = || {
-            nesting.is_of_own_rule(&read_proc_file("environ"))
+            nesting.is_own_rule_process(&read_proc_file("environ"))
                 || Some(read_proc_file("cmdline")) == expected_cmdline
         };
         let process = i32::try_from(*job).ok().and_then(Pid::from_raw);

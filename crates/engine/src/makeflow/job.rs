@@ -9,7 +9,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote;
 use muster_proto::{Resources, Span};
 use muster_workflow::makeflow::directories::directories_above;
-use muster_workflow::makeflow::up_to_date::context_below;
+use muster_workflow::makeflow::up_to_date::nested_context_hash;
 use muster_workflow::makeflow::{Action, BATCH_OPTIONS, Rule, RuleFile, RuleResources};
 
 use super::engine::Engine;
@@ -23,7 +23,7 @@ use crate::jobs::{JobFile, JobSource, WorkflowJob};
 
 impl Engine<'_> {
     /// Builds the job for a rule.
-    pub fn job(
+    pub fn build_job(
         &self,
         number: u32,
         rule: &Rule,
@@ -40,9 +40,9 @@ impl Engine<'_> {
             environment: self
                 .environment(number, requested, is_local || placement.is_in_place)
                 .into(),
-            is_apart: is_local && placement.has_sandbox,
+            needs_local_sandbox: is_local && placement.has_sandbox,
             in_place: self
-                .shared
+                .shared_directory
                 .as_ref()
                 .filter(|_| placement.is_in_place)
                 .map(|shared| shared.place.clone()),
@@ -95,31 +95,34 @@ impl Engine<'_> {
         ]
         .concat();
         if self.has_project() && !is_local {
-            job.staying = self.staying_names(number);
+            job.outputs_kept_at_site = self.site_output_names(number);
             // If another submitted job will produce an input, let the master pass the file on.
             let sources = rule.inputs.iter().filter_map(|input| {
-                let sandbox_name = input.name_there.as_deref();
+                let sandbox_name = input.sandbox_name.as_deref();
                 let sandbox_name = sandbox_name.unwrap_or_else(|| self.makeflow.name(input));
                 Some((sandbox_name, self.source_at_project(input)?))
             });
             for (sandbox_name, source) in sources {
                 let inputs = job.inputs.iter_mut();
                 inputs
-                    .filter(|input| input.there == sandbox_name)
-                    .for_each(|input| input.here = source.clone());
+                    .filter(|input| input.sandbox_name == sandbox_name)
+                    .for_each(|input| input.source = source.clone());
             }
         }
         // A nested workflow in a sandbox also needs this executable and its workflow file.
         if let Action::Workflow { file, .. } = &rule.action
-            && (!is_local || job.is_apart)
+            && (!is_local || job.needs_local_sandbox)
         {
             let program = std::env::current_exe().map_err(SystemError)?;
             for (source_path, sandbox_name) in [(program, "makeflow"), (local_path(file), file)] {
-                let is_known = job.inputs.iter().any(|input| input.there == sandbox_name);
+                let is_known = job
+                    .inputs
+                    .iter()
+                    .any(|input| input.sandbox_name == sandbox_name);
                 if !is_known {
                     job.inputs.push(JobFile {
-                        here: JobSource::Path(source_path),
-                        there: sandbox_name.to_owned(),
+                        source: JobSource::Path(source_path),
+                        sandbox_name: sandbox_name.to_owned(),
                     });
                 }
             }
@@ -130,31 +133,37 @@ impl Engine<'_> {
     /// Returns whether a rule writes outside its sandbox.
     pub fn has_side_effects(&self, number: u32) -> bool {
         let mut outputs = self.makeflow.rules[number as usize].outputs.iter();
-        outputs.any(|output| self.name_there(output).starts_with('/'))
+        outputs.any(|output| self.sandbox_name_of(output).starts_with('/'))
     }
 
     /// Returns the sandbox names of the outputs that are kept at the worker's site instead of being
     /// downloaded.
-    pub fn staying_names(&self, number: u32) -> Vec<String> {
-        let site_outputs = self.staying_outputs(number).into_iter();
+    pub fn site_output_names(&self, number: u32) -> Vec<String> {
+        let site_outputs = self.outputs_to_keep_at_site(number).into_iter();
         site_outputs
-            .map(|output| self.name_there(output).to_owned())
+            .map(|output| self.sandbox_name_of(output).to_owned())
             .collect()
     }
 
     fn resources(&self, requested: RuleResources) -> Resources {
         // Batch systems measure memory and disk in MiB, whereas Work Queue workers use MB.
-        let unit = if matches!(self.options.place.workers, Workers::Batch { .. }) {
+        let bytes_per_megabyte = if matches!(self.options.place.workers, Workers::Batch { .. }) {
             1 << 20
         } else {
             1_000_000
         };
-        let narrow = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
+        let to_u32 = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
         Resources {
-            cores_milli: narrow(requested.cores.unwrap_or(1).saturating_mul(1_000)),
-            gpus: narrow(requested.gpus.unwrap_or(0)),
-            memory_bytes: requested.memory.unwrap_or(0).saturating_mul(unit),
-            disk_bytes: requested.disk.unwrap_or(0).saturating_mul(unit),
+            cores_milli: to_u32(requested.cores.unwrap_or(1).saturating_mul(1_000)),
+            gpus: to_u32(requested.gpus.unwrap_or(0)),
+            memory_bytes: requested
+                .memory
+                .unwrap_or(0)
+                .saturating_mul(bytes_per_megabyte),
+            disk_bytes: requested
+                .disk
+                .unwrap_or(0)
+                .saturating_mul(bytes_per_megabyte),
         }
     }
 
@@ -188,7 +197,7 @@ impl Engine<'_> {
         if inherits_environment || matches!(rule.action, Action::Workflow { .. }) {
             variables.push(self.nesting.variable());
             let mut files = HostFiles::new(self.makeflow, &self.options.log);
-            let context = context_below(self.makeflow, self.graph, number, &mut files);
+            let context = nested_context_hash(self.makeflow, self.graph, number, &mut files);
             variables.extend(context.map(Nesting::context_variable));
         }
         variables
@@ -216,12 +225,12 @@ impl Engine<'_> {
         let (mut prefix, mut suffix) = (String::new(), String::new());
         for output in &self.makeflow.rules[number as usize].outputs {
             let name = output
-                .name_there
+                .sandbox_name
                 .as_deref()
                 .unwrap_or_else(|| self.makeflow.name(output));
             let quoted = quote(name);
             if !self.is_local(number) && (running.is_in_place || name.starts_with('/')) {
-                let is_new = self.outputs.is_all_own(number, name)
+                let is_new = self.outputs.owns_everything_at(number, name)
                     && local_path(name).symlink_metadata().is_err();
                 // Delete recursively only in the user's directory. Another path may exist only on
                 // the worker, where this process cannot check its contents.
@@ -257,11 +266,12 @@ impl Engine<'_> {
     pub fn job_files(&self, files: &[RuleFile], is_local: bool) -> Vec<JobFile> {
         let named = files.iter().map(|file| (self.makeflow.name(file), file));
         // Absolute paths are assumed to be visible on workers, and are transferred only if renamed.
-        let transferred = named
-            .filter(|(name, file)| is_local || file.name_there.is_some() || !name.starts_with('/'));
+        let transferred = named.filter(|(name, file)| {
+            is_local || file.sandbox_name.is_some() || !name.starts_with('/')
+        });
         let file = |(name, file): (&str, &RuleFile)| JobFile {
-            here: JobSource::Path(local_path(name)),
-            there: file.name_there.as_deref().unwrap_or(name).to_owned(),
+            source: JobSource::Path(local_path(name)),
+            sandbox_name: file.sandbox_name.as_deref().unwrap_or(name).to_owned(),
         };
         transferred.map(file).collect()
     }

@@ -46,7 +46,7 @@ impl Nesting {
 
     /// Returns whether this workflow is nested inside itself. It must then run one rule at a time,
     /// because two recursive rules would double the number of processes at each level.
-    pub fn is_repeated(&self) -> bool {
+    pub fn is_recursive(&self) -> bool {
         self.parents.contains(&self.identity)
     }
 
@@ -59,7 +59,7 @@ impl Nesting {
 
     /// Returns whether a process runs a rule of a workflow that uses the same log as this workflow.
     /// `environment` is the contents of the process's `/proc/PID/environ`.
-    pub fn is_of_own_rule(&self, environment: &[u8]) -> bool {
+    pub fn is_own_rule_process(&self, environment: &[u8]) -> bool {
         let text = String::from_utf8_lossy(environment);
         let mut values = text
             .split('\0')
@@ -86,17 +86,17 @@ impl Nesting {
     }
 
     /// Returns the context hash of the rule that started this workflow.
-    pub fn context_above() -> Option<String> {
+    pub fn parent_context() -> Option<String> {
         std::env::var(CONTEXT_VARIABLE).ok()
     }
 
     /// Returns whether a rule's standard error contains a nested workflow's depth limit error.
-    pub fn is_refusal(stderr: &[u8]) -> bool {
+    pub fn has_too_deep_error(stderr: &[u8]) -> bool {
         String::from_utf8_lossy(stderr).contains(&WORKFLOW_DEPTH.message())
     }
 
     /// Returns the error for workflows that are nested too deeply.
-    pub fn refusal(&self) -> MakeflowError {
+    pub fn too_deep_error(&self) -> MakeflowError {
         let message = WORKFLOW_DEPTH.message() + "; check whether a workflow includes itself";
         super::invalid(&self.file, &message)
     }

@@ -65,7 +65,7 @@ impl Search {
             let inputs = makeflow.rules.iter().flat_map(|rule| &rule.inputs);
             let renamed = inputs.filter_map(|input| {
                 input
-                    .name_there
+                    .sandbox_name
                     .as_deref()
                     .filter(|sandbox_name| *sandbox_name != makeflow.name(input))
             });

@@ -3,7 +3,7 @@
 //!
 //! Each output has an `Owned` record, whose `names` holds hashes of paths. While the rule runs,
 //! `names` lists the files that existed beforehand, and the rule owns all others. Once the rule has
-//! ended, `is_listed` is set and `names` lists the owned files. In both states, `Owned::has` says
+//! ended, `owns_only_names` is set and `names` lists the owned files. In both states, `Owned::has` says
 //! whether the rule owns a path.
 //!
 //! A rule may also own parent directories of an output, which `levels` counts. For example, if the
@@ -66,7 +66,7 @@ impl<'a> Outputs<'a> {
     /// Infers which files a rule owns if the log does not say, as in logs from Makeflow or an
     /// earlier release. Within a directory, the rule owns the files written between the two times
     /// in `period_us`. Returns lines for the log.
-    pub fn inherit(&mut self, rule: u32, period_us: [u64; 2]) -> String {
+    pub fn infer_ownership(&mut self, rule: u32, period_us: [u64; 2]) -> String {
         let is_written_in_period = |metadata: &Metadata| {
             let created = metadata
                 .created()
@@ -162,7 +162,7 @@ impl<'a> Outputs<'a> {
             former.any(|output| {
                 let owned = self.owned.get(&name_hash(output));
                 owned.is_some_and(|owned| {
-                    owned.is_file && output == path || owned.is_listed && owned.has(path)
+                    owned.is_file && output == path || owned.owns_only_names && owned.has(path)
                 })
             })
         };
@@ -259,7 +259,7 @@ impl<'a> Outputs<'a> {
                     owned.names.insert(state_of(&metadata).hashes(name)[0]);
                 }
                 // The rule owns nothing in an output such as `.` or `..`.
-                Ok(_) if contains_current_dir(name) => owned.is_listed = true,
+                Ok(_) if contains_current_dir(name) => owned.owns_only_names = true,
                 Ok(metadata) => {
                     let paths = self
                         .entries(rule, name)
@@ -291,7 +291,7 @@ impl<'a> Outputs<'a> {
             let Some(owned) = self
                 .owned
                 .get(&name_hash(name))
-                .filter(|owned| !owned.is_listed)
+                .filter(|owned| !owned.owns_only_names)
             else {
                 continue;
             };
@@ -337,7 +337,7 @@ impl<'a> Outputs<'a> {
             if let Some(owned) = self
                 .owned
                 .get(&name_hash(name))
-                .filter(|owned| owned.is_listed)
+                .filter(|owned| owned.owns_only_names)
             {
                 let path = local_path(owned_root(name, owned));
                 move_back(&aside_path(&path), &path);
@@ -347,7 +347,7 @@ impl<'a> Outputs<'a> {
 
     /// Returns whether everything at or under the output `name` comes from the current execution of
     /// `rule`. This is false if files were there beforehand, or if another rule writes there.
-    pub fn is_all_own(&self, rule: u32, name: &str) -> bool {
+    pub fn owns_everything_at(&self, rule: u32, name: &str) -> bool {
         let mut below = self
             .makers()
             .range(name..)
@@ -358,13 +358,13 @@ impl<'a> Outputs<'a> {
         };
         self.owned
             .get(&name_hash(name))
-            .is_some_and(|owned| !owned.is_listed && is_owned(owned))
+            .is_some_and(|owned| !owned.owns_only_names && is_owned(owned))
             && below
                 .all(|(other, producer)| *producer == rule || !other[name.len()..].starts_with('/'))
     }
 
     /// Returns whether `name` is, or contains, a file that no rule is known to own.
-    pub fn has_other_files(&self, name: &str) -> bool {
+    pub fn has_unowned_files(&self, name: &str) -> bool {
         let name = plain_name(name);
         let mut outputs = directories_above(name).chain([name]).rev();
         let output = outputs.find(|path| self.makers().contains_key(path));
@@ -398,7 +398,7 @@ impl<'a> Outputs<'a> {
     /// Returns whether `path` is an input that no rule produces.
     fn is_source(&self, path: &str) -> bool {
         let file = self.makeflow.files.find(path);
-        file.is_some_and(|file| self.graph.maker_of(self.makeflow, file).is_none())
+        file.is_some_and(|file| self.graph.producer_of(self.makeflow, file).is_none())
     }
 
     fn other_producer(&self, rule: u32, path: &str) -> Option<u32> {
@@ -421,7 +421,7 @@ impl<'a> Outputs<'a> {
 /// Returns whether an output is a file or symbolic link that its rule created.
 fn is_owned_file(name: &str, metadata: &Metadata, owned: &Owned) -> bool {
     let is_newly_written =
-        !owned.is_listed && owned.has(name) && !is_untouched(name, metadata, owned);
+        !owned.owns_only_names && owned.has(name) && !is_untouched(name, metadata, owned);
     (metadata.is_file() || metadata.is_symlink()) && (owned.is_file || is_newly_written)
 }
 

@@ -24,29 +24,29 @@ impl Engine<'_> {
     /// produced by other tasks at the master.
     pub fn plan_ahead(&mut self) -> Vec<u32> {
         let mut planned = self.graph.order();
-        planned.retain(|number| self.has_project() && self.plan_at_project(*number));
+        planned.retain(|number| self.has_project() && self.mark_for_submission(*number));
         planned
     }
 
     /// Submits the rules that [`Engine::plan_ahead`] returned.
     pub fn submit_planned(&mut self, planned: Vec<u32>) -> Result<(), CommandError> {
         planned.into_iter().try_for_each(|rule| self.start(rule))?;
-        self.note_tasks()
+        self.log_task_ids()
     }
 
     /// Starts a ready rule. With a project, also submits the dependent rules whose inputs will all
     /// be available at the master.
-    pub fn start_with_followers(&mut self, number: u32) -> Result<(), CommandError> {
+    pub fn start_with_dependents(&mut self, number: u32) -> Result<(), CommandError> {
         let mut planned = vec![number];
-        let may_add = self.has_project() && self.options.place.max_remote.is_none();
+        let may_submit_dependents = self.has_project() && self.options.place.max_remote.is_none();
         // Search breadth-first for dependent rules, with `planned[next..]` as the queue. If
         // dependents cannot be submitted early, `next` starts at 1, so the queue is empty.
-        let mut next = usize::from(!(may_add && self.plan_at_project(number)));
+        let mut next = usize::from(!(may_submit_dependents && self.mark_for_submission(number)));
         while let Some(&rule) = planned.get(next) {
-            for &successor in &self.graph.followers[rule as usize] {
-                let inputs = &self.makeflow.rules[successor as usize].inputs;
-                if inputs.len() <= FOLLOWER_INPUTS_MAX && self.plan_at_project(successor) {
-                    planned.push(successor);
+            for &dependent in &self.graph.successors[rule as usize] {
+                let inputs = &self.makeflow.rules[dependent as usize].inputs;
+                if inputs.len() <= DEPENDENT_INPUTS_MAX && self.mark_for_submission(dependent) {
+                    planned.push(dependent);
                 }
             }
             next += 1;
@@ -56,7 +56,7 @@ impl Engine<'_> {
 
     /// Marks a rule for submission to the project, if possible. Returns whether it was newly
     /// marked.
-    fn plan_at_project(&mut self, number: u32) -> bool {
+    fn mark_for_submission(&mut self, number: u32) -> bool {
         let rule = &self.makeflow.rules[number as usize];
         let is_nested = matches!(rule.action, Action::Workflow { .. });
         let mut inputs = rule.inputs.iter();
@@ -64,24 +64,24 @@ impl Engine<'_> {
         // then uploaded again in archives.
         let can_submit_early = inputs.len() <= EARLY_SUBMIT_INPUTS_MAX;
         let is_new = self.schedule.is_waiting(number)
-            && !self.is_at_project[number as usize]
+            && !self.is_submitted_to_project[number as usize]
             && !rule.is_local
             && !is_nested
             && inputs.all(|input| {
                 self.is_already_produced(input)
                     || can_submit_early && self.will_be_produced_at_master(input)
             });
-        self.is_at_project[number as usize] |= is_new;
+        self.is_submitted_to_project[number as usize] |= is_new;
         is_new
     }
 
     /// Logs each rule's task ID as soon as the master assigns it, because a rule may complete
     /// before the last rule is submitted.
-    pub fn note_tasks(&mut self) -> Result<(), CommandError> {
+    pub fn log_task_ids(&mut self) -> Result<(), CommandError> {
         let Some(manager) = self.manager.as_ref().filter(|_| !self.task_keys.is_empty()) else {
             return Ok(());
         };
-        manager.follow_ids(|new_ids| {
+        manager.wait_for_task_ids(|new_ids| {
             let mut lines = String::new();
             for (job, task) in new_ids {
                 let Some((number, key)) = u32::try_from(job)
@@ -103,7 +103,7 @@ impl Engine<'_> {
 
     /// Returns the rule that produces `input`, unless that rule is complete.
     fn unfinished_producer(&self, input: &RuleFile) -> Option<u32> {
-        let producer = self.graph.maker_of(self.makeflow, input.file);
+        let producer = self.graph.producer_of(self.makeflow, input.file);
         producer.filter(|producer| !self.schedule.is_complete(*producer))
     }
 
@@ -114,14 +114,14 @@ impl Engine<'_> {
     /// Returns whether a submitted task will produce `input`, and the master can pass the file on.
     /// Both rules must use the same sandbox name for the file.
     fn will_be_produced_at_master(&self, input: &RuleFile) -> bool {
-        let is_transferred = self.shared.is_none()
-            && (input.name_there.is_some() || !self.makeflow.name(input).starts_with('/'));
+        let is_transferred = self.shared_directory.is_none()
+            && (input.sandbox_name.is_some() || !self.makeflow.name(input).starts_with('/'));
         let producer = self
             .unfinished_producer(input)
-            .filter(|producer| is_transferred && self.is_at_project[*producer as usize]);
+            .filter(|producer| is_transferred && self.is_submitted_to_project[*producer as usize]);
         let outputs = producer.map(|producer| &self.makeflow.rules[producer as usize].outputs);
         let mut outputs = outputs.into_iter().flatten();
-        outputs.any(|output| output.file == input.file && output.name_there == input.name_there)
+        outputs.any(|output| output.file == input.file && output.sandbox_name == input.sandbox_name)
     }
 
     /// Returns the job at the master that will produce `input`, if any.
@@ -135,12 +135,12 @@ impl Engine<'_> {
     /// Handles a rule whose job ended without a result, by either retrying the rule or holding it
     /// back.
     pub fn skip(&mut self, number: u32, skipped: Skipped) {
-        self.is_at_project[number as usize] = false;
-        let mut predecessors = self.graph.needed[number as usize].iter();
+        self.is_submitted_to_project[number as usize] = false;
+        let mut producers = self.graph.predecessors[number as usize].iter();
         // `Delivered` means that an earlier run received the outputs. They have since been deleted
         // or modified, so the rule must run again.
-        let is_ready = skipped == Skipped::Delivered
-            && predecessors.all(|rule| self.schedule.is_complete(*rule));
+        let is_ready =
+            skipped == Skipped::Delivered && producers.all(|rule| self.schedule.is_complete(*rule));
         let mut inputs = self.makeflow.rules[number as usize].inputs.iter();
         let is_missing = |input: &RuleFile| {
             local_path(self.makeflow.name(input))
@@ -162,7 +162,7 @@ impl Engine<'_> {
 /// When a rule starts, a dependent rule is submitted with it only if the dependent rule has at most
 /// this many inputs. All inputs are checked each time that one producer starts, which takes
 /// quadratic time.
-const FOLLOWER_INPUTS_MAX: usize = 64;
+const DEPENDENT_INPUTS_MAX: usize = 64;
 /// The maximum number of inputs of a rule that is submitted before its inputs exist. The master
 /// adds each input's name and digest to the task, and the task must fit in one network frame.
 const EARLY_SUBMIT_INPUTS_MAX: usize = LISTED_FILES_MAX;

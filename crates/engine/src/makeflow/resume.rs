@@ -38,7 +38,7 @@ pub fn open_log<'a>(
     );
     log.write(&format!(
         "{lines}{}# STARTED {}\n",
-        log::release_line(decimals_of(path)),
+        log::run_start_line(decimals_of(path)),
         now_us()
     ))?;
     Ok((log, outputs, statuses))
@@ -57,43 +57,38 @@ fn convert_legacy_entries(
     outputs: &mut Outputs<'_>,
     files: &mut HostFiles<'_>,
 ) -> String {
-    let (mut lines, inherited) = (String::new(), &logged.inherited);
+    let (mut lines, legacy) = (String::new(), &logged.inherited);
     let outdated_count = statuses
         .iter()
         .filter(|status| **status == RuleStatus::Outdated)
         .count();
     for number in graph.order() {
         let rule = &makeflow.rules[number as usize];
-        let success =
-            last_success(makeflow, logged, number).filter(|success| success.stamp.is_none());
+        let unstamped_success = last_success(makeflow, logged, number)
+            .filter(|unstamped_success| unstamped_success.stamp.is_none());
         let has_recorded_outputs = outputs
             .names(number)
             .any(|name| outputs.owned.contains_key(&name_hash(name)));
         // Prefer the legacy log's file entries as evidence that the rule ran. Without any, use its
         // rule numbers.
-        let has_run = if inherited.files.is_empty() {
-            inherited.rules.contains(&number) && !inherited.is_of_this_release
+        let has_run = if legacy.files.is_empty() {
+            legacy.rules.contains(&number) && !legacy.has_muster_line
         } else {
             outputs
                 .names(number)
-                .any(|name| inherited.files.contains_key(&name_hash(name)))
+                .any(|name| legacy.files.contains_key(&name_hash(name)))
         };
-        if !has_recorded_outputs && (has_run || success.is_some()) {
-            let has_ended =
-                !logged.running.contains_key(&number) && inherited.rules.contains(&number);
-            let last_us = if has_ended {
-                inherited.until_us
-            } else {
-                u64::MAX
-            };
+        if !has_recorded_outputs && (has_run || unstamped_success.is_some()) {
+            let has_ended = !logged.running.contains_key(&number) && legacy.rules.contains(&number);
+            let last_us = if has_ended { legacy.until_us } else { u64::MAX };
             // The start and end of the period in which the rule may have written files.
             let period_us = [
-                inherited.since_us.unwrap_or_else(now_us),
-                success.map_or(last_us, |success| success.at_us),
+                legacy.since_us.unwrap_or_else(now_us),
+                unstamped_success.map_or(last_us, |unstamped_success| unstamped_success.at_us),
             ];
-            lines += &outputs.inherit(number, period_us);
+            lines += &outputs.infer_ownership(number, period_us);
         }
-        if success.is_some() && statuses[number as usize] != RuleStatus::Outdated {
+        if unstamped_success.is_some() && statuses[number as usize] != RuleStatus::Outdated {
             let stamp = RuleStamp {
                 inputs: stamp_of_inputs(makeflow, graph, number, files),
                 outputs: stamp_of_outputs(makeflow, rule, &outputs.owned, files),

@@ -14,7 +14,7 @@ use crate::{Reporter, Workers};
 pub struct SharedDirectory {
     pub place: InPlace,
     /// Whether a worker could not find the directory. Rules then run in sandboxes.
-    pub is_unseen: bool,
+    pub is_missing_on_worker: bool,
     _marker: DirectoryMarker,
 }
 
@@ -52,7 +52,7 @@ impl SharedDirectory {
         });
         marker_result.ok().map(|(_marker, place)| SharedDirectory {
             place,
-            is_unseen: false,
+            is_missing_on_worker: false,
             _marker,
         })
     }
@@ -64,24 +64,24 @@ impl Engine<'_> {
     /// If a worker cannot see the user's directory, the waiting in-place rules are cancelled so
     /// that they run in sandboxes instead. Rules at a separately running master are not cancelled,
     /// because other workers of that master may see the directory.
-    pub fn look_after_workers(&mut self) -> Result<(), CommandError> {
+    pub fn check_workers(&mut self) -> Result<(), CommandError> {
         let has_project = self.has_project();
         let Some(manager) = &mut self.manager else {
             return Ok(());
         };
         manager.check_batch_workers()?;
-        let Some(shared) = self.shared.as_mut().filter(|_| !has_project) else {
+        let Some(shared) = self.shared_directory.as_mut().filter(|_| !has_project) else {
             return Ok(());
         };
-        if !shared.is_unseen && manager.has_missed_directory() {
-            shared.is_unseen = true;
+        if !shared.is_missing_on_worker && manager.has_worker_without_directory() {
+            shared.is_missing_on_worker = true;
             self.reporter.message(&format!(
                 "warning: a worker does not see this directory, so {SANDBOX_FALLBACK_TEXT}"
             ));
         }
-        if shared.is_unseen {
+        if shared.is_missing_on_worker {
             let in_place = self.running.iter().filter(|(_, rule)| rule.is_in_place);
-            manager.take_back_waiting(in_place.map(|(number, _)| u64::from(*number)));
+            manager.cancel_waiting(in_place.map(|(number, _)| u64::from(*number)));
         }
         Ok(())
     }

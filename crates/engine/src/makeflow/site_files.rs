@@ -38,7 +38,7 @@ pub struct SiteFiles {
     /// The tasks that left files at a site, by rule fingerprint (a hash of the rule's definition).
     pub tasks: BTreeMap<u64, RuleAtSite>,
     /// Rules that have too many output files to keep them at a site.
-    pub too_many: BTreeSet<u32>,
+    pub rules_with_too_many_files: BTreeSet<u32>,
     /// Rules that were rerun because their files were permanently lost. A rule is rerun only once.
     pub lost: BTreeSet<u32>,
     /// Rules whose garbage-collected files were recomputed with different contents, in any pass.
@@ -62,7 +62,7 @@ impl SiteFiles {
     /// Returns the state that carries over to the next pass.
     pub fn for_next_pass(self) -> SiteFiles {
         SiteFiles {
-            too_many: self.too_many,
+            rules_with_too_many_files: self.rules_with_too_many_files,
             lost: self.lost,
             nondeterministic: self.nondeterministic,
             ..SiteFiles::default()
@@ -74,15 +74,16 @@ impl Engine<'_> {
     /// Returns the outputs of a rule that can stay at the site. Such an output would be
     /// garbage-collected anyway, and every consumer is either complete or submitted to the same
     /// master.
-    pub fn staying_outputs(&self, number: u32) -> Vec<&RuleFile> {
-        let is_done_or_submitted =
-            |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
+    pub fn outputs_to_keep_at_site(&self, number: u32) -> Vec<&RuleFile> {
+        let is_done_or_submitted = |rule: &u32| {
+            self.is_submitted_to_project[*rule as usize] || self.schedule.is_complete(*rule)
+        };
         let may_stay = self.site_files.is_supported
             && !self.has_side_effects(number)
             && self.options.collection != Collection::None
-            && self.shared.is_none()
-            && !self.site_files.too_many.contains(&number)
-            && self.graph.followers[number as usize]
+            && self.shared_directory.is_none()
+            && !self.site_files.rules_with_too_many_files.contains(&number)
+            && self.graph.successors[number as usize]
                 .iter()
                 .all(is_done_or_submitted);
         let outputs = self.makeflow.rules[number as usize].outputs.iter();
@@ -94,16 +95,16 @@ impl Engine<'_> {
                 .is_err()
         };
         let site_outputs = outputs.filter(|output| {
-            may_stay && self.schedule.is_collected(output.file) && is_absent(output)
+            may_stay && self.schedule.is_collectable(output.file) && is_absent(output)
         });
         site_outputs.collect()
     }
 
     /// Records the files that a successful rule left at its site. Returns lines for the log.
-    pub fn note_site_files(&mut self, number: u32, end: &JobEnd) -> String {
+    pub fn record_site_files(&mut self, number: u32, end: &JobEnd) -> String {
         let rule = &self.makeflow.rules[number as usize];
-        let key = fingerprint(self.makeflow, rule);
-        let previous = self.site_files.tasks.remove(&key);
+        let rule_hash = fingerprint(self.makeflow, rule);
+        let previous = self.site_files.tasks.remove(&rule_hash);
         let used_old_contents = |rule: &u32| {
             self.statuses[*rule as usize] == RuleStatus::UpToDate
                 || self.site_files.adopted.contains(rule)
@@ -112,7 +113,7 @@ impl Engine<'_> {
         // contents differ and a consumer has used the old ones. (`task.key` is the old checksum.)
         let is_changed = self.statuses[number as usize] == RuleStatus::Collected
             && previous.is_some_and(|previous| previous.task.key != end.site_checksum)
-            && self.graph.followers[number as usize]
+            && self.graph.successors[number as usize]
                 .iter()
                 .any(used_old_contents);
         if is_changed {
@@ -129,8 +130,8 @@ impl Engine<'_> {
             task: logged_task(task, checksum),
             is_checked: false,
         };
-        let mut lines = task.line(key);
-        self.site_files.tasks.insert(key, task);
+        let mut lines = task.line(rule_hash);
+        self.site_files.tasks.insert(rule_hash, task);
         let names = rule.outputs.iter().map(|output| self.makeflow.name(output));
         for name in names.filter(|name| local_path(name).symlink_metadata().is_err()) {
             lines += &FileLog::removal_line(name);
@@ -141,48 +142,49 @@ impl Engine<'_> {
     /// Acknowledges a finished rule's result, so that the master may discard the result. The
     /// acknowledgement is postponed while consumers still need the rule's site files, and is sent
     /// when the last consumer succeeds.
-    pub fn accept_result(&mut self, number: u32, task: Option<TaskId>) {
+    pub fn acknowledge_result(&mut self, number: u32, task: Option<TaskId>) {
         let Some(manager) = &self.manager else {
             return;
         };
         let held = &mut self.site_files.held_results;
         if !self.schedule.is_complete(number) {
-            return manager.accept(task);
+            return manager.acknowledge(task);
         }
-        for producer in &self.graph.needed[number as usize] {
+        for producer in &self.graph.predecessors[number as usize] {
             if let Some((task, consumer_count)) = held.get_mut(producer) {
                 *consumer_count -= 1;
                 if *consumer_count == 0 {
-                    manager.accept(Some(*task));
+                    manager.acknowledge(Some(*task));
                     held.remove(producer);
                 }
             }
         }
-        let key = fingerprint(self.makeflow, &self.makeflow.rules[number as usize]);
-        let followers = self.graph.followers[number as usize].iter();
-        let consumer_count = followers
-            .filter(|follower| !self.schedule.is_complete(**follower))
+        let rule_hash = fingerprint(self.makeflow, &self.makeflow.rules[number as usize]);
+        let consumers = self.graph.successors[number as usize].iter();
+        let consumer_count = consumers
+            .filter(|consumer| !self.schedule.is_complete(**consumer))
             .count();
-        let is_held =
-            consumer_count > 0 && held.len() < HELD_MAX && self.site_files.tasks.contains_key(&key);
+        let is_held = consumer_count > 0
+            && held.len() < HELD_MAX
+            && self.site_files.tasks.contains_key(&rule_hash);
         match task.filter(|_| is_held) {
             Some(task) => drop(held.insert(number, (task, consumer_count))),
-            None => manager.accept(task),
+            None => manager.acknowledge(task),
         }
     }
 
     /// Handles a job that failed because a site file was lost and the master could not recompute
     /// it. Invalidates the rules that may have produced the file. Returns whether the job should
     /// run again in the next pass.
-    pub fn void_lost_rules(&mut self, number: u32, end: &JobEnd) -> Result<bool, FileError> {
+    pub fn invalidate_lost_rules(&mut self, number: u32, end: &JobEnd) -> Result<bool, FileError> {
         let this_rule = end.lacks_output.then_some(&number);
-        let producers = self.graph.needed[number as usize].iter();
+        let producers = self.graph.predecessors[number as usize].iter();
         let suspects = producers.filter(|_| end.lacks_input).chain(this_rule);
         let files = &mut self.site_files;
         let mut has_lost = false;
         for &rule in suspects {
-            let key = fingerprint(self.makeflow, &self.makeflow.rules[rule as usize]);
-            if files.tasks.contains_key(&key) && files.lost.insert(rule) {
+            let rule_hash = fingerprint(self.makeflow, &self.makeflow.rules[rule as usize]);
+            if files.tasks.contains_key(&rule_hash) && files.lost.insert(rule) {
                 files.invalid_rules.insert(rule, "was lost at its site");
             }
             has_lost |= files.lost.contains(&rule);
@@ -193,14 +195,14 @@ impl Engine<'_> {
 
     /// Invalidates the rules whose files were recomputed with different contents after being used.
     /// Returns whether another pass is needed.
-    pub fn void_changed_rules(&mut self) -> Result<bool, CommandError> {
+    pub fn invalidate_changed_rules(&mut self) -> Result<bool, CommandError> {
         let recomputed = self.recomputed_rules()?;
         for (number, change) in &recomputed {
             let mut outputs = self.makeflow.rules[*number as usize].outputs.iter();
             let has_downloaded_output =
-                outputs.any(|output| !self.schedule.is_collected(output.file));
+                outputs.any(|output| !self.schedule.is_collectable(output.file));
             // If the only consumer was recomputed too, it has already used the new contents.
-            let is_consumer_recomputed = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
+            let is_consumer_recomputed = matches!(self.graph.successors[*number as usize][..], [only] if recomputed.contains_key(&only));
             // Rerun the rule if its old results survive, in a downloaded file or through a
             // consumer.
             if has_downloaded_output || *change == ChangedOutputs::Read && !is_consumer_recomputed {
@@ -215,8 +217,8 @@ impl Engine<'_> {
             .iter()
             .filter(|_| files.has_varied_again)
         {
-            let key = fingerprint(self.makeflow, &self.makeflow.rules[*number as usize]);
-            if files.tasks.contains_key(&key) {
+            let rule_hash = fingerprint(self.makeflow, &self.makeflow.rules[*number as usize]);
+            if files.tasks.contains_key(&rule_hash) {
                 files.invalid_rules.insert(*number, CHANGED_CONTENTS_REASON);
             }
         }
@@ -234,11 +236,11 @@ impl Engine<'_> {
             ));
             let rule = &self.makeflow.rules[number as usize];
             let mut lines = begin_line(self.makeflow, rule) + &self.outputs.lines(number);
-            let key = fingerprint(self.makeflow, rule);
-            if let Some(previous) = self.site_files.tasks.remove(&key) {
+            let rule_hash = fingerprint(self.makeflow, rule);
+            if let Some(previous) = self.site_files.tasks.remove(&rule_hash) {
                 // Prevent reuse of the task. The logged line has the output checksum where the
                 // input hash belongs, so the task never appears unchanged.
-                lines += &previous.task.line(key);
+                lines += &previous.task.line(rule_hash);
             }
             self.log.write(&lines)?;
             self.site_files.needs_pass = true;

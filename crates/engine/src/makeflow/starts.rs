@@ -39,7 +39,7 @@ impl<'a> Engine<'a> {
         let remote_max = self.options.place.max_remote.unwrap_or(REMOTE_MAX);
         loop {
             let (has_local_slot, has_remote_slot) =
-                (self.local.has_room(), self.at_workers < remote_max);
+                (self.local.has_room(), self.remote_job_count < remote_max);
             let fits = |number: &u32| {
                 let rule = &self.makeflow.rules[*number as usize];
                 if self.is_local(*number) {
@@ -56,7 +56,7 @@ impl<'a> Engine<'a> {
             let Some(rule) = self.schedule.ready().take(LOOK_AHEAD).find(fits) else {
                 return Ok(());
             };
-            self.start_with_followers(rule)?;
+            self.start_with_dependents(rule)?;
         }
     }
 
@@ -66,7 +66,7 @@ impl<'a> Engine<'a> {
         let (rule, is_local) = (&self.makeflow.rules[number as usize], self.is_local(number));
         let mut running = self.observe_start(number);
         self.prepare_outputs(number, &mut running)?;
-        let mut job = self.job(number, rule, &running)?;
+        let mut job = self.build_job(number, rule, &running)?;
         let command = self.guarded_command(number, &job.command, &running);
         let unwrapped_command = std::mem::replace(&mut job.command, command);
         let job_id = if is_local {
@@ -83,8 +83,8 @@ impl<'a> Engine<'a> {
                         .insert(number, self.task_key(rule, &job, &inputs));
                 }
             }
-            self.at_workers += 1;
-            self.is_at_project[number as usize] = self.has_project();
+            self.remote_job_count += 1;
+            self.is_submitted_to_project[number as usize] = self.has_project();
             u64::from(number) + 1
         };
         self.running.insert(number, running);
@@ -108,14 +108,18 @@ impl<'a> Engine<'a> {
     /// Decides whether a rule runs in a sandbox or in the user's directory. Only `is_in_place` and
     /// `has_sandbox` are set in the result.
     pub fn place_of(&self, number: u32) -> RunningRule<'a> {
-        let (renames, is_local) = (
-            self.makeflow.rules[number as usize].renames(),
+        let (renames_files, is_local) = (
+            self.makeflow.rules[number as usize].has_renamed_files(),
             self.is_local(number),
         );
-        let is_in_place =
-            !is_local && !renames && self.shared.as_ref().is_some_and(|shared| !shared.is_unseen);
+        let is_in_place = !is_local
+            && !renames_files
+            && self
+                .shared_directory
+                .as_ref()
+                .is_some_and(|shared| !shared.is_missing_on_worker);
         let has_sandbox = if is_local {
-            renames || self.options.sandbox
+            renames_files || self.options.sandbox
         } else {
             !is_in_place
         };

@@ -18,7 +18,7 @@ use muster_sand::reads::{Read, read_packed, write_packed};
 use super::filter::file_stamp;
 use super::ordered::{Block, BlockSource, OrderedOutput, run_blocks};
 use super::{open, open_or_stdin, reads_error};
-use crate::jobs::{Calls, JobFile, WorkflowJob};
+use crate::jobs::{ChildProcesses, JobFile, WorkflowJob};
 use crate::{Place, Reporter};
 
 /// The options of the alignment step.
@@ -118,19 +118,19 @@ impl BlockSource for PairLists<'_> {
             return Ok(None);
         }
         if !self.options.place.is_local() {
-            return Ok(Some(Block::There(Box::new(self.build_job(list)))));
+            return Ok(Some(Block::Remote(Box::new(self.build_job(list)))));
         }
         let options = self.options.kernel;
         let Some(program) = self.options.program.clone() else {
-            return Ok(Some(Block::Here(Box::new(move |_: &Calls| {
+            return Ok(Some(Block::Local(Box::new(move |_: &ChildProcesses| {
                 let mut output = Vec::new();
                 let result = kernel::run(&mut &list[..], &mut output, &options);
                 (output, result.err().map(|error| error.to_string()))
             }))));
         };
         let program_args = shlex::split(&self.options.arguments).unwrap_or_default();
-        Ok(Some(Block::Here(Box::new(
-            move |calls: &Calls| match run_aligner(&program, program_args, &list, calls) {
+        Ok(Some(Block::Local(Box::new(
+            move |calls: &ChildProcesses| match run_aligner(&program, program_args, &list, calls) {
                 Ok(output) => (output, None),
                 Err(reason) => (Vec::new(), Some(reason)),
             },
@@ -161,7 +161,7 @@ fn run_aligner(
     program: &Path,
     program_args: Vec<String>,
     list: &[u8],
-    calls: &Calls,
+    calls: &ChildProcesses,
 ) -> Result<Vec<u8>, String> {
     let to_message = |error: io::Error| error.to_string();
     let file = tempfile::NamedTempFile::new().map_err(to_message)?;

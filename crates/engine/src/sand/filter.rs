@@ -12,12 +12,12 @@ use std::sync::Arc;
 use muster_frontend::FileError;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_sand::filter::{Pieces, candidates, write_candidates};
+use muster_sand::filter::{KmerSettings, candidates, write_candidates};
 use muster_sand::reads::{Read, read_all, read_packed, write_packed};
 
 use super::ordered::{Block, BlockSource, OrderedOutput, run_blocks};
 use super::{open, reads_error};
-use crate::jobs::{Calls, JobFile, WorkflowJob};
+use crate::jobs::{ChildProcesses, JobFile, WorkflowJob};
 use crate::{Place, Reporter};
 
 /// The options of the filter step.
@@ -49,8 +49,8 @@ pub struct PieceOptions {
 }
 
 impl PieceOptions {
-    fn pieces(&self) -> Result<Pieces, FileError> {
-        let mut pieces = Pieces {
+    fn pieces(&self) -> Result<KmerSettings, FileError> {
+        let mut pieces = KmerSettings {
             length: self.k,
             window: self.window as usize,
             repeats: Default::default(),
@@ -80,7 +80,7 @@ pub fn compare_files(
     Ok(find_candidates(&first, &second, &pieces))
 }
 
-fn find_candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<u8> {
+fn find_candidates(first: &[Read], second: &[Read], pieces: &KmerSettings) -> Vec<u8> {
     let pairs = candidates(first, second, pieces);
     let mut output = Vec::new();
     // Writing to a `Vec` cannot fail.
@@ -159,7 +159,7 @@ fn pack(reads: &[Read]) -> Arc<[u8]> {
 /// Yields one block for each pair of groups, including each group with itself.
 struct GroupPairs<'a> {
     options: &'a FilterOptions,
-    pieces: Arc<Pieces>,
+    pieces: Arc<KmerSettings>,
     groups: Vec<Arc<[Read]>>,
     /// The groups in the packed format, for upload to workers.
     packed: Vec<Arc<[u8]>>,
@@ -180,12 +180,14 @@ impl BlockSource for GroupPairs<'_> {
             (earlier + 1, earlier + 1)
         };
         if !self.options.place.is_local() {
-            return Ok(Some(Block::There(Box::new(self.build_job(later, earlier)))));
+            return Ok(Some(Block::Remote(Box::new(
+                self.build_job(later, earlier),
+            ))));
         }
         let first = Arc::clone(&self.groups[later]);
         let second = (later != earlier).then(|| Arc::clone(&self.groups[earlier]));
         let pieces = Arc::clone(&self.pieces);
-        Ok(Some(Block::Here(Box::new(move |_: &Calls| {
+        Ok(Some(Block::Local(Box::new(move |_: &ChildProcesses| {
             let second = second.as_deref().unwrap_or_default();
             (find_candidates(&first, second, &pieces), None)
         }))))

@@ -29,9 +29,9 @@ pub trait BlockSource {
 /// A unit of work whose result is appended to the output.
 pub enum Block {
     /// Computed by a local thread.
-    Here(Compute),
+    Local(Compute),
     /// Computed on a worker.
-    There(Box<WorkflowJob>),
+    Remote(Box<WorkflowJob>),
 }
 
 /// The output file, with the information needed to resume it.
@@ -147,8 +147,8 @@ pub fn run_blocks(
                 Some(_) if number < skipped => number += 1,
                 Some(block) => {
                     match block {
-                        Block::Here(compute) => blocks.compute(number, compute),
-                        Block::There(job) => blocks.submit(number, *job)?,
+                        Block::Local(compute) => blocks.compute(number, compute),
+                        Block::Remote(job) => blocks.submit(number, *job)?,
                     }
                     number += 1;
                 }

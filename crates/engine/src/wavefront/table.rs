@@ -11,7 +11,7 @@ use muster_frontend::describe::arguments::plain_text;
 use muster_proto::os_text;
 use muster_workflow::wavefront::WavefrontBlock;
 
-use crate::jobs::Calls;
+use crate::jobs::ChildProcesses;
 use crate::matrix::Matrix;
 
 /// The cell values. Row 0 and column 0 are the borders, which the user supplies.
@@ -117,9 +117,9 @@ impl WavefrontTable {
         let row = (left..block.x + block.width).map(|x| (x, below));
         let column = (block.y..block.y + block.height).map(|y| (left, y));
         let lines = row.chain(column).map(|(x, y)| {
-            let [global_x, global_y] = [x + self.start[0] - 1, y + self.start[1] - 1];
+            let [user_x, user_y] = [x + self.start[0] - 1, y + self.start[1] - 1];
             [
-                format!("{global_x} {global_y} ").as_bytes(),
+                format!("{user_x} {user_y} ").as_bytes(),
                 self.value(x, y),
                 b"\n",
             ]
@@ -169,7 +169,7 @@ impl CellFunction {
         x: usize,
         y: usize,
         neighbours: &[Box<[u8]>; 3],
-        calls: &Calls,
+        calls: &ChildProcesses,
     ) -> (Vec<u8>, Option<String>) {
         let [x, y] = [x + self.start[0] - 1, y + self.start[1] - 1];
         match self.call(x, y, neighbours, calls) {
@@ -186,7 +186,7 @@ impl CellFunction {
         x: usize,
         y: usize,
         neighbours: &[Box<[u8]>; 3],
-        calls: &Calls,
+        calls: &ChildProcesses,
     ) -> Result<Vec<u8>, String> {
         let to_message = |error: std::io::Error| error.to_string();
         let directory = tempfile::tempdir().map_err(to_message)?;
@@ -206,7 +206,12 @@ impl CellFunction {
     }
 
     /// Computes a cell's file from its neighbours' files.
-    pub fn compute_file(&self, x: usize, y: usize, calls: &Calls) -> (Vec<u8>, Option<String>) {
+    pub fn compute_file(
+        &self,
+        x: usize,
+        y: usize,
+        calls: &ChildProcesses,
+    ) -> (Vec<u8>, Option<String>) {
         let files = [
             value_file(x - 1, y),
             value_file(x, y - 1),

@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use muster_proto::RelPath;
 use muster_proto::limits::SANDBOX_FILES_MAX;
-use muster_store::content::times_of;
+use muster_store::content::mtime_only_timestamps;
 use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags, SeekFrom, Stat};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ struct Reader<'a> {
     staged: &'a StagedFiles,
     patterns: Vec<PathPattern>,
     /// Whether to also save new files that are not declared as outputs.
-    saves_all: bool,
+    saves_undeclared: bool,
     /// The targets of the saved symbolic links.
     link_targets: BTreeSet<RelPath>,
     /// The original permissions of the entries that had to be made readable.
@@ -88,7 +88,7 @@ impl Layout {
             run,
             staged,
             patterns: patterns.collect(),
-            saves_all: false,
+            saves_undeclared: false,
             link_targets: BTreeSet::new(),
             original_modes: HashMap::new(),
             work_dir_prefix: format!("{path}/").into_bytes(),
@@ -97,7 +97,7 @@ impl Layout {
             undeclared: Vec::new(),
         };
         let deleted = staged.find_deleted(work);
-        reader.saves_all = deleted.iter().any(|name| !reader.is_declared(name));
+        reader.saves_undeclared = deleted.iter().any(|name| !reader.is_declared(name));
         reader.layout.deleted = deleted;
         // Rescan while new link targets turn up, because the targets must be saved too.
         for _ in 0..=LINKS_FOLLOWED_MAX {
@@ -129,7 +129,7 @@ impl Layout {
         for (name, entry) in self.entries.iter().rev() {
             if let Entry::Directory { mode, modified_ns } = entry {
                 let dir = open_path(work, &name.as_bytes())?;
-                rustix::fs::futimens(&dir, &times_of(*modified_ns))?;
+                rustix::fs::futimens(&dir, &mtime_only_timestamps(*modified_ns))?;
                 rustix::fs::fchmod(&dir, Mode::from_raw_mode(*mode))?;
             }
         }
@@ -215,7 +215,7 @@ impl Reader<'_> {
             .get(name)
             .copied()
             .unwrap_or(stat.st_mode & 0o7777);
-        let is_saved = self.saves_all
+        let is_saved = self.saves_undeclared
             || self.staged.contains(&bytes)
             || self.staged.is_restored(&bytes)
             || self.is_declared(name)
@@ -379,7 +379,7 @@ fn restore_file(
             .st_mtime
             .saturating_mul(1_000_000_000)
             .saturating_add(before.st_mtime_nsec as i64);
-        rustix::fs::futimens(&file, &times_of(modified_ns))?;
+        rustix::fs::futimens(&file, &mtime_only_timestamps(modified_ns))?;
     }
     Ok(rustix::fs::fchmod(&file, Mode::from_raw_mode(mode))?)
 }

@@ -21,13 +21,13 @@ use crate::message::RunSpec;
 /// The length and content hash of each checkpoint file before an attempt starts. The hash is `None`
 /// if the file could not be read.
 #[derive(Debug)]
-pub(crate) struct NamedState(BTreeMap<PathBuf, (u64, Option<blake3::Hash>)>);
+pub(crate) struct CheckpointHashes(BTreeMap<PathBuf, (u64, Option<blake3::Hash>)>);
 
-impl NamedState {
+impl CheckpointHashes {
     /// Hashes the checkpoint files of `run` in the working directory `dir`.
-    pub fn read(dir: BorrowedFd<'_>, run: &RunSpec) -> NamedState {
+    pub fn read(dir: BorrowedFd<'_>, run: &RunSpec) -> CheckpointHashes {
         let files = list_files(dir, run).into_iter();
-        NamedState(
+        CheckpointHashes(
             files
                 .map(|(path, bytes)| {
                     let hash = hash_file(&path, bytes);
@@ -59,7 +59,7 @@ impl NamedState {
 
 /// Returns the outputs that hold a task's checkpoint state. Falls back to the `ReturnWhen::Failure`
 /// outputs, because version 8 of the wire protocol declares checkpoint files that way.
-pub(crate) fn named_outputs(run: &RunSpec) -> impl Iterator<Item = &OutputFile> {
+pub(crate) fn checkpoint_outputs(run: &RunSpec) -> impl Iterator<Item = &OutputFile> {
     let has_checkpoint_outputs = run
         .outputs
         .iter()
@@ -78,7 +78,7 @@ fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
     let work_dir = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
     let path_of = |text: &str| work_dir.join(OsStr::from_bytes(&os_text::decode(text)));
     let (mut pending, mut steps_left) = (Vec::new(), SEARCH_STEPS_MAX);
-    for name in named_outputs(run).map(|output| output.name.as_str()) {
+    for name in checkpoint_outputs(run).map(|output| output.name.as_str()) {
         pending.push(path_of(name));
         if is_pattern(name) {
             let pattern = PathPattern::new(name);

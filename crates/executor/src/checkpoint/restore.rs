@@ -13,7 +13,7 @@ use muster_proto::{HERE, RelPath};
 use muster_store::content::{CheckoutMode, ContentStore, FileUse};
 use rustix::fs::Mode;
 
-use super::{Layout, named_outputs};
+use super::{Layout, checkpoint_outputs};
 use crate::glob::PathPattern;
 use crate::message::{ExitReason, RunSpec};
 use crate::place_inputs::{path_of, set_attributes, staging_failure, usage_of};
@@ -49,7 +49,7 @@ impl Sandbox {
     /// Rolls the `--checkpoint` files back to the last snapshot, for a task that was interrupted
     /// while saving them.
     pub(crate) fn roll_back_checkpoint_files(&mut self, store: &ContentStore, run: &RunSpec) {
-        let patterns: Vec<PathPattern> = named_outputs(run)
+        let patterns: Vec<PathPattern> = checkpoint_outputs(run)
             .map(|output| PathPattern::new(output.name.as_str()))
             .collect();
         let is_checkpoint_file =

@@ -25,7 +25,7 @@ impl Collector<'_> {
     /// Always returns false for a link that the user declared as an output by its exact name.
     pub(super) fn leads_to_unreturned_directory(&self, link: &FoundLink) -> bool {
         let is_directory = |(_, stat): (OwnedFd, Stat)| file_type(&stat) == FileType::Directory;
-        if link.is_named
+        if link.is_declared_by_name
             || !self
                 .open_following_links(&link.name)
                 .is_some_and(is_directory)

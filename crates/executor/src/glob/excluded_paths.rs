@@ -42,7 +42,7 @@ impl ExcludedPaths {
 
     /// Returns whether the entry `name` in the input directory `directory` is excluded. Patterns
     /// that match `directory` itself are ignored, because the user named it explicitly.
-    pub fn leaves_out(&self, directory: &str, name: &str) -> bool {
+    pub fn excludes_entry(&self, directory: &str, name: &str) -> bool {
         self.0.iter().any(|exclusion| {
             if exclusion.is_anchored {
                 !exclusion.covers(directory) && exclusion.covers(&format!("{directory}/{name}"))
@@ -75,7 +75,9 @@ mod tests {
         for path in ["x.tmpl", "sub/data", "c/a/b", "a"] {
             assert!(!excluded.covers(path), "{path}");
         }
-        assert!(excluded.leaves_out("data/1", "x.tmp") && excluded.leaves_out("a", "b"));
-        assert!(!excluded.leaves_out("data/1", "deck") && !excluded.leaves_out("venv", "bin"));
+        assert!(excluded.excludes_entry("data/1", "x.tmp") && excluded.excludes_entry("a", "b"));
+        assert!(
+            !excluded.excludes_entry("data/1", "deck") && !excluded.excludes_entry("venv", "bin")
+        );
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct Heartbeat {
     /// Whether the file was renamed to a claim instead of linked, and so disappears with the claim.
     is_renamed: bool,
     file: File,
-    beats: u64,
+    renewal_count: u64,
     /// The mark bits that were already set when the file was created. They are ignored, because a
     /// file system with fixed permissions shows them on every file.
     fixed_marks: Mode,
@@ -71,7 +71,7 @@ impl Heartbeat {
             fixed_marks: fetch_marks(&file),
             file,
             is_renamed: false,
-            beats: 0,
+            renewal_count: 0,
             renew_at: now,
         };
         beat.renew(now)?;
@@ -107,9 +107,9 @@ impl Heartbeat {
         if now < self.renew_at {
             return Ok(());
         }
-        self.beats += 1;
+        self.renewal_count += 1;
         self.renew_at = now + RENEW_INTERVAL;
-        let text = format!("{} {:020}\n", *BOOT_ID, self.beats);
+        let text = format!("{} {:020}\n", *BOOT_ID, self.renewal_count);
         self.file.write_all_at(text.as_bytes(), 0)
     }
 }
@@ -161,7 +161,7 @@ impl RunClaim {
         heartbeat.renew(now)?;
         let mut link_result = heartbeat.link_as(name);
         if link_result == Err(Errno::EXIST)
-            && may_take(directory, name, heartbeat.inode, now, other)?
+            && may_replace_claim(directory, name, heartbeat.inode, now, other)?
         {
             rustix::fs::unlinkat(&directory.marker, name, AtFlags::empty())?;
             link_result = heartbeat.link_as(name);
@@ -301,7 +301,7 @@ fn fetch_marks(file: impl std::os::fd::AsFd) -> Mode {
 
 /// Returns whether the existing claim on the task `name` may be replaced. A stale claim is also
 /// marked as taken over, so that its holder stops if it is still alive.
-fn may_take(
+fn may_replace_claim(
     directory: &UserDirectory,
     name: &str,
     our_inode: u64,

@@ -41,7 +41,7 @@ impl SlotSupervisor<'_> {
         }
         self.disarm_if_childless()?;
         match link {
-            LinkState::Open => self.await_signal(run, program),
+            LinkState::Open => self.wait_for_late_sigterm(run, program),
             LinkState::Closed => Ok(link),
         }
     }
@@ -93,7 +93,8 @@ impl SlotSupervisor<'_> {
             if program.stop.is_none() && program.time_left(run) == Some(Duration::ZERO) {
                 program.stop(ExitReason::TimedOut, program.grace);
             }
-            if program.stop.is_none() && program.time_to_stop(run) == Some(Duration::ZERO) {
+            if program.stop.is_none() && program.time_until_checkpoint(run) == Some(Duration::ZERO)
+            {
                 program.stop(ExitReason::Stopped, program.grace);
             }
             if self.streams.exceed_limit(run)? {
@@ -107,7 +108,7 @@ impl SlotSupervisor<'_> {
                 program.stop(reason, Span::ZERO);
             }
             if let Some(reason) = periodic_work.perform(&self.clock, &self.sandbox)? {
-                let grace = program.grace_over_limit(&reason);
+                let grace = program.grace_for_periodic_stop(&reason);
                 program.stop(reason, grace);
             }
             // Note pipeline filters such as `tee` now, before an external SIGTERM can kill them.

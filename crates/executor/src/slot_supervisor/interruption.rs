@@ -9,7 +9,7 @@ use muster_proto::Span;
 use muster_proto::task::EXIT_CODE_RESTART;
 
 use super::{LinkState, SlotSupervisor};
-use crate::checkpoint::{Layout, NamedState, SavedFiles, named_outputs};
+use crate::checkpoint::{CheckpointHashes, Layout, SavedFiles, checkpoint_outputs};
 use crate::message::{ExitReason, RunSpec};
 use crate::place_inputs::staging_failure;
 use crate::running_program::RunningProgram;
@@ -35,7 +35,7 @@ impl SlotSupervisor<'_> {
         &self,
         run: &RunSpec,
         dir: BorrowedFd<'_>,
-    ) -> Result<Option<NamedState>, ExitReason> {
+    ) -> Result<Option<CheckpointHashes>, ExitReason> {
         let Some(spec) = &run.checkpoint else {
             return Ok(None);
         };
@@ -43,13 +43,13 @@ impl SlotSupervisor<'_> {
         sys::take_pending_sigterm();
         let result = self.streams.restore(&self.store, &spec.previous);
         result.map_err(|(name, error)| staging_failure(name, &error))?;
-        Ok(Some(NamedState::read(dir, run)))
+        Ok(Some(CheckpointHashes::read(dir, run)))
     }
 
     /// After the program has exited, waits briefly to see whether the supervisor gets SIGTERM too.
     /// A batch system signals a job's processes one by one, so a program may save its state and
     /// exit with status 0 before the supervisor learns of the interruption.
-    pub(super) fn await_signal(
+    pub(super) fn wait_for_late_sigterm(
         &mut self,
         run: &RunSpec,
         program: &mut RunningProgram,
@@ -58,7 +58,7 @@ impl SlotSupervisor<'_> {
             .checkpoint
             .as_ref()
             .is_some_and(|spec| spec.shares_signals);
-        if !shares_signals || named_outputs(run).next().is_none() {
+        if !shares_signals || checkpoint_outputs(run).next().is_none() {
             return Ok(LinkState::Open);
         }
         let now = self.clock.now();
@@ -88,7 +88,7 @@ impl SlotSupervisor<'_> {
         &self,
         run: &RunSpec,
         program: &RunningProgram,
-        before: Option<&NamedState>,
+        before: Option<&CheckpointHashes>,
         dir: BorrowedFd<'_>,
     ) -> io::Result<CheckpointAction> {
         let is_stopped = matches!(
@@ -120,7 +120,7 @@ impl SlotSupervisor<'_> {
                 || self.sandbox.staged.has_changed_above(dir)
                 || self.was_disk_full_since(program.started)?);
         // A task without checkpoint files has nothing to save, and gets an empty snapshot.
-        let has_saved = named_outputs(run).next().is_none()
+        let has_saved = checkpoint_outputs(run).next().is_none()
             || is_complete
                 && before.has_changed(dir, run, program.exit_code() == Some(EXIT_CODE_RESTART));
         Ok(if has_saved {
@@ -135,7 +135,7 @@ impl SlotSupervisor<'_> {
     /// Reads what a snapshot needs besides the outputs, before the outputs are moved out of the
     /// sandbox.
     pub(super) fn prepare_snapshot(&self, run: &RunSpec) -> SavedFiles {
-        if run.in_place.is_some() || named_outputs(run).next().is_none() {
+        if run.in_place.is_some() || checkpoint_outputs(run).next().is_none() {
             return SavedFiles::default();
         }
         let (layout, undeclared) = Layout::read(
@@ -152,7 +152,7 @@ impl SlotSupervisor<'_> {
     }
 }
 
-/// `await_signal` waits as long as the run took, clamped to these bounds.
+/// `wait_for_late_sigterm` waits as long as the run took, clamped to these bounds.
 const SIGNAL_WAIT_MIN: Span = Span::millis(100);
 const SIGNAL_WAIT_MAX: Span = Span::secs(1);
 const SIGNAL_POLL: Duration = Duration::from_millis(10);

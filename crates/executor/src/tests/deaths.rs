@@ -177,14 +177,14 @@ fn fork_server_death_kills_task() {
     assert!(
         world
             .fork_server
-            .check_host(supervisor.link.server)
+            .check_host(supervisor.link.server_generation)
             .is_err(),
         "the host check reports the fork server's death"
     );
     assert!(
         world
             .fork_server
-            .check_host(new_supervisor.link.server)
+            .check_host(new_supervisor.link.server_generation)
             .is_ok(),
         "the host check passes with the new fork server"
     );
@@ -200,7 +200,7 @@ fn a_removed_state_directory_is_created_again() {
     assert!(
         world
             .fork_server
-            .check_host(supervisor.link.server)
+            .check_host(supervisor.link.server_generation)
             .is_err(),
         "the host check fails without the state directory"
     );

@@ -240,8 +240,8 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
     // Overwrite the input once, so that the slot gives later tasks a private copy instead of a link
     // to the store.
     inode("printf x >> large");
-    let first = inode("");
-    assert_eq!(inode(""), first, "an unchanged copy is reused");
+    let first_inode = inode("");
+    assert_eq!(inode(""), first_inode, "an unchanged copy is reused");
     for modification in [
         "printf x | dd of=large conv=notrunc status=none",
         "truncate -s 3 large",

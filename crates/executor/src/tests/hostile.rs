@@ -179,19 +179,19 @@ impl Fixture {
 
     /// Checks that the protected tree, the store and the mounts are intact, and that the next task
     /// runs normally.
-    fn assert_intact_after(&mut self, name: &str, corrupted_inputs: &[Digest]) {
-        self.protected.assert_untouched(name);
-        self.world.assert_store_is_intact(name);
+    fn assert_intact_after(&mut self, case_name: &str, corrupted_inputs: &[Digest]) {
+        self.protected.assert_untouched(case_name);
+        self.world.assert_store_is_intact(case_name);
         let mounts = fs::read_to_string("/proc/self/mounts").expect("mounts");
         let root = self.world.root.to_str().expect("text");
-        assert!(!mounts.contains(root), "{name}: nothing stays mounted");
+        assert!(!mounts.contains(root), "{case_name}: nothing stays mounted");
         // An input must be missing from the store if and only if it was reported as corrupted.
         // Afterwards, store the inputs again, as a worker would.
         for input in &self.inputs {
             let is_in_store = self.world.store.contains(input.file.digest).is_some();
             assert!(
                 is_in_store != corrupted_inputs.contains(&input.file.digest),
-                "{name}: {input:?}"
+                "{case_name}: {input:?}"
             );
         }
         self.inputs = self.world.hostile_inputs();
@@ -200,7 +200,7 @@ impl Fixture {
         assert_eq!(
             finished.reason,
             ExitReason::Exited(0),
-            "after {name}: {}",
+            "after {case_name}: {}",
             text(&finished.stderr)
         );
         let stdout_digest = finished
@@ -208,22 +208,22 @@ impl Fixture {
             .file
             .expect("long stdout is saved in the store");
         let stdout = String::from_utf8(self.world.contents(stdout_digest)).expect("text");
-        let slot = "box\nerr\nout\ntmp\n";
+        let slot_listing = "box\nerr\nout\ntmp\n";
         let expected = format!(
-            "{SMALL_CONTENTS}{}in\nlarge\n700\n{slot}{}",
-            large(),
+            "{SMALL_CONTENTS}{}in\nlarge\n700\n{slot_listing}{}",
+            large_contents(),
             "0123456789abcdef\n".repeat(400)
         );
         assert!(
             stdout == expected,
-            "after {name} the next task sees: {stdout:.200}"
+            "after {case_name} the next task sees: {stdout:.200}"
         );
         assert_eq!(
             self.world.contents(finished.outputs[0].file.digest),
             b"left\n",
-            "after {name}"
+            "after {case_name}"
         );
-        self.protected.assert_untouched(name);
+        self.protected.assert_untouched(case_name);
     }
 
     fn close(self) {
@@ -236,21 +236,21 @@ impl World {
     fn hostile_inputs(&self) -> Vec<InputFile> {
         vec![
             self.input("in", SMALL_CONTENTS),
-            self.input("large", &large()),
+            self.input("large", &large_contents()),
         ]
     }
 
     /// Checks that every file in the store is read-only and matches its digest.
-    fn assert_store_is_intact(&self, name: &str) {
+    fn assert_store_is_intact(&self, case_name: &str) {
         use std::os::unix::fs::MetadataExt;
-        for usage in ["objects", "objects-x"] {
-            for dir in fs::read_dir(self.root.join("store").join(usage)).expect("objects") {
+        for objects_dir in ["objects", "objects-x"] {
+            for dir in fs::read_dir(self.root.join("store").join(objects_dir)).expect("objects") {
                 for entry in fs::read_dir(dir.expect("an entry").path()).expect("objects") {
                     let entry = entry.expect("an entry");
                     let metadata = entry.metadata().expect("metadata");
                     assert!(
                         metadata.is_file() && metadata.mode() & 0o7222 == 0,
-                        "{name}: {entry:?}"
+                        "{case_name}: {entry:?}"
                     );
                 }
             }
@@ -259,7 +259,7 @@ impl World {
             let digest = stored.expect("an object").digest;
             assert!(
                 self.store.verify(digest).expect("readable"),
-                "{name}: stored file {digest} matches its digest"
+                "{case_name}: stored file {digest} matches its digest"
             );
         }
     }
@@ -310,7 +310,7 @@ fn run_cases_in(mut fixture: Fixture, area: &str, cases: &[Case]) {
 const SMALL_CONTENTS: &str = "small\n";
 
 /// Returns the contents of an input that is large enough for a hard link or a private copy.
-fn large() -> String {
+fn large_contents() -> String {
     "0123456789abcde\n".repeat(8 << 10)
 }
 

@@ -223,7 +223,7 @@ fn a_server_that_dies_between_calls_is_replaced() {
     let mark = unique_marker("between");
     let mut run = call(&["pass"]);
     run.environment.push(("MARK".into(), mark.clone()));
-    let first = pid_and_output(&supervisor.run(&run)).0;
+    let first_pid = pid_and_output(&supervisor.run(&run)).0;
     let servers = find_marked_processes(&mark);
     for pid in &servers {
         let pid = Pid::from_raw(*pid).expect("a process");
@@ -235,7 +235,7 @@ fn a_server_that_dies_between_calls_is_replaced() {
     wait_until("the server is reaped", || servers.iter().all(is_reaped));
     let second = supervisor.run(&run);
     assert_eq!(second.reason, ExitReason::Exited(0));
-    assert_ne!(pid_and_output(&second).0, first);
+    assert_ne!(pid_and_output(&second).0, first_pid);
     world.close();
 }
 

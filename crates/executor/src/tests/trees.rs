@@ -39,7 +39,7 @@ fn cached_tree_behaves_like_freshly_unpacked_directory() {
     for confinement in all_confinements() {
         let world = World::confined(&format!("trees-{confinement:?}"), confinement);
         let mut supervisors = [0, 1].map(|slot| world.supervisor(slot));
-        let mut oracle = world.supervisor(2);
+        let mut uncached_slot = world.supervisor(2);
         let mut rng = Rng::new(7);
         for _ in 0..60 {
             let change = *rng.pick(&CHANGES);
@@ -55,7 +55,7 @@ fn cached_tree_behaves_like_freshly_unpacked_directory() {
                 ..run.clone()
             };
 
-            let expected = oracle.run(&with_padding(0));
+            let expected = uncached_slot.run(&with_padding(0));
             let actual = supervisors[rng.below(2) as usize].run(&with_padding(TREE_PADDING));
 
             let summarize = |finished: &FinishedRun| {

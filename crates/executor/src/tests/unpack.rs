@@ -169,7 +169,8 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
                 .symlink("d", &target)
                 .symlink("f", &format!("{target}/file"))
         };
-        let directory = |pack: RawArchive, name| pack.entry(name, EntryType::Directory, "", b"");
+        let directory =
+            |builder: RawArchive, name| builder.entry(name, EntryType::Directory, "", b"");
         let hard_link = |target| links().entry("h", EntryType::Link, target, b"");
         let escape_fault = Some(ArchiveFault::LeadsOut);
         let cases = [
@@ -186,7 +187,7 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
                 Some(ArchiveFault::Malformed),
             ),
         ];
-        for (number, (pack, fault)) in cases.into_iter().enumerate() {
+        for (number, (builder, fault)) in cases.into_iter().enumerate() {
             // Enter the unpacked archive. An environment is found through the first entry of
             // `PATH`.
             let script = "cd e || cd ${PATH%%/bin:*}; ./sh -c 'grep protected d/file'";
@@ -194,7 +195,7 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
                 sh(script),
                 &["e/d/new/out", "e/d/sub/new/out", "e/d/file", "e/d/*", "e"],
             );
-            let packed = archive(&world, "e", &pack.finish());
+            let packed = archive(&world, "e", &builder.finish());
             if is_software {
                 run.outputs.clear();
                 run.software = Some(packed);
@@ -360,7 +361,9 @@ fn archive_counts_towards_file_limit_but_not_disk_quota() {
     let large = RawArchive::new()
         .entry("zeros", EntryType::Regular, "", &vec![0; 8 << 20])
         .finish();
-    let many = (0..600).fold(RawArchive::new(), |pack, n| pack.file(&format!("f{n}"), ""));
+    let many = (0..600).fold(RawArchive::new(), |builder, n| {
+        builder.file(&format!("f{n}"), "")
+    });
     let mut false_size = Header::new_gnu();
     false_size.as_mut_bytes()[..3].copy_from_slice(b"lie");
     false_size.set_entry_type(EntryType::Regular);

@@ -94,7 +94,10 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
             let run = real_run::at_site(dir.path(), Some(link), shape.name(), &layers, &inputs);
             times.push(runtime.block_on(run)?.makespan_s);
         }
-        let (seconds, least_seconds) = (median(times), shape.least_time(link).as_secs_f64());
+        let (seconds, least_seconds) = (
+            median(times),
+            shape.makespan_lower_bound(link).as_secs_f64(),
+        );
         let path = shape.name().to_owned();
         let simulated = predict_seconds(&work, &host, link);
         let results = WideAreaResults {

@@ -11,7 +11,7 @@ use crate::attempts::leases::SiteLeases;
 use crate::links::site_rules::SitePolicy;
 
 /// The result of a leased attempt.
-pub(crate) struct LeasedRun<'a> {
+pub(crate) struct AttemptWithResult<'a> {
     pub attempt: AttemptId,
     pub ran: &'a mut Arc<RunResult>,
 }
@@ -24,9 +24,9 @@ pub(crate) fn move_if_host_fails(
     leases: &mut SiteLeases,
     cache: &mut Cache,
     policy: &SitePolicy,
-    run: LeasedRun<'_>,
+    run: AttemptWithResult<'_>,
 ) -> bool {
-    let LeasedRun {
+    let AttemptWithResult {
         attempt,
         ran: run_result,
     } = run;

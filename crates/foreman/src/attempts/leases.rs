@@ -59,7 +59,7 @@ pub(crate) struct SiteLeases {
     /// or may have lost its last suitable child.
     pub may_have_stranded: bool,
     /// Whether to look for leases of a project that its owner has since recreated.
-    pub may_have_replaced: bool,
+    pub may_have_recreated_project: bool,
     /// Whether work is left over, so that the foreman needs another tick immediately.
     pub needs_turn: bool,
 }
@@ -263,7 +263,7 @@ impl SiteLeases {
             may_have_stranded: false,
             // Check once at startup, because children may still be running attempts of a project
             // that has been recreated.
-            may_have_replaced: true,
+            may_have_recreated_project: true,
             needs_turn: false,
         }
     }
@@ -324,7 +324,7 @@ impl SiteLeases {
         {
             self.cancel_at(links, child, key);
         }
-        self.lose(cache, links, key, Loss::Evicted);
+        self.end_as_lost(cache, links, key, Loss::Evicted);
     }
 
     /// Creates a lease for an attempt that `child` is already running.
@@ -334,7 +334,7 @@ impl SiteLeases {
         let class = self.sched.acquire_class(ClassSpec {
             owner: key.master,
             request: resources.into(),
-            of_project: Counted::default(),
+            project_resources: Counted::default(),
             policy: Policy::default(),
             category: String::new(),
             place: String::new(),
@@ -414,7 +414,7 @@ impl SiteLeases {
                     | LeaseStage::Waiting { .. }
                     | LeaseStage::Ready,
                 ) => {
-                    self.lose(cache, links, key, Loss::Evicted);
+                    self.end_as_lost(cache, links, key, Loss::Evicted);
                 }
                 Some(LeaseStage::Arriving) | None => {}
             }
@@ -442,7 +442,13 @@ impl SiteLeases {
 
     /// Ends a lease whose attempt was lost, and reports the loss to the parent. A lease ahead that
     /// has not started is reported as returned instead.
-    pub fn lose(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey, mut loss: Loss) {
+    pub fn end_as_lost(
+        &mut self,
+        cache: &mut Cache,
+        links: &mut SiteLinks,
+        key: TaskKey,
+        mut loss: Loss,
+    ) {
         if let Some(&LeaseStage::Waiting { child: Some(child) }) =
             self.by_task.get(&key).map(|lease| &lease.stage)
         {
@@ -511,7 +517,7 @@ impl SiteLeases {
 
     /// Replaces a task's original run with its speculative run. Returns `false` if it has none.
     pub fn promote_speculative_run(&mut self, key: TaskKey) -> bool {
-        let child = self.sched.end_first_run(key);
+        let child = self.sched.end_original_lease(key);
         if let (Some(child), Some(lease)) = (child, self.by_task.get_mut(&key)) {
             lease.stage = LeaseStage::Leased { child };
         }

@@ -32,7 +32,7 @@ pub(crate) struct Successors {
     waiting: BTreeSet<(TaskKey, TaskId)>,
     /// The successors that have used each spooled result. If a parent recalls a task that has
     /// already finished, the foreman recalls these successors instead.
-    result_consumers: BTreeMap<TaskKey, Vec<AttemptId>>,
+    successors_by_result: BTreeMap<TaskKey, Vec<AttemptId>>,
     /// Attempts that still wait for a predecessor whose lease has ended.
     orphaned: Vec<AttemptId>,
     /// Waiting leases that may be forwarded to a child foreman.
@@ -61,7 +61,7 @@ impl Successors {
 
     /// Removes and returns the successors that have used the result of a task.
     pub fn take_consumers(&mut self, key: TaskKey) -> Vec<AttemptId> {
-        self.result_consumers.remove(&key).unwrap_or_default()
+        self.successors_by_result.remove(&key).unwrap_or_default()
     }
 
     /// Records that a lease has its own inputs and waits only for its predecessors.
@@ -147,7 +147,7 @@ pub(crate) fn await_predecessors(
     // the task's inputs could take the space that a predecessor needs, causing a deadlock
     // (guarantee X7).
     if leases.admission.is_limited() || !awaited.iter().all(is_known) {
-        return leases.lose(cache, links, key, Loss::Returned);
+        return leases.end_as_lost(cache, links, key, Loss::Returned);
     }
     let pairs = awaited.iter().map(|predecessor| (*predecessor, key.task));
     leases.successors.waiting.extend(pairs);
@@ -213,24 +213,27 @@ fn apply_predecessor_result(
     // only use results from its own site.
     let new_inputs = made_inputs(task, predecessor.key.task, run_result);
     let Some(new_inputs) = new_inputs.filter(|_| holder.is_none() || holder == source) else {
-        return leases.lose(cache, links, key, Loss::Returned);
+        return leases.end_as_lost(cache, links, key, Loss::Returned);
     };
     let child_with_outputs = source.filter(|_| !new_inputs.is_empty());
     cache.release_inputs(key, &task.template, &task.body);
-    let producer = predecessor.key.task;
+    let predecessor_task = predecessor.key.task;
     task.body
         .dependencies
-        .retain(|dependency| dependency.last != producer);
+        .retain(|dependency| dependency.last != predecessor_task);
     let progress = task.body.progress.get_or_insert_default();
     progress.made_inputs.extend(new_inputs);
     if let Some(lease) = &mut progress.lease_ahead {
-        lease.follow(producer, Some((predecessor.attempt_no, run_result)));
+        lease.follow(predecessor_task, Some((predecessor.attempt_no, run_result)));
     }
     leases
         .successors
         .waiting
         .remove(&(predecessor.key, key.task));
-    let consumers = leases.successors.result_consumers.entry(predecessor.key);
+    let consumers = leases
+        .successors
+        .successors_by_result
+        .entry(predecessor.key);
     consumers.or_default().push(AttemptId { key, attempt_no });
     leases.successors.has_used_result = true;
     // The lease was forwarded, so the child foreman starts the task. Only track it here.
@@ -253,7 +256,7 @@ fn apply_predecessor_result(
 pub(crate) fn return_orphaned(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
     while let Some(attempt) = leases.successors.orphaned.pop() {
         if leases.has_lease(attempt) && !leases.by_task[&attempt.key].dependencies().is_empty() {
-            leases.lose(cache, links, attempt.key, Loss::Returned);
+            leases.end_as_lost(cache, links, attempt.key, Loss::Returned);
         }
     }
 }
@@ -269,7 +272,7 @@ pub(crate) fn return_all_waiting(
         .map(|&(key, task)| TaskKey { task, ..key })
         .collect();
     for key in keys {
-        leases.lose(cache, links, key, Loss::Returned);
+        leases.end_as_lost(cache, links, key, Loss::Returned);
     }
 }
 
@@ -286,7 +289,7 @@ pub(crate) fn forward_waiting(
             continue;
         };
         let class = leases.class_of(key);
-        if class.is_some_and(|class| leases.sched.may_start_alone(class, child))
+        if class.is_some_and(|class| leases.sched.may_start_without_master(class, child))
             && let Some(lease) = leases.by_task.get_mut(&key)
         {
             lease.stage = LeaseStage::Waiting { child: Some(child) };
@@ -365,14 +368,16 @@ fn last_spooled_success(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
 /// missing or the inputs would make the task too large.
 fn made_inputs(
     task: &AssignedTask,
-    producer: TaskId,
+    predecessor_task: TaskId,
     run_result: &RunResult,
 ) -> Option<Vec<MadeInput>> {
-    let is_satisfied = |dependency: &&Dependency| dependency.last == producer;
+    let is_satisfied = |dependency: &&Dependency| dependency.last == predecessor_task;
     let satisfied = task.body.dependencies.iter().filter(is_satisfied);
     let mut new_inputs = Vec::new();
     for dependency in satisfied {
-        new_inputs.extend(MadeInput::from_outputs(producer, &run_result.outputs, dependency).ok()?);
+        new_inputs.extend(
+            MadeInput::from_outputs(predecessor_task, &run_result.outputs, dependency).ok()?,
+        );
     }
     let weight: usize = new_inputs.iter().map(MadeInput::weight).sum();
     (task.template.weight() + task.body.weight() + weight < BODY_BYTES_MAX / 2)

@@ -79,7 +79,7 @@ pub(crate) fn vacate(
         }
         leases.cancel_at(links, child, key);
     }
-    leases.lose(cache, links, key, loss);
+    leases.end_as_lost(cache, links, key, loss);
 }
 
 /// Returns whether an attempt without a lease is worth adopting: it must have run for at least
@@ -155,7 +155,7 @@ fn may_prefer_earlier(lease: &Lease) -> bool {
 }
 
 /// Tells the parent that the attempt `held` is running, so that the parent adopts or cancels it.
-pub(crate) fn list_for_parent(
+pub(crate) fn report_running_attempt(
     parents: &ParentLinks,
     journal: &SpoolJournal,
     held: HeldAttempt,

@@ -76,9 +76,9 @@ pub(crate) fn retry_or_return(
     } else if loss == Loss::NotServed {
         // Report an eviction instead, or the parent would conclude that the whole site refuses the
         // task.
-        leases.lose(cache, links, key, Loss::Evicted);
+        leases.end_as_lost(cache, links, key, Loss::Evicted);
     } else {
-        leases.lose(cache, links, key, loss);
+        leases.end_as_lost(cache, links, key, loss);
     }
 }
 
@@ -112,7 +112,7 @@ pub(crate) fn give_up_held(
     }
     let lease = leases.by_task.get(&key);
     // The lease is affected if `child` held it, or if its result was dropped above.
-    let is_held = match lease.map(|lease| (&lease.stage, lease.attempt_no)) {
+    let is_lease_affected = match lease.map(|lease| (&lease.stage, lease.attempt_no)) {
         Some((LeaseStage::Leased { child: holder }, _)) => *holder == child,
         Some((LeaseStage::Waiting { child: holder }, _)) => *holder == Some(child),
         Some((LeaseStage::Arriving, attempt_no)) => {
@@ -122,8 +122,8 @@ pub(crate) fn give_up_held(
             false
         }
     };
-    if is_held && !leases.promote_speculative_run(key) {
-        leases.lose(cache, links, key, loss);
+    if is_lease_affected && !leases.promote_speculative_run(key) {
+        leases.end_as_lost(cache, links, key, loss);
     }
 }
 
@@ -142,7 +142,7 @@ pub(crate) fn give_up_result(
     }
     leases.arrivals.cancel(cache, links, attempt);
     if leases.has_lease(attempt) {
-        leases.lose(cache, links, attempt.key, Loss::NotStaged);
+        leases.end_as_lost(cache, links, attempt.key, Loss::NotStaged);
     } else {
         let end = AttemptEnd::Lost(Loss::NotStaged);
         links.report(attempt.key, attempt.attempt_no, end);
@@ -170,6 +170,6 @@ pub(crate) fn return_stranded(
             .is_some_and(|lease| is_kept_at_site(spool, &links.parents, key, lease))
     };
     for (key, loss) in leases.sched.take_stranded(must_stay) {
-        leases.lose(cache, links, key, loss);
+        leases.end_as_lost(cache, links, key, loss);
     }
 }

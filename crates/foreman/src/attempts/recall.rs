@@ -87,7 +87,7 @@ impl PendingRecalls {
                 recalled.extend(leases.successors.take_consumers(key));
                 continue;
             };
-            let is_waiting = !lease.dependencies().is_empty();
+            let awaits_predecessors = !lease.dependencies().is_empty();
             // A task is assigned to a worker as soon as its inputs begin to arrive at the site, so
             // the task may still be waiting for them. Forward the recall in that case too.
             let is_fetching = || {
@@ -96,34 +96,36 @@ impl PendingRecalls {
                     .is_some_and(|task| task.awaits_input(cache))
             };
             match lease.holder() {
-                Some(child) if is_waiting || is_fetching() || leases.sched.is_foreman(child) => {
+                Some(child)
+                    if awaits_predecessors || is_fetching() || leases.sched.is_foreman(child) =>
+                {
                     let attempts = forwarded.entry((child, key.master)).or_default();
                     attempts.push((key.task, attempt_no));
                 }
-                None if is_waiting
+                None if awaits_predecessors
                     || matches!(
                         lease.stage,
                         LeaseStage::Ready | LeaseStage::Parked | LeaseStage::Staging { .. }
                     ) =>
                 {
-                    leases.lose(cache, links, key, Loss::Evicted);
+                    leases.end_as_lost(cache, links, key, Loss::Evicted);
                 }
                 // A worker holds the task. Recall the similar tasks that have not started.
                 Some(child) if !worker_placements.contains(&Placement { key, child }) => {
-                    worker_placements.extend(leases.sched.unstarted_like(key));
+                    worker_placements.extend(leases.sched.recall_unstarted_of_class(key));
                 }
                 Some(_) | None => {}
             }
         }
         let worker_placements = Vec::from_iter(worker_placements);
-        self.timer.note_wanted(&worker_placements);
+        self.timer.note_other_recalls(&worker_placements);
         add_recalls(leases, worker_placements, &mut forwarded);
         send_recalls(&links.children, journal, forwarded, out);
     }
 
     /// Requeues a task if a child returned it in response to a recall. Returns whether the task was
     /// requeued.
-    pub fn take_back(
+    pub fn requeue_if_recalled(
         &mut self,
         leases: &mut SiteLeases,
         cache: &mut Cache,

@@ -179,7 +179,7 @@ fn return_unless_started(
             }
         }
         None if lease.stage == LeaseStage::Arriving => {}
-        None => leases.lose(cache, links, key, Loss::Returned),
+        None => leases.end_as_lost(cache, links, key, Loss::Returned),
     }
 }
 

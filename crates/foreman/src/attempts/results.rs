@@ -3,7 +3,7 @@
 //!
 //! A result takes these steps:
 //!
-//! 1. `accept_run` starts to fetch its files. During the download, the result is *arriving*.
+//! 1. `start_result_download` starts to fetch its files. During the download, the result is *arriving*.
 //! 2. `spool_complete` writes it to the *spool*, the foreman's durable store of results.
 //! 3. The foreman acknowledges the result to the child and reports it to the parent.
 //!
@@ -23,7 +23,7 @@ use muster_proto::{AttemptId, Digest, LinkId, Span, TaskKey, Time};
 use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler};
 
 use crate::attempts::arrivals::SPOOL_BATCH;
-use crate::attempts::host_faults::LeasedRun;
+use crate::attempts::host_faults::AttemptWithResult;
 use crate::attempts::leases::{EarlyEnd, Lease, LeaseStage, SiteLeases};
 use crate::attempts::leases_ahead::PredecessorResult;
 use crate::attempts::{arrivals, host_faults, leases_ahead, losses, placement, stragglers};
@@ -67,7 +67,7 @@ impl Foreman {
                 continue;
             }
             if let AttemptEnd::Ran(ran) = &mut report.end
-                && self.requeue_on_host_fault(now, child, LeasedRun { attempt, ran })
+                && self.requeue_on_host_fault(now, child, AttemptWithResult { attempt, ran })
             {
                 // Send the cancellation now, so that it precedes any new assignment. The next tick
                 // may assign the same attempt again, even to a child that has just run it.
@@ -108,10 +108,12 @@ impl Foreman {
                         attempt,
                         ran: run_result,
                     };
-                    self.accept_complete(now, link, child, &result, out);
+                    self.accept_without_files(now, link, child, &result, out);
                     results.push(result);
                 }
-                AttemptEnd::Ran(run_result) => self.accept_run(now, link, attempt, run_result, out),
+                AttemptEnd::Ran(run_result) => {
+                    self.start_result_download(now, link, attempt, run_result, out)
+                }
             }
         }
         self.spool_results(results, out);
@@ -138,7 +140,7 @@ impl Foreman {
         for report in &frame.reports {
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
             if self.leases.is_leased(attempt, child) {
-                self.leases.lose(
+                self.leases.end_as_lost(
                     &mut self.cache,
                     &mut self.links,
                     attempt.key,
@@ -151,7 +153,12 @@ impl Foreman {
     /// Cancels any duplicate (speculative) run of the attempt, and requeues the task if the host is
     /// suspected of causing a failure. Returns `true` if it was requeued, in which case the result
     /// must be dropped.
-    fn requeue_on_host_fault(&mut self, now: Time, child: ChildId, run: LeasedRun<'_>) -> bool {
+    fn requeue_on_host_fault(
+        &mut self,
+        now: Time,
+        child: ChildId,
+        run: AttemptWithResult<'_>,
+    ) -> bool {
         let Self {
             leases,
             cache,
@@ -165,7 +172,7 @@ impl Foreman {
     }
 
     /// Handles a result that has no files to wait for. The caller spools it.
-    fn accept_complete(
+    fn accept_without_files(
         &mut self,
         now: Time,
         link: LinkId,
@@ -211,7 +218,7 @@ impl Foreman {
         if leases.is_leased(attempt, child)
             && !self
                 .recalls
-                .take_back(leases, cache, policy, child, attempt.key, loss)
+                .requeue_if_recalled(leases, cache, policy, child, attempt.key, loss)
         {
             let loss = losses::cause_of_loss(leases, attempt.key, loss);
             if leases.sched.note_loss(now, attempt.key, loss) {
@@ -219,7 +226,7 @@ impl Foreman {
             }
             losses::retry_or_return(leases, cache, links, policy, child, attempt.key, loss);
         } else if leases.is_forwarded(attempt, child) {
-            leases.lose(cache, links, attempt.key, loss);
+            leases.end_as_lost(cache, links, attempt.key, loss);
         } else if leases.sched.speculative_child_of(attempt.key) == Some(child) {
             leases.end_speculative_run(links, attempt.key);
             placement::report_paced_start(&leases.by_task, links, attempt.key);
@@ -227,7 +234,7 @@ impl Foreman {
     }
 
     /// Registers an attempt's result and starts fetching its files.
-    fn accept_run(
+    fn start_result_download(
         &mut self,
         now: Time,
         link: LinkId,

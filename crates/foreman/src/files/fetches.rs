@@ -27,14 +27,14 @@ impl Foreman {
         if result == FetchResult::Stored {
             self.disk.note_stored();
         } else if result == FetchResult::DiskFull {
-            self.disk.relieve(
+            self.disk.free_space(
                 &mut self.leases,
                 &mut self.cache,
                 &mut self.links,
                 self.journal.spool(),
             );
             // No file could be stored for a while, so use the more costly ways to free space.
-            if self.disk.take_stall(now) {
+            if self.disk.check_stall_timeout(now) {
                 self.writes.refuse_fetching(&mut self.cache, out);
                 retention::free_outputs_of_absent_masters(
                     now,

@@ -65,7 +65,7 @@ impl DiskPressure {
 
     /// Records a refused fetch. Returns whether nothing was stored for [`STALL_TIME`], and restarts
     /// that timer if so.
-    pub fn take_stall(&mut self, now: Time) -> bool {
+    pub fn check_stall_timeout(&mut self, now: Time) -> bool {
         let is_stalled = now.since(*self.stalled_since.get_or_insert(now)) >= STALL_TIME;
         if is_stalled {
             self.stalled_since = None;
@@ -74,7 +74,7 @@ impl DiskPressure {
     }
 
     /// Performs steps 1 and 2 (see the module documentation) after a fetch has found the disk full.
-    pub fn relieve(
+    pub fn free_space(
         &mut self,
         leases: &mut SiteLeases,
         cache: &mut Cache,
@@ -266,7 +266,7 @@ pub(crate) fn end_stall(
             leases.counts.add_loss(Loss::DiskFull);
             give_up_too_large(leases, cache, links, key, bytes);
         } else if !is_uploading_results(&links.parents, spool) {
-            leases.lose(cache, links, key, Loss::DiskFull);
+            leases.end_as_lost(cache, links, key, Loss::DiskFull);
         }
     }
 }

@@ -127,6 +127,6 @@ pub(crate) fn fail_input(
             let run_result = RunResult::without_run(foreman_name.to_owned(), failure);
             links.report(key, attempt_no, AttemptEnd::Ran(Arc::new(run_result)));
         }
-        Some(_) | None => leases.lose(cache, links, key, Loss::NotStaged),
+        Some(_) | None => leases.end_as_lost(cache, links, key, Loss::NotStaged),
     }
 }

@@ -71,7 +71,7 @@ impl Foreman {
     pub(crate) fn accept_pools(&mut self, link: LinkId, frame: Pools) {
         self.note_activity(|table| table.set_paused(link, &frame));
         if self.links.children.child_at(link).is_none() {
-            self.job_ends.accept(&frame);
+            self.job_ends.apply_pool_report(&frame);
         }
         self.pools
             .set_reported(link, frame, &self.links.children, &mut self.leases.sched);
@@ -114,7 +114,7 @@ impl Foreman {
                     leases.evict(cache, links, attempt.key);
                 }
                 placement::adopt_run(now, leases, links, journal, child, held, out);
-                long_runs::list_for_parent(&links.parents, journal, *held, out);
+                long_runs::report_running_attempt(&links.parents, journal, *held, out);
             } else {
                 links.outbox.cancel(link, attempt);
             }
@@ -230,7 +230,7 @@ impl Foreman {
         }
         self.pools
             .add_sample(link, &offer, &self.links.children, &self.leases.sched);
-        self.offers.set_full_offer(child, link, offer);
+        self.offers.set_untrimmed_offer(child, link, offer);
         if self.policy.rules.cores_milli_max.is_some() {
             site_rules::limit_offers(
                 &mut self.offers,

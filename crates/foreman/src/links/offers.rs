@@ -68,7 +68,7 @@ impl ChildOffers {
 
     /// Stores a child's untrimmed offer, which is needed when the site's core limit is
     /// redistributed.
-    pub fn set_full_offer(&mut self, child: ChildId, link: LinkId, offer: Offer) {
+    pub fn set_untrimmed_offer(&mut self, child: ChildId, link: LinkId, offer: Offer) {
         self.untrimmed.insert(child, (link, offer));
     }
 
@@ -113,7 +113,7 @@ impl ChildOffers {
     }
 
     /// Returns each child's untrimmed offer.
-    pub fn full_offers(&self) -> Vec<(ChildId, LinkId, Offer)> {
+    pub fn untrimmed_offers(&self) -> Vec<(ChildId, LinkId, Offer)> {
         let offers = self.untrimmed.iter();
         offers
             .map(|(child, (link, offer))| (*child, *link, offer.clone()))

@@ -232,7 +232,7 @@ impl Foreman {
             Precedence::New => {}
             Precedence::Stale => return,
             Precedence::Earlier(held) => {
-                return long_runs::list_for_parent(&links.parents, journal, held, out);
+                return long_runs::report_running_attempt(&links.parents, journal, held, out);
             }
         }
         let master_state = links.masters.get(&master);
@@ -294,7 +294,7 @@ impl Foreman {
         for project in replaced.into_iter().chain([project]) {
             if journal.spool().projects.get(&project.master) != Some(&project) {
                 let master = project.master;
-                leases.may_have_replaced |= project.is_replaced;
+                leases.may_have_recreated_project |= project.is_replaced;
                 if project.is_replaced {
                     retention::free_outputs_of(&mut self.cache, journal, master, out);
                 }

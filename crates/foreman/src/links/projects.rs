@@ -109,7 +109,7 @@ pub(crate) fn evict_replaced_projects(
     awaited: Option<&AwaitedInventories>,
     out: &mut Vec<Effect>,
 ) {
-    if !leases.may_have_replaced || leases.sched.counts().ready == 0 {
+    if !leases.may_have_recreated_project || leases.sched.counts().ready == 0 {
         return;
     }
     let is_replaced = |master| {
@@ -131,7 +131,7 @@ pub(crate) fn evict_replaced_projects(
     replaced.sort_unstable();
     // Keep checking while children's inventories are outstanding after a restart, because they may
     // list more leases of replaced projects.
-    leases.may_have_replaced = !replaced.is_empty() || awaited.is_some();
+    leases.may_have_recreated_project = !replaced.is_empty() || awaited.is_some();
     for (is_waiting, key) in replaced.into_iter().rev() {
         // Fill the slots freed so far. Evict this running task only if tasks are still queued.
         if !is_waiting {

@@ -271,18 +271,21 @@ pub(crate) fn limit_offers(
     policy: &SitePolicy,
 ) {
     let mut millicores_left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
-    for (child, link, mut offer) in offers.full_offers() {
+    for (child, link, mut offer) in offers.untrimmed_offers() {
         offer.shapes = trim_shapes(&offer.shapes, &mut millicores_left);
         // Workers with user-defined (counted) resources are listed separately. Cap their cores at
         // those of the largest remaining worker, or drop them if no worker remains.
-        let largest = offer
+        let largest_cores_milli = offer
             .shapes
             .iter()
             .map(|(shape, _)| shape.cores_milli)
             .max();
-        offer.counted.retain(|_| largest.is_some());
+        offer.counted.retain(|_| largest_cores_milli.is_some());
         for (worker, _) in &mut offer.counted {
-            worker.shape.cores_milli = worker.shape.cores_milli.min(largest.unwrap_or(0));
+            worker.shape.cores_milli = worker
+                .shape
+                .cores_milli
+                .min(largest_cores_milli.unwrap_or(0));
         }
         set_offer(offers, sched, links, pools, child, link, &offer);
     }

@@ -20,7 +20,7 @@ impl Foreman {
         self.reserves.next_check = None;
         for master in self.masters_with_reserve() {
             let is_connected = self.links.parents.link_to(master).is_some();
-            if self.reserves.are_forbidden || self.has_expired(now, master, out) {
+            if self.reserves.are_forbidden || self.check_expiry(now, master, out) {
                 self.drop_reserve(master, out);
             } else if !is_connected && self.may_run_reserve(now, master) {
                 self.activate(master, out);
@@ -34,7 +34,7 @@ impl Foreman {
     /// recreated, or if the master has been disconnected for `RESERVE_LIFETIME`.
     ///
     /// Also journals the time of the last contact with the master, and schedules the next check.
-    fn has_expired(&mut self, now: Time, master: MasterId, out: &mut Vec<Effect>) -> bool {
+    fn check_expiry(&mut self, now: Time, master: MasterId, out: &mut Vec<Effect>) -> bool {
         let is_connected = self.links.parents.link_to(master).is_some();
         let live = self.reserves.by_master.entry(master).or_default();
         let has_just_disconnected =
@@ -48,11 +48,12 @@ impl Foreman {
             .get(&master)
             .is_some_and(|project| project.is_replaced);
         let has_entries = !stored.entries.is_empty();
-        let mut age = Span::millis(wall.ms_at(now).saturating_sub(stored.contact_ms));
+        let mut since_contact = Span::millis(wall.ms_at(now).saturating_sub(stored.contact_ms));
         // Journal the contact when the link is lost, and periodically while the link is up.
-        if has_just_disconnected || is_connected && has_entries && age >= CONTACT_INTERVAL {
+        if has_just_disconnected || is_connected && has_entries && since_contact >= CONTACT_INTERVAL
+        {
             self.record_contact(now, master, out);
-            age = Span::ZERO;
+            since_contact = Span::ZERO;
         }
         if has_entries {
             self.reserves.schedule_check(
@@ -61,10 +62,10 @@ impl Foreman {
                     CONTACT_INTERVAL
                 } else {
                     RESERVE_LIFETIME
-                } - age),
+                } - since_contact),
             );
         }
-        is_replaced || !is_connected && age >= RESERVE_LIFETIME
+        is_replaced || !is_connected && since_contact >= RESERVE_LIFETIME
     }
 
     fn may_run_reserve(&mut self, now: Time, master: MasterId) -> bool {

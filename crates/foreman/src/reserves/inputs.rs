@@ -116,10 +116,10 @@ pub(super) fn entries_with_inputs<'a>(
 impl ReserveInputs {
     /// Adds the inputs of a new entry, and pins the files that are already stored.
     pub fn add(&mut self, cache: &mut Cache, task: &Assigned, template: &Template) {
-        let entries = self.templates.entry(task.template).or_default();
-        *entries += 1;
+        let entry_count = self.templates.entry(task.template).or_default();
+        *entry_count += 1;
         // Only the first entry that uses a template adds the template's files.
-        let template_files = (*entries == 1)
+        let template_files = (*entry_count == 1)
             .then_some(template)
             .into_iter()
             .flat_map(Template::files);
@@ -149,12 +149,13 @@ impl ReserveInputs {
 
     /// Undoes [`ReserveInputs::add`].
     pub fn remove(&mut self, cache: &mut Cache, entry: &ReserveEntry) {
-        let entries = self.templates.remove(&entry.assigned.template).unwrap_or(0);
-        if entries > 1 {
-            self.templates.insert(entry.assigned.template, entries - 1);
+        let entry_count = self.templates.remove(&entry.assigned.template).unwrap_or(0);
+        if entry_count > 1 {
+            self.templates
+                .insert(entry.assigned.template, entry_count - 1);
         }
         // Only the last entry that uses a template removes the template's files.
-        let template_files = (entries == 1)
+        let template_files = (entry_count == 1)
             .then_some(&*entry.template)
             .into_iter()
             .flat_map(Template::files);

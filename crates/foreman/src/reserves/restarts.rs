@@ -78,7 +78,7 @@ impl Foreman {
                 if let EarlyEnd::Lost(loss) = end {
                     self.restart(key.master, entry, Some(loss), out);
                 } else if let Some(run_result) = spooled
-                    && self.continue_interrupted(
+                    && self.requeue_with_checkpoint(
                         &SpooledResult {
                             attempt,
                             ran: run_result,
@@ -113,7 +113,7 @@ impl Foreman {
             results.retain(|result| {
                 let entry = self
                     .entry_to_restart(result.attempt, self.leases.by_task.get(&result.attempt.key));
-                !entry.is_some_and(|entry| self.continue_interrupted(result, entry, out))
+                !entry.is_some_and(|entry| self.requeue_with_checkpoint(result, entry, out))
             });
             results
                 .iter_mut()
@@ -186,7 +186,7 @@ impl Foreman {
     }
 
     /// Requeues an interrupted task with its new checkpoint. Returns whether the task was requeued.
-    fn continue_interrupted(
+    fn requeue_with_checkpoint(
         &mut self,
         result: &SpooledResult,
         mut entry: ReserveEntry,

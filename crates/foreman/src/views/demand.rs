@@ -34,7 +34,7 @@ pub(crate) fn set_pool_capacity(
     workers: u32,
     out: &mut Vec<Effect>,
 ) {
-    pools.set_room(link, if policy.is_open() { workers } else { 0 });
+    pools.set_spare_capacity(link, if policy.is_open() { workers } else { 0 });
     send_pool_capacity(pools, parents, out);
 }
 
@@ -110,7 +110,7 @@ pub(crate) fn send_pool_capacity(
     parents: &ParentLinks,
     out: &mut Vec<Effect>,
 ) {
-    let workers = pools.total_room();
+    let workers = pools.total_spare_capacity();
     let connected = parents.connected().map(|(_, link)| link);
     out.extend(connected.map(|link| send_now(link, PoolCapacity { workers })));
 }

@@ -92,7 +92,7 @@ impl Foreman {
             .map(|(peer, _)| parent_link_status(peer));
         let activity = self.activity.as_ref();
         let notes = (self.awaited.as_ref())
-            .map(|awaited| NoteKind::Restarted(awaited.to_restart(now)))
+            .map(|awaited| NoteKind::Restarted(awaited.to_restart_status(now)))
             .into_iter()
             .chain(
                 self.activity

@@ -295,7 +295,7 @@ impl Client {
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn watch(&self, ranges: Vec<TaskRange>) -> Result<OutcomeStream, ClientError> {
         self.check_allowed(FrameKind::Watch)?;
-        self.identity.note_named(&ranges);
+        self.identity.record_used_tasks(&ranges);
         self.subscribe(Watch { ranges }.into()).await
     }
 
@@ -308,7 +308,7 @@ impl Client {
         if !self.stores_submits() {
             self.check_allowed(FrameKind::Watch)?;
         }
-        self.identity.note_named(&[(task, task)]);
+        self.identity.record_used_tasks(&[(task, task)]);
         self.subscribe(Follow { task }.into()).await
     }
 
@@ -340,7 +340,7 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn cancel(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
-        self.identity.note_named(&ranges);
+        self.identity.record_used_tasks(&ranges);
         self.request(CancelTasks { ranges }.into(), ReplySender::Cancelled)
             .await
     }
@@ -351,7 +351,7 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn stop(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
-        self.identity.note_named(&ranges);
+        self.identity.record_used_tasks(&ranges);
         self.request(StopTasks { ranges }.into(), ReplySender::Cancelled)
             .await
     }
@@ -362,7 +362,7 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn cancel_waiting(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
-        self.identity.note_named(&ranges);
+        self.identity.record_used_tasks(&ranges);
         self.request(CancelWaiting { ranges }.into(), ReplySender::Cancelled)
             .await
     }
@@ -549,7 +549,7 @@ impl Client {
         source: OutputSource,
         from: u64,
     ) -> Result<Result<OutputChunk, OutputUnavailable>, ClientError> {
-        self.identity.note_named(&[(task, task)]);
+        self.identity.record_used_tasks(&[(task, task)]);
         let request_id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
         let frame = ReadOutput {
             ask: request_id,

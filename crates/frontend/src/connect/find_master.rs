@@ -67,7 +67,7 @@ impl MasterLocation {
     ///
     /// # Errors
     /// Fails if no project was given, and this host has none or several.
-    pub fn words(&self) -> Result<Vec<String>, CommandError> {
+    pub fn to_arguments(&self) -> Result<Vec<String>, CommandError> {
         let mut arguments = match &self.address {
             Some(address) => vec!["--master".to_owned(), address.clone()],
             None => vec!["--project".to_owned(), self.name()?],
@@ -190,7 +190,7 @@ impl MasterLocation {
             .or_else(|| joined::catalog(self.keys.as_deref()));
         // Skip the catalog if the master uses different keys, which the catalog would reject. A
         // master embedded in a program may do so.
-        Relocation::by(
+        Relocation::from_catalog(
             catalog
                 .filter(|_| self.keys_of_master() == self.keys)
                 .unwrap_or_default(),
@@ -389,7 +389,7 @@ fn resolve_registration(
             let (name, host) = (project.to_owned(), host.to_owned());
             Err(NoMaster::OnOtherHost { name, host }.into())
         }
-        _ => Ok(addresses::near_address(address)),
+        _ => Ok(addresses::same_host_address(address)),
     }
 }
 
@@ -598,7 +598,7 @@ pub fn projects_here() -> Result<Vec<String>, CommandError> {
 
 /// Resolves a master's address. An unspecified address, such as 0.0.0.0, means this host.
 fn resolve_master(text: &str) -> Result<SocketAddr, BadAddress> {
-    Ok(addresses::near_address(resolve_address(text)?))
+    Ok(addresses::same_host_address(resolve_address(text)?))
 }
 
 /// Returns an address of the host name `text` at which a daemon answers, falling back to `first`.

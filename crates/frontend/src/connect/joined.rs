@@ -109,7 +109,7 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
 /// If the tunnel is down and was set up for a user's login, the list is empty. If it was set up for
 /// a site, returns `None`, because the site may still reach a catalog replica directly.
 async fn tunnelled_projects(route: &SshRoute) -> Option<Vec<String>> {
-    let names = route.ask(&RouteRequest::Projects).await.ok();
+    let names = route.query_tunnel(&RouteRequest::Projects).await.ok();
     names.or_else(|| route.settings.login.is_some().then(Vec::new))
 }
 

@@ -27,7 +27,7 @@ pub(super) fn ensure_open(keys: &Path) {
     };
     let mut failed_at_ms = FAILED_AT_MS.lock().unwrap_or_else(PoisonError::into_inner);
     if wall_ms().abs_diff(*failed_at_ms) < RETRY_AFTER_MS
-        || block_on(route.ask(&RouteRequest::Ping)).is_ok_and(|reply| reply.is_ok())
+        || block_on(route.query_tunnel(&RouteRequest::Ping)).is_ok_and(|reply| reply.is_ok())
     {
         return;
     }
@@ -58,7 +58,7 @@ pub(super) fn ensure_open(keys: &Path) {
 pub(super) async fn keep_open(route: SshRoute) {
     while route.settings.login.is_some() {
         sleep(CHECK_INTERVAL).await;
-        if route.ask(&RouteRequest::Ping).await.is_err() {
+        if route.query_tunnel(&RouteRequest::Ping).await.is_err() {
             let (keys, (sender, finished)) = (
                 route.keys().to_owned(),
                 tokio::sync::oneshot::channel::<()>(),

@@ -31,7 +31,7 @@ impl TaskPlaces {
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
-    pub async fn ask(client: &Client) -> Result<TaskPlaces, ClientError> {
+    pub async fn query(client: &Client) -> Result<TaskPlaces, ClientError> {
         Ok(TaskPlaces::of(client.workers().await?.unwrap_or_default()))
     }
 
@@ -73,7 +73,7 @@ impl TaskPlaces {
     }
 
     /// Fills in the phase, run time, site and host of an unfinished task.
-    pub fn complete(&self, record: &mut TaskRecord) {
+    pub fn fill_in(&self, record: &mut TaskRecord) {
         let is_open = [TaskState::Waiting, TaskState::Running].contains(&record.state);
         let Some(location) = self.tasks.get(&record.task).filter(|_| is_open) else {
             return;

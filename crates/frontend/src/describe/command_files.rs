@@ -23,7 +23,7 @@ use muster_proto::RelPath;
 
 use crate::describe::arguments::{CommandPattern, CommandWord, Row};
 use crate::describe::input_pattern::is_input_pattern;
-use crate::describe::sandbox_name::{relative_name, sandbox_name_of};
+use crate::describe::sandbox_name::{outside_relative_name, sandbox_name_of};
 use crate::receive::notes::{Syntax, printable};
 
 pub use declared_outputs::DeclaredOutputs;
@@ -84,7 +84,7 @@ impl CommandFiles {
     }
 
     /// Returns the files that all tasks share, which are named by words without placeholders.
-    pub fn shared(
+    pub fn shared_files(
         &self,
         command: &CommandPattern,
         declarations: &Declarations<'_>,
@@ -114,7 +114,7 @@ impl CommandFiles {
     /// example, `{}.bai` names such a file. The arguments themselves are not returned.
     ///
     /// `sandbox_row` is the same row with paths as the task sees them.
-    pub fn own(
+    pub fn files_of_row(
         &self,
         command: &CommandPattern,
         row: &Row,
@@ -137,14 +137,14 @@ impl CommandFiles {
                 self.syntax.in_place()
             ));
         }
-        let words = command.own_words(sandbox_row);
+        let words = command.row_words(sandbox_row);
         if command.has_no_script() {
             let words = words
                 .iter()
                 .filter(|word| !sandbox_row.values.contains(&word.text));
             words.for_each(|word| search.warn_of_unexpanded_glob(&word.text));
         }
-        let original = (row != sandbox_row).then(|| command.own_words(row));
+        let original = (row != sandbox_row).then(|| command.row_words(row));
         // The typed words can be paired with the sandbox words only if their counts match.
         let original = original.filter(|original| original.len() == words.len());
         for (original, word) in original.as_ref().unwrap_or(&words).iter().zip(&words) {
@@ -229,9 +229,9 @@ impl Search<'_, '_> {
         for (original, part) in parts_of(original).zip(parts_of(word)) {
             // For compatibility with earlier releases, upload an option's value even if it is an
             // output.
-            let is_value = word.starts_with('-') && word.ends_with(part);
+            let is_option_value = word.starts_with('-') && word.ends_with(part);
             let exists = || self.finder.entries.find(original) != LocalEntry::None;
-            if is_value || exists() && !(self.declared.outputs)().has_name(part) {
+            if is_option_value || exists() && !(self.declared.outputs)().has_name(part) {
                 self.add_path(original, part);
             }
         }
@@ -287,7 +287,7 @@ impl Search<'_, '_> {
     }
 
     fn push(&mut self, path: &str, word: &str) {
-        let name = relative_name(word).or_else(|| sandbox_name_of(word).ok());
+        let name = outside_relative_name(word).or_else(|| sandbox_name_of(word).ok());
         let path = path.to_owned();
         self.found.extend(name.map(|name| NamedFile { path, name }));
     }

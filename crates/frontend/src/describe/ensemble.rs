@@ -52,7 +52,7 @@ use rustix::fs::Access;
 
 use crate::describe::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};
 use crate::describe::command_files::{CommandFiles, DeclaredOutputs, LocalEntries, NamedFile};
-use crate::describe::sandbox_name::{parse_name, relative_name};
+use crate::describe::sandbox_name::{outside_relative_name, parse_name};
 use crate::describe::sandbox_path::{is_pattern, local_path};
 use crate::describe::task_options::default_category;
 use crate::describe::task_options::host_list::check_excluded;
@@ -283,7 +283,7 @@ impl Ensemble {
     }
 
     /// Returns whether the command or a variable uses `{%}`, the worker's slot number.
-    pub fn has_slot(&self) -> bool {
+    pub fn uses_slot_number(&self) -> bool {
         let variables = self.per_task_environment.iter();
         self.command_pattern.has_slot() || variables.clone().any(|(_, value)| value.has_slot())
     }
@@ -425,7 +425,10 @@ impl Ensemble {
     ///
     /// # Errors
     /// Returns an error that names the first path that cannot be written.
-    pub fn check_places(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
+    pub fn check_outputs_writable(
+        &self,
+        output_dir: &PlaceholderText,
+    ) -> Result<(), EnsembleError> {
         let mut seen = HashSet::new();
         let downloaded_outputs = self.outputs.iter();
         let downloaded_outputs =
@@ -618,7 +621,7 @@ impl Ensemble {
         for output in outputs.iter().filter(|_| self.settings.in_place.is_none()) {
             let path = local_path(output.name.as_str());
             if self.file_finder.entries().is_directory(&path) {
-                sandbox_files.add_directory(input_files, &output.name, &path)?;
+                sandbox_files.add_empty_directory(input_files, &output.name, &path)?;
             }
         }
         Ok(())
@@ -719,7 +722,7 @@ impl OutputOption {
             ReturnWhen::Always | ReturnWhen::Success if is_pattern(&text) => OutputNeed::Optional,
             ReturnWhen::Always | ReturnWhen::Success => self.need,
         };
-        let in_place_name = relative_name(&text).filter(|_| in_place);
+        let in_place_name = outside_relative_name(&text).filter(|_| in_place);
         Ok(OutputFile {
             name: in_place_name.map_or_else(|| parse_name(&text), Ok)?,
             need,

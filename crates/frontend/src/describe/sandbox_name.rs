@@ -41,7 +41,7 @@ impl SandboxName {
         Ok(SandboxName {
             word: base.to_owned(),
             name: parse_name(base)?,
-            outside_name: relative_name(path),
+            outside_name: outside_relative_name(path),
             is_renamed: true,
         })
     }
@@ -63,7 +63,7 @@ pub(crate) fn sandbox_name_of(path: &str) -> Result<RelPath, EnsembleError> {
 }
 
 /// Normalises a relative path, and returns it if it leads out of the working directory.
-pub(crate) fn relative_name(path: &str) -> Option<RelPath> {
+pub(crate) fn outside_relative_name(path: &str) -> Option<RelPath> {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
         match part {

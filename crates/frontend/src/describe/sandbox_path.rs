@@ -37,7 +37,7 @@ pub fn local_path(text: &str) -> PathBuf {
 }
 
 /// Splits the `OUTPUT[=NAME]` of `--input-from` at the last `=`. `NAME` defaults to `OUTPUT`.
-pub fn split_made_input(text: &str) -> (&str, &str) {
+pub fn split_input_from(text: &str) -> (&str, &str) {
     let (output, name) = text.rsplit_once('=').unwrap_or((text, text));
     (output.trim_end_matches('/'), name.trim_end_matches('/'))
 }

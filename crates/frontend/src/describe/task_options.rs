@@ -207,7 +207,7 @@ const CONFLICTS: [(OptionPredicate, OptionPredicate); 11] = [
 
 impl TaskOptions {
     /// Returns the options that conflict with `name`, for the command-line parser.
-    pub fn excluded_by(name: &str) -> impl Iterator<Item = &'static str> {
+    pub fn conflicts_of(name: &str) -> impl Iterator<Item = &'static str> {
         let pairs = CONFLICTS.into_iter();
         pairs.filter_map(move |((first, _), (second, _))| (first == name).then_some(second))
     }

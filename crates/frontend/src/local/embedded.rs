@@ -232,7 +232,7 @@ impl ChildProcesses {
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
-    pub async fn start_below(
+    pub async fn start_for_master(
         address: SocketAddr,
         keys: &Path,
         plan: &FederationPlan,

@@ -133,7 +133,7 @@ pub fn remove_abandoned(base: &Path) {
     let entries = fs::read_dir(base).into_iter().flatten().flatten();
     for entry in entries.take(ABANDONED_SCAN_MAX) {
         let name = entry.file_name();
-        let is_abandoned = match name
+        let may_be_abandoned = match name
             .to_str()
             .and_then(|name| name.strip_prefix(TEMP_PREFIX))
         {
@@ -141,7 +141,7 @@ pub fn remove_abandoned(base: &Path) {
                 .is_some_and(|created_ms| created_ms + LOCK_DELAY_MAX_MS < wall_ms()),
             None => name.to_str().and_then(creation_ms).is_some(),
         };
-        if is_abandoned && DirLock::acquire(&entry.path()).is_ok() {
+        if may_be_abandoned && DirLock::acquire(&entry.path()).is_ok() {
             // Ignore errors, because another process may be removing it too.
             drop(muster_executor::remove_tree(&entry.path()));
         }

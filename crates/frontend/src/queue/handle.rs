@@ -200,7 +200,7 @@ impl QueueHandle {
     }
 
     /// Stops the foremen and workers that were started last.
-    pub fn drop_sites(&self, stop_mode: StopMode) -> Result<(), CallError> {
+    pub fn stop_last_sites(&self, stop_mode: StopMode) -> Result<(), CallError> {
         let last = self.lock_open()?.as_mut().and_then(|open| {
             open.own_workers.pop();
             open.sites.pop()
@@ -214,7 +214,7 @@ impl QueueHandle {
     /// Checks and interns a template. Equal templates share one `Arc`, because tasks are batched by
     /// pointer equality.
     pub fn share_template(&self, template: Template) -> Result<Arc<Template>, CallError> {
-        self.check_process()?;
+        self.check_not_forked()?;
         check_template(&template)?;
         Ok(self.intern_template(&Arc::new(template)))
     }
@@ -250,7 +250,7 @@ impl QueueHandle {
         options: &CheckedOptions,
         mut task: NewTask,
     ) -> Result<(), CallError> {
-        self.check_process()?;
+        self.check_not_forked()?;
         // `first == 0` marks a dependency on a task id at the master. All other dependencies are
         // queue numbers, which must be lower than this task's number.
         let mut numbered = task
@@ -302,7 +302,7 @@ impl QueueHandle {
         template: &Arc<Template>,
         task: NewTask,
     ) -> Result<PendingTask, CallError> {
-        self.check_process()?;
+        self.check_not_forked()?;
         check_counts(&task)?;
         let argv = parse_command(&task.command)?;
         let (outputs, mut destinations) = parse_outputs(task.outputs, template)?;
@@ -401,7 +401,7 @@ impl QueueHandle {
         &self,
         request: impl FnOnce(ReplySender<T>) -> QueueRequest,
     ) -> Result<Receiver<T>, CallError> {
-        self.check_process()?;
+        self.check_not_forked()?;
         let (sender, reply) = sync_channel(1);
         self.state.send_request(request(sender))?;
         Ok(reply)
@@ -422,7 +422,7 @@ impl QueueHandle {
     }
 
     /// Returns an error in a forked process.
-    pub fn check_process(&self) -> Result<(), CallError> {
+    pub fn check_not_forked(&self) -> Result<(), CallError> {
         if std::process::id() == self.pid {
             Ok(())
         } else {
@@ -431,14 +431,14 @@ impl QueueHandle {
     }
 
     fn lock_open(&self) -> Result<MutexGuard<'_, Option<OpenQueue>>, CallError> {
-        self.check_process()?;
+        self.check_not_forked()?;
         Ok(self.open.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Drop for QueueHandle {
     fn drop(&mut self) {
-        if self.check_process().is_err() {
+        if self.check_not_forked().is_err() {
             // In a forked process, leak the queue: its threads cannot be joined here, and its files
             // belong to the parent.
             let open = self.open.get_mut().unwrap_or_else(PoisonError::into_inner);

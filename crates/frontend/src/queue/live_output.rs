@@ -166,7 +166,7 @@ impl WatchedOutput {
     fn forward(&self, state: &QueueState, number: u64, chunk: &OutputChunk) -> io::Result<()> {
         match &self.receiver {
             OutputReceiver::File(path) => write_chunk(path, chunk),
-            OutputReceiver::Program => state.add_written(WrittenPart {
+            OutputReceiver::Program => state.add_live_output(WrittenPart {
                 number,
                 source: self.source.clone(),
                 chunk: chunk.clone(),

@@ -131,7 +131,7 @@ pub(super) fn parse_outputs(
 /// Returns a one-core template with a dummy command, which each task overrides.
 pub fn default_template() -> Template {
     Template {
-        command: Command::Exec(Argv::new(&["/bin/true"]).expect("it is a short word")),
+        command: Command::Exec(Argv::new(&["/bin/true"]).expect("the path is a valid argument")),
         resources: Resources::cores(1),
         ..Template::default()
     }

@@ -33,7 +33,7 @@ struct Notes {
     has_warned_of_environment: bool,
     /// The failures since the last summary, and their count.
     failures: (FailureReports, u64),
-    summaries: usize,
+    summary_count: usize,
 }
 
 #[derive(Debug)]
@@ -156,9 +156,9 @@ impl QueueNotes {
     /// at a time would print a summary for every failure.
     pub fn summarize(&self, is_closing: bool) {
         let notes = &mut *self.lock();
-        if notes.failures.1 > 0 && (is_closing || notes.summaries < SUMMARIES_MAX) {
+        if notes.failures.1 > 0 && (is_closing || notes.summary_count < SUMMARIES_MAX) {
             let (reports, count) = std::mem::take(&mut notes.failures);
-            notes.summaries += 1;
+            notes.summary_count += 1;
             print_message(&format!(
                 "{} failed:\n{}",
                 counted(count, "task"),

@@ -109,7 +109,7 @@ impl EndedTask {
     }
 
     /// Whether the task was submitted before the application was restarted.
-    pub fn is_earlier(&self) -> bool {
+    pub fn is_from_before_restart(&self) -> bool {
         self.record.submitted_ms == 0
     }
 

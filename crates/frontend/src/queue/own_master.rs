@@ -30,7 +30,7 @@ pub struct MasterSettings {
     /// The parent of the queue's scratch directory.
     pub base: PathBuf,
     /// A persistent state directory, if the project should outlive the process.
-    pub kept: Option<PathBuf>,
+    pub persistent_dir: Option<PathBuf>,
     /// The key directory, or `None` to create temporary keys for this queue.
     pub keys: Option<PathBuf>,
     /// The file in which the master registers, so that this user's commands can find it.
@@ -52,7 +52,7 @@ impl MasterSettings {
             host: "127.0.0.1".to_owned(),
             ports: (0, 0),
             base,
-            kept: None,
+            persistent_dir: None,
             keys: None,
             register: None,
             catalog: Vec::new(),
@@ -78,7 +78,7 @@ impl MasterSettings {
 
     pub(super) fn start(&self) -> Result<QueueParts, CallError> {
         check_project(&self.project)?;
-        let scratch = match &self.kept {
+        let scratch = match &self.persistent_dir {
             // Use a subdirectory, because `muster master` can use the same state directory.
             Some(path) => Scratch::open(&path.join("python"))?,
             None => Scratch::create(&self.base, Cleanup::Remove)?,
@@ -88,7 +88,7 @@ impl MasterSettings {
             None => scratch.create_dir("keys")?,
         };
         let mut share_dir = ShareDir::PerUser;
-        if self.keys.is_none() && self.kept.is_none() {
+        if self.keys.is_none() && self.persistent_dir.is_none() {
             // Let the master and its workers share files. Their stores are all deleted with the
             // queue, so none needs its own copy.
             let dir = home_share_dir(&sites_dir(scratch.path(), 0));
@@ -101,7 +101,7 @@ impl MasterSettings {
             address.set_ip(IpAddr::from([127, 0, 0, 1]));
         }
         let submission_log = self
-            .kept
+            .persistent_dir
             .as_ref()
             .map(|_| scratch.path().join("ledger.jsonl"));
         Ok(QueueParts {
@@ -124,7 +124,10 @@ impl MasterSettings {
         keys: &Path,
         share_dir: &ShareDir,
     ) -> Result<EmbeddedMaster, CallError> {
-        let state_dir = self.kept.clone().unwrap_or_else(|| scratch.join("master"));
+        let state_dir = self
+            .persistent_dir
+            .clone()
+            .unwrap_or_else(|| scratch.join("master"));
         let catalog = match (&self.catalog[..], &self.register) {
             ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
             // `keys` differs from the configured directory if the user's keys do not allow running
@@ -149,12 +152,12 @@ impl MasterSettings {
                 state_dir: state_dir.clone(),
                 keys_dir: keys.to_owned(),
                 register: self.register.clone(),
-                durability: if self.kept.is_some() {
+                durability: if self.persistent_dir.is_some() {
                     Durability::Synced
                 } else {
                     Durability::Unsynced
                 },
-                keeps_event_log: self.register.is_some() || self.kept.is_some(),
+                keeps_event_log: self.register.is_some() || self.persistent_dir.is_some(),
                 catalog: catalog.clone(),
                 share_dir: share_dir.clone(),
             });

@@ -67,7 +67,7 @@ impl RemoteMaster {
             master: None,
             address,
             project: name,
-            relocation: Relocation::by(catalog.unwrap_or_default()),
+            relocation: Relocation::from_catalog(catalog.unwrap_or_default()),
             reconnect_timeout: self.reconnect_timeout,
             submission_log: None,
             share_dir: crate::ShareDir::PerUser,

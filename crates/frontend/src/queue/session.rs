@@ -112,7 +112,7 @@ impl QueueSession<'_> {
         self.state.notes.summarize(true);
         result?;
         let release_request = ReleaseKeys {
-            tasks: progress.keys.released(self.state.taken_tasks()),
+            tasks: progress.keys.tasks_to_release(self.state.taken_tasks()),
             // On the queue's own master, release the keys of all delivered tasks, because no other
             // application uses them.
             includes_delivered: self.master_use == MasterUse::Exclusive,
@@ -342,7 +342,7 @@ impl QueueSession<'_> {
             numbers.insert(task.number);
             ready_tasks.push(task);
         }
-        self.discard(replaced).await?;
+        self.cancel_replaced(replaced).await?;
         Ok(ready_tasks)
     }
 
@@ -357,7 +357,7 @@ impl QueueSession<'_> {
         // Start a new bulk connection, because the master waits for pending file deletions only
         // once per connection.
         self.client.release_files().await;
-        let with_inputs = self.find_open(&self.state.tasks_with_inputs()).await?;
+        let open_tasks_with_inputs = self.find_open(&self.state.tasks_with_inputs()).await?;
         let count = match unsent
             .groups
             .send_next(&self.client, &unsent.waiting)
@@ -365,7 +365,7 @@ impl QueueSession<'_> {
         {
             GroupUpload::Sent(count) => count,
             GroupUpload::FirstRefused(error @ ClientError::NoRoom { .. })
-                if !with_inputs.is_empty() =>
+                if !open_tasks_with_inputs.is_empty() =>
             {
                 if !std::mem::replace(&mut unsent.has_warned, true) {
                     writeln!(
@@ -374,7 +374,7 @@ impl QueueSession<'_> {
                     )
                     .ok();
                 }
-                unsent.awaited = with_inputs;
+                unsent.awaited = open_tasks_with_inputs;
                 return Ok(());
             }
             // Take just the refused task, which `submit_independent_tasks` then fails.
@@ -416,7 +416,7 @@ impl QueueSession<'_> {
     ///
     /// If the queue has its own master, the application still receives the outcomes of the
     /// cancelled tasks. At a shared master, these outcomes are dropped.
-    async fn discard(&self, mut tasks: Vec<TaskId>) -> Result<(), QueueError> {
+    async fn cancel_replaced(&self, mut tasks: Vec<TaskId>) -> Result<(), QueueError> {
         tasks.sort_unstable();
         for ranges in to_ranges(tasks.iter().copied()).chunks(RANGES_MAX) {
             self.client.cancel(ranges.to_vec()).await?;
@@ -505,7 +505,7 @@ impl QueueSession<'_> {
         batch: &[PendingTask],
         progress: &mut SubmitProgress,
     ) -> Result<(), QueueError> {
-        progress.log.announce(progress.next_task, batch)?;
+        progress.log.log_before_submit(progress.next_task, batch)?;
         let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
         let buffers: Vec<Digest> = batch.iter().flat_map(|task| task.buffers.clone()).collect();
         if batch[0].key.is_some() {
@@ -622,7 +622,7 @@ impl QueueSession<'_> {
                     continue;
                 }
             };
-            self.state.end_taken(&arrivals.taken);
+            self.state.fail_collected_elsewhere(&arrivals.taken);
             let ended_tasks = self
                 .receiver
                 .receive(&self.client, self.state, arrivals.outcomes)

@@ -372,7 +372,7 @@ impl QueueState {
     }
 
     /// Fails the tasks whose outcomes another command has collected.
-    pub(super) fn end_taken(&self, taken: &TaskSet) {
+    pub(super) fn fail_collected_elsewhere(&self, taken: &TaskSet) {
         for task in taken.ranges().flat_map(tasks_of) {
             let mut state = self.lock();
             let number = state.numbers.remove(&task);
@@ -517,7 +517,7 @@ impl QueueState {
     ///
     /// # Errors
     /// Fails if the application has not consumed the earlier output.
-    pub(super) fn add_written(&self, part: WrittenPart) -> io::Result<()> {
+    pub(super) fn add_live_output(&self, part: WrittenPart) -> io::Result<()> {
         let mut state = self.lock();
         if state.live_output.len() >= WRITTEN_PARTS_MAX {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -717,7 +717,7 @@ impl QueueState {
     }
 
     /// Returns the number of tasks of earlier processes whose outcome has not been taken.
-    pub fn untaken_earlier(&self) -> u64 {
+    pub fn earlier_pending_count(&self) -> u64 {
         let state = self.lock();
         state.earlier_untaken + state.dormant.len() as u64
     }
@@ -749,7 +749,7 @@ impl StateFields {
 
     fn take_ended(&mut self) -> Option<EndedTask> {
         let ended = self.ready.pop_front()?;
-        self.earlier_untaken -= u64::from(ended.is_earlier());
+        self.earlier_untaken -= u64::from(ended.is_from_before_restart());
         Some(ended)
     }
 

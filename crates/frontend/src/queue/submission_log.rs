@@ -43,7 +43,7 @@ impl SubmissionLog {
         if pending.is_empty() {
             file.set_len(0)?;
         }
-        let (text, mut tasks) = (fs::read_to_string(path)?, without_entries(pending));
+        let (text, mut tasks) = (fs::read_to_string(path)?, empty_entries(pending));
         tasks.extend(
             text.lines()
                 .filter_map(parse_line)
@@ -59,7 +59,7 @@ impl SubmissionLog {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn announce(&mut self, first: TaskId, tasks: &[PendingTask]) -> io::Result<()> {
+    pub fn log_before_submit(&mut self, first: TaskId, tasks: &[PendingTask]) -> io::Result<()> {
         let tasks = (first.0..).map(TaskId).zip(tasks);
         self.write(tasks.map(|(id, task)| match task.key {
             Some(_) => json!({"task": id, "outputs": [], "has_key": true}),
@@ -88,7 +88,7 @@ impl SubmissionLog {
 }
 
 /// Returns an empty log entry for each task.
-pub fn without_entries(tasks: &TaskSet) -> BTreeMap<TaskId, LoggedSubmission> {
+pub fn empty_entries(tasks: &TaskSet) -> BTreeMap<TaskId, LoggedSubmission> {
     let tasks = tasks.ranges().flat_map(tasks_of);
     tasks
         .map(|task| (task, LoggedSubmission::default()))

@@ -13,7 +13,7 @@ use muster_proto::{Digest, HERE, RelPath};
 use super::{CallError, InputSource, NewInput, QueueInput, QueueInputs, parse_name};
 use crate::FileError;
 use crate::describe::ensemble::directory_files::{ArchiveEntry, DirectoryFiles, LocalFile};
-use crate::describe::sandbox_name::relative_name;
+use crate::describe::sandbox_name::outside_relative_name;
 use crate::describe::url_inputs::{UrlInputs, parse_url};
 use crate::local::scratch::Scratch;
 
@@ -216,7 +216,9 @@ fn check_names(files: &mut Vec<InputFile>) -> Result<(), CallError> {
 /// with `..`.
 fn name_of(input: &NewInput) -> Result<RelPath, CallError> {
     let is_named = matches!(input.source, InputSource::Named(_));
-    let outside_name = is_named.then(|| relative_name(&input.name)).flatten();
+    let outside_name = is_named
+        .then(|| outside_relative_name(&input.name))
+        .flatten();
     outside_name.map_or_else(|| parse_name(&input.name), Ok)
 }
 

@@ -61,7 +61,7 @@ impl TaskKeys {
 
     /// Returns the keyed tasks to release when the queue closes: those whose results the
     /// application has `taken`, and their transitive dependencies.
-    pub fn released(&self, mut taken: TaskSet) -> Vec<TaskId> {
+    pub fn tasks_to_release(&self, mut taken: TaskSet) -> Vec<TaskId> {
         // One pass in descending order is enough, because a task's predecessors have lower ids.
         for (task, predecessors) in self.predecessors.iter().rev() {
             if taken.contains(*task) {

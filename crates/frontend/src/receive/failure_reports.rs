@@ -40,7 +40,7 @@ struct FailureGroup {
     headline: String,
     last_lines: String,
     /// The group's other tasks with their commands. Shown only if the list is complete.
-    next_commands: Vec<(TaskId, String)>,
+    other_commands: Vec<(TaskId, String)>,
 }
 
 /// A failure without its per-task details, such as file names, predecessors and measurements.
@@ -61,7 +61,7 @@ enum Cause {
 
 impl FailureReports {
     /// Makes the reports include each task's site as well as its worker.
-    pub fn name_sites(&mut self) {
+    pub fn show_sites(&mut self) {
         self.shows_sites = true;
     }
 
@@ -83,9 +83,9 @@ impl FailureReports {
         };
         if let Some(group) = self.groups.iter_mut().find(is_equal) {
             group.tasks.insert(outcome.task);
-            if group.next_commands.len() < COMMANDS_SHOWN_MAX {
+            if group.other_commands.len() < COMMANDS_SHOWN_MAX {
                 let command = describe_command(&command());
-                group.next_commands.push((outcome.task, command));
+                group.other_commands.push((outcome.task, command));
             }
         } else if self.groups.len() < GROUPS_MAX {
             self.groups.push(FailureGroup {
@@ -94,7 +94,7 @@ impl FailureReports {
                 tasks: TaskSet::from_iter([(outcome.task, outcome.task)]),
                 headline: self.headline(outcome, &command()),
                 last_lines,
-                next_commands: Vec::new(),
+                other_commands: Vec::new(),
             });
         } else {
             self.ungrouped.insert(outcome.task);
@@ -183,8 +183,8 @@ impl FailureGroup {
         };
         let tasks = format_task_numbers(&self.tasks);
         let mut text = format!(" {count} tasks {verb_phrase} ({tasks}). The first:\n{first}");
-        if count == 1 + self.next_commands.len() as u64 {
-            for (task, command) in self.next_commands.iter().filter(|next| !next.1.is_empty()) {
+        if count == 1 + self.other_commands.len() as u64 {
+            for (task, command) in self.other_commands.iter().filter(|next| !next.1.is_empty()) {
                 let _ = writeln!(text, "   also {task}{command}");
             }
         }

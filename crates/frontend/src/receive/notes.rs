@@ -134,7 +134,7 @@ impl RunNotes {
     }
 
     /// Adds `task` to the warning about a missing program that [`RunNotes::add`] returned.
-    pub fn name_task(&mut self, missing: &MissingProgram, task: TaskId) {
+    pub fn add_affected_task(&mut self, missing: &MissingProgram, task: TaskId) {
         if let Some(occurrences) = self.missing_programs.get_mut(&missing.name) {
             occurrences.numbers.insert(task);
         }

@@ -22,7 +22,7 @@ use super::replacement::{ExistingFile, Provenance, TaskOrigin, Verdict, decide, 
 use crate::ResultFile;
 use crate::records::deliveries::{Delivery, DeliveryFinder, ResultSource};
 use crate::records::dirs;
-use crate::records::run_record::short_contents;
+use crate::records::run_record::truncate_digest;
 
 /// Tracks the results that a command has written, and the results that it could not write to the
 /// requested paths.
@@ -90,7 +90,7 @@ const GENERATION_RESULTS_MAX: usize = 100_000;
 #[derive(Clone, Debug, Default)]
 pub struct ResultNotes {
     /// Results that were renamed because their name was taken.
-    pub apart: Vec<RenamedResult>,
+    pub renamed: Vec<RenamedResult>,
     /// The count and the first few paths of the overwritten files. Covers only results of tasks
     /// that were submitted through a library or from another computer.
     pub replaced: (usize, Vec<PathBuf>),
@@ -192,7 +192,7 @@ impl ResultPlaces {
     /// it is.
     pub(crate) fn set_aside(&self, task: TaskId, dir: &Path) {
         let PlacementState { notes, files, .. } = &mut *self.lock();
-        notes.apart.retain(|result| {
+        notes.renamed.retain(|result| {
             if result.task != task || !matches!(result.reason, RenameReason::SameName(_)) {
                 return true;
             }
@@ -263,12 +263,12 @@ impl ResultPlaces {
         digest: Digest,
     ) -> io::Result<Vec<u8>> {
         if !self.is_for_command {
-            self.add_file(task, path.to_owned(), short_contents(digest));
+            self.add_file(task, path.to_owned(), truncate_digest(digest));
             return Ok(name.to_vec());
         }
         // Identify the directory by device and inode, because symbolic links can give it several
         // paths.
-        let (device, inode) = muster_store::publish::identify(dir)?;
+        let (device, inode) = muster_store::publish::device_and_inode(dir)?;
         let key = |name: &[u8]| (device, inode, name.to_vec());
         let mut state = self.lock();
         // Rotate the two maps to bound the memory, however many results a command receives.
@@ -320,7 +320,7 @@ impl ResultPlaces {
         };
         let previous = state.recent_results.insert(key(&name), result);
         if let Some(reason) = reason.filter(|_| previous.is_none()) {
-            state.notes.apart.push(RenamedResult {
+            state.notes.renamed.push(RenamedResult {
                 task,
                 wanted: requested_path.to_owned(),
                 path: path.clone(),
@@ -333,7 +333,7 @@ impl ResultPlaces {
         );
         state.files.entry(task).or_default().push(PlacedFile {
             path,
-            digest: short_contents(digest),
+            digest: truncate_digest(digest),
             wanted: is_displaced.then(|| requested_path.to_owned()),
         });
         Ok(name)
@@ -356,7 +356,7 @@ impl PlacementState {
     ) -> io::Result<()> {
         let new_name = name_with_task_suffix(name, task);
         match rustix::fs::renameat(dir, name, dir, &*new_name) {
-            Ok(()) => self.notes.apart.push(RenamedResult {
+            Ok(()) => self.notes.renamed.push(RenamedResult {
                 task,
                 wanted: path.to_owned(),
                 path: path.with_file_name(OsStr::from_bytes(&new_name)),
@@ -399,7 +399,7 @@ impl PlacementState {
         let delivery = self
             .deliveries_to(path, 0)
             .iter()
-            .rfind(|delivery| contents.map(short_contents) == Some(delivery.digest));
+            .rfind(|delivery| contents.map(truncate_digest) == Some(delivery.digest));
         Some(delivery.map_or(
             ExistingFile::Unknown {
                 is_since_submit: is_changed,

@@ -57,7 +57,7 @@ pub struct Delivery {
     /// The delivery time in milliseconds since 1970.
     pub at_ms: u64,
     /// If the task failed, all files that it delivered, with their digests. Otherwise empty.
-    pub together: Arc<[(PathBuf, u64)]>,
+    pub sibling_files: Arc<[(PathBuf, u64)]>,
 }
 
 /// The deliveries of a set of runs.
@@ -162,7 +162,7 @@ impl Deliveries {
                 Delivery {
                     source,
                     digest,
-                    together: sibling_files,
+                    sibling_files,
                     at_ms: task.delivered_ms,
                 },
             );

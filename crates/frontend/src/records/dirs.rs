@@ -52,12 +52,12 @@ pub fn default_state() -> Result<PathBuf, NoHome> {
 }
 
 /// Returns `MUSTER_SCRATCH` as an absolute path, if it is set.
-pub fn named_scratch() -> Option<PathBuf> {
+pub fn scratch_from_env() -> Option<PathBuf> {
     std::path::absolute(path_from_env("MUSTER_SCRATCH")?).ok()
 }
 
 /// Returns this user's subdirectory of the shared scratch directory `base`.
-pub fn own_below(base: &std::path::Path) -> PathBuf {
+pub fn user_subdirectory(base: &std::path::Path) -> PathBuf {
     base.join(format!("muster-{}", rustix::process::geteuid().as_raw()))
 }
 
@@ -66,7 +66,7 @@ pub fn own_below(base: &std::path::Path) -> PathBuf {
 /// # Errors
 /// Fails if the directory cannot be used.
 pub fn scratch() -> Result<Option<PathBuf>, FileError> {
-    let Some(dir) = named_scratch().map(|base| own_below(&base)) else {
+    let Some(dir) = scratch_from_env().map(|base| user_subdirectory(&base)) else {
         return Ok(None);
     };
     let add_context = |error: std::io::Error| {

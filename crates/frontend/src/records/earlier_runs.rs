@@ -72,7 +72,7 @@ pub struct TaskHistory {
     /// The last submit, regardless of its outcome.
     pub last: Option<Submitted>,
     /// A later run that planned to run the task but did not finish it.
-    pub wanted_by: Option<usize>,
+    pub unfinished_in_run: Option<usize>,
     /// The runs that submitted the task.
     pub runs: Vec<usize>,
     /// The first submit since the last outcome. Files that did not exist at that time were created
@@ -187,9 +187,9 @@ impl EarlierRuns {
         match entry {
             RunEntry::Open(identities) => identities
                 .into_iter()
-                .for_each(|identity| self.mark_wanted(run, identity)),
+                .for_each(|identity| self.mark_unfinished(run, identity)),
             RunEntry::Planned(mut planned) => {
-                self.mark_wanted(run, planned.identity);
+                self.mark_unfinished(run, planned.identity);
                 self.numbers.insert(planned.number);
                 planned.command = String::new();
                 let (task, planned) = (
@@ -242,9 +242,9 @@ impl EarlierRuns {
         }
     }
 
-    fn mark_wanted(&mut self, run: usize, identity: u64) {
+    fn mark_unfinished(&mut self, run: usize, identity: u64) {
         let task = self.tasks.entry(identity).or_default();
-        task.wanted_by = Some(run);
+        task.unfinished_in_run = Some(run);
         // Invalidate the earlier outcome if the record is from an older release, which did not
         // record whether the task had started again.
         task.end.take_if(|_| !self.runs[run].start.has_fingerprints);
@@ -305,7 +305,7 @@ impl EarlierRuns {
             .extend((task.runs.last() != Some(&run)).then_some(run));
         task.open
             .take_if(|open| open.run < run || open.planned.read_at <= end.read_at);
-        task.wanted_by = end.is_cancelled.then_some(run);
+        task.unfinished_in_run = end.is_cancelled.then_some(run);
         task.end = (!end.is_cancelled).then_some((end, Submitted { run, planned }));
     }
 

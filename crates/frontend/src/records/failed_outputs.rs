@@ -31,7 +31,7 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     // Ignore unreadable records here. They are reported later, when the command writes its own
     // record.
     let mut suspects = find_suspect_outputs(&super::dirs::state().ok()?, start).ok()?;
-    suspects.retain(|_, file| !ensemble.may_return(&file.name));
+    suspects.retain(|_, file| !ensemble.is_declared_output(&file.name));
     if suspects.is_empty() {
         return None;
     }
@@ -148,7 +148,7 @@ fn read_run(record: &mut RunRecord) -> Result<(Vec<SuspectOutput>, Vec<SuspectOu
             }
         }
     })?;
-    let started_ms = record.start.by_file_clock(record.start.started_ms);
+    let started_ms = record.start.to_file_clock(record.start.started_ms);
     let unfinished = declared_outputs
         .into_values()
         .flatten()

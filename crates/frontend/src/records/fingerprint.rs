@@ -15,7 +15,7 @@ use muster_proto::{Digest, os_text};
 use muster_store::content::{Stamp, hash_open_file};
 use serde::{Deserialize, Serialize};
 
-use super::run_record::short_contents;
+use super::run_record::truncate_digest;
 use crate::describe::ensemble::short_digest;
 
 /// The fingerprint of something whose contents are not compared.
@@ -93,7 +93,7 @@ pub fn of_file(path: &Path, metadata: &Metadata, contents: Option<u64>) -> u64 {
         return UNCOMPARED;
     }
     let read = || {
-        Some(short_contents(Digest(
+        Some(truncate_digest(Digest(
             *blake3::hash(&fs::read(path).ok()?).as_bytes(),
         )))
     };

@@ -110,7 +110,7 @@ impl RecordedTasks {
         tasks: &TaskSet,
     ) -> Result<BTreeSet<String>, FileError> {
         let mut origins = BTreeSet::new();
-        for task in self.submitted.samples_of_runs(tasks) {
+        for task in self.submitted.sample_task_per_run(tasks) {
             origins.extend(
                 self.find(client, task)?
                     .map(|recorded| recorded.run.start.directory.clone()),

@@ -138,7 +138,7 @@ impl RememberedSubmit {
         tasks: &TaskSet,
     ) -> Result<Vec<RememberedSubmit>, FileError> {
         let mut starts = BTreeMap::new();
-        for task in records.submitted.samples_of_runs(tasks) {
+        for task in records.submitted.sample_task_per_run(tasks) {
             if let Some(recorded) = records.find(client, task)?.filter(|recorded| {
                 !recorded.run.start.job_log.is_empty() || recorded.run.start.context.is_some()
             }) {

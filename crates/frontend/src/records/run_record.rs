@@ -157,7 +157,7 @@ impl RunStart {
 
     /// Converts a time in milliseconds since 1970 from this host's clock to the file system's,
     /// which may be a file server's.
-    pub fn by_file_clock(&self, ms: u64) -> u64 {
+    pub fn to_file_clock(&self, ms: u64) -> u64 {
         let skew_ms =
             self.file_time.0 * 1_000 + self.file_time.1 / 1_000_000 - self.started_ms as i64;
         // Ignore a lag of up to a second, which comes from coarse file timestamps or a busy host.
@@ -220,7 +220,7 @@ impl RunStart {
 
     /// Returns a digest of the run's directory.
     pub fn directory_digest(&self) -> u64 {
-        short_contents(Digest(*blake3::hash(self.directory.as_bytes()).as_bytes()))
+        truncate_digest(Digest(*blake3::hash(self.directory.as_bytes()).as_bytes()))
     }
 
     /// Returns the absolute form of a path in the record.
@@ -402,7 +402,7 @@ pub fn with_shell(command: &str, is_in_bash: bool) -> String {
 }
 
 /// Returns the first 64 bits of a file's digest, which is what records store.
-pub fn short_contents(digest: Digest) -> u64 {
+pub fn truncate_digest(digest: Digest) -> u64 {
     digest
         .0
         .first_chunk()

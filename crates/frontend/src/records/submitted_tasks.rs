@@ -464,7 +464,7 @@ impl SubmittedTasks {
 
     /// Returns a sample of `tasks` with at least one task from each recorded run that they belong
     /// to.
-    pub fn samples_of_runs(&self, tasks: &TaskSet) -> Vec<TaskId> {
+    pub fn sample_task_per_run(&self, tasks: &TaskSet) -> Vec<TaskId> {
         let present = self
             .runs_by_task
             .values()

@@ -68,13 +68,13 @@ pub(super) struct Adopted {
     /// The outcomes that were recovered from this host.
     pub recovered: Vec<Outcome>,
     /// Saved copies of outputs that an earlier run could not write to their destinations.
-    kept_files: Vec<PathBuf>,
+    saved_copies: Vec<PathBuf>,
 }
 
 impl Adopted {
     /// Removes the saved copies of outputs that have now been delivered.
-    pub fn remove_kept_files(&self) {
-        for file in &self.kept_files {
+    pub fn remove_saved_copies(&self) {
+        for file in &self.saved_copies {
             // Ignore errors, because a leftover copy only wastes disk space.
             std::fs::remove_file(file).ok();
             file.ancestors()
@@ -124,7 +124,7 @@ pub(super) async fn adopt(
             "{} of an earlier command: cancelled, because the command, an input file, an option or a variable has changed",
             describe_tasks(&Vec::from_iter(adoption.outdated.ranges()))
         )))?;
-        cancel_followers(client, &adoption.outdated, observer).await?;
+        cancel_dependents(client, &adoption.outdated, observer).await?;
         client.discard(&adoption.outdated).await?;
     }
     client.discard(&adoption.unsuccessful).await?;
@@ -149,7 +149,7 @@ pub(super) async fn adopt(
 
 /// Cancels the dependent tasks that would otherwise start without the results of the `replaced`
 /// tasks.
-async fn cancel_followers(
+async fn cancel_dependents(
     client: &Client,
     replaced: &TaskSet,
     observer: &mut dyn RunObserver,
@@ -289,7 +289,7 @@ async fn recover(client: &Client, plan: &mut RunPlan) -> Result<Adopted, Command
         {
             results.push((*number, result));
             adopted
-                .kept_files
+                .saved_copies
                 .extend(paths.iter().map(|(_, path)| path.clone()));
             files.extend(paths);
         }

@@ -24,7 +24,7 @@ use crate::records::fingerprint::{
     self, FileSet, InputState, Listing, MISSING, Touch, TouchedFile, UNCOMPARED,
 };
 use crate::records::legacy::OldVersions;
-use crate::records::run_record::{RunStart, TaskEntry, short_contents};
+use crate::records::run_record::{RunStart, TaskEntry, truncate_digest};
 
 /// The comparison for one resume.
 pub(super) struct Comparison<'a> {
@@ -116,7 +116,7 @@ impl<'a> Comparison<'a> {
 
     /// Returns the current state of a successful task, and its outputs that were edited outside
     /// Muster.
-    pub fn judge_success(
+    pub fn check_successful_task(
         &mut self,
         position: u64,
         end: &TaskEntry,
@@ -253,14 +253,15 @@ impl<'a> Comparison<'a> {
         } else {
             writes.iter().rfind(|write| write.fingerprint == current)
         };
-        let is_by_product = self.start.is_in_place
+        let is_undeclared_output = self.start.is_in_place
             && self.ensemble.has_outputs()
-            && !self.ensemble.may_return(&file.path);
+            && !self.ensemble.is_declared_output(&file.path);
         Some(match writer {
             _ if is_damaged(self.start, end, &file.path) => EarlierTask::LostOutput,
             _ if current == file.fingerprint => EarlierTask::Succeeded,
             _ if current == MISSING
-                && (is_by_product || path.is_symlink() && file.fingerprint == UNCOMPARED) =>
+                && (is_undeclared_output
+                    || path.is_symlink() && file.fingerprint == UNCOMPARED) =>
             {
                 EarlierTask::Succeeded
             }
@@ -277,7 +278,7 @@ impl<'a> Comparison<'a> {
             }
             // Treat the file as a changed input. It is not a declared output, so the user may have
             // added it while the task ran.
-            None if is_by_product => EarlierTask::OlderInput,
+            None if is_undeclared_output => EarlierTask::OlderInput,
             None if path.metadata().is_ok_and(|metadata| metadata.len() == 0) => {
                 EarlierTask::LostOutput
             }
@@ -313,7 +314,7 @@ impl<'a> Comparison<'a> {
             may_be_created,
         } = change;
         let (path, writes) = (&input.path, self.earlier.writes_to(&input.path));
-        if self.is_edited_and_sent(change) {
+        if self.is_edited_result_used_as_input(change) {
             // The edited result counts as an input only if it was produced before this task's run.
             // An example is a generated configuration file.
             return task.end.is_some() && writes.iter().all(|write| write.run < task.submitted.run);
@@ -332,13 +333,17 @@ impl<'a> Comparison<'a> {
         {
             return false;
         }
-        let is_by_command =
+        let is_changed_by_command =
             |write: &&Write| write.touch == Touch::Changed && self.runs.contains(&write.run);
         // A declared input always causes a rerun. An undeclared file that changed during several
         // runs is probably a log, so it causes a warning instead of endless reruns.
-        let runs_with_change =
-            BTreeSet::from_iter(writes.iter().filter(is_by_command).map(|write| write.run));
-        let is_input = !self.ensemble.may_return(path)
+        let runs_with_change = BTreeSet::from_iter(
+            writes
+                .iter()
+                .filter(is_changed_by_command)
+                .map(|write| write.run),
+        );
+        let is_input = !self.ensemble.is_declared_output(path)
             && (input.is_declared
                 || self.ensemble.has_outputs()
                     && self.start.is_in_place
@@ -353,11 +358,11 @@ impl<'a> Comparison<'a> {
         // A task whose outcome was never recorded may have created this file.
         let may_be_unrecorded =
             input.is_in_place && *may_be_created && self.open_since.is_some_and(is_recent);
-        if may_be_unrecorded && (task.end.is_none() || self.ensemble.may_return(path)) {
+        if may_be_unrecorded && (task.end.is_none() || self.ensemble.is_declared_output(path)) {
             return false;
         }
         let is_unclear =
-            may_be_unrecorded || current.any(|write| is_by_command(&write)) && !is_input;
+            may_be_unrecorded || current.any(|write| is_changed_by_command(&write)) && !is_input;
         self.kept.unclear.extend(is_unclear.then(|| path.clone()));
         !is_unclear
     }
@@ -400,12 +405,13 @@ impl<'a> Comparison<'a> {
     }
 
     fn may_invalidate(&self, change: &Change) -> bool {
-        !self.is_written_by_command(&change.input.path) || self.is_edited_and_sent(change)
+        !self.is_written_by_command(&change.input.path)
+            || self.is_edited_result_used_as_input(change)
     }
 
     /// Returns whether the changed file is an earlier result of this command that the user has
     /// edited. Covers only files that tasks get as uploaded inputs.
-    fn is_edited_and_sent(
+    fn is_edited_result_used_as_input(
         &self,
         Change {
             input,
@@ -636,7 +642,7 @@ fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
             .ok()?;
         tail.iter().all(|byte| *byte == 0).then_some(())?;
         let hash = blake3::Hasher::new().update_reader(file).ok()?.finalize();
-        Some(short_contents(Digest(*hash.as_bytes())) != *digest)
+        Some(truncate_digest(Digest(*hash.as_bytes())) != *digest)
     };
     check() == Some(true)
 }

@@ -75,7 +75,7 @@ impl<'a> Delivery<'a> {
 
     /// Locks the records of the earlier tasks that this run takes over, so that no other resume
     /// takes them too.
-    pub async fn hold_records(&self, adopted: &[AdoptedTask]) {
+    pub async fn lock_records(&self, adopted: &[AdoptedTask]) {
         let mut recorder = self.recorder.lock().await;
         for (part, _) in adopted.iter().filter_map(|adopted_task| adopted_task.place) {
             // Ignore errors here. They are reported when the first outcome is written.
@@ -122,7 +122,7 @@ impl<'a> Delivery<'a> {
                 row: submitter.as_ref().and_then(|submitter| {
                     Some(EnsembleTask {
                         ensemble: &submitter.ensemble,
-                        at: submitter.rows.row(id)?,
+                        position: submitter.rows.row(id)?,
                     })
                 }),
                 listed: master_records.get(&id),

@@ -231,7 +231,7 @@ impl EndRecorder {
                 entry.command.clone_from(&planned.command);
             }
             if has_started {
-                self.finder.add_own(found, &files, &mut entry);
+                self.finder.add_task_files(found, &files, &mut entry);
                 entry.delivered.truncate(DELIVERED_MAX);
                 let shared = last_ms
                     .take()

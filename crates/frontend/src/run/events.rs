@@ -66,10 +66,14 @@ impl DeliveredTask<'_> {
     /// unknown.
     pub fn command(&self) -> Vec<String> {
         match &self.row {
-            Some(EnsembleTask { ensemble, at }) if self.outcome.is_in_bash(true) => {
-                ensemble.shown_command_of(*at)
-            }
-            Some(EnsembleTask { ensemble, at }) => ensemble.command_of(*at),
+            Some(EnsembleTask {
+                ensemble,
+                position: at,
+            }) if self.outcome.is_in_bash(true) => ensemble.shown_command_of(*at),
+            Some(EnsembleTask {
+                ensemble,
+                position: at,
+            }) => ensemble.command_of(*at),
             None => self
                 .listed
                 .map(TaskRecord::shown_command)

@@ -100,7 +100,7 @@ impl FinalScan {
         mut snapshot: Listing,
         end: RunEnd,
     ) -> DirectoryChanges {
-        let until_ms = start.by_file_clock(end.ended_ms) + CLOCK_SKEW_MS;
+        let until_ms = start.to_file_clock(end.ended_ms) + CLOCK_SKEW_MS;
         let files = self
             .listings
             .entry(start.directory.clone())

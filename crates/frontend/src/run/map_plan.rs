@@ -162,7 +162,7 @@ async fn resume(
     let read = move || Resume::read(&mut plan, resumed).map(|resume| (resume, plan));
     let (mut resume, mut plan) = join_blocking(spawn_blocking(read)).await?;
     if !plan.start.master.is_empty() {
-        resume.ask(client, &plan).await?;
+        resume.query_master(client, &plan).await?;
     }
     for name in resume.other_masters(&plan) {
         warnings.0.push(format!(

@@ -215,7 +215,7 @@ impl MapRun {
                 .place_of(result.number)
                 .map(|position| EnsembleTask {
                     ensemble: &self.ensemble,
-                    at: position,
+                    position,
                 });
             let task = DeliveredTask {
                 outcome,

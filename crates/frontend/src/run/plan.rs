@@ -114,7 +114,7 @@ impl RunPlan {
     /// Finds the results that the workers of a killed run have left. Must be called before this
     /// command creates its scratch directory, which also deletes the directories of killed
     /// commands.
-    pub fn find_left_results(&mut self) {
+    pub fn find_undelivered_results(&mut self) {
         if !self.adoption.recoverable.is_empty() {
             self.adoption.left = UndeliveredResults::find(&self.start.locate(&self.start.job_log));
         }

@@ -79,12 +79,15 @@ impl Resume {
             BTreeMap::new(),
         );
         plan.start.is_resume = true;
-        let movable = 1..=plan.ensemble.task_count().min(TaskIdentities::MOVABLE_MAX);
+        let movable = 1..=plan
+            .ensemble
+            .task_count()
+            .min(TaskIdentities::REORDERABLE_TASKS_MAX);
         let high_numbers = earlier
             .numbers
             .iter()
             .copied()
-            .filter(|number| *number > TaskIdentities::MOVABLE_MAX);
+            .filter(|number| *number > TaskIdentities::REORDERABLE_TASKS_MAX);
         for number in movable.chain(high_numbers) {
             if planned_identities.len() == earlier.tasks.len() {
                 break;
@@ -98,7 +101,7 @@ impl Resume {
                 continue;
             };
             if let Some(run) = task
-                .wanted_by
+                .unfinished_in_run
                 .map(|run| &earlier.runs[run])
                 .filter(|run| run.is_running)
             {
@@ -154,7 +157,11 @@ impl Resume {
     ///
     /// # Errors
     /// Fails if the master cannot be reached, or a site cannot tell whether an input exists.
-    pub async fn ask(&mut self, client: &Client, plan: &RunPlan) -> Result<(), CommandError> {
+    pub async fn query_master(
+        &mut self,
+        client: &Client,
+        plan: &RunPlan,
+    ) -> Result<(), CommandError> {
         let index = killed_submits::complete_index(client).await?;
         self.at_master = self.find_master_tasks(client, &index);
         self.fixed_options = client
@@ -223,7 +230,7 @@ impl Resume {
     }
 
     /// Retries failed writes to site storage, by submitting a new task for each. Call this before
-    /// [`Resume::ask`], which then finds the new tasks.
+    /// [`Resume::query_master`], which then finds the new tasks.
     ///
     /// # Errors
     /// Fails if the master cannot be reached.
@@ -324,14 +331,14 @@ impl Resume {
     }
 
     fn last_unfinished_predecessor_run(&self) -> Option<u64> {
-        let steps: HashSet<u64> = self.predecessor_runs.values().copied().collect();
+        let run_numbers: HashSet<u64> = self.predecessor_runs.values().copied().collect();
         let open = self
             .earlier
             .tasks
             .values()
             .filter_map(|task| task.open.as_ref());
         open.map(|open| self.earlier.runs[open.run].number)
-            .filter(|run| steps.contains(run))
+            .filter(|run| run_numbers.contains(run))
             .max()
     }
 
@@ -357,7 +364,7 @@ impl Resume {
             options: plan.ensemble.options_digest(),
             joined_run: None,
             kept_parts: KeptParts::new(),
-            unfinished_step: self
+            unfinished_predecessor_run: self
                 .last_unfinished_predecessor_run()
                 .filter(|_| plan.ensemble.sends_whole_directory()),
             resume: &self,
@@ -375,7 +382,7 @@ impl Resume {
                 .filter(|position| decision.is_finished(*position, &rest.rows))
                 .collect()
         } else {
-            decision.drop_unwanted();
+            decision.mark_leftovers_outdated();
             known_positions
                 .into_iter()
                 .filter(|position| decision.is_kept(*position, logged))
@@ -434,7 +441,7 @@ struct Decision<'a> {
     kept_parts: KeptParts,
     /// The newest unfinished run that the plan depends on. Set only with `--input .`, because that
     /// run's results then become inputs of every task.
-    unfinished_step: Option<u64>,
+    unfinished_predecessor_run: Option<u64>,
 }
 
 impl Decision<'_> {
@@ -469,13 +476,14 @@ impl Decision<'_> {
         if state == EarlierTask::Succeeded
             && end.is_some_and(|(_, submitted)| {
                 self.has_newer_predecessor(number, master_task, submitted)
-                    || self.unfinished_step > Some(resume.earlier.runs[submitted.run].number)
+                    || self.unfinished_predecessor_run
+                        > Some(resume.earlier.runs[submitted.run].number)
             })
         {
             state = EarlierTask::OlderInput;
         }
         // An interrupted run was going to repeat the task, so an outdated result is not kept.
-        let is_unrepeated = history.is_some_and(|history| history.wanted_by.is_some());
+        let is_unrepeated = history.is_some_and(|history| history.unfinished_in_run.is_some());
         let is_outdated = matches!(state, EarlierTask::OlderInput | EarlierTask::LostOutput);
         if runs_again(state, resume.resumed) || is_unrepeated && is_outdated {
             self.comparison.kept.overwritten.extend(edited);
@@ -494,7 +502,7 @@ impl Decision<'_> {
                     .kept_ends
                     .insert(number, (run, (*submitted.planned).clone(), end.clone()));
             }
-            if let Some(run) = history.and_then(|history| history.wanted_by) {
+            if let Some(run) = history.and_then(|history| history.unfinished_in_run) {
                 kept.unrepeated += 1;
                 kept.interrupted_run = resume.earlier.runs[run].number;
             }
@@ -681,7 +689,7 @@ impl Decision<'_> {
         let (resume, plan, logged) = (self.resume, self.plan, log.ends.get(&position).copied());
         let recorded = history.map(|history| history.end.as_ref());
         let success = recorded.flatten().filter(|(end, _)| end.failure.is_none());
-        let last_of_command = || {
+        let last_recorded_success = || {
             resume
                 .earlier
                 .has_succeeded(&recorded_command(&plan.ensemble, position))
@@ -691,10 +699,10 @@ impl Decision<'_> {
             Some(end) if !log.is_named => end.map(|_| success.is_some()),
             // Ignore the log entry. The records show that it came from another task with the same
             // command line, or from an outdated attempt.
-            None | Some(None) if last_of_command().is_some() => None,
+            None | Some(None) if last_recorded_success().is_some() => None,
             // Trust the record, because the log has only the last task with this command, which may
             // have had other options.
-            Some(Some(_)) if logged == last_of_command() => Some(success.is_some()),
+            Some(Some(_)) if logged == last_recorded_success() => Some(success.is_some()),
             Some(_) | None => logged,
         };
         let state = match (has_succeeded, success) {
@@ -717,7 +725,9 @@ impl Decision<'_> {
                 EarlierTask::LostOutput
             }
             (Some(true), Some((end, submitted))) => {
-                return self.comparison.judge_success(position, end, submitted);
+                return self
+                    .comparison
+                    .check_successful_task(position, end, submitted);
             }
             (Some(true), None) if plan.ensemble.lacks_output(position, &plan.output_dir) => {
                 EarlierTask::LostOutput
@@ -733,7 +743,7 @@ impl Decision<'_> {
     /// Marks leftover tasks for cancellation, because their results would overwrite this run's
     /// results. A leftover task belongs to a killed `muster run` with the same job log, and is not
     /// in the new plan.
-    fn drop_unwanted(&mut self) {
+    fn mark_leftovers_outdated(&mut self) {
         let (resume, job_log) = (self.resume, &self.plan.start.job_log);
         let planned_identities = BTreeSet::from_iter(resume.planned_identities.values());
         for (identity, (task, _)) in resume.at_master.iter().filter(|_| !job_log.is_empty()) {

@@ -97,13 +97,13 @@ impl Retry<'_> {
         if let Some(note) = describe_stored_again(&storage_retries) {
             self.command.note(&note);
         }
-        let (stored, rest): (Vec<_>, Vec<_>) = tasks
+        let (storage_retried, rest): (Vec<_>, Vec<_>) = tasks
             .values()
             .partition(|record| storage_retries.contains_key(&record.task));
         let (at_master, mut to_rebuild): (Vec<&TaskRecord>, Vec<_>) =
             rest.into_iter().partition(master_can_retry);
         let amended = self.read_again(&at_master, None);
-        let mut retried = self.retry_at_master(&stored, &storage_retries, &amended)?;
+        let mut retried = self.retry_at_master(&storage_retried, &storage_retries, &amended)?;
         // Predecessors have lower numbers and must be retried first, so begin with the rebuilt
         // tasks if they include the lowest number.
         if to_rebuild.first().map(|record| record.task) == tasks.keys().next().copied() {

@@ -62,7 +62,7 @@ impl Submitter {
     ) -> Result<Submitter, CommandError> {
         let is_shared = policy.master_use == MasterUse::Shared;
         let mut options = SubmitOptions {
-            takes_results: policy.is_windowed,
+            collects_results: policy.is_windowed,
             ..SubmitOptions::default()
         };
         if let Some(repeat) = plan.repeat.as_ref().filter(|repeat| repeat.is_amendment) {
@@ -239,7 +239,7 @@ impl Submitter {
         }
         // Discard the record of a new `muster submit` if no task reached the master.
         if self.rows.submitted() == self.unreadable.len() as u64
-            && !self.options.takes_results
+            && !self.options.collects_results
             && self.run.is_some_and(|part| part.read_at.is_none())
         {
             self.record.take().inspect(RecordWriter::discard);
@@ -297,7 +297,7 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
         plan.ensemble.parse_placeholders("")
     };
     plan.ensemble_mut()
-        .keep_output_dir(&output_dir, base, signer.clone());
+        .store_output_dir(&output_dir, base, signer.clone());
     let (start, mut note) = (&mut plan.start, None);
     start.key = plan.ensemble.submit_key();
     if start.key.is_none() {

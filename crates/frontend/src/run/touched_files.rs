@@ -54,7 +54,7 @@ impl TouchFinder {
 
     /// Adds a task's downloaded outputs (`downloaded`) and the files that it wrote in place to its
     /// `entry`.
-    pub fn add_own(
+    pub fn add_task_files(
         &mut self,
         task: TaskInRun<'_>,
         downloaded: &[PlacedFile],
@@ -216,7 +216,7 @@ impl<'a> Search<'a> {
         Search {
             task,
             task_inputs: task_files.map(InputsByPath::of).unwrap_or_default(),
-            until_ms: task.run.start.by_file_clock(ended_ms),
+            until_ms: task.run.start.to_file_clock(ended_ms),
             walks_directories: true,
             touched: Vec::new(),
         }

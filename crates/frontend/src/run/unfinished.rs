@@ -143,7 +143,7 @@ pub fn count_older_results(run: u64, directory: &str) -> Result<usize, CommandEr
     let unrepeated = earlier.tasks.values().filter(|task| {
         task.end.is_some()
             && task
-                .wanted_by
+                .unfinished_in_run
                 .is_some_and(|index| earlier.runs[index].number == run)
     });
     Ok(unrepeated.count())

@@ -211,7 +211,7 @@ impl<'a> Search<'a> {
             .files
             .iter()
             .filter(|(path, _)| !written.contains_key(*path));
-        let mut changed_after = self.find_merged_files(run);
+        let mut changed_after = self.find_rewritten_merge_inputs(run);
         for (path, stamp) in untouched
             .chain(&written)
             .filter(|(_, stamp)| **stamp != UNCOMPARED)
@@ -242,19 +242,19 @@ impl<'a> Search<'a> {
     ///
     /// Applies only to single-task commands, because they are often merge scripts that find their
     /// inputs themselves.
-    fn find_merged_files(&self, merge: &EarlierRun) -> Vec<String> {
+    fn find_rewritten_merge_inputs(&self, merge: &EarlierRun) -> Vec<String> {
         let (runs, start) = (&self.earlier.runs, &self.plan.start);
         if !start.is_single {
             return Vec::new();
         }
-        let steps: HashSet<u64> = runs
+        let preceding_commands: HashSet<u64> = runs
             .iter()
             .map(|run| run.start.command)
             .take_while(|command| *command != start.command)
             .collect();
-        let reruns = runs
-            .iter()
-            .filter(|run| run.number > merge.number && steps.contains(&run.start.command));
+        let reruns = runs.iter().filter(|run| {
+            run.number > merge.number && preceding_commands.contains(&run.start.command)
+        });
         let written = reruns
             .flat_map(|run| run.changes.values())
             .flat_map(|changes| changes.added.keys().chain(changes.changed.keys()));
@@ -267,7 +267,7 @@ impl<'a> Search<'a> {
     /// Finds changed files by modification time, for runs of earlier releases, which have no
     /// snapshot.
     fn find_newer_files(&self, run: &EarlierRun) -> Vec<String> {
-        let ended_ms = run.start.by_file_clock(run.ended_ms);
+        let ended_ms = run.start.to_file_clock(run.ended_ms);
         let old_results =
             HashSet::<&String>::from_iter(self.earlier.runs.iter().flat_map(|run| &run.undeclared));
         let newer = snapshots::list(&self.plan.start)

@@ -54,7 +54,7 @@ impl<'a> RowSubmitter<'a> {
         &mut self,
         tasks: &mut UnsubmittedRows,
     ) -> Result<Vec<SubmittedPart>, ClientError> {
-        let count = self.count_grouped(tasks);
+        let count = self.count_for_multi_template_frame(tasks);
         let (rows, ranges) = if count > 0 {
             self.submit_groups(tasks.drain(..count).collect()).await?
         } else {
@@ -85,7 +85,7 @@ impl<'a> RowSubmitter<'a> {
     }
 
     /// Returns how many leading tasks can be sent in one frame with several templates.
-    fn count_grouped(&self, tasks: &UnsubmittedRows) -> usize {
+    fn count_for_multi_template_frame(&self, tasks: &UnsubmittedRows) -> usize {
         let options = &self.options;
         let needs_single_template = options.begins.is_some() || !options.amends.is_empty();
         if needs_single_template
@@ -95,14 +95,14 @@ impl<'a> RowSubmitter<'a> {
             return 0;
         }
         let template_bytes = self.template.weight();
-        let (mut bytes, mut last) = (0, None);
+        let (mut bytes, mut previous_request) = (0, None);
         let fitting = tasks
             .iter()
             .zip(0..)
             .take_while(|((position, body), offset)| {
                 let request = self.request_of(*position);
                 bytes += body.weight();
-                if std::mem::replace(&mut last, request) != request {
+                if std::mem::replace(&mut previous_request, request) != request {
                     bytes += template_bytes;
                 }
                 let is_next_row = self.template.submit.is_none()
@@ -117,11 +117,12 @@ impl<'a> RowSubmitter<'a> {
         &self,
         tasks: Vec<(u64, TaskBody)>,
     ) -> Result<(Vec<u64>, Vec<TaskRange>), ClientError> {
-        let (mut rows, mut groups, mut last) = (Vec::new(), Vec::<TaskGroup>::new(), None);
+        let (mut rows, mut groups, mut previous_request) =
+            (Vec::new(), Vec::<TaskGroup>::new(), None);
         for (position, body) in tasks {
             let request = self.request_of(position);
             rows.push(position);
-            match groups.last_mut().filter(|_| request == last) {
+            match groups.last_mut().filter(|_| request == previous_request) {
                 Some(group) => group.tasks.push(body),
                 None => groups.push(TaskGroup {
                     template: Arc::new(self.template_with(request).into_owned()),
@@ -129,7 +130,7 @@ impl<'a> RowSubmitter<'a> {
                     keys: Vec::new(),
                 }),
             }
-            last = request;
+            previous_request = request;
         }
         Ok((rows, self.client.submit_groups(groups).await?))
     }

@@ -57,7 +57,7 @@ pub(crate) struct SubmitOptions {
     pub amends: Vec<TaskId>,
     /// Whether the caller collects results while submitting. If so, uploads wait for free space at
     /// the master.
-    pub takes_results: bool,
+    pub collects_results: bool,
 }
 
 /// Submits the unsubmitted tasks of `ensemble`, and reports each part on `submitted`.
@@ -84,7 +84,7 @@ pub(crate) async fn submit_ensemble(
         return Ok(());
     };
     let (template, input_files) = send_result?;
-    sender.budget = options.takes_results.then(|| InputBudget {
+    sender.budget = options.collects_results.then(|| InputBudget {
         paths: template.files.iter().cloned().collect(),
         ..InputBudget::default()
     });
@@ -285,7 +285,7 @@ async fn copy_changed(
     changed_path: PathBuf,
 ) -> Result<InputFiles, ClientError> {
     let copy = spawn_blocking(move || {
-        let result = input_files.copy_changed(&changed_path);
+        let result = input_files.snapshot_changed_file(&changed_path);
         if let Err(error) = result {
             tracing::debug!(path = %changed_path.display(), %error, "a changed file cannot be copied");
         }

@@ -107,7 +107,7 @@ impl LeasesAhead {
     /// Returns whether `task`, whose unfinished predecessors are `awaited`, may be leased ahead to
     /// `child`. A task that is refused for its depth or priority is remembered and checked again
     /// later.
-    pub fn has_room(
+    pub fn check_lease_limits(
         &mut self,
         state: &DurableState,
         sched: &Scheduler,
@@ -116,7 +116,7 @@ impl LeasesAhead {
         awaited: &[TaskId],
     ) -> bool {
         let (_, predecessor) = self.deepest(awaited);
-        let start = self.start_of_full_path(predecessor);
+        let start = self.start_of_full_chain(predecessor);
         if let Some(lease) = start.and_then(|start| self.leases.get_mut(&start)) {
             lease.too_deep.insert(task);
             return false;
@@ -154,11 +154,11 @@ impl LeasesAhead {
 
     /// Adds a lease that is already in the journal.
     pub(super) fn add(&mut self, state: &DurableState, task: TaskId, child: ChildId) {
-        let (level, predecessor) = self.deepest(state.awaited_by(task));
+        let (predecessor_depth, predecessor) = self.deepest(state.awaited_by(task));
         let (priority, bytes) = priority_and_bytes(state, task, predecessor);
         let lease = HeldLease {
             predecessor,
-            depth: level + 1,
+            depth: predecessor_depth + 1,
             priority,
             bytes,
             too_deep: BTreeSet::new(),
@@ -191,7 +191,7 @@ impl LeasesAhead {
 
     /// If the chain of leases ahead that ends at `task` has reached `DEPTH_AHEAD_MAX`, returns the
     /// chain's first task.
-    fn start_of_full_path(&self, mut task: TaskId) -> Option<TaskId> {
+    fn start_of_full_chain(&self, mut task: TaskId) -> Option<TaskId> {
         for _ in 1..DEPTH_AHEAD_MAX {
             task = self.leases.get(&task)?.predecessor;
         }
@@ -200,9 +200,9 @@ impl LeasesAhead {
 
     /// Returns the depth and the id of the deepest predecessor.
     fn deepest(&self, predecessors: &[TaskId]) -> (u64, TaskId) {
-        let level = |task: &TaskId| self.leases.get(task).map_or(0, |lease| lease.depth);
-        let levels = predecessors.iter().map(|task| (level(task), *task));
-        levels.max().unwrap_or_default()
+        let depth_of = |task: &TaskId| self.leases.get(task).map_or(0, |lease| lease.depth);
+        let depths = predecessors.iter().map(|task| (depth_of(task), *task));
+        depths.max().unwrap_or_default()
     }
 }
 
@@ -210,7 +210,7 @@ impl LeasesAhead {
 /// predecessor shares it.
 fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -> (i32, usize) {
     let predecessor_template = state.open.get(&predecessor).map(|open| open.template);
-    let described = state.described(task);
+    let described = state.task_with_template(task);
     described.map_or((0, 0), |(template, open)| {
         let needs_template = predecessor_template != Some(open.template);
         let template_bytes = if needs_template { template.weight() } else { 0 };

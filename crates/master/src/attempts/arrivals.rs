@@ -91,9 +91,9 @@ impl Arrivals {
         tasks: &mut LiveTasks,
         children: &ChildRegistry,
     ) -> Vec<Digest> {
-        let mut dropped = Vec::new();
+        let mut files_to_delete = Vec::new();
         if !self.fetches.is_stuck() {
-            return dropped;
+            return files_to_delete;
         }
         for task in self.fetches.defer() {
             if let Some(TaskStage::Arriving { result, .. }) =
@@ -107,10 +107,10 @@ impl Arrivals {
                 };
                 let digests = files.iter().map(|file| file.digest);
                 // `insert` returns `true` for a file that had already been downloaded.
-                dropped.extend(digests.filter(|digest| result.missing.insert(*digest)));
+                files_to_delete.extend(digests.filter(|digest| result.missing.insert(*digest)));
             }
         }
-        dropped
+        files_to_delete
     }
 
     /// Restarts the downloads of the deferred results that are next in line. Returns whether there

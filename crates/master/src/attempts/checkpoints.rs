@@ -57,7 +57,7 @@ impl BackOffs {
 pub(crate) fn is_interruption(state: &DurableState, task: TaskId, run_result: &RunResult) -> bool {
     run_result.is_interrupted()
         && state
-            .described(task)
+            .task_with_template(task)
             .is_some_and(|(template, _)| template.checkpoint)
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn continue_task(
     if leases.stopping.contains(task) {
         return Err(Failure::Cancelled);
     }
-    let Some((template, open_task)) = journal.state().described(task) else {
+    let Some((template, open_task)) = journal.state().task_with_template(task) else {
         return Ok(());
     };
     let checkpoint_name = declared_checkpoint_files(template, open_task)
@@ -99,17 +99,17 @@ pub(crate) fn continue_task(
     if has_saved {
         // Reset the loss counters after progress, because a task that runs for months may lose any
         // number of workers.
-        (live.stalls, live.losses, live.worker_ends) = Default::default();
+        (live.unsaved_restarts, live.losses, live.worker_ends) = Default::default();
     } else if let (Some(checkpoint_name), Err(Failure::Exit(EXIT_CODE_RESTART))) =
         (checkpoint_name, &run_result.result)
     {
         // Limit restarts without progress. An interruption uses up no retry, so a program that
         // never saves would otherwise run forever.
-        if live.stalls >= STALLS_MAX {
+        if live.unsaved_restarts >= BACK_OFFS_MAX {
             return Err(Failure::NoCheckpoint(checkpoint_name));
         }
-        delay = Some(Span(FIRST_BACK_OFF.0 << live.stalls));
-        live.stalls += 1;
+        delay = Some(Span(FIRST_BACK_OFF.0 << live.unsaved_restarts));
+        live.unsaved_restarts += 1;
     }
     let event = if has_saved {
         TaskEvent::Interrupted
@@ -133,7 +133,7 @@ pub(crate) fn keep_for_retry(
     run_result: &RunResult,
     out: &mut Vec<Effect>,
 ) {
-    let Some((_, open_task)) = journal.state().described(task) else {
+    let Some((_, open_task)) = journal.state().task_with_template(task) else {
         return;
     };
     // Reset the time counted against the time limit, so that the next attempt gets the whole limit.
@@ -154,7 +154,7 @@ pub(crate) fn finalize_checkpoint(
     task: TaskId,
     out: &mut Vec<Effect>,
 ) -> bool {
-    let described = journal.state().described(task);
+    let described = journal.state().task_with_template(task);
     let saved = described.filter(|(template, _)| template.batch_job.is_none());
     let saved = saved.and_then(|(_, open_task)| open_task.body.checkpoint());
     let Some(saved) = saved.filter(|checkpoint| checkpoint.layout.is_some()) else {
@@ -169,7 +169,11 @@ pub(crate) fn finalize_checkpoint(
 }
 
 /// Returns the outcome of a task that is cancelled between two attempts, if it has a snapshot.
-pub(crate) fn saved_work(state: &DurableState, task: TaskId, attempts: u32) -> Option<OutcomeKind> {
+pub(crate) fn cancelled_outcome(
+    state: &DurableState,
+    task: TaskId,
+    attempts: u32,
+) -> Option<OutcomeKind> {
     let saved = state.open.get(&task)?.body.checkpoint()?;
     let run_result = saved.layout.is_some().then(|| cancelled_run(saved))?;
     let attempt_no = AttemptNo {
@@ -188,7 +192,7 @@ fn record_checkpoint(
     next: Checkpoint,
     out: &mut Vec<Effect>,
 ) -> Result<(), Failure> {
-    let Some((template, open_task)) = journal.state().described(task) else {
+    let Some((template, open_task)) = journal.state().task_with_template(task) else {
         return Ok(());
     };
     let previous = open_task.body.checkpoint();
@@ -256,14 +260,14 @@ fn next_checkpoint(
         next.merge(&Vec::from_iter(
             run_result.outputs.iter().map(ReturnedFile::to_input),
         ));
-        let is_new = next.files.iter().any(|file| {
+        let has_new_file = next.files.iter().any(|file| {
             !previous
                 .files
                 .iter()
                 .any(|old| (&old.name, old.file) == (&file.name, file.file))
         });
         next.run_time = previous.run_time + wall;
-        return if is_new {
+        return if has_new_file {
             (next, true)
         } else {
             (previous, template.in_place.is_some())
@@ -302,6 +306,6 @@ const CHECKPOINT_WORKER_NAME: &str = "checkpoint";
 /// exit of this kind doubles the back-off.
 const FIRST_BACK_OFF: Span = Span::millis(160);
 /// The maximum number of consecutive back-offs, which add up to 4.96 s.
-const STALLS_MAX: u8 = 5;
+const BACK_OFFS_MAX: u8 = 5;
 /// Bytes reserved in a task's body for the rest of its progress data.
 pub(crate) const PROGRESS_BYTES: usize = 256;

@@ -96,7 +96,7 @@ impl Attempts {
     }
 
     /// Notes that a child's inventory is complete, so that recovery stops waiting for the child.
-    pub fn note_settled(&mut self, child: ChildId) {
+    pub fn note_inventory_complete(&mut self, child: ChildId) {
         let peer = self.leases.children.peer_of(child);
         if let (Some(recovery), Some(peer)) = (self.queues.recovery.as_mut(), peer) {
             recovery.awaited.remove(peer);

@@ -84,10 +84,10 @@ pub(crate) fn unwritten_destinations<'a>(
     task: TaskId,
     run_result: &RunResult,
 ) -> &'a [SiteDestination] {
-    let is_due = !state.destinations.is_empty()
+    let needs_writing = !state.destinations.is_empty()
         && run_result.result.is_ok()
         && run_result.stored_at.is_empty();
-    let open_task = is_due.then(|| state.open.get(&task)).flatten();
+    let open_task = needs_writing.then(|| state.open.get(&task)).flatten();
     open_task
         .filter(|_| !is_interruption(state, task, run_result))
         .map_or(&[], |open_task| &open_task.body.destinations)
@@ -95,8 +95,11 @@ pub(crate) fn unwritten_destinations<'a>(
 
 impl DataWrites {
     /// Queues a task, unless its writes have begun.
-    pub(super) fn add(&mut self, task: TaskId, first: &SiteDestination) {
-        let site = self.sites.entry(first.place.site.clone()).or_default();
+    pub(super) fn add(&mut self, task: TaskId, first_destination: &SiteDestination) {
+        let site = self
+            .sites
+            .entry(first_destination.place.site.clone())
+            .or_default();
         if !site.active.contains_key(&task) {
             site.waiting.insert(task);
             self.next_request_at = Some(Time(0));
@@ -151,7 +154,7 @@ impl DataWrites {
 
     /// Returns why the task's writes to `site` are delayed, which is their last failure. For a task
     /// that is still queued, returns the last failure of the first active task instead.
-    pub fn obstacle(&self, task: TaskId, site: &str) -> Option<WriteFailure> {
+    pub fn blocking_failure(&self, task: TaskId, site: &str) -> Option<WriteFailure> {
         let active = &self.sites.get(site)?.active;
         let files = active.get(&task).or_else(|| active.values().next())?;
         files.iter().find_map(|file| file.last_failure)
@@ -330,11 +333,11 @@ impl OutputWrite {
     /// Moves from `Relay` to `Write`. Returns `true` if it did, in which case the caller must fetch
     /// the file.
     fn begin_relay(&mut self) -> bool {
-        let is_due = self.step == Step::Relay;
-        if is_due {
+        let is_relay = self.step == Step::Relay;
+        if is_relay {
             (self.step, self.write.sender_has_file) = (Step::Write, true);
         }
-        is_due
+        is_relay
     }
 
     /// Returns the request for the current step, if it can be sent. The caller numbers the request.
@@ -371,7 +374,7 @@ impl OutputWrite {
             ask: 0,
             master: state.master,
             person: state
-                .described(version.task)
+                .task_with_template(version.task)
                 .and_then(|(template, _)| template.submitter.clone()),
             place: DataPlace {
                 site: site.clone(),
@@ -396,7 +399,7 @@ impl OutputWrite {
             // Retry without limit: either the site or the file becomes available, or the attempt
             // ends.
             (step, Err(cause @ (NoSite | NoContents))) => {
-                (self.not_before, self.last_failure) = (now + WAIT_INTERVAL, Some(cause));
+                (self.not_before, self.last_failure) = (now + RESEND_DELAY, Some(cause));
                 if cause == NoContents {
                     Step::Relay
                 } else {
@@ -417,4 +420,4 @@ impl OutputWrite {
 }
 
 /// The delay before resending a request that a site could not accept.
-const WAIT_INTERVAL: Span = Span::secs(5);
+const RESEND_DELAY: Span = Span::secs(5);

@@ -24,7 +24,7 @@ impl Attempts {
     ) -> bool {
         let (state, leases) = (journal.state(), &mut self.leases);
         let (key, task, attempt_no) = (run.attempt.key, run.task(), run.attempt.attempt_no);
-        let Some((template, open_task)) = state.described(task) else {
+        let Some((template, open_task)) = state.task_with_template(task) else {
             return false;
         };
         let scope = if leases.stopping.contains(task) {

@@ -207,7 +207,7 @@ impl Attempts {
         pools: &PoolTracker,
         out: &mut Vec<Effect>,
     ) -> Vec<Outcome> {
-        let job_ends = &mut self.queues.cut_tasks;
+        let job_ends = &mut self.queues.job_ends;
         for frame in job_ends.workers.take_explained() {
             job_ends.add(frame);
         }
@@ -222,7 +222,7 @@ impl Attempts {
                 .stage_of(task)
                 .and_then(|stage| stage.attempt());
             if current.is_some_and(|(current, _)| current == attempt_no) {
-                self.queues.cut_tasks.pending.push(interruption);
+                self.queues.job_ends.pending.push(interruption);
             } else if journal.state().open.contains_key(&task) {
                 outcomes.extend(self.handle_interrupted_attempt(now, journal, &interruption, out));
             }
@@ -272,7 +272,7 @@ impl Attempts {
             }
             JobEndCause::TimeLimit | JobEndCause::Memory => self
                 .queues
-                .cut_tasks
+                .job_ends
                 .record_exhausted_job(state, interruption),
         };
         self.require_job(state, task, end, next);
@@ -297,7 +297,7 @@ impl Attempts {
         state: &DurableState,
         pools: &PoolTracker,
     ) -> Vec<Outcome> {
-        let job_ends = &mut self.queues.cut_tasks;
+        let job_ends = &mut self.queues.job_ends;
         if job_ends.exhausted_jobs.is_empty() || now < job_ends.next_check {
             return Vec::new();
         }
@@ -314,16 +314,16 @@ impl Attempts {
             if exhausted.next != NextJob::None && sched.can_run(key) {
                 continue;
             }
-            let is_refused =
+            let pools_refuse =
                 || (pools.notes().iter()).any(|note| note.tasks.is_some() && note.concerns(&kind));
             if exhausted.next != NextJob::Requested {
                 sched.forget(key);
                 let attempts = self.leases.tasks.or_default(task).begun_attempts();
                 let kind = OutcomeKind::GivenUp(Failure::OutlastsJobs(exhausted.job));
                 outcomes.push(outcome_without_site(task, kind, attempts));
-            } else if is_refused() {
+            } else if pools_refuse() {
                 let next = NextJob::Same;
-                (self.queues.cut_tasks.exhausted_jobs)
+                (self.queues.job_ends.exhausted_jobs)
                     .insert(task, ExhaustedJob { next, ..exhausted });
                 self.require_job(state, task, exhausted.job, next);
             }
@@ -366,7 +366,7 @@ impl Attempts {
         task: TaskId,
         change: impl FnOnce(&mut VariantSettings),
     ) {
-        let Some((submitted, open_task)) = state.described(task) else {
+        let Some((submitted, open_task)) = state.task_with_template(task) else {
             return;
         };
         let Attempts { leases, queues } = self;
@@ -387,7 +387,7 @@ impl Attempts {
 }
 
 pub(super) fn is_in_place(state: &DurableState, task: TaskId) -> bool {
-    let described = state.described(task);
+    let described = state.task_with_template(task);
     described.is_some_and(|(template, _)| template.in_place.is_some())
 }
 

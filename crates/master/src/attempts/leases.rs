@@ -265,7 +265,7 @@ impl Leases {
             return false;
         };
         let (Some(link), Some((template, _))) =
-            (self.children.link_of(child), state.described(task))
+            (self.children.link_of(child), state.task_with_template(task))
         else {
             return false;
         };

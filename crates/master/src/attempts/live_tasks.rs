@@ -29,7 +29,7 @@ pub(crate) struct LiveTask {
     /// The adjusted template that the task uses because an earlier attempt ran out of a resource.
     pub variant: Option<TemplateId>,
     /// The number of consecutive attempts that requested a restart without saving a checkpoint.
-    pub stalls: u8,
+    pub unsaved_restarts: u8,
     /// The run time of the leased attempt.
     pub clock: RunClock,
     /// The run time of the speculative run (a duplicate of a slow attempt), if there is one.
@@ -132,7 +132,7 @@ impl LiveTasks {
         // Once a newer attempt exists, an older attempt is valid only if the template allows it.
         if is_superseded
             && state
-                .described(key.task)
+                .task_with_template(key.task)
                 .is_some_and(|(template, _)| !muster_sched::may_prefer_earlier_attempt(template))
         {
             return false;

@@ -114,7 +114,7 @@ impl Attempts {
         live.losses += u32::from(loss.is_charged());
         let attempts = live.begun_attempts();
         // Give up on a task that was lost too often, or that evidently crashes its workers.
-        let is_exhausted = live.losses >= LOSSES_PER_TASK_MAX || live.worker_ends.is_to_blame();
+        let should_give_up = live.losses >= LOSSES_PER_TASK_MAX || live.worker_ends.is_to_blame();
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
             leases.sched.exclude(child, key);
@@ -138,7 +138,7 @@ impl Attempts {
             .add(now, task, TaskEvent::Lost(attempt_no, loss));
         // Do not fail a task whose predecessors have no outcomes yet. The task ran on outputs that
         // the master has not accepted, and these may have caused the losses.
-        if is_exhausted && !state.is_dependent(task) {
+        if should_give_up && !state.is_dependent(task) {
             let kind = OutcomeKind::GivenUp(Failure::LostTooOften);
             return Some(outcome_without_site(task, kind, attempts));
         }
@@ -160,7 +160,7 @@ impl Attempts {
         let link = leases.children.link_of(child)?;
         let attempt = state.attempt(task, attempt_no);
         let can_checkpoint = state
-            .described(task)
+            .task_with_template(task)
             .is_some_and(|(template, _)| template.checkpoint);
         if can_checkpoint && leases.sched.is_capable(child, Capabilities::SNAPSHOTS) {
             // Let the task save a checkpoint. The lease ends when the child reports back.
@@ -188,7 +188,7 @@ impl Attempts {
         let (key, leases) = (state.key(task), &mut self.leases);
         let timer = &mut leases.recall_timer;
         if !timer.is_returned(child, key, loss, &leases.sched) {
-            // The child returned the task on its own, without a recall.
+            // The task was not recalled, or the child is shutting down.
             if loss == Loss::Returned && leases.sched.speculative_child_of(key).is_none() {
                 self.take_back_successor(now, state, task);
                 return true;

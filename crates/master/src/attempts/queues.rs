@@ -36,7 +36,7 @@ pub(crate) struct Queues {
     pub variants: Variants,
     pub classes: TemplateClasses,
     /// Tasks that were interrupted because their worker's batch job ended.
-    pub cut_tasks: JobEndTracker,
+    pub job_ends: JobEndTracker,
     /// Tasks that are ready to run but that a user has put on hold.
     pub held: TaskSet,
     pub(super) second_tries: SecondTries,
@@ -51,7 +51,7 @@ impl Queues {
         Queues {
             variants: Variants::new(numbers),
             classes: TemplateClasses::default(),
-            cut_tasks: JobEndTracker::default(),
+            job_ends: JobEndTracker::default(),
             held: TaskSet::default(),
             second_tries: SecondTries::default(),
             recovery: None,
@@ -107,7 +107,7 @@ impl Queues {
         let deadlines = [
             recovery,
             self.too_large.deadline(),
-            self.cut_tasks.deadline(),
+            self.job_ends.deadline(),
             self.back_offs.deadline(),
         ];
         deadlines.into_iter().flatten().min()
@@ -190,7 +190,8 @@ impl Queues {
     ) -> Option<TemplateId> {
         let workers = self.workers(&leases.sched, &leases.children);
         let (variants, tasks) = (&mut self.variants, &mut leases.tasks);
-        self.second_tries.fit(state, workers, variants, tasks, task);
+        self.second_tries
+            .cap_request(state, workers, variants, tasks, task);
         variants.for_task(state, tasks, task)
     }
 
@@ -222,9 +223,12 @@ impl Queues {
         let workers = self.workers(&leases.sched, &leases.children);
         for (origin, resources) in self.variants.choose_allocations(state, workers, &category) {
             let old_class = self.classes.get(self.variants.first(origin));
-            if let Some(first) = self.variants.set_first_allocation(state, origin, resources)
-                && let (Some(from), Some(to)) =
-                    (old_class, self.class_of(state, &mut leases.sched, first))
+            if let Some(first_variant) =
+                self.variants.set_first_allocation(state, origin, resources)
+                && let (Some(from), Some(to)) = (
+                    old_class,
+                    self.class_of(state, &mut leases.sched, first_variant),
+                )
             {
                 leases.sched.move_waiting(from, to);
             }
@@ -331,7 +335,7 @@ impl Queues {
         let mut unused = journal.take_unused_templates();
         let variants = unused
             .iter()
-            .flat_map(|template| self.variants.remove_of(*template));
+            .flat_map(|template| self.variants.remove_variants_of(*template));
         let variants: Vec<_> = variants.collect();
         unused.extend(variants);
         let master = journal.state().master;

@@ -65,8 +65,8 @@ impl RecoveryWait {
     }
 
     /// Describes the recovery for status reports.
-    pub fn to_restart(&self, now: Time) -> Restart {
-        self.awaited.to_restart(now)
+    pub fn restart_status(&self, now: Time) -> Restart {
+        self.awaited.to_restart_status(now)
     }
 
     pub fn deadline(&self) -> Deadline {

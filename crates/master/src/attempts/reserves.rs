@@ -49,7 +49,7 @@ pub(crate) struct Reserves {
     /// The connected foremen, and the disconnected foremen that may hold a reserve.
     sites: BTreeMap<Peer, ReserveSite>,
     /// Entries to remove from the table on the next tick.
-    ended: BTreeSet<TaskId>,
+    entries_to_remove: BTreeSet<TaskId>,
     timer: PlanTimer,
 }
 
@@ -76,7 +76,7 @@ struct ReserveSite {
     is_withdrawing: bool,
     /// Whether the site has reported an empty reserve since it was last enabled or disabled.
     has_reported_empty: bool,
-    planned: SiteSummary,
+    last_plan: SiteSummary,
     /// The number of reserved tasks whose inputs the site had, according to its last status.
     ready_tasks: u64,
 }
@@ -192,7 +192,8 @@ impl Reserves {
             .map(|(task, _)| task)
             .collect();
         site.absent_since = None;
-        self.ended.extend(missing.into_iter().map(|(task, _)| task));
+        self.entries_to_remove
+            .extend(missing.into_iter().map(|(task, _)| task));
         for (task, _) in kept {
             self.set_placement_hint(state, sched, task);
         }
@@ -234,7 +235,7 @@ impl Reserves {
     /// Takes a task out of its reserve, if it is in one.
     pub fn withdraw(&mut self, state: &DurableState, task: TaskId) {
         if let Some(entry) = state.reserves.get(task)
-            && self.ended.insert(task)
+            && self.entries_to_remove.insert(task)
             && let Some(site) = self.sites.get_mut(&*entry.holder)
         {
             site.withdrawn.push(task);
@@ -286,10 +287,10 @@ impl Reserves {
                 None if tasks > 0 => ReserveState::Held,
                 None if sched.counts().ready == 0 => ReserveState::EmptyQueue,
                 None if self.timer.is_plan_pending() => ReserveState::Planning,
-                None => site.planned.obstacle.unwrap_or(ReserveState::NoTasks),
+                None => site.last_plan.obstacle.unwrap_or(ReserveState::NoTasks),
             };
             let span = site
-                .planned
+                .last_plan
                 .time_per_task
                 .map(|per_task| Span(per_task.0.saturating_mul(ready_tasks)));
             ReserveStatus {
@@ -351,7 +352,7 @@ impl Reserves {
                     .absent_since
                     .is_some_and(|since| is_gone(foreman, since));
             if is_gone {
-                self.ended
+                self.entries_to_remove
                     .extend(state.reserves.held_by(foreman).map(|(task, _)| task));
             }
             !is_gone

@@ -58,7 +58,7 @@ impl Leases {
             if frame.master == state.master && self.tasks.is_leased(attempt, child) {
                 self.sched.mark_started(now, attempt.key);
             } else if self.sched.speculative_child_of(attempt.key) == Some(child) {
-                self.sched.mark_second_started(now, attempt.key);
+                self.sched.mark_copy_started(now, attempt.key);
             }
         }
     }
@@ -126,8 +126,8 @@ impl Leases {
             return Some(run);
         }
         self.begin_arrival(now, state, run, files, out);
-        if let Some(first) = destination.filter(|_| is_complete) {
-            self.writes.add(key.task, first);
+        if let Some(first_destination) = destination.filter(|_| is_complete) {
+            self.writes.add(key.task, first_destination);
         }
         None
     }
@@ -163,7 +163,7 @@ impl Leases {
         self.children.hold_without_slot(child, key);
         self.history
             .add(now, key.task, TaskEvent::Arriving(attempt_no));
-        let described = state.described(key.task);
+        let described = state.task_with_template(key.task);
         let urgency = Urgency::of(described.map_or(0, |(template, _)| template.policy.priority));
         for (digest, bytes) in files {
             let (file, fetches) = (FileRef { digest, bytes }, &mut self.arrivals.fetches);
@@ -181,7 +181,7 @@ impl Leases {
             outdated_cores_milli: live.outdated_cores_milli,
             returned: live.returned,
             site_runs: live.site_runs,
-            stalls: live.stalls,
+            unsaved_restarts: live.unsaved_restarts,
             losses: live.losses,
             variant: live.variant,
             ..LiveTask::default()
@@ -303,8 +303,8 @@ impl Attempts {
             self.discard_attempt(now, journal, attempt, out);
             return None;
         }
-        if let Some(first) = unwritten_destinations(state, task, &result.ran).first() {
-            leases.writes.add(task, first);
+        if let Some(first_destination) = unwritten_destinations(state, task, &result.ran).first() {
+            leases.writes.add(task, first_destination);
             return None;
         }
         let stage = std::mem::take(&mut leases.tasks.get_mut(task)?.stage);
@@ -335,7 +335,7 @@ impl Attempts {
         self.leases.outbox.acknowledge(run.link, attempt);
         // Read the saved time now, because the code below replaces the checkpoint.
         let open_task = journal.state().open.get(&task)?;
-        let (template, saved) = (open_task.template, open_task.body.saved_time());
+        let (template, saved_time) = (open_task.template, open_task.body.saved_time());
         let failures = open_task
             .body
             .progress
@@ -360,9 +360,9 @@ impl Attempts {
             }
             Arc::make_mut(run_result).interruption = None;
         }
-        if saved > Span::ZERO {
+        if saved_time > Span::ZERO {
             // Include the run time of the earlier attempts that this one resumed from.
-            Arc::make_mut(run_result).measured.wall = saved + run_result.measured.wall;
+            Arc::make_mut(run_result).measured.wall = saved_time + run_result.measured.wall;
         }
         // The attempt count resets on a restart, so use the journaled failures as a lower bound.
         let begun_attempts = self.leases.tasks.or_default(task).begun_attempts();
@@ -382,7 +382,7 @@ impl Attempts {
     ) -> bool {
         let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
         let leases = &mut self.leases;
-        let Some((template, open_task)) = journal.state().described(task) else {
+        let Some((template, open_task)) = journal.state().task_with_template(task) else {
             return false;
         };
         let progress = open_task.body.progress.as_deref();
@@ -390,7 +390,8 @@ impl Attempts {
             progress.map_or(0, |progress| progress.failures) < template.policy.retries;
         // Do not count a failure twice. A child that missed the acknowledgement repeats its report,
         // possibly after later failures.
-        let is_counted = progress.is_some_and(|progress| progress.last_failure >= Some(attempt_no));
+        let is_already_counted =
+            progress.is_some_and(|progress| progress.last_failure >= Some(attempt_no));
         // Prefer a second try, because it does not use up a retry.
         let second_try = if leases.has_hit_old_limit(journal.state(), run) {
             keep_for_retry(journal, task, &run.ran, out);
@@ -400,8 +401,8 @@ impl Attempts {
         };
         let (event, cause, avoid) = if let Some(event) = second_try {
             (event, "too_little", None)
-        } else if (has_retries || is_counted) && run.ran.result != Err(Failure::Cancelled) {
-            if !is_counted {
+        } else if (has_retries || is_already_counted) && run.ran.result != Err(Failure::Cancelled) {
+            if !is_already_counted {
                 keep_for_retry(journal, task, &run.ran, out);
                 journal
                     .record_before_assignments(MasterEvent::AttemptFailed(task, attempt_no), out);
@@ -429,7 +430,7 @@ impl Attempts {
         if outcome.is_done() {
             self.queues.suspects.note_success();
         }
-        self.queues.cut_tasks.remove(outcome.task);
+        self.queues.job_ends.remove(outcome.task);
         self.queues.held.remove(outcome.task);
         self.leases.tasks.remove(outcome.task);
         self.leases.refused.remove(outcome.task);
@@ -459,10 +460,12 @@ fn end_of_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) 
     let task = attempt.key.task;
     let is_outdated = || {
         attempt.attempt_no.epoch < state.epoch
-            || state
-                .open
-                .get(&task)
-                .is_some_and(|open_task| !state.recomputed.updates(&open_task.body).is_empty())
+            || state.open.get(&task).is_some_and(|open_task| {
+                !state
+                    .recomputed
+                    .new_input_versions(&open_task.body)
+                    .is_empty()
+            })
     };
     match (
         &run_result.result,
@@ -480,7 +483,7 @@ fn end_of_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) 
 fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &ReportedRun) -> LateFacts {
     let (attempt, child, run_result) = (run.attempt, run.child, &*run.ran);
     let task = run.task();
-    let saved = |run_result: &RunResult| {
+    let saved_time = |run_result: &RunResult| {
         run_result
             .checkpoint()
             .map(|checkpoint| checkpoint.run_time)
@@ -488,7 +491,7 @@ fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &Reported
     // `other` loses if it was interrupted, and this run has succeeded or saved more progress.
     let is_behind = |other: &RunResult| {
         is_interruption(state, task, other)
-            && (run_result.result.is_ok() || saved(other) < saved(run_result))
+            && (run_result.result.is_ok() || saved_time(other) < saved_time(run_result))
     };
     let rival = match tasks.stage_of(task) {
         None => Rival::Nothing,

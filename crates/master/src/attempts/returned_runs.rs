@@ -53,8 +53,8 @@ pub(crate) fn should_replace_lease(
     // that the attempt's worker has moved to another foreman.
     let has_moved =
         attempt_no == held.attempt.attempt_no && leases.children.link_of(child).is_none();
-    let is_ahead = has_moved || held.run_time > run_time(now, state, &leases.tasks, task);
-    is_ahead && held.run_time > Span::ZERO && !leases.stopping.contains(task)
+    let is_preferred = has_moved || held.run_time > run_time(now, state, &leases.tasks, task);
+    is_preferred && held.run_time > Span::ZERO && !leases.stopping.contains(task)
 }
 
 /// Returns whether `run`, the result of an attempt that has lost its lease, brings a better

@@ -71,17 +71,18 @@ impl SecondTries {
         {
             let granted = granted_amount(state, variants, tasks, run.attempt, resource);
             let previous = granted.unwrap_or(0).max(limit);
-            let (origin, submitted) = submitted_template(state, task)?;
+            let (submitted_id, submitted) = submitted_template(state, task)?;
             let wanted = wanted_amount(variants, submitted, resource, previous)?;
-            let current = variants.current_settings(tasks.variant_of(task), origin, submitted);
-            let largest_available = largest_at_workers(workers, submitted, current, resource);
+            let current =
+                variants.current_settings(tasks.variant_of(task), submitted_id, submitted);
+            let largest_available = largest_worker_amount(workers, submitted, current, resource);
             // A larger worker may still connect after a master restart, or while no worker is
             // eligible at all. In these cases, allow one try even though no larger worker is known.
-            let may_grow = largest_available == 0 || workers.may_return;
+            let may_get_larger_worker = largest_available == 0 || workers.may_return;
             let earlier = self.tasks.get(&task);
             let is_repeated = earlier
                 .is_some_and(|earlier| (earlier.resource, earlier.had) == (resource, previous));
-            if largest_available <= previous && (!may_grow || is_repeated) {
+            if largest_available <= previous && (!may_get_larger_worker || is_repeated) {
                 return None;
             }
             self.tasks.insert(
@@ -104,7 +105,7 @@ impl SecondTries {
 
     /// Caps a second try's request at the largest eligible worker. Without a larger worker, the
     /// task keeps its previous amount, so that it runs instead of waiting forever.
-    pub fn fit(
+    pub fn cap_request(
         &self,
         state: &DurableState,
         workers: KnownWorkers<'_>,
@@ -117,12 +118,13 @@ impl SecondTries {
             had: previous,
             wanted,
         } = *self.tasks.get(&task)?;
-        let (origin, submitted) = submitted_template(state, task)?;
-        let mut settings = variants.current_settings(tasks.variant_of(task), origin, submitted);
-        let largest_available = largest_at_workers(workers, submitted, settings, resource);
+        let (submitted_id, submitted) = submitted_template(state, task)?;
+        let mut settings =
+            variants.current_settings(tasks.variant_of(task), submitted_id, submitted);
+        let largest_available = largest_worker_amount(workers, submitted, settings, resource);
         *growable_amount(&mut settings.resources, resource)? =
             wanted.min(largest_available).max(previous);
-        let variant = variants.variant_of(state, origin, submitted, settings);
+        let variant = variants.variant_of(state, submitted_id, submitted, settings);
         tasks.or_default(task).variant = Some(variant);
         Some(())
     }
@@ -176,8 +178,8 @@ fn require_newer_cpu(
     task: TaskId,
     level: u8,
 ) -> Option<()> {
-    let (origin, submitted) = submitted_template(state, task)?;
-    let mut settings = variants.current_settings(tasks.variant_of(task), origin, submitted);
+    let (submitted_id, submitted) = submitted_template(state, task)?;
+    let mut settings = variants.current_settings(tasks.variant_of(task), submitted_id, submitted);
     // Give up if the CPU's level is unknown (0), a higher level is already required, or no worker
     // has a newer CPU.
     if level == 0 || level < settings.processor_level || workers.children.processor_level() <= level
@@ -186,13 +188,13 @@ fn require_newer_cpu(
     }
     settings.processor_level = level + 1;
     workers.shapes_for(&settings.apply_to(submitted)).next()?;
-    let variant = variants.variant_of(state, origin, submitted, settings);
+    let variant = variants.variant_of(state, submitted_id, submitted, settings);
     tasks.or_default(task).variant = Some(variant);
     Some(())
 }
 
 /// Returns the largest amount of `resource` among the workers that meet a variant's other needs.
-fn largest_at_workers(
+fn largest_worker_amount(
     workers: KnownWorkers<'_>,
     submitted: &Template,
     mut settings: VariantSettings,
@@ -209,7 +211,7 @@ fn largest_at_workers(
 }
 
 fn submitted_template(state: &DurableState, task: TaskId) -> Option<(TemplateId, &Template)> {
-    let (template, open) = state.described(task)?;
+    let (template, open) = state.task_with_template(task)?;
     Some((open.template, template))
 }
 

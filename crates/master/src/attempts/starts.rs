@@ -40,7 +40,9 @@ impl Start {
         let is_new = state.epoch == Epoch(0);
         let master = if is_new { config.new_id } else { state.master };
         let epoch = match config.take_over {
-            Some(replaced) => take_over_epoch(state.epoch.max(replaced), config.wall.ms),
+            Some(replaced_epoch) => {
+                take_over_epoch(state.epoch.max(replaced_epoch), config.wall.ms)
+            }
             None => Epoch(state.epoch.0.saturating_add(1)),
         };
         // A state found at a new location may be a copy, unless this master is a promoted standby.
@@ -152,13 +154,13 @@ impl Start {
 }
 
 /// Returns the epoch for a take-over: the seconds since 2020, so that a later take-over from the
-/// same copy gets a higher epoch. Falls back to a fixed increment if the clock is behind `replaced`
+/// same copy gets a higher epoch. Falls back to a fixed increment if the clock is behind `replaced_epoch`
 /// or implausibly far ahead.
-fn take_over_epoch(replaced: Epoch, wall_ms: u64) -> Epoch {
+fn take_over_epoch(replaced_epoch: Epoch, wall_ms: u64) -> Epoch {
     let seconds = (wall_ms / 1_000).saturating_sub(YEAR_2020_S);
     let clock_epoch = u32::try_from(seconds).ok().map(Epoch);
-    let clock_epoch = clock_epoch.filter(|epoch| replaced < *epoch && *epoch <= EPOCH_MAX);
-    clock_epoch.unwrap_or(Epoch(replaced.0.saturating_add(TAKE_OVER_EPOCHS)))
+    let clock_epoch = clock_epoch.filter(|epoch| replaced_epoch < *epoch && *epoch <= EPOCH_MAX);
+    clock_epoch.unwrap_or(Epoch(replaced_epoch.0.saturating_add(TAKE_OVER_EPOCHS)))
 }
 
 /// Draws how many task numbers to skip when starting on a copied state: one to five million, and

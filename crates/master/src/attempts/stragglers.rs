@@ -97,8 +97,9 @@ impl Leases {
         {
             // The copy has reported. If the original holds no slot, it has already succeeded and is
             // uploading. Keep the original if the copy failed or the original's result is in use.
-            let has_succeeded = self.sched.child_of(key).is_none();
-            if has_succeeded && (run.ran.result.is_err() || self.is_result_in_use(state, key)) {
+            let original_succeeded = self.sched.child_of(key).is_none();
+            if original_succeeded && (run.ran.result.is_err() || self.is_result_in_use(state, key))
+            {
                 return self.end_speculative_run(key);
             }
             self.cancel_at(original_child, key);
@@ -144,7 +145,7 @@ impl Leases {
     }
 
     fn promote_speculative_run(&mut self, key: TaskKey) {
-        let speculative_child = self.sched.end_first_run(key);
+        let speculative_child = self.sched.end_original_lease(key);
         if let Some(live) = self.tasks.get_mut(key.task)
             && let (Some(child), Some((attempt_no, _))) = (speculative_child, live.stage.attempt())
         {

@@ -48,9 +48,11 @@ impl TemplateClasses {
             &without_project_resources(definition, project_resources),
         );
         // Project-wide resources, such as licences, are counted apart from a worker's resources.
-        (spec.of_project, _) = definition.counted.split_by(project_resources);
-        let origin = variants.origin(template);
-        if self.near_outputs.contains(&origin) && spec.policy.algorithm == Algorithm::FirstCome {
+        (spec.project_resources, _) = definition.counted.split_by(project_resources);
+        let submitted_id = variants.origin(template);
+        if self.near_outputs.contains(&submitted_id)
+            && spec.policy.algorithm == Algorithm::FirstCome
+        {
             spec.policy.algorithm = Algorithm::CachedFiles;
         }
         // The master enforces the concurrency and rate limits itself. They apply to the whole
@@ -59,11 +61,11 @@ impl TemplateClasses {
             (spec.leased_max, spec.start_interval) =
                 (definition.running_max, definition.start_interval);
             spec.group = Some(definition.submit.map_or(
-                LimitGroup::Template(definition.first_template.unwrap_or(origin)),
+                LimitGroup::Template(definition.first_template.unwrap_or(submitted_id)),
                 LimitGroup::Submit,
             ));
         }
-        if origin != template || definition.allocation != AllocationMode::Fixed {
+        if submitted_id != template || definition.allocation != AllocationMode::Fixed {
             // Do not share this class with other templates. When the automatic allocation changes,
             // all waiting tasks of the class move to a new variant of this template.
             spec.template = Some(template);

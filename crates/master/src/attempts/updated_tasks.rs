@@ -19,7 +19,7 @@ use crate::DurableState;
 impl Attempts {
     /// Marks a task's attempts as outdated, and drops the adjustments that were based on
     /// `old_template`.
-    pub fn forget_options(&mut self, state: &DurableState, task: TaskId, old_template: &Template) {
+    pub fn mark_outdated(&mut self, state: &DurableState, task: TaskId, old_template: &Template) {
         let Some(live) = self.leases.tasks.get_mut(task) else {
             return;
         };
@@ -27,9 +27,9 @@ impl Attempts {
             live.outdated_cores_milli = old_template.resources.cores_milli;
         }
         (live.variant, live.outdated_attempts) = (None, live.attempts);
-        self.queues.cut_tasks.remove(task);
+        self.queues.job_ends.remove(task);
         if state
-            .described(task)
+            .task_with_template(task)
             .is_some_and(|(template, _)| template.resources != old_template.resources)
         {
             self.queues.second_tries.remove(task);
@@ -74,7 +74,7 @@ impl Leases {
     pub fn revise_if_outdated(&mut self, state: &DurableState, attempt: AttemptId, child: ChildId) {
         let task = attempt.key.task;
         if (state.held.contains(task) || self.is_outdated(state, task, attempt.attempt_no))
-            && let Some((template, _)) = state.described(task)
+            && let Some((template, _)) = state.task_with_template(task)
         {
             let children = [child]
                 .into_iter()
@@ -106,7 +106,7 @@ impl Leases {
     pub(super) fn note_old_cores(&self, state: &DurableState, run: &mut ReportedRun) {
         if let Some(live) = self.tasks.get(run.task())
             && run.attempt.attempt_no.n == live.outdated_attempts
-            && let Some((template, _)) = state.described(run.task())
+            && let Some((template, _)) = state.task_with_template(run.task())
             && template.resources.cores_milli != live.outdated_cores_milli
         {
             std::sync::Arc::make_mut(&mut run.ran).measured.cores_milli = live.outdated_cores_milli;
@@ -115,7 +115,7 @@ impl Leases {
 
     /// Returns whether an attempt failed at a limit that has been raised since it was leased.
     pub(super) fn has_hit_old_limit(&self, state: &DurableState, run: &ReportedRun) -> bool {
-        let Some((template, open_task)) = state.described(run.task()) else {
+        let Some((template, open_task)) = state.task_with_template(run.task()) else {
             return false;
         };
         // A new limit of 0 means no limit.
@@ -159,7 +159,7 @@ impl Leases {
         };
         attempt_no <= last_outdated
             && state
-                .described(task)
+                .task_with_template(task)
                 .is_some_and(|(template, _)| template.submitted_options.is_some())
     }
 }

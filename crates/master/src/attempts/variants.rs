@@ -30,7 +30,7 @@ pub(crate) struct Variants {
     /// The number of each variant, by origin and settings.
     numbers: BTreeMap<(TemplateId, VariantSettings), TemplateId>,
     /// For each submitted template with automatic allocation, the variant that first attempts use.
-    first: BTreeMap<TemplateId, TemplateId>,
+    for_first_attempts: BTreeMap<TemplateId, TemplateId>,
     /// The resource usage of each category with automatic allocation.
     usage: BTreeMap<String, CategoryUsage>,
 }
@@ -72,7 +72,7 @@ impl Variants {
             counter,
             variants: BTreeMap::new(),
             numbers: BTreeMap::new(),
-            first: BTreeMap::new(),
+            for_first_attempts: BTreeMap::new(),
             usage: BTreeMap::new(),
         }
     }
@@ -112,7 +112,10 @@ impl Variants {
 
     /// Returns the variant for first attempts with a submitted template, or the template itself.
     pub fn first(&self, template: TemplateId) -> TemplateId {
-        self.first.get(&template).copied().unwrap_or(template)
+        self.for_first_attempts
+            .get(&template)
+            .copied()
+            .unwrap_or(template)
     }
 
     /// Returns the template or variant for the next attempt at an open task.
@@ -266,15 +269,15 @@ impl Variants {
         };
         let template = &state.templates.get(&origin)?.template;
         let first = self.variant_of(state, origin, template, settings);
-        (self.first.insert(origin, first) != Some(first)).then_some(first)
+        (self.for_first_attempts.insert(origin, first) != Some(first)).then_some(first)
     }
 
     /// Removes and returns the variants of a submitted template.
-    pub fn remove_of(&mut self, origin: TemplateId) -> Vec<TemplateId> {
+    pub fn remove_variants_of(&mut self, origin: TemplateId) -> Vec<TemplateId> {
         if self.variants.is_empty() {
             return Vec::new();
         }
-        self.first.remove(&origin);
+        self.for_first_attempts.remove(&origin);
         let next = TemplateId(origin.0 + 1);
         let origin_variants = self
             .numbers
@@ -307,15 +310,15 @@ impl<'a> KnownWorkers<'a> {
         // `a.times_in(b)` is how many times `a` fits in `b`.
         let (_, counted) = template.counted.split_by(self.sched.project_resources());
         let needed = counted.clone();
-        let featured = self
-            .children
-            .featured_workers()
-            .filter(move |(child, worker)| {
-                !template.features.is_empty()
-                    && !self.sched.is_excluded(*child, &template.excluded)
-                    && suffice(&worker.features, template)
-                    && needed.times_in(&worker.counted) > 0
-            });
+        let workers_with_features =
+            self.children
+                .featured_workers()
+                .filter(move |(child, worker)| {
+                    !template.features.is_empty()
+                        && !self.sched.is_excluded(*child, &template.excluded)
+                        && suffice(&worker.features, template)
+                        && needed.times_in(&worker.counted) > 0
+                });
         let has_counted = move |shape: &&Resources| {
             counted.is_empty()
                 || self
@@ -325,7 +328,7 @@ impl<'a> KnownWorkers<'a> {
         };
         unchecked_shapes
             .filter(has_counted)
-            .chain(featured.map(|(_, worker)| &worker.shape))
+            .chain(workers_with_features.map(|(_, worker)| &worker.shape))
             .filter(|shape| template.resources.times_in(shape) > 0)
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct Released {
     /// Tasks with a dependency that can never be met.
     pub failed: BTreeMap<TaskId, Failure>,
     /// The newly met dependencies on outputs, by the task that receives the outputs.
-    pub made: BTreeMap<TaskId, Vec<Dependency>>,
+    pub met_outputs: BTreeMap<TaskId, Vec<Dependency>>,
 }
 
 /// The state of a dependency.
@@ -139,13 +139,13 @@ impl Dependents {
             let is_met = !self.waiting.contains_key(dependency);
             // A site can evaluate two kinds of dependency: on success, and on a single task's
             // output that gets a unique input name.
-            let is_possible = match dependency.input_name() {
+            let site_can_evaluate = match dependency.input_name() {
                 Some(name) => names.insert(name) && dependency.first == dependency.last,
                 None => dependency.kind == DependencyKind::Succeeded,
             };
             // Also return `None` if the dependency is due for a check, because it may already be
             // met or impossible.
-            if !is_possible || self.to_check.contains(dependency) {
+            if !site_can_evaluate || self.to_check.contains(dependency) {
                 return None;
             }
             if is_met {
@@ -197,7 +197,7 @@ impl Dependents {
                     leases.ahead.add_candidate(task);
                 }
                 if dependency.output().is_some() {
-                    let made = released.made.entry(task).or_default();
+                    let made = released.met_outputs.entry(task).or_default();
                     made.push(dependency.clone());
                 }
             }
@@ -255,7 +255,7 @@ impl DurableState {
     }
 
     /// Returns the number of a task's latest retry, or its own number if it was never retried.
-    pub(crate) fn newest(&self, mut task: TaskId) -> TaskId {
+    pub(crate) fn latest_retry(&self, mut task: TaskId) -> TaskId {
         while let Some(new) = self.failed.retried_as(task).filter(|new| *new > task) {
             task = new;
         }
@@ -273,7 +273,7 @@ impl DurableState {
     /// Returns the latest retry of each retried task in a dependency's range.
     fn retries_in(&self, dependency: &Dependency) -> impl Iterator<Item = TaskId> {
         let retried = self.failed.retried_in(dependency.first, dependency.last);
-        retried.map(|task| self.newest(task))
+        retried.map(|task| self.latest_retry(task))
     }
 
     /// Returns the open tasks in a dependency's range, including retries.
@@ -314,13 +314,15 @@ impl DurableState {
                 let parts = issued.flat_map(|range| self.unsuccessful.parts_of(range));
                 let originals = parts.flat_map(|(range, _)| tasks_of(range));
                 // Skip tasks that were retried, because only the retry's outcome matters.
-                let originals = originals.filter(|task| self.newest(*task) == *task);
+                let originals = originals.filter(|task| self.latest_retry(*task) == *task);
                 originals
                     .chain(retried)
                     .find(|task| self.end_state(*task) != KnownState::Done)
             }
             DependencyKind::Failed => {
-                let mut all = issued.flat_map(tasks_of).map(|task| self.newest(task));
+                let mut all = issued
+                    .flat_map(tasks_of)
+                    .map(|task| self.latest_retry(task));
                 all.find(|task| {
                     !matches!(
                         self.end_state(*task),
@@ -357,13 +359,13 @@ pub(crate) fn give_outputs(
     out: &mut Vec<Effect>,
 ) -> Result<(), Failure> {
     let state = journal.state();
-    let Some((template, open)) = state.described(task) else {
+    let Some((template, open)) = state.task_with_template(task) else {
         return Ok(());
     };
-    let mut built = None;
+    let mut new_index = None;
     let index = match state.fan_ins.get(task) {
         Some(cached) => cached,
-        None => built.insert(FanIn::of(&open.body)),
+        None => new_index.insert(FanIn::of(&open.body)),
     };
     let (mut new_inputs, mut met_weight) = (Vec::new(), 0);
     for dependency in BTreeSet::from_iter(met) {

@@ -63,7 +63,7 @@ pub(crate) fn lease_ahead(
         if let Some(task) = leases.ahead.pop_candidate() {
             if !state.held.contains(task)
                 && let Some(successor) = as_successor(state, leases, queues, dependents, task)
-                && leases.ahead.has_room(
+                && leases.ahead.check_lease_limits(
                     state,
                     &leases.sched,
                     task,
@@ -91,7 +91,8 @@ pub(crate) fn lease_ahead(
 fn add_successors(leases: &mut Leases, dependents: &Dependents, predecessor: TaskId) {
     let holder = leases.tasks().holder_of(predecessor);
     if let Some(child) = holder.filter(|child| leases.sched.takes_leases_ahead(*child)) {
-        let limit = (leases.sched.slot_count(child) as usize).clamp(BRANCHES_MIN, BRANCHES_MAX);
+        let limit = (leases.sched.slot_count(child) as usize)
+            .clamp(SUCCESSOR_LIMIT_MIN, SUCCESSOR_LIMIT_MAX);
         for successor in dependents.waiting_for(predecessor).take(limit) {
             leases.ahead.add_candidate(successor);
         }
@@ -117,7 +118,7 @@ fn as_successor(
     // Exclude tasks with side effects. A run that is based on a rejected result is discarded, but
     // its side effects would remain.
     let has_no_side_effects = |task: TaskId| {
-        let described = state.described(task);
+        let described = state.task_with_template(task);
         described.is_some_and(|(template, _)| !template.has_side_effects())
     };
     // Each predecessor must have a lower number, so that it comes first in the sorted batch.
@@ -128,10 +129,11 @@ fn as_successor(
             && has_no_side_effects(*predecessor)
     };
     // Exclude automatic allocation, because it may change the resources before the task starts.
-    let is_fixed = state.described(task)?.0.allocation == AllocationMode::Fixed;
+    let has_fixed_allocation =
+        state.task_with_template(task)?.0.allocation == AllocationMode::Fixed;
     let is_eligible = leases.sched.takes_leases_ahead(child)
         && has_no_side_effects(task)
-        && is_fixed
+        && has_fixed_allocation
         && awaited.iter().all(is_held_by_child);
     let template = queues
         .variant_for(state, leases, task)
@@ -139,7 +141,7 @@ fn as_successor(
     let class = queues.class_of(state, &mut leases.sched, template)?;
     leases
         .sched
-        .may_start_alone(class, child)
+        .may_start_without_master(class, child)
         .then(|| Successor {
             task,
             child,
@@ -185,6 +187,6 @@ fn grant(
 }
 
 /// Even a site with few slots may get this many successors of one task.
-const BRANCHES_MIN: usize = 4;
+const SUCCESSOR_LIMIT_MIN: usize = 4;
 /// Even a site with many slots gets at most this many successors of one task.
-const BRANCHES_MAX: usize = 256;
+const SUCCESSOR_LIMIT_MAX: usize = 256;

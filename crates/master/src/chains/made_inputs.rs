@@ -18,14 +18,14 @@ impl DurableState {
         let Some(output) = dependency.output() else {
             return Ok(Vec::new());
         };
-        let producer = self.newest(dependency.last);
+        let producer = self.latest_retry(dependency.last);
         let gone_error = || Failure::OutputGone(producer, output.clone());
         let outputs = self.outputs_of(producer).ok_or_else(gone_error)?;
         let mut parts = MadeInput::from_outputs(producer, outputs, dependency)?;
         let Some(last_part) = parts.last_mut() else {
             return Ok(parts);
         };
-        if let Some(updated) = self.recomputed.update(last_part) {
+        if let Some(updated) = self.recomputed.new_version_of(last_part) {
             *last_part = updated;
         }
         let is_at_site = outputs.iter().any(|returned| {
@@ -33,14 +33,14 @@ impl DurableState {
         });
         // A file that was left at a site is obtainable if a site still keeps it, if it can be or is
         // being recomputed, or if the master's state still refers to it.
-        let exists = |input: &InputFile| {
+        let is_obtainable = |input: &InputFile| {
             let digest = input.file.digest;
             self.site_outputs.contains_key(&digest)
                 || self.maker_of(digest).is_some()
-                || self.lineage.is_pending(digest)
+                || self.lineage.is_being_recomputed(digest)
                 || self.reference_count(digest) > 0
         };
-        if is_at_site && !last_part.files.iter().all(exists) {
+        if is_at_site && !last_part.files.iter().all(is_obtainable) {
             return Err(gone_error());
         }
         Ok(parts)

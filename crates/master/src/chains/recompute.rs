@@ -53,7 +53,7 @@ impl DurableState {
             .iter_mut()
             .flat_map(|progress| &mut progress.made_inputs)
         {
-            if let Some(new) = self.recomputed.update(received) {
+            if let Some(new) = self.recomputed.new_version_of(received) {
                 *received = new;
             }
         }
@@ -68,11 +68,11 @@ pub(crate) fn plan_recomputation(
     variants: &mut Variants,
     digest: Digest,
 ) -> Option<Submitted> {
-    let (producer, maker) = state.maker_of(digest)?;
+    let (maker_id, maker) = state.maker_of(digest)?;
     let mut body = state.with_new_inputs(&maker.body);
     // If the maker was itself a recomputation, keep pointing at the user's original task.
     let progress = body.progress.get_or_insert_default();
-    progress.recomputes.get_or_insert(producer);
+    progress.recomputes.get_or_insert(maker_id);
     let first = state.numbering.next_task();
     if first.0 > TASK_NUMBER_MAX {
         return None;
@@ -88,7 +88,7 @@ pub(crate) fn plan_recomputation(
     };
     Some(Submitted {
         session: RECOMPUTE_SESSION,
-        sequence: producer.0,
+        sequence: maker_id.0,
         template,
         contents,
         first,
@@ -112,7 +112,7 @@ pub(crate) fn missing_site_output(
     // file, even if that still exists as another task's output.
     if !state
         .recomputed
-        .updates(&state.open.get(&task)?.body)
+        .new_input_versions(&state.open.get(&task)?.body)
         .is_empty()
     {
         return None;
@@ -120,7 +120,8 @@ pub(crate) fn missing_site_output(
     let may_recover = |input: &&InputFile| {
         let digest = input.file.digest;
         let is_kept = state.site_outputs.contains_key(&digest);
-        let is_recomputable = state.lineage.is_pending(digest) || state.maker_of(digest).is_some();
+        let is_recomputable =
+            state.lineage.is_being_recomputed(digest) || state.maker_of(digest).is_some();
         input.name == *name && (is_kept || is_recomputable)
     };
     // Two inputs can have this name: one received from a predecessor, and one submitted by the
@@ -157,17 +158,17 @@ pub(crate) fn update_inputs(
     else {
         return;
     };
-    let received = state.recomputed.updates(&open_task.body);
+    let received = state.recomputed.new_input_versions(&open_task.body);
     if received.is_empty() {
         return;
     }
-    let has_saved = open_task.body.checkpoint().is_some();
+    let has_checkpoint = open_task.body.checkpoint().is_some();
     let last_attempt = AttemptNo {
         epoch: state.epoch,
         n: tasks.get(task).map_or(0, |live| live.attempts),
     };
     journal.record(MasterEvent::Outdated(task, last_attempt), out);
-    if has_saved {
+    if has_checkpoint {
         journal.record(MasterEvent::Checkpointed(task, Box::default()), out);
     }
     journal.record_before_assignments(MasterEvent::Received(task, received), out);

@@ -91,9 +91,13 @@ impl FanIn {
             }
             self.awaited.remove(*name);
         }
-        let is_first = body.progress.is_none();
+        let is_progress_new = body.progress.is_none();
         let progress = body.progress.get_or_insert_default();
-        self.weight += if is_first { progress.weight() } else { 0 };
+        self.weight += if is_progress_new {
+            progress.weight()
+        } else {
+            0
+        };
         let mut replaced = Vec::new();
         if names.iter().any(|name| self.received.contains(*name)) {
             let is_replaced = |input: &mut MadeInput| names.contains(&input.name);

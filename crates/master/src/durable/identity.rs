@@ -73,11 +73,11 @@ impl DurableState {
             .map(|input| input.file.digest);
         self.is_dependent(task)
             || digests.any(|digest| {
-                self.lineage.maker(digest).is_some() || self.lineage.is_pending(digest)
+                self.lineage.maker(digest).is_some() || self.lineage.is_being_recomputed(digest)
             })
             || received
                 .iter()
-                .any(|input| self.recomputed.update(input).is_some())
+                .any(|input| self.recomputed.new_version_of(input).is_some())
     }
 
     pub(crate) fn begin_epoch(&mut self, opened: Opened) {

@@ -135,7 +135,7 @@ impl DurableState {
         if self.keys.get(task).is_none() {
             return;
         }
-        let described = self.described(task);
+        let described = self.task_with_template(task);
         let inputs =
             described.map(|(template, open_task)| self.inputs_digest(template, &open_task.body));
         self.keys
@@ -184,7 +184,7 @@ impl DurableState {
         };
         // The digest of the earlier task's inputs. It is `None` if that task ended without success,
         // or is unfinished and differs in options that cannot be changed.
-        let inputs = match self.described(earlier) {
+        let earlier_inputs = match self.task_with_template(earlier) {
             Some((earlier_template, open_task)) => (entry.key.options == key.options
                 || fixed_options(earlier_template) == fixed_options(template))
             .then(|| self.inputs_digest(earlier_template, &open_task.body)),
@@ -196,14 +196,14 @@ impl DurableState {
             .dependencies
             .iter()
             .filter(|dependency| dependency.output().is_none());
-        let is_current = awaited.all(|dependency| dependency.last < earlier)
-            && inputs == Some(self.inputs_digest(template, body));
-        let state = match (self.open.contains_key(&earlier), is_current) {
+        let is_up_to_date = awaited.all(|dependency| dependency.last < earlier)
+            && earlier_inputs == Some(self.inputs_digest(template, body));
+        let state = match (self.open.contains_key(&earlier), is_up_to_date) {
             _ if entry.key.identity != key.identity => EarlierTask::Absent,
             (true, true) => EarlierTask::Open,
             (true, false) => EarlierTask::OpenOutdated,
             (false, true) => EarlierTask::Succeeded,
-            (false, false) if inputs.is_some() => EarlierTask::OlderInput,
+            (false, false) if earlier_inputs.is_some() => EarlierTask::OlderInput,
             (false, false) => EarlierTask::Failed,
         };
         // Apply the rule for resuming a run: reuse a task that would not have to run again.
@@ -218,7 +218,7 @@ impl DurableState {
             let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
                 continue;
             };
-            let producer = self.newest(dependency.last);
+            let producer = self.latest_retry(dependency.last);
             let is_done =
                 !self.open.contains_key(&producer) && self.end_state(producer) == KnownState::Done;
             match self.made_input(dependency) {

@@ -111,7 +111,7 @@ impl Lineage {
     }
 
     /// Returns whether an output is being recomputed.
-    pub fn is_pending(&self, digest: Digest) -> bool {
+    pub fn is_being_recomputed(&self, digest: Digest) -> bool {
         self.pending.contains(&digest)
     }
 
@@ -132,7 +132,12 @@ impl Lineage {
     }
 
     /// Records that `task` recomputes the outputs of `original`.
-    pub(crate) fn begin(&mut self, task: TaskId, original: TaskId, bodies: &[TaskBody]) {
+    pub(crate) fn begin_recomputation(
+        &mut self,
+        task: TaskId,
+        original: TaskId,
+        bodies: &[TaskBody],
+    ) {
         let maker = self.makers.get(&original);
         let mut outputs = maker.map_or_else(Vec::new, |maker| maker.outputs.clone());
         // The task's own inputs are excluded, so that it does not wait for itself.
@@ -156,29 +161,29 @@ impl Lineage {
     ///
     /// For a recomputation, returns the outputs that the task did not reproduce, and what it
     /// produced instead.
-    pub(crate) fn end(
+    pub(crate) fn record_outcome(
         &mut self,
         outcome: &Outcome,
         template: &Arc<Template>,
         body: TaskBody,
         is_kept: impl Fn(&Digest) -> bool,
     ) -> Option<Recomputed> {
-        let wanted = self.recomputing.remove(&outcome.task);
+        let to_recompute = self.recomputing.remove(&outcome.task);
         let OutcomeKind::Ran {
             ran: run_result, ..
         } = &outcome.kind
         else {
-            for digest in wanted.iter().flatten() {
+            for digest in to_recompute.iter().flatten() {
                 self.pending.remove(digest);
                 if self.gone.contains(digest) || !self.sources.contains_key(digest) {
                     self.forget(*digest);
                 }
             }
-            return wanted.map(|_| Recomputed::default());
+            return to_recompute.map(|_| Recomputed::default());
         };
         // Count only a user's task that got its inputs as a reader. Skip this if the lineage is
         // empty.
-        let tracks_reads = wanted.is_none()
+        let tracks_reads = to_recompute.is_none()
             && !(self.makers.is_empty() && self.pending.is_empty())
             && !matches!(run_result.result, Err(Failure::InputMissing(_)));
         if tracks_reads {
@@ -195,7 +200,8 @@ impl Lineage {
             .progress
             .as_ref()
             .and_then(|progress| progress.recomputes);
-        let first_run = origin.filter(|_| run_result.outputs.iter().any(is_sent_to_master));
+        let original_as_reader =
+            origin.filter(|_| run_result.outputs.iter().any(is_sent_to_master));
         let outputs: Vec<Digest> = run_result
             .staying()
             .map(|file| file.digest)
@@ -208,10 +214,14 @@ impl Lineage {
                 wall: run_result.measured.wall,
                 outputs,
             };
-            self.add_maker(outcome.task, maker, wanted.as_deref().unwrap_or_default());
+            self.add_maker(
+                outcome.task,
+                maker,
+                to_recompute.as_deref().unwrap_or_default(),
+            );
         }
         let mut changed = Recomputed::default();
-        for digest in wanted? {
+        for digest in to_recompute? {
             self.pending.remove(&digest);
             if self.sources.get(&digest) != Some(&outcome.task) {
                 changed.reader = changed.reader.or(self.readers.get(&digest).copied());
@@ -227,7 +237,7 @@ impl Lineage {
             }
         }
         if !changed.lost.is_empty() {
-            changed.reader = changed.reader.or(first_run);
+            changed.reader = changed.reader.or(original_as_reader);
         }
         changed.outputs.extend(
             run_result
@@ -249,9 +259,9 @@ impl Lineage {
         }
     }
 
-    /// Records a task as the maker of its kept outputs. `wanted` lists the outputs that the task
+    /// Records a task as the maker of its kept outputs. `to_recompute` lists the outputs that the task
     /// was meant to recompute.
-    fn add_maker(&mut self, task: TaskId, mut maker: Maker, wanted: &[Digest]) {
+    fn add_maker(&mut self, task: TaskId, mut maker: Maker, to_recompute: &[Digest]) {
         let inputs: BTreeSet<Digest> = maker.inputs().collect();
         for digest in &maker.outputs {
             self.gone.remove(digest);
@@ -262,7 +272,7 @@ impl Lineage {
         maker.outputs.retain(|digest| {
             inputs.contains(digest)
                 || !self.input_counts.contains_key(digest)
-                || wanted.contains(digest)
+                || to_recompute.contains(digest)
         });
         if maker.outputs.is_empty() {
             return;

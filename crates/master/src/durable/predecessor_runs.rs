@@ -75,7 +75,7 @@ impl DurableState {
     }
 
     /// Adds an outcome to the expected basis of each successor that is leased ahead.
-    pub(crate) fn follow_outcome(&mut self, outcome: &Outcome) {
+    pub(crate) fn update_successor_bases(&mut self, outcome: &Outcome) {
         let run = match &outcome.kind {
             OutcomeKind::Ran { attempt_no, ran } => Some((*attempt_no, &**ran)),
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,

@@ -113,7 +113,7 @@ impl DurableState {
                 let mut retried = self.failed.retried_in(dependency.first, dependency.last);
                 // A higher number means that the predecessor was retried after `failed_task` was
                 // created.
-                retried.any(|predecessor| self.newest(predecessor) > failed_task)
+                retried.any(|predecessor| self.latest_retry(predecessor) > failed_task)
             });
         let reopened: BTreeSet<_> = reopened.collect();
         if reopened.is_empty() {

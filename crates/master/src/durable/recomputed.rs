@@ -49,7 +49,7 @@ impl RecomputedOutputs {
     }
 
     /// Returns the recomputed version of an input, if the input refers to lost contents.
-    pub fn update(&self, made_input: &MadeInput) -> Option<MadeInput> {
+    pub fn new_version_of(&self, made_input: &MadeInput) -> Option<MadeInput> {
         let changed = self.0.get(&made_input.producer)?;
         let is_lost = |input: &InputFile| changed.lost.contains(&input.file.digest);
         if !made_input.files.iter().any(is_lost) {
@@ -80,10 +80,10 @@ impl RecomputedOutputs {
     }
 
     /// Returns the new versions of a task's inputs that were lost and recomputed.
-    pub fn updates(&self, body: &TaskBody) -> Vec<MadeInput> {
+    pub fn new_input_versions(&self, body: &TaskBody) -> Vec<MadeInput> {
         body.made_inputs()
             .iter()
-            .filter_map(|made_input| self.update(made_input))
+            .filter_map(|made_input| self.new_version_of(made_input))
             .collect()
     }
 
@@ -92,7 +92,7 @@ impl RecomputedOutputs {
     /// it.
     pub fn mixed_input(&self, task: TaskId, body: &TaskBody) -> Option<MixedInput> {
         body.made_inputs().iter().find_map(|made_input| {
-            let self_as_reader = self.update(made_input).map(|_| task);
+            let self_as_reader = self.new_version_of(made_input).map(|_| task);
             let earlier_reader = self
                 .0
                 .get(&made_input.producer)?

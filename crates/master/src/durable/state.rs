@@ -284,7 +284,7 @@ impl DurableState {
     }
 
     /// Returns an open task with its template.
-    pub(crate) fn described(&self, task: TaskId) -> Option<(&Template, &OpenTask)> {
+    pub(crate) fn task_with_template(&self, task: TaskId) -> Option<(&Template, &OpenTask)> {
         let open = self.open.get(&task)?;
         Some((&self.templates.get(&open.template)?.template, open))
     }
@@ -386,7 +386,7 @@ impl DurableState {
                 held: None,
             };
             let directory = self
-                .described(task)
+                .task_with_template(task)
                 .and_then(|(template, _)| super::key_table::directory_of(template));
             if let Some(earlier) = self
                 .keys
@@ -403,7 +403,9 @@ impl DurableState {
         // the number of the task that is rerun.
         if *session == RECOMPUTE_SESSION {
             self.add_users(*template, tasks.len() as u64);
-            return self.lineage.begin(*first, TaskId(*sequence), tasks);
+            return self
+                .lineage
+                .begin_recomputation(*first, TaskId(*sequence), tasks);
         }
         // Count the session as one more user. Do this before releasing its previous submit, which
         // may use the same template.
@@ -535,7 +537,7 @@ impl DurableState {
         self.reserves.remove(&[outcome.task]);
         if !self.successors.is_empty() {
             self.forget_predecessors(outcome.task, task.body.lease_ahead());
-            self.follow_outcome(outcome);
+            self.update_successor_bases(outcome);
         }
         let is_failed = !outcome.is_done() && !outcome.is_cancelled();
         let retryable = task_to_retry(&task, outcome);
@@ -565,7 +567,10 @@ impl DurableState {
         body.destinations.clear();
         let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
         // The lineage returns `Some` only for a recomputation.
-        if let Some(changed) = self.lineage.end(outcome, &shared.template, body, is_kept) {
+        if let Some(changed) = self
+            .lineage
+            .record_outcome(outcome, &shared.template, body, is_kept)
+        {
             self.replace_outputs(producer, changed);
             // Count a recomputation as delivered, because no user is waiting for it.
             self.delivered += 1;

@@ -12,7 +12,7 @@ pub(crate) struct UnsuccessfulTasks {
     failed: TaskSet,
     cancelled: TaskSet,
     /// The final states of the tasks up to this number are forgotten.
-    forgotten: TaskId,
+    forgotten_up_to: TaskId,
 }
 
 impl UnsuccessfulTasks {
@@ -20,11 +20,11 @@ impl UnsuccessfulTasks {
     /// oldest range is forgotten.
     pub fn add(&mut self, range: TaskRange, state: KnownState) {
         match state {
-            _ if range.1 <= self.forgotten => return,
+            _ if range.1 <= self.forgotten_up_to => return,
             KnownState::Open | KnownState::Done => return,
             KnownState::Failed => self.failed.insert_range(range),
             KnownState::Cancelled => self.cancelled.insert_range(range),
-            KnownState::Forgotten => self.forgotten = range.1,
+            KnownState::Forgotten => self.forgotten_up_to = range.1,
         }
         if self.failed.range_count() + self.cancelled.range_count() > UNSUCCESSFUL_RANGES_MAX {
             let sets = [&mut self.failed, &mut self.cancelled].into_iter();
@@ -32,14 +32,14 @@ impl UnsuccessfulTasks {
                 .filter(|set| !set.is_empty())
                 .min_by_key(|set| set.ranges().next());
             if let Some((_, last)) = oldest.and_then(TaskSet::pop_first) {
-                self.forgotten = last;
+                self.forgotten_up_to = last;
             }
         }
     }
 
     /// Returns the forgotten, then the failed, then the cancelled parts of a range.
     pub fn parts_of(&self, range: TaskRange) -> impl Iterator<Item = (TaskRange, KnownState)> {
-        let forgotten = (range.0, range.1.min(self.forgotten));
+        let forgotten = (range.0, range.1.min(self.forgotten_up_to));
         let forgotten = (forgotten.0 <= forgotten.1).then_some((forgotten, KnownState::Forgotten));
         let failed = self.failed_in(range).map(|part| (part, KnownState::Failed));
         let cancelled = self.cancelled.present_in(range);
@@ -60,8 +60,8 @@ impl UnsuccessfulTasks {
     /// Returns the final state of task `first`. Also returns a task `end`, at most `last`, such
     /// that all tasks in `first..=end` have that same state.
     pub fn state_of_range(&self, first: TaskId, mut last: TaskId) -> (KnownState, TaskId) {
-        if first <= self.forgotten {
-            return (KnownState::Forgotten, last.min(self.forgotten));
+        if first <= self.forgotten_up_to {
+            return (KnownState::Forgotten, last.min(self.forgotten_up_to));
         }
         for (set, state) in [
             (&self.failed, KnownState::Failed),

@@ -7,7 +7,7 @@ use muster_proto::task::FileRef;
 use muster_proto::{Digest, Time};
 
 use crate::attempts::arrivals::Arrivals;
-use crate::files::site_outputs::{is_kept_here, retains_outputs};
+use crate::files::site_outputs::{is_in_master_store, retains_outputs};
 use crate::files::{Files, Sites};
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
@@ -127,7 +127,7 @@ impl Files {
 /// Returns whether the durable state needs a file in the master's store.
 fn needs_file(state: &DurableState, digest: Digest) -> bool {
     state.is_referenced(digest)
-        || is_kept_here(state, digest)
+        || is_in_master_store(state, digest)
         || state.lineage.is_only_passed_on(digest)
 }
 

@@ -41,7 +41,7 @@ impl OwnDisk {
         self.space = space;
         self.cache_bytes_max = (space.free_bytes + state.output_cache.bytes) / 4;
         if space.was_full {
-            self.full_until = now + PRESSURE_TIME;
+            self.full_until = now + FULL_DURATION;
         }
     }
 
@@ -77,7 +77,7 @@ impl OwnDisk {
 }
 
 /// How long the disk counts as full after a failed write. Must be longer than [`SHORT_GRACE`].
-const PRESSURE_TIME: Span = Span::secs(3);
+const FULL_DURATION: Span = Span::secs(3);
 
 /// The grace period of unneeded files when space is low. It leaves time to open a file that a user
 /// has just requested.

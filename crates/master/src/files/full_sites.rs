@@ -42,7 +42,7 @@ impl FullSites {
     ///
     /// Also frees files that the site has copied from its own data directories. Returns whether
     /// there were any.
-    pub(super) fn relieve(
+    pub(super) fn free_space_at(
         &mut self,
         state: &DurableState,
         sites: &mut Sites<'_>,
@@ -54,24 +54,24 @@ impl FullSites {
         let Some(link) = link.filter(|link| self.moving.values().all(|other| other != link)) else {
             return false;
         };
-        let (data, outputs): (Vec<_>, Vec<_>) =
+        let (data_copies, outputs): (Vec<_>, Vec<_>) =
             outputs_at(state, site).partition(|file| state.data_paths.contains_key(&file.digest));
         // Copies from the site's data directories need not be moved, because the site can reread
         // the originals. Free the copies that no task needs. Free the others only when no outputs
         // are left to move, because a task fails if the original has changed.
-        let data = data.iter().map(|file| file.digest);
-        let unused = Vec::from_iter(
-            data.filter(|digest| outputs.is_empty() || !state.is_referenced(*digest)),
+        let data_copies = data_copies.iter().map(|file| file.digest);
+        let to_free = Vec::from_iter(
+            data_copies.filter(|digest| outputs.is_empty() || !state.is_referenced(*digest)),
         );
-        let has_freed = !unused.is_empty();
-        sites.end_retention(state, link, unused);
-        let (mut bytes, count) = (0, outputs.len().div_ceil(4).min(MOVING_MAX));
+        let has_freed = !to_free.is_empty();
+        sites.end_retention(state, link, to_free);
+        let (mut bytes, move_count_max) = (0, outputs.len().div_ceil(4).min(MOVING_MAX));
         let fitting = outputs.into_iter().filter(|file| {
             let fits = space.has_room_for_input(file.bytes.saturating_add(bytes));
             bytes += if fits { file.bytes } else { 0 };
             fits
         });
-        for file in fitting.take(count) {
+        for file in fitting.take(move_count_max) {
             self.moving.insert(file.digest, link);
             sites.fetch(link, file, out);
         }

@@ -102,9 +102,10 @@ impl CacheEviction {
         if self.pinned.is_empty() {
             return;
         }
-        let awaited = state.awaited_by_failed();
+        let needed_by_retries = state.awaited_by_failed();
         let pinned = std::mem::take(&mut self.pinned).into_iter();
-        let (needed, unneeded): (BTreeSet<_>, _) = pinned.partition(|task| awaited.contains(task));
+        let (needed, unneeded): (BTreeSet<_>, _) =
+            pinned.partition(|task| needed_by_retries.contains(task));
         self.pinned = needed;
         for task in unneeded {
             let outputs = state.output_cache.get(task).unwrap_or_default();
@@ -132,7 +133,7 @@ impl CacheEviction {
         let cache = &state.output_cache;
         let mut files = cache.files.saturating_sub(self.pinned_size.0);
         let mut bytes = cache.bytes.saturating_sub(self.pinned_size.1);
-        let (mut dropped, mut awaited) = (Vec::new(), None);
+        let (mut dropped, mut needed_by_retries) = (Vec::new(), None);
         while let Some(&(at, task)) = self.due.front() {
             let is_over_limit = files > OUTPUT_CACHE_FILES_MAX
                 || bytes > self.bytes_max.min(disk.cache_bytes_max());
@@ -145,9 +146,10 @@ impl CacheEviction {
             };
             files = files.saturating_sub(outputs.len());
             bytes = bytes.saturating_sub(disk_bytes(outputs));
-            let awaited = awaited.get_or_insert_with(|| state.awaited_by_failed());
+            let needed_by_retries =
+                needed_by_retries.get_or_insert_with(|| state.awaited_by_failed());
             // Pin the outputs that a retry needs, unless some of their files are already missing.
-            if !awaited.contains(&task) || self.incomplete.remove(&task) {
+            if !needed_by_retries.contains(&task) || self.incomplete.remove(&task) {
                 dropped.push(task);
             } else if self.pinned.insert(task) {
                 self.pinned_size.0 += outputs.len();
@@ -194,7 +196,7 @@ impl DurableState {
     fn awaited_by_failed(&self) -> BTreeSet<TaskId> {
         self.failed
             .awaited()
-            .map(|task| self.newest(task))
+            .map(|task| self.latest_retry(task))
             .collect()
     }
 }

@@ -49,7 +49,7 @@ struct WriteCheck {
 /// A pending request to a foreman to look up a file.
 #[derive(Debug)]
 pub(crate) struct UserDataRequest {
-    pub asker: Requester,
+    pub requester: Requester,
     pub place: DataPlace,
     foreman: LinkId,
 }
@@ -86,11 +86,11 @@ impl DataRequests {
             _ if state.destinations.covers(&place) => Err(DataUnavailable::BeingWritten),
             None => Err(DataUnavailable::NoSite),
             Some(foreman) => {
-                let asker = Requester::User(link, request_id);
+                let requester = Requester::User(link, request_id);
                 return self.ask(
                     state,
                     UserDataRequest {
-                        asker,
+                        requester,
                         place,
                         foreman,
                     },
@@ -196,10 +196,14 @@ impl DataRequests {
         let Some(foreman) = holder.or_else(|| children.link_to_site(site)) else {
             return false;
         };
-        let asker = Requester::Lost(digest);
-        if self.pending.values().all(|request| request.asker != asker) {
+        let requester = Requester::Lost(digest);
+        if self
+            .pending
+            .values()
+            .all(|request| request.requester != requester)
+        {
             let request = UserDataRequest {
-                asker,
+                requester,
                 place: DataPlace {
                     site: site.clone(),
                     path: path.clone(),
@@ -248,11 +252,11 @@ impl DataRequests {
         }
         let (pending, mut unanswered) = (&mut self.pending, Vec::new());
         pending.retain(
-            |_, request| !matches!(request.asker, Requester::User(user, _) if user == link),
+            |_, request| !matches!(request.requester, Requester::User(user, _) if user == link),
         );
         pending.retain(|_, request| {
             let is_lost = request.foreman == link;
-            match request.asker {
+            match request.requester {
                 _ if !is_lost => {}
                 Requester::User(user, request_id) => {
                     let found = Err(DataUnavailable::NoSite);

@@ -129,7 +129,7 @@ impl Sites<'_> {
     }
 
     /// Tells a reconnected foreman to release its copies that have become redundant.
-    pub fn end_surplus(&mut self, state: &DurableState, child: ChildId, peer: &Peer) {
+    pub fn release_surplus_copies(&mut self, state: &DurableState, child: ChildId, peer: &Peer) {
         if let Some(link) = self.children.link_of(child) {
             let copies = state.surplus_copies.iter();
             let peer_copies = copies.filter(|(holder, _)| holder == peer);
@@ -181,7 +181,7 @@ pub(crate) fn link_to_holder(
 
 /// Returns whether a site output is in the master's own store, because a directly connected worker
 /// produced it or its site was full.
-pub(crate) fn is_kept_here(state: &DurableState, digest: Digest) -> bool {
+pub(crate) fn is_in_master_store(state: &DurableState, digest: Digest) -> bool {
     let output = state.site_outputs.get(&digest);
     output.is_some_and(|output| !retains_outputs(&output.holder))
 }

@@ -163,7 +163,7 @@ impl Master {
             }
             Frame::JobEnded(frame) => {
                 if frame.master == state.master && leases.children.child_at(link).is_some() {
-                    self.attempts.queues.cut_tasks.add(frame);
+                    self.attempts.queues.job_ends.add(frame);
                 }
             }
             Frame::TimeLeft(time_left) => self.set_time_left(now, link, time_left.span),
@@ -255,7 +255,11 @@ impl Master {
                 }
                 views.note_activity(now, |table| table.set_paused(link, &frame));
                 if leases.children.child_at(link).is_none() {
-                    self.attempts.queues.cut_tasks.workers.accept(&frame);
+                    self.attempts
+                        .queues
+                        .job_ends
+                        .workers
+                        .apply_pool_report(&frame);
                 }
                 views
                     .pools

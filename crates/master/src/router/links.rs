@@ -57,7 +57,7 @@ impl Master {
         leases
             .reserves
             .disconnect(now, state, &mut leases.sched, link);
-        let job_ends = &mut self.attempts.queues.cut_tasks;
+        let job_ends = &mut self.attempts.queues.job_ends;
         job_ends.note_departure(now, state, leases, link, Departure::LinkLost);
         let child = disconnect_child(now, state, leases, link);
         if let Some(peer) = child.and_then(|child| foreman_peer(&leases.children, child)) {
@@ -87,7 +87,7 @@ impl Master {
             .leases
             .reserves
             .set_offer(link, offer.reserve.as_deref());
-        let (leases, job_ends) = (&self.attempts.leases, &mut self.attempts.queues.cut_tasks);
+        let (leases, job_ends) = (&self.attempts.leases, &mut self.attempts.queues.job_ends);
         (job_ends.workers).note_offer(now, link, offer, &leases.children);
         // An offer without resources announces that the child is leaving.
         if offer.shapes.is_empty() {
@@ -179,7 +179,7 @@ impl Master {
         }
         self.restore_site_outputs(child, out);
         if inventory.settled {
-            self.attempts.note_settled(child);
+            self.attempts.note_inventory_complete(child);
             self.attempts
                 .leases
                 .withdraw_outdated(self.journal.state(), child);

@@ -76,7 +76,7 @@ impl Master {
             // The next tick checks whether this failure exceeds `--max-fails`.
             self.needs_tick |= self
                 .state()
-                .described(task)
+                .task_with_template(task)
                 .is_some_and(|(template, _)| template.failure_limit.is_some());
             let has_checkpoint = finalize_checkpoint(&mut self.journal, task, out);
             if has_checkpoint || !outcome.is_cancelled() {

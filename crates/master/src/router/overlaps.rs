@@ -19,7 +19,7 @@ impl Master {
             &mut self.attempts.leases,
             attempt.key.task,
         );
-        if let Some((template, _)) = state.described(task) {
+        if let Some((template, _)) = state.task_with_template(task) {
             if template.in_place.is_some() && !state.is_dependent(task) {
                 let attempts = leases
                     .tasks()

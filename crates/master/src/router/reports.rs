@@ -100,11 +100,11 @@ impl Master {
         let (state, attempts) = (self.journal.state(), &mut self.attempts);
         let (attempt, task) = (run.attempt, run.task());
         let verdict = attempts.leases.judge_run(now, state, &run);
-        let is_moved = verdict == Verdict::Accept
+        let is_requeued_for_host_fault = verdict == Verdict::Accept
             && attempts.move_if_host_fails(now, &self.journal, &run, out);
         let leases = &mut attempts.leases;
         match verdict {
-            Verdict::Accept if is_moved => {}
+            Verdict::Accept if is_requeued_for_host_fault => {}
             // Return without acknowledging. An accepted run is acknowledged once its files are
             // downloaded.
             Verdict::Accept | Verdict::AcceptLate => {

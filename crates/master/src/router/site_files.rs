@@ -10,7 +10,7 @@ use crate::attempts::live_tasks::TaskStage;
 use crate::chains::recompute::plan_recomputation;
 use crate::files::site_data::{FIRST_DATA_REQUEST, READ_AGAIN_AFTER, Requester, record_data_path};
 use crate::files::site_outputs::{
-    foreman_peer, is_kept_here, is_site_disconnected, link_to_holder, outputs_at,
+    foreman_peer, is_in_master_store, is_site_disconnected, link_to_holder, outputs_at,
 };
 use crate::{Effect, Master, MasterEvent};
 
@@ -47,7 +47,10 @@ impl Master {
                 attempts.leases.sched.add_file(child, file);
                 awaited_outputs.requeue(state, attempts, file.digest);
             }
-            attempts.leases.sites().end_surplus(state, child, peer);
+            attempts
+                .leases
+                .sites()
+                .release_surplus_copies(state, child, peer);
         }
         for digest in awaited_outputs.digests() {
             let requests = &mut self.files.data_requests;
@@ -82,7 +85,7 @@ impl Master {
     /// Fetches a requested file that is missing from the store, if a connected site keeps it.
     pub(super) fn fetch_from_site(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
-        if is_kept_here(state, digest) {
+        if is_in_master_store(state, digest) {
             // The master's store had the only copy, so the file is lost.
             self.replace_lost_output(now, digest, out);
         } else {
@@ -138,7 +141,7 @@ impl Master {
     /// the output may be recovered.
     fn recompute(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) -> bool {
         let (state, variants) = (self.journal.state(), &mut self.attempts.queues.variants);
-        if state.lineage.is_pending(digest) {
+        if state.lineage.is_being_recomputed(digest) {
             return true;
         }
         let Some(submitted) = plan_recomputation(state, variants, digest) else {
@@ -170,7 +173,7 @@ impl Master {
             let (journal, children) = (&mut self.journal, &self.attempts.leases.children);
             record_data_path(journal, children, link, file.digest, request.place, out);
         }
-        match request.asker {
+        match request.requester {
             Requester::User(user, request_id) => {
                 let answer = FoundData {
                     ask: request_id,
@@ -272,9 +275,9 @@ impl Master {
             return;
         };
         // A file that is already tracked as a task's site output does not become a data file.
-        let is_in_cache = state.site_outputs.contains_key(&file.digest)
+        let is_site_output = state.site_outputs.contains_key(&file.digest)
             && !state.data_paths.contains_key(&file.digest);
-        if !is_in_cache
+        if !is_site_output
             && self
                 .files
                 .unrecorded

@@ -17,9 +17,9 @@ use crate::users::accept_submit::{
 };
 use crate::users::amend::{amend_tasks, change_options};
 use crate::users::keys::reclaim_keys;
-use crate::users::ownership::check_reader;
+use crate::users::ownership::check_read_access;
 use crate::users::retry::{Retries, number_retries, record_retried};
-use crate::users::update::update_keyed;
+use crate::users::update::update_resubmitted;
 use crate::{Effect, Master, MasterEvent, SubmitPart, Submitted};
 
 impl Master {
@@ -44,7 +44,8 @@ impl Master {
         }
         let validation = check_submit(self.state(), &submit, self.config.open_max);
         let person = self.users.watchers.person(link);
-        if let Err(refusal) = validation.and_then(|()| check_reader(self.state(), person, &submit))
+        if let Err(refusal) =
+            validation.and_then(|()| check_read_access(self.state(), person, &submit))
         {
             return out.push(send_now(link, reply(Err(refusal))));
         }
@@ -157,7 +158,7 @@ impl Master {
             new_group.keys.push(key);
             new_group.tasks.push(body);
         }
-        update_keyed(
+        update_resubmitted(
             &mut self.journal,
             &mut self.attempts,
             &reused,
@@ -181,7 +182,7 @@ impl Master {
         body: &mut TaskBody,
         out: &mut Vec<Effect>,
     ) {
-        let described = self.state().described(earlier);
+        let described = self.state().task_with_template(earlier);
         let is_in_place = described.is_some_and(|(template, _)| template.in_place.is_some());
         self.journal
             .record(MasterEvent::KeysReleased(vec![earlier]), out);
@@ -223,7 +224,10 @@ impl Master {
         change_options(journal, variants, &frame.changed, &frame.changes, out);
         let changed = frame.changed.into_iter();
         let continued = BTreeSet::from_iter(changed.filter(|_| frame.changes.continues));
-        let Retries { known, new } = number_retries(journal.state(), frame.tasks);
+        let Retries {
+            already_retried: known,
+            new,
+        } = number_retries(journal.state(), frame.tasks);
         for tasks in new.chunks(BATCH_MAX) {
             let first = journal.state().numbering.next_task();
             record_retried(now, journal, attempts, dependents, tasks, &continued, out);

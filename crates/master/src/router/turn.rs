@@ -140,7 +140,7 @@ impl Master {
         let Released {
             mut ready,
             mut failed,
-            made: met_outputs,
+            met_outputs,
         } = dependents.take_released(journal.state(), leases);
         let (classes, intermediate) = (&mut queues.classes, &mut self.files.intermediate_outputs);
         for (task, met) in met_outputs {

@@ -21,11 +21,11 @@ impl Master {
         let (state, leases) = (self.journal.state(), &self.attempts.leases);
         if let Frame::Pools(frame) = frame
             && self.views.pools.is_operator(link)
-            && let Some(first) = frame.pools.first()
+            && let Some(first_pool) = frame.pools.first()
         {
             // `paid` has the total batch job time of each pool.
             for (pool, total) in &frame.paid {
-                ledger.add_jobs(now, &state.usage, &first.site, pool, *total);
+                ledger.add_jobs(now, &state.usage, &first_pool.site, pool, *total);
             }
         }
         let Some((worker, child)) = leases
@@ -35,7 +35,7 @@ impl Master {
         else {
             return;
         };
-        let cost_of = |key: TaskKey| Some(RunCost::of(state.described(key.task)?.0));
+        let cost_of = |key: TaskKey| Some(RunCost::of(state.task_with_template(key.task)?.0));
         let mut entries = Vec::new();
         if let Frame::Activity(Activity::Worker(activity)) = frame {
             entries = ledger.meter.note_activity(now, worker, activity, cost_of);

@@ -9,7 +9,7 @@ use muster_proto::wire::Cancelled;
 use muster_proto::{LinkId, Lsn, TaskId, Time};
 use muster_sched::send_after;
 
-use crate::attempts::checkpoints::saved_work;
+use crate::attempts::checkpoints::cancelled_outcome;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTask, TaskStage};
 use crate::attempts::losses::outcome_without_site;
@@ -117,7 +117,7 @@ impl Cancellations {
                 // for the same failure.
                 let was_stopping = leases.stopping().contains(*task)
                     && state
-                        .described(*task)
+                        .task_with_template(*task)
                         .is_some_and(|(template, _)| template.failure_limit.is_some());
                 let is_stopping = was_stopping || leases.stop_attempt(now, state, *task);
                 cancellation.stopping.extend(is_stopping.then_some(*task));
@@ -161,7 +161,7 @@ pub(crate) fn cancel_tasks(
     let mut outcomes = Vec::new();
     for &task in tasks {
         let attempts = leases.tasks().get(task).map_or(0, LiveTask::begun_attempts);
-        let kind = saved_work(state, task, attempts).unwrap_or(OutcomeKind::Cancelled);
+        let kind = cancelled_outcome(state, task, attempts).unwrap_or(OutcomeKind::Cancelled);
         leases.cancel_attempt(state, task);
         leases.history.add(now, task, TaskEvent::Cancelled);
         outcomes.push(outcome_without_site(task, kind, attempts));

@@ -44,7 +44,7 @@ struct Watcher {
     /// Watched tasks that have finished since outcomes were last sent.
     new: Vec<TaskId>,
     /// Whether there may be unsent outcomes besides those in `new`.
-    is_behind: bool,
+    has_backlog: bool,
 }
 
 impl Watchers {
@@ -135,7 +135,7 @@ impl Watchers {
             ranges,
             session: watcher.session,
             future_from,
-            is_behind: true,
+            has_backlog: true,
             ..Watcher::new(watcher.person.clone())
         };
     }
@@ -148,7 +148,7 @@ impl Watchers {
                 open: state.open.contains_key(&task).into(),
                 ranges: vec![(task, task)],
                 session: watcher.session,
-                is_behind: true,
+                has_backlog: true,
                 ..Watcher::new(watcher.person.clone())
             };
         }
@@ -187,7 +187,7 @@ impl Watchers {
     pub fn send_again(&mut self, link: LinkId, task: TaskId) {
         if let Some(watcher) = self.0.get_mut(&link) {
             watcher.in_flight.remove(&task);
-            watcher.is_behind |= watcher.watches(task);
+            watcher.has_backlog |= watcher.watches(task);
         }
     }
 
@@ -223,7 +223,7 @@ impl Watchers {
     ) {
         let state = journal.state();
         for (link, watcher) in &mut self.0 {
-            if !watcher.is_behind && watcher.new.is_empty() && watcher.queue.is_empty() {
+            if !watcher.has_backlog && watcher.new.is_empty() && watcher.queue.is_empty() {
                 continue;
             }
             let mut next = watcher.take_next(&state.undelivered);
@@ -269,14 +269,14 @@ impl Watcher {
             queue: VecDeque::new(),
             open: 0,
             new: Vec::new(),
-            is_behind: false,
+            has_backlog: false,
         }
     }
 
     /// Takes the outcomes to send next, as far as the window allows.
     fn take_next(&mut self, undelivered: &UndeliveredOutcomes) -> Vec<Outcome> {
         let new = std::mem::take(&mut self.new);
-        if !self.is_behind && self.in_flight.len() + new.len() <= OUTCOMES_OUT_MAX {
+        if !self.has_backlog && self.in_flight.len() + new.len() <= OUTCOMES_OUT_MAX {
             // Skip tasks without an undelivered outcome, such as the master's own recomputations.
             let outcomes = new.iter().filter_map(|task| undelivered.get(task));
             let outcomes: Vec<Outcome> = outcomes.map(Cow::into_owned).collect();
@@ -284,17 +284,17 @@ impl Watcher {
                 .extend(outcomes.iter().map(|outcome| outcome.task));
             return outcomes;
         }
-        self.is_behind = true;
+        self.has_backlog = true;
         // Wait until half the window is free, to amortize the scan below.
         if self.in_flight.len() > OUTCOMES_OUT_MAX / 2 {
             return Vec::new();
         }
-        self.is_behind = false;
+        self.has_backlog = false;
         let mut outcomes = Vec::new();
         for (first, last) in &self.ranges {
             for (task, waiting) in undelivered.range(*first..=*last) {
                 if self.in_flight.len() >= OUTCOMES_OUT_MAX {
-                    self.is_behind = true;
+                    self.has_backlog = true;
                     return outcomes;
                 }
                 if self.in_flight.insert(task) {
@@ -325,7 +325,7 @@ impl Watcher {
 
     /// Returns the number of outcomes of watched tasks that wait for space in the window.
     fn unsent_count(&self, undelivered: &UndeliveredOutcomes) -> u64 {
-        if !self.is_behind {
+        if !self.has_backlog {
             return 0;
         }
         let ranges = self.ranges.iter();

@@ -59,7 +59,7 @@ impl Submitters {
 
     /// Returns the submitter of the range's first task. Also returns the last task up to which the
     /// whole range has that submitter.
-    pub(crate) fn of_range(&self, range: TaskRange) -> (Option<&str>, TaskId) {
+    pub(crate) fn submitter_of_range(&self, range: TaskRange) -> (Option<&str>, TaskId) {
         let (first, last) = range;
         if let Some((_, (end, name))) = self.ranges.range(..=first).next_back()
             && *end >= first
@@ -83,7 +83,7 @@ impl Submitters {
         for (first, last) in ranges {
             let mut next = Some(*first);
             while let Some(first) = next.filter(|first| first <= last) {
-                let (submitter, end) = self.of_range((first, *last));
+                let (submitter, end) = self.submitter_of_range((first, *last));
                 own.extend((submitter == name).then_some((first, end)));
                 next = end.0.checked_add(1).map(TaskId);
             }
@@ -128,7 +128,7 @@ impl Person {
 }
 
 /// Checks that a person may read the output files that new or amended tasks take as inputs.
-pub(crate) fn check_reader(
+pub(crate) fn check_read_access(
     state: &DurableState,
     person: Option<&Person>,
     submit: &Submit,

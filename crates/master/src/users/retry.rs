@@ -93,7 +93,7 @@ impl FailedTaskTimers {
 #[derive(Debug, Default)]
 pub(crate) struct Retries {
     /// Tasks that an earlier request already retried. A repeated request gets the same answer.
-    pub known: Vec<(TaskId, TaskId)>,
+    pub already_retried: Vec<(TaskId, TaskId)>,
     /// The retries that must still be recorded.
     pub new: Vec<(TaskId, TaskId)>,
 }
@@ -112,7 +112,7 @@ pub(crate) fn number_retries(
         let new = match (submitted, state.failed.retried_as(task)) {
             (Some(new), _) if state.numbering.is_issued(new) => new,
             (None, Some(known)) => {
-                retries.known.push((task, known));
+                retries.already_retried.push((task, known));
                 continue;
             }
             (None, None) if state.failed.contains(task) && last_number < TASK_NUMBER_MAX => {

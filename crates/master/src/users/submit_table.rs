@@ -133,11 +133,11 @@ fn progress_of(state: &DurableState, owner: Option<&str>, name: &SubmitName) -> 
     };
     for (first, last) in TaskSet::from_iter(runs).ranges() {
         let open = state.open.count(first..=last) as u64;
-        let ended = state.count_unsuccessful((first, last));
+        let unsuccessful = state.count_unsuccessful((first, last));
         progress.open += open;
-        progress.done += (last.0 - first.0 + 1).saturating_sub(open + ended.ended());
-        progress.failed += ended.failed;
-        progress.cancelled += ended.cancelled;
+        progress.done += (last.0 - first.0 + 1).saturating_sub(open + unsuccessful.ended());
+        progress.failed += unsuccessful.failed;
+        progress.cancelled += unsuccessful.cancelled;
         progress.retried += state.failed.retried_in(first, last).count() as u64;
         // Once the list is full, extend its last range to cover the remaining tasks.
         match progress.ranges.get_mut(RANGES_SHOWN_MAX - 1) {

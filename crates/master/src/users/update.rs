@@ -77,7 +77,7 @@ impl Updates {
 
 /// Applies the options in `template` to unfinished tasks whose idempotency keys were submitted
 /// again.
-pub(crate) fn update_keyed(
+pub(crate) fn update_resubmitted(
     journal: &mut MasterJournal,
     attempts: &mut Attempts,
     tasks: &[TaskId],
@@ -143,7 +143,7 @@ impl Update {
         out: &mut Vec<Effect>,
     ) {
         let mut by_template: BTreeMap<TemplateId, Vec<TaskId>> = BTreeMap::new();
-        let mut toggled = TaskSet::default();
+        let mut hold_changed = TaskSet::default();
         for &task in tasks {
             let Some(open_task) = journal.state().open.get(&task) else {
                 continue;
@@ -154,16 +154,16 @@ impl Update {
                 .push(task);
             // The request holds a task that is not on hold, or releases one that is.
             if self.request.hold == Some(!journal.state().held.contains(task)) {
-                toggled.insert(task);
+                hold_changed.insert(task);
             }
         }
-        if !toggled.is_empty() {
+        if !hold_changed.is_empty() {
             let event = if self.request.hold == Some(true) {
                 MasterEvent::Held
             } else {
                 MasterEvent::Released
             };
-            journal.record_before_assignments(event(toggled.ranges().collect()), out);
+            journal.record_before_assignments(event(hold_changed.ranges().collect()), out);
         }
         for (old, tasks) in by_template {
             self.reply.selected += tasks.len() as u64;
@@ -171,11 +171,11 @@ impl Update {
             let has_moved = self.move_tasks(journal, attempts, old, &tasks, out);
             for task in tasks
                 .into_iter()
-                .filter(|task| has_moved || toggled.contains(*task))
+                .filter(|task| has_moved || hold_changed.contains(*task))
             {
                 self.reply.changed += 1;
                 if has_moved {
-                    attempts.forget_options(journal.state(), task, &old_template);
+                    attempts.mark_outdated(journal.state(), task, &old_template);
                 }
                 // List the sites that the update cannot reach in the reply.
                 if let Some(site) = attempts.follow_update(journal.state(), task)

@@ -7,22 +7,22 @@ use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
 
 use crate::Effect;
 
-/// Tells a pool which tasks are waiting. `workers` is the number of additional workers that the
+/// Tells a pool which tasks are waiting. `startable_workers` is the number of additional workers that the
 /// pool can start. A drained site gets an empty answer.
 pub(crate) fn answer_demand(
     pools: &mut PoolTracker,
     sched: &mut Scheduler,
     children: &ChildRegistry,
     link: LinkId,
-    workers: u32,
+    startable_workers: u32,
     out: &mut Vec<Effect>,
 ) {
     let drained = sched.drained_names();
     let child = children.child_at(link);
     let site = child.and_then(|child| children.peer_of(child));
     let is_drained = site.is_some_and(|peer| drained.contains(&peer.site));
-    let capacity = if is_drained { 0 } else { workers };
-    pools.set_room(link, capacity);
+    let capacity = if is_drained { 0 } else { startable_workers };
+    pools.set_spare_capacity(link, capacity);
     if let Some(child) = child {
         sched.set_has_pool(child, pools.is_ready(link));
     }
@@ -41,7 +41,7 @@ pub(crate) fn announce_demand(
     if sched.counts().ready == 0 {
         return;
     }
-    for link in pools.take_idle() {
+    for link in pools.take_idle_foremen() {
         let waiting = sched.waiting_tasks(children.child_at(link));
         if !waiting.is_empty() {
             out.push(send_now(
@@ -56,21 +56,24 @@ pub(crate) fn announce_demand(
 /// suitable workers are being started.
 pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence<Note>> {
     // A task may request more of a project-wide resource than the project has in total.
-    let excess = sched.excessive_request().map(|request| {
+    let oversized_request_note = sched.excessive_request().map(|request| {
         Sentence::from(NoteKind::ProjectHasTooFew {
             needed: request.clone(),
             total: sched.project_resources().clone(),
         })
     });
     if pools.notes().is_empty() {
-        return Vec::from_iter(excess);
+        return Vec::from_iter(oversized_request_note);
     }
     let unserved = sched.unserved_tasks();
     let notes = pools
         .notes()
         .iter()
         .filter(|note| unserved.iter().any(|tasks| note.concerns(tasks)));
-    notes.map(|note| note.note.clone()).chain(excess).collect()
+    notes
+        .map(|note| note.note.clone())
+        .chain(oversized_request_note)
+        .collect()
 }
 
 /// Returns the reasons why pools start no worker for the waiting task `key`.

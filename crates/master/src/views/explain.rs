@@ -14,7 +14,7 @@ use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::queues::Queues;
 use crate::chains::awaited_outputs::AwaitedOutputs;
-use crate::files::site_outputs::is_kept_here;
+use crate::files::site_outputs::is_in_master_store;
 use crate::users::submit_table::explain_submit;
 use crate::views::demand::pool_notes_of;
 use crate::views::history::HistoryEntry;
@@ -79,7 +79,7 @@ impl Explainer<'_> {
         let task_variant = self.leases.tasks().variant_of(task);
         let variant = task_variant.unwrap_or_else(|| self.queues.variants.first(submitted));
         let variant = self.queues.variants.get(variant)?;
-        let (submitted, _) = self.state.described(task)?;
+        let (submitted, _) = self.state.task_with_template(task)?;
         // This variant only adjusts the required time, so the allocation is as submitted.
         if variant.time_need.is_some() && variant.resources == submitted.resources {
             return None;
@@ -95,7 +95,7 @@ impl Explainer<'_> {
         Explanation::FileAtMaster {
             references: self.state.reference_count(digest).into(),
             keeper: match self.state.site_outputs.get(&digest) {
-                Some(output) if !is_kept_here(self.state, digest) => {
+                Some(output) if !is_in_master_store(self.state, digest) => {
                     FileKeeper::Child(output.holder.clone())
                 }
                 Some(_) => FileKeeper::Master,
@@ -144,7 +144,7 @@ impl Explainer<'_> {
                     && !self.state.is_dependent(task)
                     && let [first, ..] = unwritten_destinations(self.state, task, &result.ran)
                 {
-                    let failure = self.leases.writes.obstacle(task, &first.place.site);
+                    let failure = self.leases.writes.blocking_failure(task, &first.place.site);
                     return CurrentState::Storing(first.place.clone(), failure);
                 }
                 match self.state.awaited_task(task) {
@@ -178,7 +178,7 @@ impl Explainer<'_> {
         if let Some(InputFile { name, file, .. }) = self.awaited_outputs.input_of(self.state, task)
         {
             let input = name.clone();
-            return Some(if self.state.lineage.is_pending(file.digest) {
+            return Some(if self.state.lineage.is_being_recomputed(file.digest) {
                 WaitCause::InputRecomputed { input }
             } else {
                 WaitCause::InputUnreachable { input }
@@ -192,7 +192,7 @@ impl Explainer<'_> {
             .recovery()
             .filter(|recovery| recovery.holds(task))
         {
-            return Some(WaitCause::Restart(recovery.to_restart(now)));
+            return Some(WaitCause::Restart(recovery.restart_status(now)));
         }
         if self.queues.back_offs().is_delayed(task) {
             return Some(WaitCause::CheckpointUnchanged);
@@ -205,14 +205,14 @@ impl Explainer<'_> {
 
     /// Returns why the scheduler does not place a queued task.
     fn cause_in_queue(&self, now: Time, task: TaskId) -> Option<WaitCause> {
-        let (template, _) = self.state.described(task)?;
+        let (template, _) = self.state.task_with_template(task)?;
         let is_call = matches!(template.command, Command::Call(_));
         let total = self.leases.sched.project_resources();
         let (project_needs, worker_needs) = template.counted.split_by(total);
         let reason = self.leases.sched.explain_wait(self.state.key(task))?;
         if let Some(job) = self
             .queues
-            .cut_tasks
+            .job_ends
             .outgrown_job(task)
             .filter(|_| reason.is_blocking())
         {

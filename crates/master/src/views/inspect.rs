@@ -84,11 +84,11 @@ pub(crate) fn records_queued_with(
 ) -> Vec<TaskRecord> {
     let (state, sched) = (view.state, &view.leases.sched);
     let open = state.open.range(range.0..=range.1).map(|(task, _)| task);
-    let is_queued = |task: &TaskId| {
+    let is_in_same_queue = |task: &TaskId| {
         sched.is_queued_with(state.key(*task), state.key(other))
             || state.held.contains(other) && state.held.contains(*task)
     };
-    open_records(view, open.filter(is_queued))
+    open_records(view, open.filter(is_in_same_queue))
 }
 
 /// Returns up to `LISTED_MAX` tasks in `range` that may be in `phase`. Returns none for `Done`,

@@ -73,7 +73,7 @@ impl ProjectActivity {
             return None;
         }
         let has_open_tasks = !state.open.is_empty();
-        self.measure(now, has_open_tasks);
+        self.accumulate_run_time(now, has_open_tasks);
         let finished_sample = self.sample.take_if(|sample| is_complete(sample));
         let view = PhaseView {
             state,
@@ -96,7 +96,7 @@ impl ProjectActivity {
             .collect();
         // While tasks run, start the next sample at once so that there is no gap.
         if !self.running.is_empty() {
-            self.measure(now, has_open_tasks);
+            self.accumulate_run_time(now, has_open_tasks);
         }
         // Drop a sample in which nothing ran and no count changed.
         let mut sample = sample.filter(|sample| {
@@ -108,7 +108,7 @@ impl ProjectActivity {
     }
 
     /// Adds the run time up to `now` to the current sample, starting a sample if necessary.
-    fn measure(&mut self, now: Time, has_open_tasks: bool) {
+    fn accumulate_run_time(&mut self, now: Time, has_open_tasks: bool) {
         self.busy_since = has_open_tasks.then(|| self.busy_since.unwrap_or(now));
         let busy_time = now.since(self.busy_since.unwrap_or(now));
         let interval = Span(busy_time.0 / SAMPLES_PER_BUSY_TIME).clamp(INTERVAL_MIN, INTERVAL_MAX);

@@ -78,12 +78,12 @@ impl PhaseView<'_> {
             ..Load::default()
         };
         let open = load.to_phases(self.state.open.len() as u64, self.dependents.count());
-        let ended = self.state.count_unsuccessful((TaskId(1), TaskId(u64::MAX)));
+        let unsuccessful = self.state.count_unsuccessful((TaskId(1), TaskId(u64::MAX)));
         PhaseCounts {
-            done: self.state.accounted().saturating_sub(ended.ended()),
-            failed: ended.failed,
-            cancelled: ended.cancelled,
-            forgotten: ended.forgotten,
+            done: self.state.accounted().saturating_sub(unsuccessful.ended()),
+            failed: unsuccessful.failed,
+            cancelled: unsuccessful.cancelled,
+            forgotten: unsuccessful.forgotten,
             ..open
         }
     }

@@ -70,7 +70,7 @@ impl StatusView<'_> {
         let notes = self
             .recovery
             .iter()
-            .map(|recovery| NoteKind::Restarted(recovery.to_restart(now)))
+            .map(|recovery| NoteKind::Restarted(recovery.restart_status(now)))
             .chain(self.task_notes(now))
             .chain(leases.children.notes(now, &leases.sched))
             .chain(lost.map(|site| NoteKind::SiteLost {

@@ -65,7 +65,7 @@ impl DurableState {
         let mut next = first;
         std::iter::from_fn(move || {
             let task = Some(next).filter(|task| *task <= last)?;
-            let (submitter, submitter_range_end) = self.submitters.of_range((task, last));
+            let (submitter, submitter_range_end) = self.submitters.submitter_of_range((task, last));
             let outcome = undelivered.next_if(|(id, _)| *id == task);
             let (state, end) = if let Some((_, outcome)) = outcome {
                 (outcome.state(), task)

@@ -46,7 +46,7 @@ impl Player {
         let mut keys = read_keys();
         let mut events = read_events(&self.path)?.peekable();
         let (mut replay, mut view) = (Replay::default(), View::new(LiveProject::default()));
-        view.keys = "q quit  Space pause  + - speed  w workers  f failed tasks  ? keys";
+        view.key_hints = "q quit  Space pause  + - speed  w workers  f failed tasks  ? keys";
         let mut speed = self.length_ms.div_ceil(PLAYBACK_MS_MAX).max(1);
         let (mut at_ms, mut shown_ms, mut is_paused) = (0, None, false);
         loop {

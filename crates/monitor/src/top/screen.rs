@@ -59,7 +59,7 @@ impl View {
         let keys = if self.is_typing || !self.filter.is_empty() {
             format!("filter: {}", escape_control(&self.filter))
         } else {
-            self.keys.to_owned()
+            self.key_hints.to_owned()
         };
         let reversed = Style::new().add_modifier(Modifier::REVERSED);
         frame.render_widget(Paragraph::new(keys).style(reversed), footer);
@@ -280,7 +280,7 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
         )
     };
     let state = project
-        .trouble
+        .last_error
         .as_ref()
         .map(|trouble| format!("no answer: {trouble}"));
     let mut lines = vec![bold(&format!(
@@ -325,7 +325,7 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
 }
 
 fn submit_line(project: &LiveProject, submit: &SubmitProgress) -> String {
-    let total = tables::tasks_of(submit);
+    let total = tables::task_count_of(submit);
     let ended = total.saturating_sub(submit.open);
     let bar = "#".repeat((share(ended as f64, total as f64) * BAR_WIDTH as f64) as usize);
     let command = submit

@@ -29,7 +29,7 @@ pub(super) struct View {
     /// Whether key presses edit the filter.
     pub is_typing: bool,
     /// The key hints in the footer.
-    pub keys: &'static str,
+    pub key_hints: &'static str,
     /// The most recently selected site and worker.
     pub chosen: WorkerKey,
     pub row: TableState,
@@ -80,7 +80,7 @@ impl View {
             sort: Sort::Size,
             filter: String::new(),
             is_typing: false,
-            keys: "q quit  o overview  w workers  f failed  Enter details  / filter  ? keys",
+            key_hints: "q quit  o overview  w workers  f failed  Enter details  / filter  ? keys",
             chosen: WorkerKey::default(),
             row: TableState::default().with_selected(0),
             back_stack: Vec::new(),

@@ -11,7 +11,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use muster_report::live::metrics::MetricsFormat;
-use muster_report::live::pages::value_of;
+use muster_report::live::pages::query_value;
 use muster_report::page::{STYLES, live_page};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -129,7 +129,7 @@ impl Server {
             "/page.css" => ok_reply("text/css; charset=utf-8", STYLES.to_owned()),
             "/live.js" => ok_reply("text/javascript; charset=utf-8", SCRIPT.to_owned()),
             "/live" => {
-                let page_url = format!("/{}", value_of(query, "page").unwrap_or_default());
+                let page_url = format!("/{}", query_value(query, "page").unwrap_or_default());
                 let (sender, events) = mpsc::channel(EVENTS_WAITING_MAX);
                 spawn_local(self.send_events(page_url, sender));
                 Reply {

@@ -16,7 +16,7 @@ use muster_proto::task_set::TaskSet;
 use muster_report::live::LiveProject;
 use muster_report::live::federation::Federation;
 use muster_report::live::metrics::{MetricsFormat, metrics_with_catalog};
-use muster_report::live::pages::{self, TaskChoice, WorkerChoice, value_of};
+use muster_report::live::pages::{self, TaskListFilter, WorkerListFilter, query_value};
 use muster_report::markup::{Markup, all};
 use tokio::task::{AbortHandle, spawn_local};
 
@@ -112,9 +112,9 @@ impl ServedProjects {
                 follower.workers_interval(),
             ),
             "task" => {
-                let task = TaskId(value_of(query, "id")?.parse().ok()?);
+                let task = TaskId(query_value(query, "id")?.parse().ok()?);
                 let details = follower
-                    .ask(async |client| describe_task(client, task).await)
+                    .request_details(async |client| describe_task(client, task).await)
                     .await;
                 let page = details.map(|details| {
                     pages::task(details.record.as_ref(), &details.output, &details.history)
@@ -130,7 +130,7 @@ impl ServedProjects {
         Some(Page {
             title: project.name.clone(),
             navigation: pages::navigation(name),
-            sections: all([pages::trouble(&project), sections]),
+            sections: all([pages::unreachable_alert(&project), sections]),
             interval,
         })
     }
@@ -236,15 +236,18 @@ fn spawn_follower(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandl
 }
 
 async fn workers_page(follower: &ProjectFollower, query: &str) -> Markup {
-    match follower.ask(async |client| client.workers().await).await {
-        Some(Some(page)) => pages::workers(&WorkerChoice::of_query(query), &page),
+    match follower
+        .request_details(async |client| client.workers().await)
+        .await
+    {
+        Some(Some(page)) => pages::workers(&WorkerListFilter::of_query(query), &page),
         Some(None) => pages::alert("The master runs an earlier release that cannot list workers."),
         None => pages::alert(NO_ANSWER),
     }
 }
 
 async fn tasks_page(follower: &ProjectFollower, query: &str) -> Markup {
-    let choice = TaskChoice::of_query(query);
+    let choice = TaskListFilter::of_query(query);
     let searched_tasks = match choice.submit {
         None => Some(TaskSet::from_iter([(TaskId(1), TaskId(TASK_NUMBER_MAX))])),
         Some(first) => (follower.project().overview.submits.iter())
@@ -257,7 +260,7 @@ async fn tasks_page(follower: &ProjectFollower, query: &str) -> Markup {
         );
     };
     match follower
-        .ask(async |client| find_tasks(client, &choice, &searched_tasks).await)
+        .request_details(async |client| find_tasks(client, &choice, &searched_tasks).await)
         .await
     {
         Some(found) => pages::tasks(&choice, &found.records, found.next, &found.notes),

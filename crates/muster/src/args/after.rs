@@ -46,7 +46,7 @@ fn parse_output(text: &str) -> Result<(u64, DependencyKind), String> {
     let task = task.strip_prefix('t').unwrap_or(task).parse();
     let task = task.map_err(|_| format!("{text:?} does not begin with a task number"))?;
     let path = |text| RelPath::new(text).map_err(|error| error.to_string());
-    let (output, name) = muster_frontend::describe::sandbox_path::split_made_input(name);
+    let (output, name) = muster_frontend::describe::sandbox_path::split_input_from(name);
     Ok((task, DependencyKind::of_output(path(output)?, path(name)?)))
 }
 
@@ -96,9 +96,11 @@ impl AfterArgs {
         let ranges_of = |text: &str| -> Result<Vec<TaskRange>, CommandError> {
             let selected_ranges = TaskSelector::parse_at(text, master)?.ranges(master_name)?;
             let existing = existing_tasks(text, master_name, &numbering)?;
-            let mut ends = selected_ranges.iter().map(|(_, last)| *last);
+            let mut range_ends = selected_ranges.iter().map(|(_, last)| *last);
             // Skip the open-ended range of `all`, which means the tasks that exist now.
-            if let Some(task) = ends.find(|last| last.0 != u64::MAX && !existing.contains(*last)) {
+            if let Some(task) =
+                range_ends.find(|last| last.0 != u64::MAX && !existing.contains(*last))
+            {
                 return Err(BadSelector::Unknown { task }.into());
             }
             Ok(selected_ranges
@@ -115,8 +117,8 @@ impl AfterArgs {
         if let Some(text) = &self.after_each {
             dependencies.push(TaskDependency::Each(ranges_of(text)?));
         }
-        let producers = Vec::from_iter(self.input_from.iter().map(|(task, _)| TaskId(*task)));
-        check_single_tasks(&producers, master_name, &numbering)?;
+        let input_tasks = Vec::from_iter(self.input_from.iter().map(|(task, _)| TaskId(*task)));
+        check_single_tasks(&input_tasks, master_name, &numbering)?;
         dependencies.extend(self.outputs());
         let predecessors = dependencies
             .iter()

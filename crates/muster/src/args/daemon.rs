@@ -102,7 +102,7 @@ impl DaemonArgs {
     ///
     /// # Errors
     /// Fails if the key directory is unknown or unreadable.
-    pub fn addresses_of_join(&self) -> Result<Vec<String>, CommandError> {
+    pub fn joined_parent_addresses(&self) -> Result<Vec<String>, CommandError> {
         let joined = JoinedHost::open(&self.keys_dir()?)?;
         Ok(joined.map_or_else(Vec::new, |joined| joined.parents()))
     }

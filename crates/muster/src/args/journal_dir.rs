@@ -13,9 +13,9 @@ pub fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
 /// Finds the journal below a state directory or a directory printed by `run --keep`. Falls back to
 /// `path` itself.
 pub fn journal_dir(path: &Path) -> PathBuf {
-    let inner = ["journal", "federation/master/journal"];
-    let mut inner = inner.iter().map(|inner| path.join(inner));
-    inner
-        .find(|inner| inner.is_dir())
+    let candidate = ["journal", "federation/master/journal"];
+    let mut candidate = candidate.iter().map(|candidate| path.join(candidate));
+    candidate
+        .find(|candidate| candidate.is_dir())
         .unwrap_or_else(|| path.to_owned())
 }

@@ -71,7 +71,7 @@ impl PlanningArgs {
     }
 
     /// Whether this is a dry run that does not depend on earlier runs.
-    pub fn only_prints(&self) -> bool {
+    pub fn is_plain_dry_run(&self) -> bool {
         self.dry_run && self.resumed() == Resumed::Nothing
     }
 
@@ -180,7 +180,7 @@ impl PlanningArgs {
                 if plan.ensemble.has_destinations() && !self.dry_run {
                     resume.store_kept_outputs(client).await?;
                 }
-                resume.ask(client, plan).await
+                resume.query_master(client, plan).await
             };
             match master.with_client(query_master) {
                 Err(_) if is_master_optional => {}

@@ -267,7 +267,7 @@ fn check_not_lost(
         .flat_map(|range| lost.present_in(range))
         .collect();
     if !lost.is_empty() {
-        history.note_lost(&lost);
+        history.mark_loss_reported(&lost);
         // Record the failure, so that `wait all` keeps reporting it until there are new tasks.
         let last_wait = LastWait::read(numbering.master, name);
         LastWait {

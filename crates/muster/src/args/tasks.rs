@@ -190,7 +190,7 @@ pub struct TaskArgs {
     /// directory. --output then only checks that a file was written.
     #[arg(
         long,
-        conflicts_with_all = TaskOptions::excluded_by("in_place"),
+        conflicts_with_all = TaskOptions::conflicts_of("in_place"),
         help_heading = "Files"
     )]
     pub in_place: bool,
@@ -273,7 +273,7 @@ pub struct TaskArgs {
         require_equals = true,
         default_missing_value = SPECULATE_DEFAULT,
         value_parser = parse_multiple,
-        conflicts_with_all = TaskOptions::excluded_by("speculate"),
+        conflicts_with_all = TaskOptions::conflicts_of("speculate"),
         help_heading = "Scheduling"
     )]
     speculate: Option<u32>,

@@ -1,7 +1,7 @@
 //! `muster cancel`: cancels tasks.
 
 use clap::Args;
-use muster_deploy::cluster::reserves::{unreached, warn_of_unreached};
+use muster_deploy::cluster::reserves::{unreached, warn_of_unreachable_sites};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
@@ -46,7 +46,7 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
         if count > 0
             && let Ok(status) = client.status().await
         {
-            warn_of_unreached(&status, "cancelled tasks");
+            warn_of_unreachable_sites(&status, "cancelled tasks");
         }
         Ok((count, client.user().role == Role::Submitter))
     })?;

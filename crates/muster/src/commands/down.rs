@@ -5,8 +5,8 @@
 
 use clap::Args;
 use muster_deploy::cluster::batch_system::PoolChoice;
-use muster_deploy::cluster::daemon::{Daemon, on_any_port};
-use muster_deploy::cluster::site_plan::{SiteKind, has_own_options};
+use muster_deploy::cluster::daemon::{Daemon, with_listen_option};
+use muster_deploy::cluster::site_plan::{SiteKind, has_custom_options};
 use muster_deploy::cluster::{account, joined_site, primary, reserves};
 use muster_deploy::options::offered_data::OfferedDataArgs;
 use muster_deploy::options::pool_words::{pool_add_words, pool_words};
@@ -51,7 +51,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     services::find_here(&services::master_name(&name))?;
     let site = Site::named(&name)?;
     let (foreman, master) = (Daemon::foreman(&site)?, Daemon::master(&name)?);
-    let kind = if account::is_only_site(&name)? {
+    let kind = if account::is_joined_site_only(&name)? {
         SiteKind::Joined
     } else {
         SiteKind::OfProject
@@ -128,7 +128,7 @@ fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
     let _waiting = Waiting::for_event("the standby to be told that the project stops");
     // (Re)start the master first, because it may have crashed or may run a release without
     // `PrepareStop`.
-    master.start_if_installed(Manager::lasting())?;
+    master.start_if_installed(Manager::find_persistent())?;
     let location = primary::of_project(&master.name);
     if wait_for("the primary master to answer", Span::secs(20), || {
         primary::status(&location)
@@ -166,14 +166,14 @@ fn build_restart_command(
         |daemon: &Daemon| format!("muster service install {}", shell_quote(daemon.words()));
     let (mut commands, mut up_args) = (Vec::new(), vec![site.name.clone()]);
     if master.installed.is_some()
-        && master.words() != on_any_port(&["master", "--project", &site.name])
+        && master.words() != with_listen_option(&["master", "--project", &site.name])
     {
         commands.push(install(master));
     }
-    if has_own_options(foreman, kind) {
+    if has_custom_options(foreman, kind) {
         commands.push(install(foreman));
     } else {
-        up_args.extend(OfferedDataArgs::words_among(foreman.words()));
+        up_args.extend(OfferedDataArgs::data_arguments_in(foreman.words()));
     }
     let main_pool = kind
         .main_pool(site, PoolChoice::Auto)?
@@ -203,7 +203,7 @@ fn remove_unused_catalog() -> Result<(), CommandError> {
     // The catalog is unused if it is the last service, has the default options, and no other host
     // belongs to the federation.
     if let [only_service] = &services::definition::of_current_keys()?[..]
-        && catalog.words() == on_any_port(&["catalog", "start"])
+        && catalog.words() == with_listen_option(&["catalog", "start"])
         && joined::host(None).is_none()
         && (KeysArgs { keys: None })
             .authority()?

@@ -99,7 +99,7 @@ fn change(
                 escape_control(name)
             );
         }
-        eprintln!("{}", result.reach);
+        eprintln!("{}", result.scope_message);
     }
     for (name, site) in &result.drained_by_sites {
         if names.is_empty() || change == DrainChange::Remove && names.contains(name) {

@@ -209,7 +209,7 @@ fn to_text<T: AsRef<str>>(lines: &[T]) -> String {
 /// Parses a task selector, a digest, an error code or a path. A number means a task even if a file
 /// has that name; `./17` selects the file.
 fn parse_subject(text: &str) -> Result<Subject, CommandError> {
-    if TaskFilter::selects(text) {
+    if TaskFilter::is_valid_filter(text) {
         return Ok(Subject::Tasks);
     }
     if let Ok(digest) = text.parse() {

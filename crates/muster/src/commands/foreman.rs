@@ -5,7 +5,7 @@ use muster_deploy::defaults::{FOREMAN_PORT, cache_bytes};
 use muster_frontend::connect::address::given_address;
 use muster_frontend::records::dirs;
 use muster_node::catalog::NamePattern;
-use muster_node::catalog::addresses::any_address;
+use muster_node::catalog::addresses::wildcard_address;
 use muster_node::daemon::{self, ForemanOptions, UrlPolicy};
 use muster_node::pools::{PoolParent, pools_of};
 use muster_node::site_rules::{RulesWatch, Weight};
@@ -76,7 +76,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     // Also dial the masters from the invitation token, because they may not be registered in a
     // catalog.
     if parents.is_empty() && !args.discovery.is_given() && args.projects.is_none() {
-        parents = args.daemon.addresses_of_join()?;
+        parents = args.daemon.joined_parent_addresses()?;
     }
     if parents.is_empty() && discovery.is_none() {
         let option = "--parent ADDR:PORT";
@@ -90,7 +90,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         None => dirs::state()?.join("foremen").join(&args.site),
     };
     let rules = RulesWatch::open(state_dir.clone(), args.weight.clone())?;
-    let listen = any_address(FOREMAN_PORT);
+    let listen = wildcard_address(FOREMAN_PORT);
     let options = args.daemon.options_with_scratch(state_dir, listen)?;
     let cache_dir = options
         .scratch_dir

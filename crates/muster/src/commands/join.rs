@@ -14,7 +14,7 @@ use muster_frontend::describe::arguments::plain_text;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_transport::identity::{IdentityError, InvalidToken, Token};
-use muster_transport::keys::{JoinedHost, confirm_role, joined_by};
+use muster_transport::keys::{JoinedHost, confirm_role, role_joined_with};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::args::KeysArgs;
@@ -96,7 +96,7 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
     {
         return Ok(ExitCode::Success);
     }
-    let previous_join = joined_by(&dir, &token).filter(|_| !args.replace);
+    let previous_join = role_joined_with(&dir, &token).filter(|_| !args.replace);
     let joined = join_through(&dir, ssh, &token.addresses, || {
         let joined = match (previous_join, &args.name) {
             (Some(joined), _) => Ok(joined),

@@ -62,11 +62,11 @@ fn verify(dir: &Path) -> Result<ExitCode, CommandError> {
 
 fn export(dir: &Path) -> Result<ExitCode, CommandError> {
     let mut out = BufWriter::new(io::stdout().lock());
-    let mut owner = None;
+    let mut role = None;
     for record in journal::read(dir)? {
         let (lsn, bytes) = record?;
-        let owner = *owner.get_or_insert_with(|| JournalRole::of(&bytes));
-        let event = owner.event(&bytes).map_err(|source| RecordError {
+        let role = *role.get_or_insert_with(|| JournalRole::of(&bytes));
+        let event = role.event(&bytes).map_err(|source| RecordError {
             path: dir.to_owned(),
             record: lsn.0,
             source,
@@ -259,17 +259,17 @@ mod tests {
     use muster_proto::{Digest, Epoch, MasterId};
 
     #[test]
-    fn first_record_identifies_the_journal_owner() {
+    fn first_record_identifies_the_journal_role() {
         let mut bytes = Vec::new();
         let opened = master::Opened {
             master: MasterId(7),
             epoch: Epoch(1),
         };
         master::MasterEvent::Opened(opened).encode(&mut bytes);
-        let owner = JournalRole::of(&bytes);
-        assert!(matches!(owner, JournalRole::Master));
+        let role = JournalRole::of(&bytes);
+        assert!(matches!(role, JournalRole::Master));
         assert_eq!(
-            owner.event(&bytes),
+            role.event(&bytes),
             Ok(json!({"opened": {"master": 7, "epoch": 1}}))
         );
         bytes.clear();

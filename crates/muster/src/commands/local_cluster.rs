@@ -62,7 +62,8 @@ pub fn local_cluster(args: &LocalClusterArgs) -> Result<(), CommandError> {
             has_event_log: false,
             dir: args.dir.clone(),
         };
-        let children = ChildProcesses::start_below(args.parent, &args.keys, &plan, true).await?;
+        let children =
+            ChildProcesses::start_for_master(args.parent, &args.keys, &plan, true).await?;
         println!("ready");
         let kill = tokio::select! {
             kill = read_kill_request() => kill,

@@ -107,7 +107,7 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
             task,
             source,
             attempt_no: None,
-            from: 0,
+            printed_bytes: 0,
             was_last_read_short: false,
         };
         match reader.read(args.follow).await {
@@ -186,7 +186,7 @@ struct OutputReader<'a> {
     /// The attempt whose output was printed last.
     attempt_no: Option<AttemptNo>,
     /// Number of bytes printed from the current attempt.
-    from: u64,
+    printed_bytes: u64,
     /// Whether the last read was short: the file was smaller than the part already printed.
     was_last_read_short: bool,
     /// Whether the task resumes from checkpoints. If so, each attempt begins with output that was
@@ -205,9 +205,9 @@ enum Progress {
 impl OutputReader<'_> {
     async fn read(&mut self, follow: bool) -> Result<(), CommandError> {
         loop {
-            let response = self
-                .client
-                .read_output(self.task, self.source.clone(), self.from);
+            let response =
+                self.client
+                    .read_output(self.task, self.source.clone(), self.printed_bytes);
             match response.await? {
                 Ok(chunk) => match self.print(&chunk).map_err(stdout_error)? {
                     Progress::Partial => continue,
@@ -240,11 +240,11 @@ impl OutputReader<'_> {
         if self.switch_attempt(chunk.attempt_no) {
             return Ok(Progress::Partial);
         }
-        if chunk.at < self.from {
+        if chunk.at < self.printed_bytes {
             // Either the file was truncated, or it was removed because the task has ended. Start
             // over only if the next read is short too.
             if std::mem::replace(&mut self.was_last_read_short, true) && !self.uses_checkpoints {
-                self.from = 0;
+                self.printed_bytes = 0;
             }
             return Ok(Progress::CaughtUp);
         }
@@ -252,7 +252,7 @@ impl OutputReader<'_> {
         let mut out = io::stdout().lock();
         out.write_all(&chunk.bytes)?;
         out.flush()?;
-        self.from += chunk.bytes.len() as u64;
+        self.printed_bytes += chunk.bytes.len() as u64;
         Ok(match chunk.bytes.len() {
             OUTPUT_CHUNK_BYTES_MAX => Progress::Partial,
             _ => Progress::CaughtUp,
@@ -266,7 +266,7 @@ impl OutputReader<'_> {
             .replace(attempt_no)
             .is_some_and(|last| last != attempt_no && !self.uses_checkpoints);
         if is_new_attempt {
-            self.from = 0;
+            self.printed_bytes = 0;
             eprintln!("muster: {} runs again, attempt {attempt_no}", self.task);
         }
         is_new_attempt
@@ -277,7 +277,7 @@ impl OutputReader<'_> {
         let Some(outcome) = self.outcome().await? else {
             let records = RecordedTasks::open(self.client.master_id())?;
             return match records.find_end(self.client, self.task)? {
-                Some((run, entry)) => print_recorded(self.task, &self.source, run, &entry, self.from),
+                Some((run, entry)) => print_recorded(self.task, &self.source, run, &entry, self.printed_bytes),
                 None => Err(self.no_output(
                     "its result was delivered to a library client or another computer, or discarded",
                 )),
@@ -296,7 +296,8 @@ impl OutputReader<'_> {
                 self.source_name()
             )));
         };
-        self.print_complete(output, self.from, io::stdout()).await?;
+        self.print_complete(output, self.printed_bytes, io::stdout())
+            .await?;
         if ran.result.is_err() && self.source == OutputSource::Stdout {
             self.print_complete(CompleteOutput::of(&ran.stderr), 0, io::stderr())
                 .await?;

@@ -17,7 +17,7 @@ use muster_deploy::defaults::MASTER_PORT;
 use muster_frontend::FileError;
 use muster_frontend::describe::task_options::values::parse_resource;
 use muster_frontend::records::dirs;
-use muster_node::catalog::addresses::any_address;
+use muster_node::catalog::addresses::wildcard_address;
 use muster_node::daemon::{self, DaemonError, MasterOptions, MasterStart};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::OPEN_TASKS_MAX;
@@ -117,7 +117,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
         fs::create_dir_all(&projects).map_err(|source| FileError::new(&projects, source))?;
         Some(projects.join(project))
     };
-    let listen = any_address(MASTER_PORT);
+    let listen = wildcard_address(MASTER_PORT);
     let options = args.daemon.options_with_scratch(state_dir, listen)?;
     if let Some(address) = args.web {
         spawn_web_server(project, &options.keys_dir, address)?;

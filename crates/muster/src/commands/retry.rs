@@ -130,17 +130,17 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         return Err(OptionChangesUnsupported.into());
     }
     let numbering = runtime.block_on(client.numbering())?;
-    let (mut submits, mut submitted_again) = legacy::submits(&master_name, &numbering);
+    let (mut submits, mut already_retried) = legacy::submits(&master_name, &numbering);
     let (undownloaded, download_exit) =
         runtime.block_on(download_pending_results(&client, &filter))?;
     let mut records = RecordedTasks::open(numbering.master)?;
-    submitted_again.extend(records.submitted.retried(&client));
+    already_retried.extend(records.submitted.retried(&client));
     let selection = RetrySelection::find(
         &client,
         selector,
         &filter,
         &master_name,
-        &submitted_again,
+        &already_retried,
         &mut records,
     );
     let mut selection = runtime.block_on(selection)?;
@@ -175,7 +175,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         records: RefCell::new(records),
         submits,
         changes: args.changes(),
-        changed: args.changed_tasks(&selection),
+        changed: args.tasks_with_overrides(&selection),
         start: RunStart::now(None),
         command: &command,
     };
@@ -184,7 +184,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     selection.tasks.retain(|task, _| {
         !selection.failed_dependents.contains(*task) || retried.contains_key(task)
     });
-    let is_complete = report(&retry, selection.tasks, &retried)? && !selection.has_gaps;
+    let is_complete = report_retries(&retry, selection.tasks, &retried)? && !selection.has_gaps;
     runtime.block_on(client.close());
     Ok(if is_complete {
         download_exit
@@ -307,13 +307,13 @@ impl RetryArgs {
     ///
     /// Tasks that failed only because of a predecessor keep their options unless the user names
     /// them.
-    fn changed_tasks(&self, selection: &RetrySelection) -> TaskSet {
-        let gets_changes = |record: &&TaskRecord| {
+    fn tasks_with_overrides(&self, selection: &RetrySelection) -> TaskSet {
+        let gets_overrides = |record: &&TaskRecord| {
             self.changes() != OptionChanges::default()
                 && !selection.failed_dependents.contains(record.task)
                 && (selection.is_by_number || prevented_by(record).is_none())
         };
-        let changed = selection.tasks.values().filter(gets_changes);
+        let changed = selection.tasks.values().filter(gets_overrides);
         let without_checkpoint = changed.clone().filter(|record| {
             self.continues && !record.has_checkpoints && record.retried_as.is_none()
         });
@@ -330,7 +330,7 @@ impl RetryArgs {
 
 /// Prints the new task numbers, and how to resubmit tasks that the master no longer has. Returns
 /// whether every task was retried.
-fn report(
+fn report_retries(
     retry: &Retry<'_>,
     mut tasks: Records,
     retried: &NewNumbers,

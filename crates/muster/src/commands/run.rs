@@ -147,7 +147,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let mut plan = args.plan(&spec, &job_log)?;
     let mut pipe = UnreadPipe::default();
     pipe.check();
-    if planning.only_prints() {
+    if planning.is_plain_dry_run() {
         return planning.print_tasks(plan, &spec, &master);
     }
     if plan.ensemble.task_count() == 0 {
@@ -160,7 +160,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         return Err(BadSelector::NoMaster.into());
     }
     let dependencies = planning.dependencies(&args.after, &master, &plan.start.master)?;
-    plan.ensemble_mut().wait_for(dependencies)?;
+    plan.ensemble_mut().set_dependencies(dependencies)?;
     let logged_outcomes = job_log.read(&plan.ensemble, planning.resumed())?;
     let kept_tasks = planning.complete(&mut plan, &master, &args.after, &logged_outcomes)?;
     if planning.dry_run {
@@ -212,7 +212,7 @@ async fn execute(
 ) -> Result<ExitCode, CommandError> {
     let (clock, mut interrupt) = (Clock::start(), Interrupt::listen()?);
     let log = job_log.open(args.planning.resumed())?;
-    plan.find_left_results();
+    plan.find_undelivered_results();
     if let Some(halt) = args.halt_condition().filter(|_| !args.is_embedded()) {
         halt.add_to(&mut plan);
     }
@@ -258,11 +258,11 @@ async fn execute(
     {
         exit = Some(report_overlaps(client, code, |task| run.has_received(task), print_note).await);
     }
-    let number = run.number();
+    let run_number = run.number();
     let mut record_result = run.finish(exit).await;
     if matches!(completion, Ok(Completion::Interrupted)) && !args.quiet {
         record_result =
-            record_result.and_then(|()| summary::print_continuation(args, number, &start));
+            record_result.and_then(|()| summary::print_continuation(args, run_number, &start));
     }
     tokio::select! {
         () = backend.stop(&completion) => {}
@@ -347,7 +347,7 @@ impl RunArgs {
         print_warnings(warn_of_late_option::<RunArgs>(spec));
         print_warnings(plan.ensemble.take_warnings());
         print_warnings(warn_of_variables(spec, &plan.ensemble).filter(|_| !self.is_embedded()));
-        plan.ensemble.check_places(&plan.output_dir)?;
+        plan.ensemble.check_outputs_writable(&plan.output_dir)?;
         Ok(plan)
     }
 

@@ -11,7 +11,7 @@ use muster_deploy::services::own_catalog::{self, CATALOG_SERVICE};
 use muster_deploy::services::{self, Manager, converge};
 use muster_frontend::records::dirs;
 use muster_frontend::records::site_keys::SiteKeys;
-use muster_node::catalog::addresses::near_address;
+use muster_node::catalog::addresses::same_host_address;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::text_table::Align::Left;
@@ -193,7 +193,7 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
     };
     // A link with `is_below` leads to a child, so any other link leads to a parent.
     let wait_for_parent = async {
-        let client = connect(near_address(address), Role::Foreman, &keys)
+        let client = connect(same_host_address(address), Role::Foreman, &keys)
             .await
             .ok()?;
         while client

@@ -9,7 +9,7 @@ use std::{env, fs};
 
 use clap::Args;
 use muster_deploy::defaults::KEPT_SANDBOXES;
-use muster_executor::{find_kept_sandbox, kept_variables, remove_expired};
+use muster_executor::{find_kept_sandbox, kept_variables_path, remove_expired};
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::{MasterId, TaskId};
@@ -122,7 +122,7 @@ fn find_kept(task: TaskId) -> Result<Option<TaskContext>, CommandError> {
     remove_expired(&dir);
     let found = find_kept_sandbox(&dir, task.0);
     Ok(found.map(|directory| TaskContext {
-        variables: read_environment(&kept_variables(&directory)).unwrap_or_default(),
+        variables: read_environment(&kept_variables_path(&directory)).unwrap_or_default(),
         directory,
     }))
 }

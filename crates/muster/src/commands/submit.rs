@@ -37,7 +37,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     print_warnings(warn_of_late_option::<SubmitArgs>(&spec));
     print_warnings(plan.ensemble.take_warnings());
     print_warnings(warn_of_variables(&spec, &plan.ensemble));
-    plan.ensemble_mut().wait_for(
+    plan.ensemble_mut().set_dependencies(
         context
             .predecessors
             .iter()
@@ -45,7 +45,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
             .chain(args.after.outputs())
             .collect(),
     )?;
-    print_warnings(plan.ensemble.warn_of_spare_predecessors());
+    print_warnings(plan.ensemble.surplus_predecessors_warning());
     plan.start.context = Some(context);
     let has_tasks = plan.ensemble.task_count() > 0;
     let kept_tasks =

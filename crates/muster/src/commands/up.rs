@@ -15,7 +15,7 @@ use muster_deploy::services::{self, Manager};
 use muster_deploy::step::Step;
 use muster_deploy::{replace_host, tunnel};
 use muster_frontend::connect::joined;
-use muster_node::catalog::addresses::near_address;
+use muster_node::catalog::addresses::same_host_address;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
@@ -51,7 +51,7 @@ pub struct UpArgs {
 pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     muster_deploy::services::environment::warn_of_fatal_limits();
     let (name, choice) = (&args.name, args.system.unwrap_or(PoolChoice::Auto));
-    if account::is_only_site(name)? {
+    if account::is_joined_site_only(name)? {
         return up_without_master(&joined_site::plan(
             &Site::named(name)?,
             choice,
@@ -64,7 +64,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let site = has_site
         .then(|| SitePlan::new(name, SiteKind::OfProject, choice, &args.options))
         .transpose()?;
-    let manager = Manager::lasting();
+    let manager = Manager::find_persistent();
     prepare_catalog(name, manager)?;
     print_steps(replace_host::finish(manager, name)?)?;
     let started = Daemon::master(name)?.start(manager, &["master", "--project", name])?;
@@ -79,7 +79,11 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
         print("         it is the standby now; `muster master hand-over` makes it the primary\n")?;
     }
     if let Some(site) = &site {
-        let parent = started.address.parse::<SocketAddr>().ok().map(near_address);
+        let parent = started
+            .address
+            .parse::<SocketAddr>()
+            .ok()
+            .map(same_host_address);
         print_steps(site.apply(manager, Some(name), parent)?)?;
         primary::wait_for_site(&location, name)?;
     } else {
@@ -104,7 +108,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
 
 /// Starts the services of a site that `muster site add` has set up.
 fn up_without_master(site: &SitePlan) -> Result<ExitCode, CommandError> {
-    let manager = Manager::lasting();
+    let manager = Manager::find_persistent();
     for daemon in [Daemon::catalog()?].into_iter().chain(Daemon::standbys()?) {
         print_steps(daemon.start_if_installed(manager)?)?;
     }

@@ -455,7 +455,7 @@ impl WorkerArgs {
         }
         if catalog.is_none()
             && self.project.is_none()
-            && let Some(parent) = self.daemon.addresses_of_join()?.first()
+            && let Some(parent) = self.daemon.joined_parent_addresses()?.first()
         {
             return Ok(ParentSource::Address(
                 vec![given_address(parent)?],

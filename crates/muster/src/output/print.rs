@@ -34,7 +34,9 @@ pub fn stdout_error(source: io::Error) -> FileError {
 ///
 /// # Errors
 /// Fails if syncing fails, for example on a full disk.
-pub fn store_printed(durability: muster_store::Durability) -> Result<(), muster_store::FileError> {
+pub fn sync_redirected_output(
+    durability: muster_store::Durability,
+) -> Result<(), muster_store::FileError> {
     for (name, stream) in [
         ("standard output", rustix::stdio::stdout()),
         ("standard error", rustix::stdio::stderr()),

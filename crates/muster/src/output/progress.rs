@@ -243,8 +243,12 @@ fn totals(tally: &Tally, elapsed: Span) -> String {
         let seconds_left = (tally.total - done) as f64 / rate;
         text += &format!("  {} left", format_remaining(seconds_left));
     }
-    let (running, has_others) = tally.running;
-    let scope = if has_others { " in the project" } else { "" };
+    let (running, includes_other_commands) = tally.running;
+    let scope = if includes_other_commands {
+        " in the project"
+    } else {
+        ""
+    };
     text + &format!("  failed {}  {running} running{scope}", tally.failed)
 }
 

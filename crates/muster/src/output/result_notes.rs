@@ -13,7 +13,7 @@ use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
 /// Describes results that could not be saved. This is printed even with `--quiet`.
-pub fn describe_unplaced(unsaved: &UnplacedResults, can_resume: bool) -> String {
+pub fn describe_unsaved(unsaved: &UnplacedResults, can_resume: bool) -> String {
     let mut text = String::new();
     if let Some(first) = &unsaved.first {
         let advice = match &unsaved.dir {
@@ -53,7 +53,7 @@ pub fn describe_unplaced(unsaved: &UnplacedResults, can_resume: bool) -> String 
 
 /// Describes `--output .` files that were saved elsewhere because several tasks wrote the same
 /// name.
-pub fn describe_set_aside(notes: &ResultNotes) -> Option<String> {
+pub fn describe_name_clashes(notes: &ResultNotes) -> Option<String> {
     let (count, first) = notes.set_aside.as_ref()?;
     Some(format!(
         "several tasks wrote {}, and this directory has only the first task's file. Kept elsewhere: \
@@ -68,7 +68,7 @@ pub fn describe_set_aside(notes: &ResultNotes) -> Option<String> {
 pub fn describe_renamed_results(notes: &ResultNotes) -> String {
     let mut text = String::new();
     let mut by_reason: Vec<Vec<&RenamedResult>> = Vec::new();
-    for result in &notes.apart {
+    for result in &notes.renamed {
         let kind = discriminant(&result.reason);
         match by_reason
             .iter_mut()
@@ -176,7 +176,7 @@ mod tests {
         let notes = ResultNotes {
             left_out: names(&["s.sock"]),
             lower_limits: [("w1".to_owned(), "open files".to_owned(), 256)].into(),
-            apart: vec![RenamedResult {
+            renamed: vec![RenamedResult {
                 task: TaskId(2),
                 wanted: "./run.log".into(),
                 path: "./run.log.t2".into(),

@@ -24,9 +24,9 @@ use muster_transport::clock::Clock;
 use serde_json::json;
 
 use super::outcome_json::outcome_json;
-use super::print::store_printed;
+use super::print::sync_redirected_output;
 use super::result_notes::{
-    describe_notes, describe_renamed_results, describe_set_aside, describe_unplaced,
+    describe_name_clashes, describe_notes, describe_renamed_results, describe_unsaved,
 };
 use super::streams::TaggedStreams;
 use super::unmatched_patterns::UnmatchedPatterns;
@@ -92,10 +92,10 @@ impl RunPrinter {
     pub fn new(style: PrintStyle, format: StreamFormat, durability: Durability) -> RunPrinter {
         let mut tally = Tally::new(0);
         if style == PrintStyle::Wait {
-            tally.reports.name_sites();
+            tally.reports.show_sites();
         }
         RunPrinter {
-            streams: Streams::as_ended(),
+            streams: Streams::in_completion_order(),
             progress: ProgressPrinter::silent(Clock::start()),
             notes: RunNotes::default(),
             watched: TaskSet::default(),
@@ -163,7 +163,7 @@ impl RunPrinter {
         }
         self.patterns.values().for_each(UnmatchedPatterns::warn);
         print_warnings(self.notes.warnings());
-        print_warnings(describe_set_aside(&report.notes));
+        print_warnings(describe_name_clashes(&report.notes));
         eprint!("{}", describe_renamed_results(&report.notes));
         if !is_quiet {
             self.notes
@@ -175,7 +175,7 @@ impl RunPrinter {
         }
         eprint!(
             "{}",
-            describe_unplaced(&report.unplaced, self.style != PrintStyle::Exec)
+            describe_unsaved(&report.unplaced, self.style != PrintStyle::Exec)
         );
     }
 
@@ -235,7 +235,7 @@ impl RunPrinter {
             self.last_byte = Some(last);
         }
         self.streams
-            .add(task.row.as_ref().map_or(0, |row| row.at), formatted)?;
+            .add(task.row.as_ref().map_or(0, |row| row.position), formatted)?;
         if let Some(warning) = outcome
             .mixed_input
             .as_ref()
@@ -252,7 +252,7 @@ impl RunPrinter {
 
     /// Counts an outcome. `is_reported` says whether a failure is listed in the final summary.
     fn count(&mut self, task: &DeliveredTask<'_>, is_reported: bool) {
-        let (outcome, failed) = (task.outcome, self.tally.failed);
+        let (outcome, failed_before) = (task.outcome, self.tally.failed);
         self.tally
             .count(outcome, is_reported.then_some(|| task.command()));
         if self.style != PrintStyle::Wait {
@@ -266,7 +266,7 @@ impl RunPrinter {
             .ranges()
             .any(|range| range != (outcome.task, outcome.task));
         // Announce the first failure at once, because the summary comes only after all tasks end.
-        if (failed, self.tally.failed) == (0, 1)
+        if (failed_before, self.tally.failed) == (0, 1)
             && awaits_others
             && self.format != StreamFormat::Json
             && io::stderr().is_terminal()
@@ -282,7 +282,10 @@ impl RunPrinter {
     /// because its program is missing.
     fn add_notes(&mut self, task: &DeliveredTask<'_>, output: &TaskStreams) -> bool {
         let outcome = task.outcome;
-        if let Some(EnsembleTask { ensemble, at }) = task.row.as_ref().filter(|_| !task.was_printed)
+        if let Some(EnsembleTask {
+            ensemble,
+            position: at,
+        }) = task.row.as_ref().filter(|_| !task.was_printed)
         {
             self.patterns
                 .entry(None)
@@ -303,7 +306,7 @@ impl RunPrinter {
             .add_logs(ran, || task.output_dir.to_owned(), task.facts());
         let missing = self.notes.add(ran, &output.stderr, task.facts());
         missing
-            .inspect(|missing| self.notes.name_task(missing, outcome.task))
+            .inspect(|missing| self.notes.add_affected_task(missing, outcome.task))
             .is_some_and(|missing| missing.is_whole_failure)
     }
 
@@ -323,7 +326,7 @@ impl RunPrinter {
                 ran,
                 Syntax::CommandLine,
                 submit.is_some_and(|submit| submit.returns_whole_directory),
-                &row.map(|row| row.ensemble.arguments_of(row.at))
+                &row.map(|row| row.ensemble.arguments_of(row.position))
                     .unwrap_or_default(),
             ),
             submit.and_then(|submit| submit.environment.compare(ran, Syntax::CommandLine)),
@@ -346,7 +349,7 @@ impl RunPrinter {
         let arguments = || {
             task.row
                 .as_ref()
-                .map(|row| row.ensemble.arguments_of(row.at))
+                .map(|row| row.ensemble.arguments_of(row.position))
                 .unwrap_or_default()
         };
         let mut formatted = TaggedStreams::default();
@@ -360,7 +363,7 @@ impl RunPrinter {
                 let command = Some(shell_quote(&task.command())).filter(|line| !line.is_empty());
                 let mut line = outcome_json(task.outcome, &output, command.as_deref())?;
                 if let Some(row) = task.row.as_ref().filter(|_| self.style == PrintStyle::Run) {
-                    line["task"] = json!(row.ensemble.number_of(row.at));
+                    line["task"] = json!(row.ensemble.number_of(row.position));
                     line["arguments"] = json!(arguments());
                 }
                 formatted.written.stdout = StreamContents::Memory(format!("{line}\n").into_bytes());
@@ -390,7 +393,7 @@ impl RunObserver for RunPrinter {
             RunEvent::Flush => {
                 if let Some(last) = self.last_byte.take() {
                     self.progress.restore(last == b'\n');
-                    store_printed(self.durability)?;
+                    sync_redirected_output(self.durability)?;
                 }
             }
         }

@@ -27,7 +27,7 @@ struct SpillFiles {
     records: File,
     /// The offset of the next record.
     end: u64,
-    rows: u64,
+    row_count: u64,
 }
 
 impl SpilledStreams {
@@ -68,7 +68,7 @@ impl SpilledStreams {
                 records: tempfile::tempfile_in(&self.dir)?,
                 // Start at 1, because offset 0 in the index means that a row is absent.
                 end: 1,
-                rows: 0,
+                row_count: 0,
             }),
         };
         files.records.write_all_at(&record, files.end)?;
@@ -76,7 +76,7 @@ impl SpilledStreams {
             .index
             .write_all_at(&files.end.to_le_bytes(), row.saturating_mul(8))?;
         files.end += record.len() as u64;
-        files.rows += 1;
+        files.row_count += 1;
         Ok(())
     }
 
@@ -107,8 +107,8 @@ impl SpilledStreams {
         };
         streams.written.stdout = read_field(1)?;
         streams.written.stderr = read_field(2)?;
-        files.rows -= 1;
-        if files.rows == 0 {
+        files.row_count -= 1;
+        if files.row_count == 0 {
             self.files = None;
         }
         Ok(Some(streams))

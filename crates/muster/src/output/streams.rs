@@ -84,7 +84,7 @@ impl Streams {
     }
 
     /// Prints in the order in which tasks end.
-    pub fn as_ended() -> Streams {
+    pub fn in_completion_order() -> Streams {
         Streams {
             order: Order::Ended,
             is_stdout_open: true,

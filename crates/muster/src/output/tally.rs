@@ -138,7 +138,7 @@ impl Tally {
     }
 
     /// Records why the first blocked task cannot run. The next status update clears the reason.
-    pub fn set_obstacle(&mut self, reason: String) {
+    pub fn set_blocked_reason(&mut self, reason: String) {
         self.notes.insert(0, reason);
         // Count the run as stalled only if the project has no tasks from other commands.
         self.is_halted |= !self.running.1;

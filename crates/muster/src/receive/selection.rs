@@ -45,7 +45,7 @@ pub struct WaitSelection {
     /// The tasks that must succeed, in addition to the tasks whose results are downloaded.
     pub(super) awaited: TaskSet,
     /// The name of the master, if the selection is `all`.
-    pub(super) all_of: Option<String>,
+    pub(super) master_name_if_all: Option<String>,
     /// Pending tasks whose category the master no longer knows. They may belong to the selected
     /// category.
     uncategorized: TaskSet,
@@ -101,7 +101,7 @@ impl WaitSelection {
             note_results_of_others(client, &states.unwrap_or_default(), people);
             selection.watched = pending.clone().unwrap_or(selection.awaited);
             selection.awaited = pending.unwrap_or_default();
-            selection.all_of = Some(name.to_owned());
+            selection.master_name_if_all = Some(name.to_owned());
         } else if client.user().role.may_submit() {
             selection.watched = pending.unwrap_or_else(|| selection.awaited.clone());
         }
@@ -116,7 +116,7 @@ impl WaitSelection {
         client: &Client,
         last_known: &mut TaskId,
     ) -> Result<TaskSet, CommandError> {
-        if self.all_of.is_none() {
+        if self.master_name_if_all.is_none() {
             return Ok(TaskSet::default());
         }
         let numbering = client.numbering().await?;

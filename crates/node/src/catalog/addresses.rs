@@ -65,7 +65,7 @@ pub fn advertised_addresses(local: SocketAddr, remote: &[SocketAddr]) -> Vec<Str
         );
     }
     if addresses.is_empty() {
-        addresses.push(near_address(local).to_string());
+        addresses.push(same_host_address(local).to_string());
     }
     addresses
 }
@@ -105,7 +105,7 @@ pub fn is_loopback(text: &str) -> bool {
 
 /// Returns the address at which a process on this host can connect to a socket bound to `local`. A
 /// wildcard becomes `127.0.0.1`, because a wildcard socket always accepts IPv4.
-pub fn near_address(mut local: SocketAddr) -> SocketAddr {
+pub fn same_host_address(mut local: SocketAddr) -> SocketAddr {
     if local.ip().is_unspecified() {
         local.set_ip(Ipv4Addr::LOCALHOST.into());
     }
@@ -113,7 +113,7 @@ pub fn near_address(mut local: SocketAddr) -> SocketAddr {
 }
 
 /// Returns the dual-stack wildcard address, or the IPv4 wildcard if the host has no IPv6.
-pub fn any_address(port: u16) -> SocketAddr {
+pub fn wildcard_address(port: u16) -> SocketAddr {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     if interfaces.iter().any(|interface| interface.ip().is_ipv6()) {
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))

@@ -156,7 +156,7 @@ impl ClientConnection {
         credentials: Arc<Credentials>,
         clock: Clock,
         requests: mpsc::Receiver<PendingRequest>,
-        learned: Arc<ConnectionInfo>,
+        connection_info_ref: Arc<ConnectionInfo>,
     ) -> ClientConnection {
         let (known, route) = (
             KnownReplicas::of(&credentials, &replicas),
@@ -182,7 +182,7 @@ impl ClientConnection {
             dials: PendingDials::default(),
             dial_timeout: DIAL_TIMEOUT_MIN,
             leader_timeout: DIAL_TIMEOUT_MIN,
-            connection_info: learned,
+            connection_info: connection_info_ref,
             version: 0,
             last_error: "no replica was tried yet".to_owned(),
         }
@@ -439,8 +439,9 @@ impl ClientConnection {
     /// Adds the replicas that other clients in this process or on this host have discovered.
     fn add_other_members(&mut self) {
         let remembered = self.saved_replicas.iter().flat_map(KnownReplicas::list);
-        let learned = seen_members::lookup(self.credentials.federation(), &self.replicas);
-        self.add_replicas(learned.into_iter().chain(remembered).collect());
+        let connection_info_ref =
+            seen_members::lookup(self.credentials.federation(), &self.replicas);
+        self.add_replicas(connection_info_ref.into_iter().chain(remembered).collect());
     }
 
     fn add_replicas(&mut self, addresses: Vec<String>) {
@@ -607,8 +608,8 @@ fn needs_upgrade(operation: &CatalogOperation) -> bool {
 }
 
 /// Returns the extra time that each attempt gets for network latency: one and a half round trips.
-pub(super) fn latency_allowance(learned: &ConnectionInfo) -> Span {
-    let round_trip = (*learned.round_trip.borrow()).min(ROUND_TRIP_MAX);
+pub(super) fn latency_allowance(connection_info_ref: &ConnectionInfo) -> Span {
+    let round_trip = (*connection_info_ref.round_trip.borrow()).min(ROUND_TRIP_MAX);
     Span(round_trip.0 * 3 / 2)
 }
 

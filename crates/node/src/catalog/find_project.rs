@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_proto::MasterId;
 use muster_proto::catalog::{Filter, Freshness, Key, KeyKind, Pattern, Value};
-use muster_standby::Recorded;
+use muster_standby::VersionedRecord;
 
 use super::addresses::resolve;
 use super::{CatalogClient, CatalogError};
@@ -75,7 +75,7 @@ pub async fn find_primary(
     client: &CatalogClient,
     master: MasterId,
     timeout: Duration,
-) -> Result<Option<Recorded>, CatalogError> {
+) -> Result<Option<VersionedRecord>, CatalogError> {
     let (item, _) = client
         .get(Key::of_primary(master), Freshness::Linearizable, timeout)
         .await?;
@@ -83,7 +83,7 @@ pub async fn find_primary(
     let Value::Primary(record) = item.value else {
         return Err(CatalogError::UnexpectedResponse);
     };
-    Ok(Some(Recorded {
+    Ok(Some(VersionedRecord {
         version: item.version,
         record,
     }))

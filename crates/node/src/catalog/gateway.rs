@@ -112,7 +112,7 @@ async fn render_resource(
 ) -> (StatusCode, &'static str, String) {
     let mut filter = None;
     let (content_type, format): (_, fn(&[Record]) -> String) = match path {
-        "/" => (TEXT, format_page),
+        "/" => (TEXT, format_index_page),
         "/query.text" | "/query.text/" => (TEXT, format_text),
         "/query.json" | "/query.json/" => (JSON, format_json),
         _ => {
@@ -159,7 +159,7 @@ fn format_text(records: &[Record]) -> String {
     text
 }
 
-fn format_page(records: &[Record]) -> String {
+fn format_index_page(records: &[Record]) -> String {
     let mut text = format!("{} registered; as JSON at /query.json\n\n", records.len());
     for record in records {
         let [kind, project, name] = ["type", "project", "name"]

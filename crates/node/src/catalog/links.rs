@@ -181,7 +181,7 @@ impl ReplicaLinks {
     pub(super) fn dial_failed(&mut self, now: Time, node: NodeId) {
         if let Some(dial) = self.dials.get_mut(&node) {
             dial.is_in_progress = false;
-            let pause = dial.backoff.next_wait().min(PAUSE_MAX);
+            let pause = dial.backoff.next_wait().min(REDIAL_DELAY_MAX);
             dial.next_attempt_at = now + Span(u64::try_from(pause.as_micros()).unwrap_or(u64::MAX));
         }
     }
@@ -488,6 +488,6 @@ const SIMULTANEOUS_DIAL_WINDOW: Span = Span::secs(2);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum delay between dials. It is short so that a restarted replica can vote soon and writes
 /// resume within 5 s (guarantee C2).
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const REDIAL_DELAY_MAX: Duration = Duration::from_millis(500);
 /// How long a peer gets to close a link itself.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);

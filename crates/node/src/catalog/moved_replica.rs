@@ -10,7 +10,7 @@ use muster_proto::wire::TENTH_VERSION;
 use muster_transport::identity::Credentials;
 use tokio::time::sleep;
 
-use super::addresses::{advertised_addresses, is_own_address, near_address, resolve};
+use super::addresses::{advertised_addresses, is_own_address, resolve, same_host_address};
 use super::command_version::wire_version_of;
 use super::{CatalogClient, CatalogError};
 
@@ -30,12 +30,12 @@ pub(crate) async fn keep_addresses_current(
     replica: ReplicaAddresses,
     credentials: Arc<Credentials>,
 ) {
-    let local_addresses = vec![near_address(replica.local).to_string()];
+    let local_addresses = vec![same_host_address(replica.local).to_string()];
     let client = CatalogClient::of_replica(local_addresses, Arc::clone(&credentials));
     let mut logged_error = None;
     loop {
         sleep(CHECK_INTERVAL).await;
-        match update(&replica, &client, &credentials).await {
+        match register_if_changed(&replica, &client, &credentials).await {
             Ok(()) => logged_error = None,
             Err(error) if logged_error.as_ref() != Some(&error) => {
                 tracing::warn!(why = %error, "cannot register the addresses of this replica; trying again");
@@ -46,7 +46,7 @@ pub(crate) async fn keep_addresses_current(
     }
 }
 
-async fn update(
+async fn register_if_changed(
     replica: &ReplicaAddresses,
     client: &CatalogClient,
     credentials: &Credentials,
@@ -122,11 +122,11 @@ async fn new_addresses(
     if is_offline {
         return None;
     }
-    let names = this_member
+    let host_names = this_member
         .addresses
         .iter()
         .filter(|address| address.parse::<SocketAddr>().is_err());
-    addresses.splice(..0, names.cloned());
+    addresses.splice(..0, host_names.cloned());
     // Keep one seemingly outdated address as a last resort. It may belong to a router that forwards
     // to this host, if an operator added the replica under that address.
     let old_address = this_member

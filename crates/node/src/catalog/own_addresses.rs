@@ -46,10 +46,7 @@ impl OwnAddresses {
             return self.given.clone();
         };
         let mut addresses = advertised_addresses(local, &self.replicas);
-        if let Some(ip) = self
-            .translated()
-            .filter(|_| addresses.len() < ADDRESSES_MAX)
-        {
+        if let Some(ip) = self.nat_ip().filter(|_| addresses.len() < ADDRESSES_MAX) {
             addresses.push(SocketAddr::new(ip, local.port()).to_string());
         }
         addresses
@@ -57,7 +54,7 @@ impl OwnAddresses {
 
     /// Returns the daemon's public address if the daemon is behind NAT, that is, if the catalog
     /// sees an address that this host does not have.
-    pub fn translated(&self) -> Option<IpAddr> {
+    pub fn nat_ip(&self) -> Option<IpAddr> {
         let listens_everywhere = self.local.is_some_and(|local| local.ip().is_unspecified());
         let observed_ip =
             (*self.seen_from.borrow()).filter(|_| listens_everywhere && self.given.is_empty());

@@ -104,7 +104,7 @@ pub async fn keep_registered(
                 // Retry a rejected claim quickly, because a new catalog enables claims one second
                 // after its first project registers.
                 if (1..=FAST_CLAIM_RETRIES).contains(&registration.unsupported_claims) {
-                    CLAIM_PAUSE
+                    CLAIM_RETRY_DELAY
                 } else {
                     RENEW_INTERVAL
                 }
@@ -287,9 +287,9 @@ const LEASE: Span = Span::secs(30);
 const RENEW_INTERVAL: Duration = Duration::from_secs(8);
 /// The shortest interval between two updates.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of fast retries of a claim, `CLAIM_PAUSE` apart.
+/// The number of fast retries of a claim, `CLAIM_RETRY_DELAY` apart.
 const FAST_CLAIM_RETRIES: u32 = 20;
-const CLAIM_PAUSE: Duration = Duration::from_millis(300);
+const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Delay before a failed registration is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);

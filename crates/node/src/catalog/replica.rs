@@ -286,12 +286,12 @@ impl Replica {
     /// Otherwise, a leader with a stalled disk would keep sending heartbeats and never be replaced.
     ///
     /// With fewer than three voters, the quorum needs every replica, so this returns `false`.
-    fn is_withdrawn(&self) -> bool {
+    fn is_paused_by_disk_stall(&self) -> bool {
         self.catalog.membership().voters.len() > 2 && self.journal.is_stalled()
     }
 
     fn send_message(&mut self, node: NodeId, message: Message) {
-        if self.is_withdrawn() {
+        if self.is_paused_by_disk_stall() {
             return;
         }
         self.replica_links
@@ -316,7 +316,7 @@ impl Replica {
                 link,
                 message,
             } => {
-                if self.replica_links.is_current(node, link) && !self.is_withdrawn() {
+                if self.replica_links.is_current(node, link) && !self.is_paused_by_disk_stall() {
                     let from = node;
                     self.handle_input(ReplicaInput::Message { from, message });
                 }
@@ -441,7 +441,7 @@ impl Replica {
         }
         self.requesters.insert(request, reply_to);
         let needs_quorum = !matches!(operation, CatalogOperation::Query(_, Freshness::Stale));
-        if needs_quorum && self.is_withdrawn() {
+        if needs_quorum && self.is_paused_by_disk_stall() {
             return self.respond(request, Response::Error(RequestError::NoQuorum));
         }
         self.handle_input(ReplicaInput::Request(IncomingRequest {

@@ -56,12 +56,12 @@ async fn list_and_watch(
         .list(filter, Freshness::Linearizable, LIST_TIMEOUT)
         .await?;
     *logged_error = None;
-    let names = entries
+    let items_by_name = entries
         .into_iter()
         .map(|entry| (entry.key.name, entry.item));
-    items.send_replace(Some(names.collect()));
+    items.send_replace(Some(items_by_name.collect()));
     loop {
-        let clock = Clock::start();
+        let stopwatch = Clock::start();
         let (changes, next_revision) = tokio::select! {
             watched = client.watch(revision, filter, WATCH_TIMEOUT) => watched?,
             () = items.closed() => return Ok(()),
@@ -70,7 +70,7 @@ async fn list_and_watch(
         // caller, which pauses and lists the items again.
         if changes.is_empty()
             && next_revision == revision
-            && Duration::from_micros(clock.now().0) < WATCH_TIMEOUT - PAUSE_MAX
+            && Duration::from_micros(stopwatch.now().0) < WATCH_TIMEOUT - PAUSE_MAX
         {
             return Ok(());
         }

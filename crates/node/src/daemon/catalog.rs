@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{DaemonError, DaemonOptions, open_listener, report_ready, runtime, state};
-use crate::catalog::addresses::{advertised_addresses, any_address, is_own_address, resolve};
+use crate::catalog::addresses::{advertised_addresses, is_own_address, resolve, wildcard_address};
 use crate::catalog::command_version::raise_when_upgraded;
 use crate::catalog::moved_replica::{ReplicaAddresses, keep_addresses_current};
 use crate::catalog::replica::{self, ReplicaResources};
@@ -69,7 +69,9 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
     };
     let credentials = Arc::new(state::load_or_issue_identity(common, &identity, &[])?);
     runtime()?.block_on(async {
-        let address = common.listen.unwrap_or_else(|| any_address(CATALOG_PORT));
+        let address = common
+            .listen
+            .unwrap_or_else(|| wildcard_address(CATALOG_PORT));
         let listener = open_listener(common, address, &credentials, &ROLES)?;
         let address = listener.local_address();
         let addresses = match &options.advertise[..] {
@@ -279,16 +281,15 @@ async fn join_step(client: &CatalogClient, this_member: &Member) -> Result<JoinS
     let (members, _) = client
         .list(&filter, Freshness::Linearizable, JOIN_STEP_TIMEOUT)
         .await?;
-    let predecessor = members.iter().find_map(|entry| {
+    let old_node_id = members.iter().find_map(|entry| {
         let Value::Member(member) = &entry.item.value else {
             return None;
         };
-        let is_predecessor =
-            member.peer == this_member.peer && status.voters.contains(&member.node);
-        is_predecessor.then_some(member.node)
+        let is_old_self = member.peer == this_member.peer && status.voters.contains(&member.node);
+        is_old_self.then_some(member.node)
     });
     let new = this_member.node;
-    let change = predecessor.map_or(MembershipChange::Promote(new), |old| {
+    let change = old_node_id.map_or(MembershipChange::Promote(new), |old| {
         MembershipChange::Replace { old, new }
     });
     client.change_membership(change, JOIN_STEP_TIMEOUT).await?;

@@ -65,15 +65,17 @@ impl CatalogSession {
     }
 
     /// Starts a task that records in `book` which sites should be connected to this master.
-    pub(super) fn expect_sites(
+    pub(super) fn track_expected_sites(
         &mut self,
         client: &CatalogClient,
         own_addresses: OwnAddresses,
         book: AddressBook,
     ) {
         let foremen = self.watch_kind(client, KeyKind::Foreman);
-        self.watch_tasks
-            .spawn("expected sites", expect_sites(foremen, own_addresses, book));
+        self.watch_tasks.spawn(
+            "expected sites",
+            track_expected_sites(foremen, own_addresses, book),
+        );
     }
 
     /// Stops all tasks, and removes the registration if the catalog answers in time.
@@ -198,7 +200,7 @@ impl ParentSearch {
             self.give_up_unreachable(chosen.as_ref());
             match chosen {
                 Some(chosen) if self.is_available(&chosen) && !self.should_switch(&chosen) => {
-                    self.refresh(&selected_parents).await;
+                    self.refresh_addresses(&selected_parents).await;
                 }
                 Some(_) | None => {
                     let choice = self.choose_foreman().or_else(|| self.choose_master());
@@ -238,7 +240,7 @@ impl ParentSearch {
     }
 
     /// Updates the chosen parent's addresses from the catalog.
-    async fn refresh(&self, selected_parents: &watch::Sender<Vec<Parent>>) {
+    async fn refresh_addresses(&self, selected_parents: &watch::Sender<Vec<Parent>>) {
         let chosen = selected_parents
             .borrow()
             .first()
@@ -433,17 +435,17 @@ pub(super) async fn open(
 /// A site is expected only if two consecutive checks find it in the catalog. Normally the site must
 /// also serve no project at all. If the master is behind NAT, sites that serve other projects are
 /// expected too.
-async fn expect_sites(
+async fn track_expected_sites(
     foremen: watch::Receiver<KnownItems>,
     own_addresses: OwnAddresses,
     book: AddressBook,
 ) {
     let mut previous_sites = BTreeSet::new();
     loop {
-        for _ in 0..EXPECT_TICKS {
+        for _ in 0..SITE_GRACE_TICKS {
             next_tick().await;
         }
-        let nat_address = own_addresses.translated();
+        let nat_address = own_addresses.nat_ip();
         let is_expected = |item: &Item| matches!(&item.value, Value::Foreman(site) if site.projects == 0 || nat_address.is_some());
         let current_sites: BTreeSet<String> = {
             let foremen = foremen.borrow();
@@ -466,7 +468,7 @@ async fn expect_sites(
 }
 
 /// How long a site must be registered before a master expects it to connect, in four-second ticks.
-const EXPECT_TICKS: u32 = 2;
+const SITE_GRACE_TICKS: u32 = 2;
 /// How long shutdown waits for the registration to be removed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The interval at which a worker without a parent searches again.

@@ -87,7 +87,7 @@ pub(super) struct EventLog {
     bytes_max: u64,
     /// The size at which the older half of the log is dropped. This is `bytes_max`, or more if the
     /// last rewrite failed on a full disk.
-    drop_at: u64,
+    drop_threshold_bytes: u64,
     index: Index,
     summary: Summary,
     /// Core time used by the tasks in the file, as of the last time the index was rebuilt.
@@ -114,7 +114,7 @@ impl EventLog {
             file,
             bytes: 0,
             bytes_max,
-            drop_at: bytes_max,
+            drop_threshold_bytes: bytes_max,
             index: Index::default(),
             summary: Summary::default(),
             core_times: CoreTimes::default(),
@@ -124,7 +124,7 @@ impl EventLog {
             pools: BTreeMap::new(),
         };
         let cutoff_ms = wall_ms().saturating_sub(AGE_MAX_MS);
-        if log.read_index()?.is_some_and(|first| first < cutoff_ms) {
+        if log.rebuild_index()?.is_some_and(|first| first < cutoff_ms) {
             let is_old = |_, at_ms: Option<u64>| at_ms.is_none_or(|at| at < cutoff_ms);
             if let Err(error) = log.drop_lines(is_old) {
                 tracing::warn!(%error, "old lines of the event log cannot be removed");
@@ -142,7 +142,7 @@ impl EventLog {
 
     /// Rebuilds the index and truncates an incomplete last line. Returns the time of the first
     /// line.
-    fn read_index(&mut self) -> io::Result<Option<u64>> {
+    fn rebuild_index(&mut self) -> io::Result<Option<u64>> {
         (self.bytes, self.index, self.summary) = (0, Index::default(), Summary::default());
         self.core_times = CoreTimes::default();
         let mut first = None;
@@ -368,13 +368,13 @@ impl EventLog {
         }
         self.bytes += self.unwritten.len() as u64;
         self.unwritten.clear();
-        if self.bytes > self.drop_at {
+        if self.bytes > self.drop_threshold_bytes {
             // Raise the threshold first, so that a rewrite that fails on a full disk is not retried
             // for every line.
-            self.drop_at = self.bytes + self.bytes_max / 8;
+            self.drop_threshold_bytes = self.bytes + self.bytes_max / 8;
             let half = self.bytes / 2;
             self.drop_lines(|offset, _| offset < half)?;
-            self.drop_at = self.bytes_max;
+            self.drop_threshold_bytes = self.bytes_max;
         }
         Ok(())
     }
@@ -421,7 +421,7 @@ impl EventLog {
             .read(true)
             .append(true)
             .open(&self.path)?;
-        self.read_index().map(drop)
+        self.rebuild_index().map(drop)
     }
 
     /// Returns the records of up to `LISTED_MAX` finished tasks with ids in `first..=last`.

@@ -203,7 +203,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
             store: StoreHandle::start(store)
                 .map_err(DaemonError::System)?
                 .with_host_share(host_share, false)
-                .with_own_source(effects.data.source())
+                .with_local_source(effects.data.source())
                 .with_url_sources(options.urls == UrlPolicy::Download),
             link_rate: common.link_rate,
             parents: Parents {

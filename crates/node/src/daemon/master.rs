@@ -171,10 +171,10 @@ pub(super) fn remove_stale_address(options: &MasterOptions) {
 
 /// Runs the primary until it is told to stop, or is replaced.
 pub(super) async fn run_primary(
-    process: &mut RoleContext<'_>,
+    context: &mut RoleContext<'_>,
     start: PrimaryStart,
 ) -> Result<PrimaryEnd, DaemonError> {
-    let (options, common) = (process.options, &process.options.common);
+    let (options, common) = (context.options, &context.options.common);
     let clock = Clock::start();
     let mut recovered = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
     let role = open_role(options, start, &recovered.events)?;
@@ -205,7 +205,7 @@ pub(super) async fn run_primary(
     let primary = primary_config(options, &master, &config, &role);
     // Only a long-running master records in the catalog that it is the primary. A master that runs
     // inside a program, or serves a single command, gets a new id at each start.
-    let is_long_running = process.kind == MasterKind::Daemon && options.register.is_some();
+    let is_long_running = context.kind == MasterKind::Daemon && options.register.is_some();
     let record_catalog = catalog.as_ref().filter(|_| is_long_running);
     if let Some(catalog) = record_catalog {
         catalog.check_record(master.id(), &primary).await?;
@@ -220,7 +220,7 @@ pub(super) async fn run_primary(
         store: &store,
         credentials: &credentials,
         lock: recovered.lock,
-        is_stopping: process.is_stopping.clone(),
+        is_stopping: context.is_stopping.clone(),
         // `journal.1` is the sequence number of the next record.
         last: Lsn(recovered.journal.1.0 - 1),
     };
@@ -228,7 +228,7 @@ pub(super) async fn run_primary(
     let (mut session, mut observer) = (CatalogSession::default(), None);
     let addresses = catalog.as_ref().map(|catalog| catalog.address_book.clone());
     if let Some(catalog) = catalog {
-        let (name, kind) = (&options.project, process.kind);
+        let (name, kind) = (&options.project, context.kind);
         let registration = catalog.register(&mut session, name, owner, &master, &tasks, kind);
         observer = Some(registration.await?);
     }
@@ -243,7 +243,7 @@ pub(super) async fn run_primary(
         observer,
         addresses: addresses.unwrap_or_default(),
     };
-    finish(serve(process, master, opened).await, tasks, session).await
+    finish(serve(context, master, opened).await, tasks, session).await
 }
 
 /// The resources that a master's driver needs.
@@ -262,11 +262,11 @@ struct OpenedMaster {
 
 /// Reports that the master is ready, and runs its driver.
 async fn serve(
-    process: &mut RoleContext<'_>,
+    context: &mut RoleContext<'_>,
     master: Master,
     opened: OpenedMaster,
 ) -> Result<(), DaemonError> {
-    let (options, common) = (process.options, &process.options.common);
+    let (options, common) = (context.options, &context.options.common);
     let OpenedMaster {
         credentials,
         store,
@@ -280,7 +280,7 @@ async fn serve(
     let _address_file = AddressFile::write(options, address)?;
     let host_share = { common.share_dir.as_ref().zip(address) }
         .and_then(|(dir, address)| dir.register_master(&store, &credentials, address.port()));
-    process.mark_ready(report_ready(common, &credentials, listener)?, address);
+    context.mark_ready(report_ready(common, &credentials, listener)?, address);
     let (log_replies, local_inputs) = mpsc::channel(LOG_REPLIES_MAX);
     let (effects, log_thread) =
         EventLogHandle::start(opened.event_log, Disk::of(&common.state_dir), log_replies)
@@ -302,7 +302,7 @@ async fn serve(
         observer: opened.observer,
         effects,
         local_inputs,
-        shutdown: process.shutdown(),
+        shutdown: context.shutdown(),
         is_drained: Master::is_drained,
         drain_timeout: |_| DRAIN_TIMEOUT,
     };

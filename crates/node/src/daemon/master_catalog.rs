@@ -52,7 +52,7 @@ impl MasterCatalog {
         };
         let (client, addresses) = discovery::open(discovery, credentials, address).await;
         let is_promoted = matches!(start, PrimaryStart::Promoted(_));
-        let registered = if is_promoted {
+        let name_lookup = if is_promoted {
             NameLookup::default()
         } else {
             project_name::look_up(
@@ -67,7 +67,7 @@ impl MasterCatalog {
             client,
             addresses,
             address_book: AddressBook::of_catalog(discovery.catalog.clone()),
-            name_lookup: registered,
+            name_lookup,
             is_promoted,
         }))
     }
@@ -125,22 +125,22 @@ impl MasterCatalog {
         let MasterCatalog {
             client,
             addresses: own_addresses,
-            address_book: book,
-            name_lookup: registered,
+            address_book,
+            name_lookup,
             is_promoted,
         } = self;
         let addresses = own_addresses.current();
-        session.follow_members(&client, book.clone());
+        session.follow_members(&client, address_book.clone());
         if kind == MasterKind::Daemon {
-            session.expect_sites(&client, own_addresses.clone(), book);
+            session.track_expected_sites(&client, own_addresses.clone(), address_book);
         }
         let claim = Claim {
             project: ProjectClaim {
                 master: master.id(),
                 owner,
             },
-            replaces: !registered.is_running && !is_promoted,
-            waits_for_name: registered.is_running,
+            replaces: !name_lookup.is_running && !is_promoted,
+            waits_for_name: name_lookup.is_running,
             lost: tasks.name_lost(),
         };
         let report_epoch = tasks.epoch_observer();
@@ -149,7 +149,7 @@ impl MasterCatalog {
             project_entry(master, &addresses)
         };
         if kind == MasterKind::Daemon {
-            registered
+            name_lookup
                 .claim(&client, name, &claim, build_entry(master))
                 .await?;
         }

@@ -165,7 +165,7 @@ async fn run_role(
         },
         MasterRole::Standby => run_standby(context)
             .await?
-            .map(|number| MasterRole::Primary(PrimaryStart::Promoted(number))),
+            .map(|process_id| MasterRole::Primary(PrimaryStart::Promoted(process_id))),
     })
 }
 

@@ -61,7 +61,7 @@ pub(super) fn load_or_issue_identity(
     parents: &[SocketAddr],
 ) -> Result<Credentials, DaemonError> {
     let keys = Keys::open(&common.keys_dir)?;
-    let with_sources = |credentials: Credentials| {
+    let with_renewal = |credentials: Credentials| {
         let credentials = keys.configure_renewal(&common.keys_dir, credentials);
         parents
             .iter()
@@ -72,7 +72,7 @@ pub(super) fn load_or_issue_identity(
         && existing.federation() == keys.federation()
         && wanted.matches(existing.peer())
     {
-        let existing = with_sources(existing);
+        let existing = with_renewal(existing);
         if let Err(error) = recover(&existing) {
             tracing::warn!(%error,
                 "peers refuse this process's certificate, and a new one could not be obtained; \
@@ -91,7 +91,7 @@ pub(super) fn load_or_issue_identity(
     };
     let credentials = keys.issue(&peer, parents)?;
     credentials.save(&common.state_dir)?;
-    Ok(with_sources(credentials))
+    Ok(with_renewal(credentials))
 }
 
 /// Returns the owner of a master's project. The first start records the person who owns the local

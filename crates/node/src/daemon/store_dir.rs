@@ -16,7 +16,7 @@ use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_proto::text::failure_text::binary_bytes;
 use muster_store::content::{CompactionNeed, SmallFiles};
-use muster_store::journal::require_segment_support;
+use muster_store::journal::require_packed_object_support;
 use muster_store::publish::{create_dirs, sync};
 use muster_store::{ContentError, ContentStore, Durability, FileSystemKind};
 
@@ -79,7 +79,7 @@ pub(super) fn open_journaled_store(
 /// so the journal is marked to make those releases refuse to start. If the disk is too full for the
 /// mark, small files stay separate until the next start.
 fn allow_segments(dir: &Path) -> SmallFiles {
-    require_segment_support(&dir.join(state::JOURNAL_DIR))
+    require_packed_object_support(&dir.join(state::JOURNAL_DIR))
         .map_or(SmallFiles::Separate, |()| SmallFiles::InSegments)
 }
 
@@ -104,7 +104,7 @@ pub(super) fn relocate_store(
         state::random_number()
     );
     let target = scratch.join(STORES_DIR).join(name);
-    let fill = || {
+    let create_new_store = || {
         create_dirs(&target, Durability::Synced)?;
         symlink(std::path::absolute(dir)?, target.join(OWNER_LINK))?;
         if !needed.is_empty() {
@@ -128,7 +128,7 @@ pub(super) fn relocate_store(
         }
         Ok::<_, ContentError>(symlink(&target, &new_link)?)
     };
-    fill().inspect_err(|_| drop(fs::remove_dir_all(&target)))?;
+    create_new_store().inspect_err(|_| drop(fs::remove_dir_all(&target)))?;
     tracing::info!("moved the content store to {}", target.display());
     Ok(finish_relocation(dir)?)
 }

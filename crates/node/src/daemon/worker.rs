@@ -435,7 +435,7 @@ fn new_worker(
 }
 
 fn drain_timeout(worker: &Worker) -> std::time::Duration {
-    DRAIN_TIMEOUT + std::time::Duration::from_micros(worker.saving_time().0)
+    DRAIN_TIMEOUT + std::time::Duration::from_micros(worker.longest_grace_time().0)
 }
 
 /// Hashes the effective user id and the search path variables, such as `PATH` and `PYTHONPATH`.

@@ -4,7 +4,7 @@
 //! [`Driver::run`] repeats one turn (`docs/decisions/0001-turns-and-ticks.md`):
 //!
 //! 1. `wait` sleeps until there is an input, or the machine's deadline has come.
-//! 2. `handle_wake` and `handle_waiting` pass that input, and any others that have arrived, to the
+//! 2. `handle_wake` and `handle_arrived_inputs` pass that input, and any others that have arrived, to the
 //!    machine.
 //! 3. `tick` lets the machine assign tasks and send the messages that it has queued.
 //! 4. `flush` writes one batch to the journal, wakes each link once, and starts transfers.
@@ -217,7 +217,7 @@ where
                 self.shut_down().await;
                 return Err(error);
             }
-            self.handle_waiting();
+            self.handle_arrived_inputs();
             self.check_disks();
             self.tick();
             self.flush()?;
@@ -283,7 +283,7 @@ where
             }
             Some(event) = self.inputs.events.recv() => WakeReason::Link(event),
             Some(local) = self.inputs.local.recv() => WakeReason::Local(local),
-            () = self.store.wait_for_room(), if has_deletions => WakeReason::StoreHasRoom,
+            () = self.store.wait_for_queue_space(), if has_deletions => WakeReason::StoreHasRoom,
             () = self.store.wait_for_event() => WakeReason::Store,
             () = &mut self.shutdown.signal, if is_running => WakeReason::Shutdown,
             () = sleep(sleep_time) => WakeReason::Timer,
@@ -335,7 +335,7 @@ where
                         let link = self.links.id_of(&peer);
                         // Ignore the error, because the peer may have stopped waiting.
                         answer
-                            .send(self.fetch_queue.is_under_way(digest, link))
+                            .send(self.fetch_queue.is_in_progress(digest, link))
                             .ok();
                     }
                 }
@@ -351,7 +351,7 @@ where
 
     /// Handles inputs that are already queued, alternating between local inputs and link events so
     /// that neither starves.
-    fn handle_waiting(&mut self) {
+    fn handle_arrived_inputs(&mut self) {
         for _ in 0..INPUTS_PER_TURN_MAX / 2 {
             let local = self.inputs.local.try_recv().ok();
             let event = self.inputs.events.try_recv().ok();
@@ -584,7 +584,7 @@ where
         // Send a distant peer the files that this frame names, which saves it a round trip.
         if may_name_files(&frame)
             && self.credentials.peer().role != Role::Worker
-            && let Some(peer) = self.links.distant_scheduler(link)
+            && let Some(peer) = self.links.push_target(link)
             && let Some(pushes) = self.connections.pushes(peer)
         {
             push_files(&frame, &pushes);
@@ -642,7 +642,7 @@ where
             Gate::Now => true,
             Gate::Durable(lsn) => self.journal.as_ref().is_none_or(|journal| {
                 self.pending_effects
-                    .may_skip(lsn, self.replicated_lsn(journal.durable()))
+                    .may_bypass_queue(lsn, self.replicated_lsn(journal.durable()))
             }),
         }
     }

@@ -173,7 +173,7 @@ impl LinkTable {
     /// Returns the link's peer if files should be pushed to it before it requests them. That is the
     /// case for a master or foreman on a high-latency link, provided that its release accepts
     /// pushed files.
-    pub(super) fn distant_scheduler(&self, id: LinkId) -> Option<&Peer> {
+    pub(super) fn push_target(&self, id: LinkId) -> Option<&Peer> {
         let LinkEntry { link, outbox, .. } = self.links.get(&id)?;
         let is_scheduler = matches!(link.peer().role, Role::Master | Role::Foreman);
         (is_scheduler && outbox.version() > LAST_VERSION && link.is_distant()).then(|| link.peer())

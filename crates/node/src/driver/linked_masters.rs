@@ -19,7 +19,7 @@ use muster_transport::endpoint::Link;
 use muster_transport::identity::Credentials;
 use tokio::time::{sleep, timeout};
 
-use crate::copy_request::ask;
+use crate::copy_request::send_request;
 
 /// For each master name, the process that this foreman is serving or served last.
 #[derive(Clone, Debug)]
@@ -88,7 +88,7 @@ impl LinkedMasters {
         address: SocketAddr,
         credentials: &Credentials,
     ) -> Option<()> {
-        let mut rival = ask(address, credentials, &CopyRequest::Identify)
+        let mut rival = send_request(address, credentials, &CopyRequest::Identify)
             .await
             .ok()?;
         let (Reply::Process(rival_process), true) = (&rival.reply, rival.link.peer() == peer)

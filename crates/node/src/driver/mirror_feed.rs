@@ -219,7 +219,7 @@ impl MirrorFeed {
             .clone()
             .filter(|(_, state, _)| *state != StandbyState::Lost || !feed.is_standby_denied);
         reply.standby = standby.map(|(host, state, confirmed)| {
-            let oldest = feed.backlog.as_ref().and_then(Backlog::oldest);
+            let oldest = feed.backlog.as_ref().and_then(Backlog::oldest_record_time);
             let lag = oldest.map_or(Span::ZERO, |at| now.since(at));
             Box::new(StandbyStatus {
                 host,

@@ -62,7 +62,7 @@ impl<E> PendingEffects<E> {
 
     /// Returns whether an effect that waits for the record `lsn` may bypass the queue. The record
     /// must be durable, and no queued effect may wait for the same or an earlier record.
-    pub(super) fn may_skip(&self, lsn: Lsn, durable: Lsn) -> bool {
+    pub(super) fn may_bypass_queue(&self, lsn: Lsn, durable: Lsn) -> bool {
         lsn <= durable && self.waiting.front().is_none_or(|(first, _)| lsn < *first)
     }
 
@@ -123,11 +123,13 @@ mod tests {
         let mut pending = PendingEffects::<u8>::default();
         pending.push(Lsn(3), 1);
 
-        let may_skip = [2, 3, 4].map(|lsn| pending.may_skip(Lsn(lsn), Lsn(4)));
+        let may_skip = [2, 3, 4].map(|lsn| pending.may_bypass_queue(Lsn(lsn), Lsn(4)));
 
         assert_eq!(may_skip, [true, false, false]);
         assert_eq!(pending.pop_durable(Lsn(4)), Some(1));
-        assert!(pending.may_skip(Lsn(4), Lsn(4)) && !pending.may_skip(Lsn(5), Lsn(4)));
+        assert!(
+            pending.may_bypass_queue(Lsn(4), Lsn(4)) && !pending.may_bypass_queue(Lsn(5), Lsn(4))
+        );
     }
 
     #[test]

@@ -27,7 +27,7 @@ use super::link_task::LinkContext;
 use super::{Parent, Parents, ProjectRules};
 use crate::catalog::addresses::resolve;
 use crate::catalog::find_project::find_project;
-use crate::copy_request::{Accepted, ask};
+use crate::copy_request::{AcceptedRequest, send_request};
 
 /// Maintains links to all listed parents until the process shuts down.
 pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents) {
@@ -127,7 +127,7 @@ async fn maintain_link(
             Ok(()) = target.changed() => continue,
             _ = context.shutting_down.wait_for(|is_set| *is_set) => return,
         };
-        let state = link_log::failure_state(dialled.as_ref().err());
+        let link_state = link_log::failure_state(dialled.as_ref().err());
         let error = match dialled {
             Ok(link) => {
                 project = (link.peer().role == Role::Master).then(|| link.peer().name.clone());
@@ -140,7 +140,7 @@ async fn maintain_link(
         match error {
             // Log only when the error changes, because a parent may be unreachable for days.
             Some(error) if error != last_error => {
-                tracing::warn!(address = %muster_transport::route::describe(address), link_state = %state, why = %error, "cannot reach a parent; trying again");
+                tracing::warn!(address = %muster_transport::route::describe(address), link_state = %link_state, why = %error, "cannot reach a parent; trying again");
                 last_error = error;
                 address_index += 1;
             }
@@ -287,8 +287,8 @@ impl LinkRules {
 
 /// Keeps telling a master that this site excludes its project. Returns when the master is gone.
 async fn report_exclusion(address: SocketAddr, master: &Peer, credentials: &Credentials) {
-    while let Ok(Accepted { link, .. }) =
-        ask(address, credentials, &CopyRequest::ExcludedBySite).await
+    while let Ok(AcceptedRequest { link, .. }) =
+        send_request(address, credentials, &CopyRequest::ExcludedBySite).await
         && link.peer() == master
     {
         link.finish(CloseCode::Done).await;

@@ -206,8 +206,8 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     let index = number("PBS_NODENUM").unwrap_or(0) as usize;
     // Skip the query inside a Muster task, so that thousands of tasks that run Muster themselves do
     // not flood the PBS server.
-    let is_task = requested.is_none() && variable("MUSTER_CORES").is_some();
-    if !is_task && let Some(allocation) = query_pbs(variable, &job, index) {
+    let is_muster_task = requested.is_none() && variable("MUSTER_CORES").is_some();
+    if !is_muster_task && let Some(allocation) = query_pbs(variable, &job, index) {
         // The job script is task 1. `pbsdsh` starts further tasks, numbered in hexadecimal.
         let task = variable("PBS_TASKNUM").and_then(|task| u32::from_str_radix(&task, 16).ok());
         return Some(Grant {

@@ -63,12 +63,12 @@ impl PoolDir {
     }
 
     /// Returns whether the batch system has confirmed that it would accept the pool's jobs.
-    pub fn is_tried(&self) -> bool {
+    pub fn has_passed_trial(&self) -> bool {
         self.0.join(TRIAL_PASSED_FILE).exists()
     }
 
     /// Records that the batch system would accept the pool's jobs.
-    pub fn mark_tried(&self) {
+    pub fn mark_trial_passed(&self) {
         // Ignore errors, because the only consequence is another test submission.
         fs::write(self.0.join(TRIAL_PASSED_FILE), "").ok();
     }
@@ -87,7 +87,7 @@ impl PoolDir {
     /// jobs.
     pub fn store(&self, definition: &Definition, pool: &Pool) -> Result<(), FileError> {
         write(&self.0.join(STATE), pool)?;
-        let jobs = fs::read_dir(self.place(definition).join(JOBS))
+        let jobs = fs::read_dir(self.job_files_dir(definition).join(JOBS))
             .into_iter()
             .flatten();
         let mut ended = Vec::new();
@@ -139,7 +139,7 @@ impl PoolDir {
     }
 
     /// Returns the directory that holds the jobs' input and output files.
-    pub fn place(&self, definition: &Definition) -> PathBuf {
+    pub fn job_files_dir(&self, definition: &Definition) -> PathBuf {
         match &definition.job_dir {
             Some(dir) => Path::new(dir).join(definition.job_prefix().trim_end_matches('-')),
             None => self.0.clone(),
@@ -148,7 +148,7 @@ impl PoolDir {
 
     /// Returns the directory for the job `name`.
     pub fn job(&self, definition: &Definition, name: &str) -> PathBuf {
-        self.place(definition).join(JOBS).join(name)
+        self.job_files_dir(definition).join(JOBS).join(name)
     }
 
     /// Removes the pool and its files.
@@ -161,7 +161,7 @@ impl PoolDir {
 
     /// Removes the remaining files of a pool that has no definition file.
     pub fn discard(&self, definition: &Definition) -> Result<(), FileError> {
-        for path in [self.place(definition), self.0.clone()] {
+        for path in [self.job_files_dir(definition), self.0.clone()] {
             if path.exists() {
                 fs::remove_dir_all(&path).map_err(|source| FileError::new(&path, source))?;
             }

@@ -67,13 +67,14 @@ pub(super) fn diagnose_start_failures(
             .rfind(|ended| ended.number == event.job)
             .map(|ended| &ended.job);
         // Matches a job that ended without a worker, and has no known reason for that yet.
-        let has_failed = |job: &&Job| {
+        let needs_diagnosis = |job: &&Job| {
             !job.has_connected
                 && !job.was_unobserved
                 && job.cancelled_ms.is_none()
                 && job.failure.is_empty()
         };
-        if let (JobChange::Ended { .. }, Some(job)) = (&event.change, ended.filter(has_failed)) {
+        if let (JobChange::Ended { .. }, Some(job)) = (&event.change, ended.filter(needs_diagnosis))
+        {
             let output = job_output(dir, definition, event.job, job);
             let last_line = output.lines().map(str::trim).rfind(|line| !line.is_empty());
             let no_output_message =

@@ -62,7 +62,7 @@ impl JobWatch {
         deadline: WallMs,
     ) {
         let system = &definition.system;
-        for question in pool.end_questions(wall_ms()) {
+        for question in pool.jobs_to_investigate(wall_ms()) {
             let output = self.output_since_connected(dir, definition, question.number);
             let query_accounting = || {
                 let command = system.accounting(definition, &question.job);
@@ -71,7 +71,7 @@ impl JobWatch {
                 system.accounted_end_cause(command_result.result().ok()?)
             };
             let cause = BatchSystem::output_end_cause(&output).or_else(query_accounting);
-            pool.answer_end(wall_ms(), definition, question.number, cause);
+            pool.record_end_finding(wall_ms(), definition, question.number, cause);
             if wall_ms() >= deadline {
                 return;
             }

@@ -30,7 +30,7 @@ use super::job_watch::JobWatch;
 use super::pace::Pace;
 use super::site_state::SiteLoad;
 use super::{PoolDir, Ran, SiteAnswer, Submitter, excluded_nodes, run_command, trial};
-use crate::catalog::addresses::{addresses_for_nodes, near_address};
+use crate::catalog::addresses::{addresses_for_nodes, same_host_address};
 use crate::runtime::runtime;
 use crate::site_rules::RulesFile;
 
@@ -62,11 +62,11 @@ impl PoolParent {
 
     /// Returns the address at which this host reaches the parent.
     pub fn near_address(&self) -> SocketAddr {
-        near_address(self.address())
+        same_host_address(self.address())
     }
 
     /// Returns the comma-separated addresses at which a pool's workers reach the parent.
-    pub fn parent_for(&self, definition: &Definition) -> String {
+    pub fn addresses_for_workers(&self, definition: &Definition) -> String {
         let address = self.address();
         let with_port = |given: &str| match given.trim_matches(['[', ']']).parse::<IpAddr>() {
             Ok(ip) => SocketAddr::new(ip, address.port()).to_string(),
@@ -119,25 +119,25 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, should_stop: i
     };
     let site_state = SharedSite::default();
     lock(&site_state).pace = Arc::clone(&pace);
-    let mut keepers: BTreeMap<PathBuf, thread::JoinHandle<()>> = BTreeMap::new();
+    let mut pool_threads: BTreeMap<PathBuf, thread::JoinHandle<()>> = BTreeMap::new();
     let Ok(runtime) = runtime() else {
         return tracing::error!("pools start no workers: cannot create an async runtime");
     };
     let mut backoff = RequestBackoff::default();
     while !should_stop() {
-        let had_pools = !keepers.is_empty();
-        keepers.retain(|_, keeper| !keeper.is_finished());
+        let had_pools = !pool_threads.is_empty();
+        pool_threads.retain(|_, pool_thread| !pool_thread.is_finished());
         for dir in PoolDir::all(&parent.pools) {
-            if !keepers.contains_key(dir.path()) {
+            if !pool_threads.contains_key(dir.path()) {
                 let (path, site_state) = (dir.path().to_owned(), Arc::clone(&site_state));
                 let parent = parent.clone();
-                let keeper = spawn_thread(move || manage_pool(&parent, &dir, &site_state));
-                keepers.insert(path, keeper);
+                let pool_thread = spawn_thread(move || manage_pool(&parent, &dir, &site_state));
+                pool_threads.insert(path, pool_thread);
             }
         }
         // Run one more round after the last pool is removed, so that the parent learns of the
         // removal.
-        if !keepers.is_empty() || had_pools {
+        if !pool_threads.is_empty() || had_pools {
             let rules = parent.pools.parent().map(RulesFile::read);
             if let Some(Ok(rules)) = rules {
                 lock(&site_state).jobs_max = rules.jobs;
@@ -161,7 +161,7 @@ async fn update(
     site_state: &SharedSite,
     link: &mut impl ParentLink,
 ) -> Result<(), CommandError> {
-    let spare_capacity = lock(site_state).room(wall_ms());
+    let spare_capacity = lock(site_state).spare_workers(wall_ms());
     let pools = lock(site_state).summaries(wall_ms(), &parent.site);
     let answer = link.ask(parent, spare_capacity, pools).await?;
     lock(site_state).update(&parent.site, answer);
@@ -235,7 +235,7 @@ fn try_manage_pool(
         diagnose_start_failures(dir, &definition, &mut pool, &events);
         watch.check_jobs(dir, &definition, &mut pool, &events);
         dir.log(&definition, &events)?;
-        if !pool.is_like(&before) {
+        if !pool.equals_ignoring_time(&before) {
             dir.store(&definition, &pool)?;
         }
         let should_delete = match definition.desired {
@@ -306,7 +306,7 @@ fn execute_plan(
     }
     if plan.list {
         let listing = list_jobs(definition, pool);
-        pool.listed(wall_ms(), definition, listing);
+        pool.apply_listing(wall_ms(), definition, listing);
     }
     Ok(())
 }
@@ -320,7 +320,7 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     };
     let is_default_request =
         job.request() == JobRequest::smallest(submitter.definition) && job.excluded.is_empty();
-    if !submitter.dir.is_tried()
+    if !submitter.dir.has_passed_trial()
         || submitter
             .definition
             .system
@@ -332,9 +332,9 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
         }) {
             Ok(Some(Err(refusal))) => {
                 tracing::warn!(pool = name, %refusal, "the batch system refuses jobs");
-                return pool.refused(wall_ms(), submitter.definition, number, &refusal);
+                return pool.record_refusal(wall_ms(), submitter.definition, number, &refusal);
             }
-            Ok(Some(Ok(())) | None) => submitter.dir.mark_tried(),
+            Ok(Some(Ok(())) | None) => submitter.dir.mark_trial_passed(),
             Err(error) => {
                 tracing::warn!(pool = name, %error, "cannot test the job's options with the batch system")
             }
@@ -342,7 +342,7 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     }
     let answer = submitter.submit(number, &job);
     tracing::info!(pool = name, job = number, ?answer, "submitted a job");
-    pool.submitted(number, answer);
+    pool.record_submission(number, answer);
 }
 
 /// Asks the batch system for the jobs of a pool.
@@ -356,7 +356,7 @@ fn list_jobs(definition: &Definition, pool: &mut Pool) -> Result<JobListing, Str
     } in system.list(definition, &pool.jobs, rustix::process::geteuid().as_raw())
     {
         let command_result = run_command(&line, &definition.environment);
-        pool.compare_nodes(definition, &command_result.stdout);
+        pool.warn_of_unused_nodes(definition, &command_result.stdout);
         let jobs = command_result
             .result()
             .and_then(|stdout| system.listed(definition, &pool.jobs, stdout));

@@ -22,7 +22,7 @@ use crate::daemon::host_name;
 pub struct SiteLoad {
     /// Measures the age of the foreman's last report. The clock is monotonic, so a wall clock jump
     /// cannot make the report look stale.
-    since_answer: Option<Clock>,
+    report_age: Option<Clock>,
     workers: BTreeMap<String, WorkerUse>,
     waiting: Vec<WaitingTasks>,
     drained_hosts: BTreeSet<String>,
@@ -41,7 +41,7 @@ impl SiteLoad {
     pub fn is_idle(&self) -> bool {
         let is_pool_idle = |(definition, pool): &(Definition, Pool)| {
             pool.jobs.is_empty()
-                && !pool.hold.is_on(muster_transport::clock::wall_ms())
+                && !pool.hold.is_blocking(muster_transport::clock::wall_ms())
                 && definition.min_workers == 0
                 && matches!(definition.desired, Desired::Running | Desired::Paused)
         };
@@ -54,8 +54,8 @@ impl SiteLoad {
     /// If the foreman's last report is stale, a running pool does nothing. A paused or removed pool
     /// still cancels its jobs.
     pub fn plan(&mut self, now: WallMs, definition: &Definition, pool: &mut Pool) -> PoolPlan {
-        let is_fresh = (self.since_answer.as_ref())
-            .is_some_and(|clock| clock.now().since(Time(0)) < ANSWER_MAX_AGE);
+        let is_fresh = (self.report_age.as_ref())
+            .is_some_and(|clock| clock.now().since(Time(0)) < REPORT_MAX_AGE);
         if !is_fresh {
             pool.jobs
                 .values_mut()
@@ -66,7 +66,7 @@ impl SiteLoad {
         }
         if is_fresh {
             pool.observe(now, definition, &self.workers);
-            pool.learn(now, definition, &self.worker_limits);
+            pool.record_samples(now, definition, &self.worker_limits);
             pool.drained_hosts.clone_from(&self.drained_hosts);
         }
         pool.own_host = host_name();
@@ -74,7 +74,7 @@ impl SiteLoad {
         let mut waiting = self.waiting.clone();
         let others = self.pools.iter();
         for (_, (other, jobs)) in others.filter(|(name, _)| **name != definition.name) {
-            jobs.cover(now, other, &mut waiting);
+            jobs.subtract_covered_tasks(now, other, &mut waiting);
         }
         let others = self.pools.iter();
         let others = others.filter(|(name, _)| **name != definition.name);
@@ -102,10 +102,10 @@ impl SiteLoad {
     }
 
     /// Returns how many more workers all pools can provide, including pending workers.
-    pub fn room(&self, now: WallMs) -> u32 {
+    pub fn spare_workers(&self, now: WallMs) -> u32 {
         let spare_capacity = |(definition, pool): &(Definition, Pool)| {
-            if definition.desired == Desired::Running && !pool.hold.is_on(now) {
-                pool.room(now, definition)
+            if definition.desired == Desired::Running && !pool.hold.is_blocking(now) {
+                pool.startable_workers(now, definition)
             } else {
                 0
             }
@@ -219,7 +219,7 @@ impl SiteLoad {
                 .iter()
                 .any(|note| note.tasks.is_some() && note.concerns(tasks));
             let is_active = |(definition, pool): &&(Definition, Pool)| {
-                definition.desired == Desired::Running && !pool.hold.is_on(now)
+                definition.desired == Desired::Running && !pool.hold.is_blocking(now)
             };
             let active_pools = self.pools.values().filter(is_active);
             // `None` if at least one active pool can serve these tasks.
@@ -241,7 +241,7 @@ impl SiteLoad {
 
     /// Stores the foreman's latest report of its workers and waiting tasks.
     pub fn update(&mut self, site: &str, answer: SiteAnswer) {
-        self.since_answer = Some(Clock::start());
+        self.report_age = Some(Clock::start());
         let SiteAnswer {
             demand,
             children,
@@ -296,4 +296,4 @@ fn pending_jobs(now: WallMs, definition: &Definition, pool: &Pool) -> Option<Pen
 const PENDING_MIN: Span = Span::secs(30);
 const REASON_CHARS_MAX: usize = 200;
 /// How long the foreman's report stays valid.
-const ANSWER_MAX_AGE: Span = Span::secs(10);
+const REPORT_MAX_AGE: Span = Span::secs(10);

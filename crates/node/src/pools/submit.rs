@@ -103,13 +103,13 @@ impl Submitter<'_> {
             None => create_private(&job_dir),
         };
         created.map_err(|source| FileError::new(&job_dir, source))?;
-        let is_instance = matches!(definition.system, BatchSystem::Ec2(_));
-        let program = if is_instance {
+        let is_ec2 = matches!(definition.system, BatchSystem::Ec2(_));
+        let program = if is_ec2 {
             PathBuf::new()
         } else if number == TRIAL_JOB && definition.system != BatchSystem::HtCondor {
             // Use a placeholder path: a trial runs nothing, and the foreman's scratch directory may
             // not exist yet.
-            self.dir.place(definition).join("muster-trial")
+            self.dir.job_files_dir(definition).join("muster-trial")
         } else {
             self.ensure_program_copy()?
         };
@@ -130,9 +130,9 @@ impl Submitter<'_> {
                 .filter(|_| Path::new(&program).is_absolute() && Path::new(&program).is_symlink())
                 .map(|path| path_to_string(&path)),
             site: self.parent.site.clone(),
-            parent: self.parent.parent_for(definition),
+            parent: self.parent.addresses_for_workers(definition),
             directory: path_to_string(&job_dir),
-            hidden: [&self.parent.keys, &self.dir.place(definition)]
+            hidden: [&self.parent.keys, &self.dir.job_files_dir(definition)]
                 .into_iter()
                 .filter_map(|path| Some(path_to_string(&std::path::absolute(path).ok()?)))
                 .collect(),
@@ -189,7 +189,7 @@ impl Submitter<'_> {
         if self.definition.system == BatchSystem::HtCondor {
             let program = self
                 .dir
-                .place(self.definition)
+                .job_files_dir(self.definition)
                 .join(format!("muster-{}", prepared.version));
             let link = job_dir.join("muster");
             fs::remove_file(&link).ok();
@@ -281,7 +281,7 @@ impl Submitter<'_> {
         let version = VERSION.get().map_or("", String::as_str);
         let path = self
             .dir
-            .place(self.definition)
+            .job_files_dir(self.definition)
             .join(format!("muster-{version}"));
         if !path.exists() {
             let copy = self

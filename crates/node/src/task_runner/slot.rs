@@ -349,7 +349,7 @@ impl SlotTask {
         link.stream.set_nonblocking(true)?;
         Ok((
             UnixStream::from_std(link.stream)?,
-            link.server,
+            link.server_generation,
             link.confinement,
         ))
     }
@@ -364,8 +364,8 @@ fn report_delay(end: Option<&AttemptEnd>) -> Option<Duration> {
     if run_result.interruption.is_some() {
         return None;
     }
-    let number = match &run_result.result {
-        Err(Failure::Signal(number)) => *number,
+    let signal_number = match &run_result.result {
+        Err(Failure::Signal(signal_number)) => *signal_number,
         // A shell exits with 128 + N if its child was killed by signal N.
         Err(Failure::Exit(code)) => code - 128,
         _ => return None,
@@ -373,7 +373,7 @@ fn report_delay(end: Option<&AttemptEnd>) -> Option<Duration> {
     Some(
         if SHUTDOWN_SIGNALS
             .iter()
-            .any(|signal| signal.as_raw() == number)
+            .any(|signal| signal.as_raw() == signal_number)
         {
             Duration::from_secs(1)
         } else {

@@ -205,13 +205,15 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     } else if base_env.belongs_to_site() {
         // An in-place task brings the user's environment, so keep only the site name and the batch
         // job's variables.
-        let has_steps = base_env.launchers.has_srun() && start.template.batch_job.is_none();
+        let uses_srun_wrapper = base_env.launchers.has_srun() && start.template.batch_job.is_none();
         let is_in_job = base_env.launchers.is_in_job && start.template.batch_job.is_none();
         let is_job_variable = |name: &str| {
             is_in_job && crate::pools::is_job_variable(name) && name != "OMP_NUM_THREADS"
         };
         merged.retain(|(name, _)| {
-            name == "MUSTER_SITE" || is_job_variable(name) || has_steps && name.starts_with("SLURM")
+            name == "MUSTER_SITE"
+                || is_job_variable(name)
+                || uses_srun_wrapper && name.starts_with("SLURM")
         });
     }
     // Limit inherited thread counts to the task's cores, unless they are the user's own settings.

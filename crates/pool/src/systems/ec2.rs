@@ -77,7 +77,7 @@ impl Handler for Ec2Settings {
             .iter()
             .filter_map(|reservation| reservation["Instances"].as_array())
             .flatten();
-        let job = |instance: &Value| {
+        let parse_instance = |instance: &Value| {
             let tag = instance["Tags"]
                 .as_array()?
                 .iter()
@@ -102,7 +102,7 @@ impl Handler for Ec2Settings {
                 reason: cause.map_or(state.to_owned(), |cause| format!("{state}: {cause}")),
             })
         };
-        Ok(instances.filter_map(job).collect())
+        Ok(instances.filter_map(parse_instance).collect())
     }
 
     fn cancel(

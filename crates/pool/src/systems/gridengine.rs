@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::JobShape;
-use super::handler::{ARRAY_REASON, Handler, SET_BY_POOL_REASON, Signs, job_ids};
+use super::handler::{ARRAY_REASON, DetectionHints, Handler, SET_BY_POOL_REASON, job_ids};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, ListedJob, ListedState};
 use muster_proto::wire::JobEndCause::{self, Memory, TimeLimit};
@@ -19,8 +19,8 @@ impl Handler for GridEngine {
         &["sge", "uge"]
     }
 
-    fn signs(&self) -> Option<Signs> {
-        Some(Signs {
+    fn signs(&self) -> Option<DetectionHints> {
+        Some(DetectionHints {
             program: "qsub",
             variable: "SGE_ROOT",
             file: None,
@@ -62,7 +62,7 @@ impl Handler for GridEngine {
         if !stdout.contains("</job_info>") {
             return Err("`qstat -xml` printed an incomplete list".to_owned());
         }
-        let job = |part: &str| {
+        let parse_job = |part: &str| {
             let state = element(part, "state")?;
             let (listed, reason) = match state {
                 _ if state.contains('E') => (ListedState::Stuck, "error state"),
@@ -79,7 +79,11 @@ impl Handler for GridEngine {
                 reason: format!("{reason} ({state})"),
             })
         };
-        Ok(stdout.split("<job_list").skip(1).filter_map(job).collect())
+        Ok(stdout
+            .split("<job_list")
+            .skip(1)
+            .filter_map(parse_job)
+            .collect())
     }
 
     fn cancel(
@@ -152,7 +156,7 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
         args.extend(["-pe".to_owned(), "smp".to_owned(), cores.to_string()]);
     }
     let time = submission
-        .seconds()
+        .time_limit_seconds()
         .map(|seconds| format!("h_rt={seconds}"));
     // Memory is requested per slot.
     let memory = submission
@@ -194,12 +198,12 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
         let mut fields = record.lines().filter_map(|line| line.split_once(' '));
         Some(fields.find(|(key, _)| *key == name)?.1.trim())
     };
-    let request = |name: &str| {
+    let requested_limit = |name: &str| {
         let mut requests = field("category")?.split([' ', ',']);
         requests.find_map(|entry| entry.strip_prefix(name))
     };
     // Parses a number with an optional binary unit, such as `1.5G`.
-    let amount = |text: &str| {
+    let parse_amount = |text: &str| {
         let unit = text.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
         let number: f64 = text.strip_suffix(unit)?.parse().ok()?;
         let power = ["K", "M", "G", "T"]
@@ -207,8 +211,9 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
             .position(|prefix| unit.to_uppercase().starts_with(prefix));
         Some(number * power.map_or(1.0, |power| f64::from(1 << 10).powf(power as f64 + 1.0)))
     };
-    let is_near_limit =
-        |used: &str, limit: &str| Some(amount(field(used)?)? >= 0.9 * amount(request(limit)?)?);
+    let is_near_limit = |used: &str, limit: &str| {
+        Some(parse_amount(field(used)?)? >= 0.9 * parse_amount(requested_limit(limit)?)?)
+    };
     match field("failed")?.split([' ', ':']).next()? {
         "44" | "45" => Some(TimeLimit),
         "46" | "47" => Some(Memory),
@@ -217,7 +222,7 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
         // The job was not near any limit that it requested, so it must have hit a default limit of
         // the queue. A job that requested its own time limit can only have hit the default memory
         // limit.
-        "37" if request("h_rt=").is_some() => Some(Memory),
+        "37" if requested_limit("h_rt=").is_some() => Some(Memory),
         "37" => Some(TimeLimit),
         _ => None,
     }

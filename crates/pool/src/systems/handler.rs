@@ -55,7 +55,7 @@ pub trait Handler {
     }
 
     /// Returns how `muster up` detects the batch system on a host.
-    fn signs(&self) -> Option<Signs> {
+    fn signs(&self) -> Option<DetectionHints> {
         None
     }
 
@@ -188,7 +188,7 @@ pub trait Handler {
 
 /// How to detect that a batch system is set up on a host.
 #[derive(Clone, Copy, Debug)]
-pub struct Signs {
+pub struct DetectionHints {
     /// The command that submits jobs.
     pub program: &'static str,
     /// The environment variable that points to the system's configuration.

@@ -99,25 +99,25 @@ impl Handler for Hosts {
         let mut jobs = BTreeMap::new();
         for line in stdout.lines() {
             let found = line.strip_prefix("/proc/").and_then(|rest| {
-                let (process, name) = rest.split_once("/cmdline:--name=")?;
-                Some((name, process.parse::<u32>().ok()?))
+                let (pid, name) = rest.split_once("/cmdline:--name=")?;
+                Some((name, pid.parse::<u32>().ok()?))
             });
-            if let Some((name, process)) = found {
+            if let Some((name, pid)) = found {
                 // Several processes may have the job's name. Keep the lowest process id, assuming
                 // that this process is the parent of the others.
-                let lowest_pid = jobs.entry(name).or_insert(process);
-                *lowest_pid = process.min(*lowest_pid);
+                let lowest_pid = jobs.entry(name).or_insert(pid);
+                *lowest_pid = pid.min(*lowest_pid);
             }
         }
-        let job = |(name, process): (&str, u32)| ListedJob {
+        let to_listed_job = |(name, pid): (&str, u32)| ListedJob {
             granted: None,
             name: name.to_owned(),
-            id: process.to_string(),
+            id: pid.to_string(),
             cluster: None,
             state: ListedState::Running,
-            reason: format!("process {process}"),
+            reason: format!("process {pid}"),
         };
-        Ok(jobs.into_iter().map(job).collect())
+        Ok(jobs.into_iter().map(to_listed_job).collect())
     }
 
     fn cancel(

@@ -8,7 +8,9 @@ use muster_proto::wire::JobEndCause::{self, Memory, Preempted, TimeLimit};
 
 use super::JobShape;
 use super::end_causes::find;
-use super::handler::{ARRAY_REASON, Handler, Signs, find_unique_job_id, is_number, job_ids};
+use super::handler::{
+    ARRAY_REASON, DetectionHints, Handler, find_unique_job_id, is_number, job_ids,
+};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobId, ListedJob, ListedState};
 
@@ -23,8 +25,8 @@ impl Handler for HtCondor {
         &["condor"]
     }
 
-    fn signs(&self) -> Option<Signs> {
-        Some(Signs {
+    fn signs(&self) -> Option<DetectionHints> {
+        Some(DetectionHints {
             program: "condor_submit",
             variable: "CONDOR_CONFIG",
             file: Some("/etc/condor/condor_config"),
@@ -71,7 +73,7 @@ impl Handler for HtCondor {
         _jobs: &BTreeMap<u64, Job>,
         stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
-        let job = |line: &str| {
+        let parse_job = |line: &str| {
             let mut parts = line.trim().splitn(4, ' ');
             let (name, id, state) = (parts.next()?, parts.next()?, parts.next()?);
             let reason = parts.next().unwrap_or_default();
@@ -98,7 +100,7 @@ impl Handler for HtCondor {
                 },
             })
         };
-        Ok(stdout.lines().filter_map(job).collect())
+        Ok(stdout.lines().filter_map(parse_job).collect())
     }
 
     fn cancel(

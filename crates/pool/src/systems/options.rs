@@ -11,7 +11,7 @@ impl Definition {
         let user_shape = self.system.job_shape(self);
         // PBS chunks (per-node requests such as `select=2:ncpus=4`) without a GPU count request
         // zero GPUs.
-        let gpus = user_shape.gpus.or(self.given_chunks().map(|_| 0));
+        let gpus = user_shape.gpus.or(self.requested_chunks().map(|_| 0));
         if user_shape.fixes_cores
             && user_shape
                 .cores
@@ -42,7 +42,7 @@ impl Definition {
                 return Err(format!("a pool cannot pass on {name}: {reason}"));
             }
         }
-        if let (Some(nodes), Some(chunks)) = (self.nodes, self.given_chunks())
+        if let (Some(nodes), Some(chunks)) = (self.nodes, self.requested_chunks())
             && nodes != chunks.count
         {
             return Err(format!(
@@ -59,7 +59,7 @@ impl Definition {
             || self.has_nodes_of_options
             || self.pbs_resource("ncpus=").is_some()
             || self
-                .given_chunks()
+                .requested_chunks()
                 .is_some_and(|chunks| chunks.cores.is_some());
         self.nodes.is_some() && !has_cores
     }

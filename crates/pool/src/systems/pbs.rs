@@ -9,7 +9,8 @@ use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, Time
 use super::JobShape;
 use super::end_causes::find;
 use super::handler::{
-    ARRAY_REASON, Handler, SET_BY_POOL_REASON, Signs, find_unique_job_id, is_number, job_ids,
+    ARRAY_REASON, DetectionHints, Handler, SET_BY_POOL_REASON, find_unique_job_id, is_number,
+    job_ids,
 };
 use super::pbs_record::attribute;
 use super::{CommandLine, JobSubmission, ListCommand};
@@ -26,8 +27,8 @@ impl Handler for Pbs {
         &["openpbs", "pbspro"]
     }
 
-    fn signs(&self) -> Option<Signs> {
-        Some(Signs {
+    fn signs(&self) -> Option<DetectionHints> {
+        Some(DetectionHints {
             program: "qsub",
             variable: "PBS_CONF_FILE",
             file: Some("/etc/pbs.conf"),
@@ -75,7 +76,7 @@ impl Handler for Pbs {
     ) -> Result<Vec<ListedJob>, String> {
         // Join wrapped lines: a long value continues on the next line after a tab.
         let stdout = format!("\n{}", stdout.replace("\n\t", ""));
-        let job = |text: &str| {
+        let parse_job = |text: &str| {
             let attribute = |name: &str| attribute(text, name);
             let (state, comment) = (
                 attribute("job_state")?,
@@ -102,7 +103,11 @@ impl Handler for Pbs {
                 },
             })
         };
-        Ok(stdout.split("\nJob Id:").skip(1).filter_map(job).collect())
+        Ok(stdout
+            .split("\nJob Id:")
+            .skip(1)
+            .filter_map(parse_job)
+            .collect())
     }
 
     /// Stops a busy single-node job with SIGURG, which only the worker handles. `qdel` would send
@@ -143,15 +148,15 @@ impl Handler for Pbs {
     }
 
     fn job_shape(&self, definition: &Definition) -> JobShape {
-        let chunks = definition.given_chunks();
-        let fixes = |name| chunks.is_some() || definition.pbs_resource(name).is_some();
+        let chunks = definition.requested_chunks();
+        let is_fixed = |name| chunks.is_some() || definition.pbs_resource(name).is_some();
         let per_node = |name| {
             Some(definition.pbs_resource(name)?.parse::<u32>().ok()? / definition.workers_per_job())
         };
         JobShape {
-            fixes_cores: fixes("ncpus="),
-            fixes_memory: fixes("mem="),
-            fixes_gpus: fixes("ngpus="),
+            fixes_cores: is_fixed("ncpus="),
+            fixes_memory: is_fixed("mem="),
+            fixes_gpus: is_fixed("ngpus="),
             fixes_time: definition.lists_resource(&["walltime"]),
             cores: chunks.map_or_else(|| per_node("ncpus="), |chunks| chunks.cores),
             gpus: chunks.map_or_else(|| per_node("ngpus="), |chunks| chunks.gpus),
@@ -227,7 +232,7 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
         "qsub", "-S", "/bin/sh", "-r", "n", "-j", "oe", "-o", &output,
     ]);
     let time = submission
-        .seconds()
+        .time_limit_seconds()
         .map(|s| format!("walltime={:02}:{:02}:{:02}", s / 3_600, s / 60 % 60, s % 60));
     for resource in size_resources(submission).into_iter().chain(time) {
         line.words.extend(["-l".to_owned(), resource]);
@@ -271,7 +276,7 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
         .into_iter()
         .filter(|(name, amount, _)| *amount > 0 && !is_given(name));
     let (nodes, mut resources) = (u64::from(definition.workers_per_job()), Vec::new());
-    if definition.given_chunks().is_none() {
+    if definition.requested_chunks().is_none() {
         // The user's options rule out `select`, so request totals for the whole job.
         if CHUNK_RESOURCES.split(' ').any(is_given) {
             return unspecified

@@ -52,14 +52,16 @@ impl Definition {
         let place = self.pbs_resource("place=").unwrap_or_default();
         // `place=pack` puts all chunks on one host.
         let is_packed = place.split(':').any(|part| part == "pack");
-        Some(self.given_chunks()?.count).filter(|count| *count > 1 && !is_packed)
+        Some(self.requested_chunks()?.count).filter(|count| *count > 1 && !is_packed)
     }
 
     /// Returns the command that lists node sizes, if the pool requests whole nodes and must tell
     /// PBS their size.
     pub fn node_size_command(&self) -> Option<CommandLine> {
-        (self.system == BatchSystem::Pbs && self.has_whole_nodes() && self.given_chunks().is_none())
-            .then(|| CommandLine::new(["pbsnodes", "-a"]))
+        (self.system == BatchSystem::Pbs
+            && self.has_whole_nodes()
+            && self.requested_chunks().is_none())
+        .then(|| CommandLine::new(["pbsnodes", "-a"]))
     }
 
     /// Parses the output of `node_size_command`. Returns the minimum cores and the minimum memory
@@ -77,7 +79,7 @@ impl Definition {
     }
 
     /// Returns the chunks that the options ask for.
-    pub(super) fn given_chunks(&self) -> Option<Chunks> {
+    pub(super) fn requested_chunks(&self) -> Option<Chunks> {
         let statement = (self.pbs_resource("select=")).or_else(|| self.pbs_resource("nodes="));
         statement.map(Chunks::parse)
     }
@@ -93,7 +95,7 @@ impl Definition {
 impl Pool {
     /// Sets a warning if a listed job has more nodes than workers. This happens when a site's
     /// defaults or hooks change the request.
-    pub fn compare_nodes(&mut self, definition: &Definition, stdout: &str) {
+    pub fn warn_of_unused_nodes(&mut self, definition: &Definition, stdout: &str) {
         if definition.system != BatchSystem::Pbs {
             return;
         }

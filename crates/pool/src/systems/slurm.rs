@@ -9,7 +9,7 @@ use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, Time
 use super::JobShape;
 use super::SlurmSize;
 use super::end_causes::find;
-use super::handler::{ARRAY_REASON, Handler, Signs, find_unique_job_id, is_number};
+use super::handler::{ARRAY_REASON, DetectionHints, Handler, find_unique_job_id, is_number};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob, ListedState};
 
@@ -20,8 +20,8 @@ impl Handler for Slurm {
         "slurm"
     }
 
-    fn signs(&self) -> Option<Signs> {
-        Some(Signs {
+    fn signs(&self) -> Option<DetectionHints> {
+        Some(DetectionHints {
             program: "sbatch",
             variable: "SLURM_CONF",
             file: None,
@@ -89,7 +89,7 @@ impl Handler for Slurm {
         _jobs: &BTreeMap<u64, Job>,
         stdout: &str,
     ) -> Result<Vec<ListedJob>, String> {
-        let job = |line: &str| {
+        let parse_job = |line: &str| {
             // The columns are id, state, name, reason, number of CPUs and run time.
             let mut parts = line.trim().split('|');
             let (id, state) = (parts.next()?, parts.next()?);
@@ -109,7 +109,7 @@ impl Handler for Slurm {
                 },
             })
         };
-        Ok(stdout.lines().filter_map(job).collect())
+        Ok(stdout.lines().filter_map(parse_job).collect())
     }
 
     fn cancel(
@@ -238,7 +238,11 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
         "--open-mode=append".to_owned(),
     ];
     args.extend(size_options(submission));
-    args.extend(submission.minutes().map(|time| format!("--time={time}")));
+    args.extend(
+        submission
+            .time_limit_minutes()
+            .map(|time| format!("--time={time}")),
+    );
     if !submission.excluded.is_empty() && !definition.has_option(&["--exclude", "-x"]) {
         args.push(format!("--exclude={}", submission.excluded.join(",")));
     }

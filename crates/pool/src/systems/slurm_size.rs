@@ -237,14 +237,14 @@ fn parse_gpus(text: &str) -> Result<u32, &'static str> {
 fn parse_mebibytes(text: &str) -> Result<u64, &'static str> {
     const FORM: &str = "use a whole number with K, M, G or T";
     let number = text.trim_end_matches(char::is_alphabetic);
-    let shift = match text[number.len()..].to_uppercase().as_str() {
+    let shift_to_kib = match text[number.len()..].to_uppercase().as_str() {
         "K" | "KB" => 0,
         "" | "M" | "MB" => 10,
         "G" | "GB" => 20,
         "T" | "TB" => 30,
         _ => return Err(FORM),
     };
-    Ok((u64::from(number.parse::<u32>().or(Err(FORM))?) << shift).div_ceil(1 << 10))
+    Ok((u64::from(number.parse::<u32>().or(Err(FORM))?) << shift_to_kib).div_ceil(1 << 10))
 }
 
 #[cfg(test)]

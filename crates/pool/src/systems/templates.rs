@@ -23,7 +23,7 @@ impl Handler for Templates {
     }
 
     fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
-        let minutes = submission.minutes().unwrap_or(DEFAULT_MINUTES);
+        let minutes = submission.time_limit_minutes().unwrap_or(DEFAULT_MINUTES);
         let options: Vec<String> = submission
             .definition
             .options
@@ -121,12 +121,15 @@ impl Handler for Templates {
         });
         // `job.reason` holds the job's line from the last listing. If that line had the job's name,
         // do not match by id: a line with the id but without the name belongs to another job.
-        let is_unnamed =
+        let was_listed_without_name =
             |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
-        let by_id = jobs.iter().filter(is_unnamed).filter_map(|(number, job)| {
-            let id = job.id.as_deref()?;
-            Some((*number, id.to_owned(), *lines_with(id).first()?))
-        });
+        let by_id = jobs
+            .iter()
+            .filter(was_listed_without_name)
+            .filter_map(|(number, job)| {
+                let id = job.id.as_deref()?;
+                Some((*number, id.to_owned(), *lines_with(id).first()?))
+            });
         let found: BTreeMap<u64, (String, &str)> = by_id
             .chain(by_name)
             .map(|(number, id, line)| (number, (id, line)))

@@ -55,7 +55,7 @@ pub(crate) fn plain_schema(frame: &Frame) -> u16 {
 pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (FrameKind, u16) {
     let is_v1 = version < LAST_VERSION;
     // First replace a frame that version 8 lacks.
-    let replacement = substitute(frame).or_else(|| super::v9::substitute(frame));
+    let replacement = substitute_for_v8(frame).or_else(|| super::v9::substitute(frame));
     // Version 1 lacks further frames, including `Recall`, which has just replaced any `Revise`.
     let replacement = substitute_for_v1(replacement.as_ref().unwrap_or(frame))
         .filter(|_| is_v1 && (replacement.is_none() || matches!(frame, Frame::Revise(_))))
@@ -203,7 +203,7 @@ fn read_since<'de, T: Default + serde::Deserialize<'de>>(
 }
 
 /// Returns the replacement for a frame that version 8 lacks.
-fn substitute(frame: &Frame) -> Option<Frame> {
+fn substitute_for_v8(frame: &Frame) -> Option<Frame> {
     if let Frame::CopyStarted(copy) = frame {
         return Some(noop_for_child(copy.master));
     }

@@ -305,12 +305,12 @@ fn shorten_stderr(stderr: &[u8]) -> String {
         .filter(|(_, lines)| !lines.is_empty())
     {
         Some((_, lines)) if ErrorExcerpt::of(&tail).cause != cause => {
-            let start = cause
+            let cause_prefix = cause
                 .char_indices()
                 .take_while(|(offset, _)| *offset < STDERR_BYTES_MAX / 3);
             format!(
                 "{}\n  ... lines left out\n{lines}",
-                String::from_iter(start.map(|(_, letter)| letter))
+                String::from_iter(cause_prefix.map(|(_, letter)| letter))
             )
         }
         Some(_) | None => tail.into_owned(),

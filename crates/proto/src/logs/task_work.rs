@@ -62,7 +62,7 @@ pub struct LoggedFile(pub u64, pub u64);
 
 impl TaskWork {
     /// Describes a task, with the result of its attempt if it has one.
-    pub fn of(template: &Template, body: &TaskBody, ran: Option<&RunResult>) -> TaskWork {
+    pub fn of(template: &Template, body: &TaskBody, result: Option<&RunResult>) -> TaskWork {
         let predecessor_outputs = body
             .made_inputs()
             .iter()
@@ -81,11 +81,14 @@ impl TaskWork {
             SHARED_FILES_MAX,
         );
         inputs.extend(keep_largest(task_inputs.chain(direct), LISTED_MAX));
-        let outputs = || ran.iter().flat_map(|ran| &ran.outputs);
+        let outputs = || result.iter().flat_map(|result| &result.outputs);
         let direct = outputs()
             .filter(|output| output.direct_number.is_some())
             .map(|output| output.file);
-        let returned = ran.iter().flat_map(|ran| ran.travelling()).chain(direct);
+        let returned = result
+            .iter()
+            .flat_map(|result| result.travelling())
+            .chain(direct);
         let site_outputs = outputs().filter(|output| output.location.is_at_site());
         let settings = LoggedSettings {
             policy: template.policy.clone(),

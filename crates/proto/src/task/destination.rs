@@ -120,7 +120,7 @@ impl SiteDestination {
     }
 
     /// Whether all destinations are valid, and the list is within its size limit.
-    pub(crate) fn are_within(destinations: &[SiteDestination]) -> bool {
+    pub(crate) fn are_valid(destinations: &[SiteDestination]) -> bool {
         Self::weight_of(destinations) <= DESTINATIONS_BYTES_MAX
             && destinations
                 .iter()

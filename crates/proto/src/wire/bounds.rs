@@ -362,7 +362,7 @@ impl Bounded for TaskBody {
         self.weight() <= TASK_BYTES_MAX
             && self.dependencies.len() <= PREDECESSORS_MAX
             && self.direct_inputs.len() <= FILES_PER_TASK_MAX
-            && crate::task::SiteDestination::are_within(&self.destinations)
+            && crate::task::SiteDestination::are_valid(&self.destinations)
             && { self.lease_ahead() }
                 .is_none_or(|lease| lease.awaited.len() <= PREDECESSORS_AHEAD_MAX)
             && self.output_dir.as_deref().is_none_or(Bounded::within)

@@ -33,9 +33,9 @@ impl CopyStarted {
     /// If the takeover is more recent, the sender is the newer master. Its epoch must then be at
     /// least `known_epoch + TAKE_OVER_EPOCHS`, and the reply tells it to raise a lower epoch.
     pub fn reply(&self, known_epoch: Epoch, known_for: Span) -> Option<RaiseEpoch> {
-        let took_over_since = self.take_over_age.is_some_and(|age| age < known_for);
+        let is_newer_takeover = self.take_over_age.is_some_and(|age| age < known_for);
         let epoch = Epoch(known_epoch.0.saturating_add(TAKE_OVER_EPOCHS));
-        (took_over_since && self.epoch < epoch).then_some(RaiseEpoch { epoch })
+        (is_newer_takeover && self.epoch < epoch).then_some(RaiseEpoch { epoch })
     }
 }
 
@@ -62,12 +62,12 @@ impl RunningMaster {
     /// `Greater` means that this master wins. Returns `None` if the two masters belong to different
     /// projects.
     pub fn rank(&self, current: MasterProcess, known_for: Span) -> Option<Ordering> {
-        let took_over_since = self.take_over_age.is_some_and(|age| age < known_for);
+        let is_newer_takeover = self.take_over_age.is_some_and(|age| age < known_for);
         if self.process.master != current.master {
             None
         } else if self.process.process == current.process {
             Some(Ordering::Equal)
-        } else if took_over_since || self.process.epoch > current.epoch {
+        } else if is_newer_takeover || self.process.epoch > current.epoch {
             Some(Ordering::Greater)
         } else {
             Some(Ordering::Less)

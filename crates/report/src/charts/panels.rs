@@ -275,9 +275,9 @@ fn outline(
 ) -> String {
     let ends = steps.start..=steps.end;
     let points = &series.points[ends.clone()];
-    let edge = step_corners(points, &upper_edge[ends.clone()]);
-    let back = step_corners(points, &lower_edge[ends]).into_iter().rev();
-    let corners = edge.into_iter().chain(back);
+    let upper_corners = step_corners(points, &upper_edge[ends.clone()]);
+    let lower_corners = step_corners(points, &lower_edge[ends]).into_iter().rev();
+    let corners = upper_corners.into_iter().chain(lower_corners);
     style::path(corners.map(|point| axes.at(point.0, point.1))) + "Z"
 }
 

@@ -123,14 +123,14 @@ impl RankPlot {
     /// Returns the replica indices, with the emphasized replicas last so that they are on top.
     fn drawing_order(&self) -> impl Iterator<Item = usize> + use<> {
         let highlighted = self.emphasized();
-        let last = self.paths.len();
-        let others = (0..last).filter({
+        let replica_count = self.paths.len();
+        let others = (0..replica_count).filter({
             let highlighted = highlighted.clone();
             move |replica| !highlighted.contains(replica)
         });
         others
             .chain(highlighted)
-            .filter(move |replica| *replica < last)
+            .filter(move |replica| *replica < replica_count)
     }
 
     fn path(&self, axes: &Axes, replica: usize) -> Markup {

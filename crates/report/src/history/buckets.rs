@@ -39,7 +39,7 @@ impl Bucket {
 
 impl Buckets {
     /// Extends the time range to include `at_ms`, merging buckets if there would be too many.
-    pub fn begin(&mut self, at_ms: u64) {
+    pub fn extend_to(&mut self, at_ms: u64) {
         if self.begin_ms == 0 {
             (self.begin_ms, self.span_ms) = (at_ms, INITIAL_WIDTH_MS);
         }
@@ -56,14 +56,14 @@ impl Buckets {
     }
 
     pub fn add_submitted(&mut self, at_ms: u64, count: u64) {
-        self.begin(at_ms);
-        self.at(at_ms).submitted += count;
+        self.extend_to(at_ms);
+        self.bucket_at(at_ms).submitted += count;
     }
 
     /// Adds a task that has ended after it ran for `wall_ms`.
     pub fn add_ended(&mut self, ended_ms: u64, wall_ms: u64, is_done: bool) {
-        self.begin(ended_ms);
-        let last = self.at(ended_ms);
+        self.extend_to(ended_ms);
+        let last = self.bucket_at(ended_ms);
         last.done += u64::from(is_done);
         last.not_done += u64::from(!is_done);
         let ended_ms = ended_ms.max(self.begin_ms);
@@ -72,12 +72,12 @@ impl Buckets {
         while from < ended_ms {
             let next = self.begin_ms + ((from - self.begin_ms) / self.span_ms + 1) * self.span_ms;
             let until = next.min(ended_ms);
-            self.at(from).running_ms += until - from;
+            self.bucket_at(from).running_ms += until - from;
             from = until;
         }
     }
 
-    fn at(&mut self, at_ms: u64) -> &mut Bucket {
+    fn bucket_at(&mut self, at_ms: u64) -> &mut Bucket {
         let index = (at_ms.max(self.begin_ms) - self.begin_ms) / self.span_ms;
         let index = index as usize;
         if index >= self.spans.len() {
@@ -107,7 +107,7 @@ pub struct SlotChange {
     /// The worker or foreman that joined, left or changed size.
     pub name: String,
     /// The slots of the worker or foreman before and after the change.
-    pub own: (u32, u32),
+    pub before_and_after: (u32, u32),
     /// The slots of the whole site.
     pub slots: u64,
 }
@@ -118,7 +118,7 @@ impl Slots {
     pub fn core_seconds(&self, from_ms: u64, to_ms: u64) -> Option<f64> {
         // Each change adds (slots after - slots before) for the rest of the interval.
         let effect = |change: &SlotChange| {
-            (f64::from(change.own.1) - f64::from(change.own.0))
+            (f64::from(change.before_and_after.1) - f64::from(change.before_and_after.0))
                 * to_ms.saturating_sub(change.at_ms.max(from_ms)) as f64
                 / 1e3
         };
@@ -146,7 +146,7 @@ impl Slots {
             at_ms,
             site,
             name,
-            own: (before.unwrap_or(0), slots),
+            before_and_after: (before.unwrap_or(0), slots),
             slots: site_slots,
         });
     }

@@ -21,16 +21,16 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     let buckets = &history.buckets;
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
     let (unit_s, unit) = amounts::time_unit(total_s);
-    let time = |at_ms: u64| at_ms.saturating_sub(buckets.begin_ms) as f64 / 1e3 / unit_s;
-    let span = buckets.span_ms as f64 / 1e3 / unit_s;
+    let to_axis_time = |at_ms: u64| at_ms.saturating_sub(buckets.begin_ms) as f64 / 1e3 / unit_s;
+    let bucket_width = buckets.span_ms as f64 / 1e3 / unit_s;
     let steps = (0..)
-        .map(|index| f64::from(index) * span)
+        .map(|index| f64::from(index) * bucket_width)
         .zip(&buckets.spans);
     let running = (0..)
-        .map(|index| f64::from(index) * span)
+        .map(|index| f64::from(index) * bucket_width)
         .zip(running(history));
     let done = (1..)
-        .map(|index| f64::from(index) * span)
+        .map(|index| f64::from(index) * bucket_width)
         .zip(done(history));
     let first_submit = steps
         .clone()
@@ -79,7 +79,7 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
             amounts::seconds(total_s)
         ),
         x_title: format!("{unit} since the first event"),
-        panels: workers_panel(history, time)
+        panels: workers_panel(history, to_axis_time)
             .into_iter()
             .chain(tasks)
             .collect(),
@@ -232,7 +232,10 @@ pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMa
     // Merge changes within a sixtieth of the time covered, or within one second if that is longer.
     let merge_window_ms = (last_ms.saturating_sub(begin_ms) / 60).max(1_000);
     let mut groups: Vec<Vec<&SlotChange>> = Vec::new();
-    for change in changes.iter().filter(|change| change.own.0 != change.own.1) {
+    for change in changes
+        .iter()
+        .filter(|change| change.before_and_after.0 != change.before_and_after.1)
+    {
         match groups.last_mut() {
             Some(group) if change.at_ms.saturating_sub(group[0].at_ms) <= merge_window_ms => {
                 group.push(change)
@@ -262,7 +265,10 @@ pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMa
 fn describe_changes(group: &[&SlotChange]) -> String {
     if let [only] = group {
         let SlotChange {
-            site, name, own, ..
+            site,
+            name,
+            before_and_after: own,
+            ..
         } = only;
         return match own {
             (0, after) => format!("{site}/{name} came with {after} slots"),
@@ -275,8 +281,18 @@ fn describe_changes(group: &[&SlotChange]) -> String {
     let sum = |amount: fn(&SlotChange) -> u32| -> u64 {
         group.iter().map(|change| u64::from(amount(change))).sum()
     };
-    let added = sum(|change| change.own.1.saturating_sub(change.own.0));
-    let removed = sum(|change| change.own.0.saturating_sub(change.own.1));
+    let added = sum(|change| {
+        change
+            .before_and_after
+            .1
+            .saturating_sub(change.before_and_after.0)
+    });
+    let removed = sum(|change| {
+        change
+            .before_and_after
+            .0
+            .saturating_sub(change.before_and_after.1)
+    });
     let sites = sites.join(", ");
     match (added, removed) {
         (added, 0) => format!("{added} slots came at {sites}"),
@@ -293,7 +309,7 @@ pub fn run_times(history: &History) -> PercentileChart {
         .filter(|(_, site)| site.run_times.count > 0);
     let rows = rows.take(SITES_MAX).map(|(name, site)| PercentileRow {
         name: name.clone(),
-        values: SHARES
+        values: PERCENTILES
             .iter()
             .map(|(share, _)| site.run_times.percentile(*share))
             .collect(),
@@ -305,7 +321,10 @@ pub fn run_times(history: &History) -> PercentileChart {
         description: "The first mark is the median run time, the last mark the maximum.".to_owned()
             + &notes.concat(),
         x_title: "seconds".to_owned(),
-        names: SHARES.iter().map(|(_, name)| (*name).to_owned()).collect(),
+        names: PERCENTILES
+            .iter()
+            .map(|(_, name)| (*name).to_owned())
+            .collect(),
         rows: rows.collect(),
     }
 }
@@ -336,7 +355,8 @@ const STRAGGLER_PERCENT: u32 = 300;
 /// Maximum number of categories whose straggler threshold is drawn.
 const LIMITS_MAX: usize = 3;
 /// The run time percentiles to show, with their labels.
-pub const SHARES: [(f64, &str); 4] = [(0.5, "50 %"), (0.9, "90 %"), (0.99, "99 %"), (1.0, "all")];
+pub const PERCENTILES: [(f64, &str); 4] =
+    [(0.5, "50 %"), (0.9, "90 %"), (0.99, "99 %"), (1.0, "all")];
 /// The maximum number of steps in a plot of slots.
 const STEPS_MAX: usize = 1_000;
 /// The maximum number of lettered events in a figure.

@@ -45,7 +45,7 @@ impl People {
         person.open = person.open.saturating_add(tasks);
     }
 
-    pub(super) fn set_ledger_time(&mut self, name: &str, core_s: f64) {
+    pub(super) fn set_all_attempts_time(&mut self, name: &str, core_s: f64) {
         self.person(name.to_owned()).all_attempts_core_s = core_s;
     }
 

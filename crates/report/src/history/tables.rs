@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_proto::text::explanation_text::describe_named_loss;
 
 use super::prediction::Prediction;
-use super::{History, Work};
+use super::{History, TaskStats};
 use crate::amounts::{self, count, number, percent, seconds, share};
 use crate::csv;
 use crate::outcome::describe_group;
@@ -79,7 +79,7 @@ pub fn sites(history: &History) -> Table {
     work_table("Tasks by site", "site", &history.sites)
 }
 
-fn work_table(title: &str, first_column: &str, groups: &BTreeMap<String, Work>) -> Table {
+fn work_table(title: &str, first_column: &str, groups: &BTreeMap<String, TaskStats>) -> Table {
     let columns = [
         first_column,
         "done",
@@ -99,7 +99,7 @@ fn work_table(title: &str, first_column: &str, groups: &BTreeMap<String, Work>) 
     table
 }
 
-fn work_cells(name: &str, work: &Work) -> Vec<String> {
+fn work_cells(name: &str, work: &TaskStats) -> Vec<String> {
     let times = &work.run_times;
     vec![
         truncate_cell(name),
@@ -198,7 +198,7 @@ pub fn slowest(history: &History) -> Table {
         table.push([
             slow.task.to_string(),
             seconds(slow.wall_ms as f64 / 1e3),
-            truncate_cell(&slow.what),
+            truncate_cell(&slow.description),
         ]);
     }
     table

@@ -20,7 +20,7 @@ pub struct CatalogView {
     /// The name and Raft role of each replica. The role is `None` if the replica is unreachable.
     pub replicas: Vec<(String, Option<&'static str>)>,
     /// The error of the last request, if the catalog does not answer.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
 }
 
 /// Projects and sites, and the links between them.
@@ -82,7 +82,7 @@ impl<'a> Federation<'a> {
         let reachable_projects = projects
             .iter()
             .enumerate()
-            .filter(|(_, project)| project.trouble.is_none());
+            .filter(|(_, project)| project.last_error.is_none());
         for (project, live) in reachable_projects {
             for summary in live.sites() {
                 let entry = sites.entry(&summary.site).or_insert_with(|| site(summary));
@@ -110,7 +110,7 @@ impl<'a> Federation<'a> {
         let mut warnings = BTreeSet::new();
         let mut warn = |subject, text| warnings.extend([Warning { subject, text }]);
         if let Some(catalog) = self.catalog {
-            if let Some(error) = &catalog.trouble {
+            if let Some(error) = &catalog.last_error {
                 warn(
                     Subject::Catalog,
                     format!("The catalog does not answer: {error}"),
@@ -140,7 +140,7 @@ impl<'a> Federation<'a> {
             let notes = project
                 .warnings()
                 .filter(|note| !self.is_about_paused_pool(note));
-            for note in notes.filter(|_| project.trouble.is_none()) {
+            for note in notes.filter(|_| project.last_error.is_none()) {
                 let subject = self.site_of_note(&note);
                 let subject = subject.unwrap_or_else(|| Subject::Project(project.name.clone()));
                 warn(subject, format!("{}: {}", project.name, note.with_remedy()));
@@ -177,7 +177,7 @@ impl<'a> Federation<'a> {
 
 fn project_warnings(project: &LiveProject) -> Vec<String> {
     let (name, status) = (&project.name, &project.overview.status);
-    if let Some(error) = &project.trouble {
+    if let Some(error) = &project.last_error {
         return vec![format!("The master of {name} does not answer: {error}")];
     }
     let standby = status

@@ -97,8 +97,8 @@ pub fn metrics_with_catalog(
     if let Some(live) = live {
         let project = ("project", live.name.as_str());
         writer.write_header("muster_up", "gauge", "1 if the master answers.");
-        writer.sample("muster_up", &[project], live.trouble.is_none().into());
-        if live.trouble.is_none() {
+        writer.sample("muster_up", &[project], live.last_error.is_none().into());
+        if live.last_error.is_none() {
             write_phases(&mut writer, project, live);
             write_attempts(&mut writer, project, &live.overview.status);
             write_links(&mut writer, project, &live.status);

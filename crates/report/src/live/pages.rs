@@ -16,8 +16,8 @@ pub use federation::federation;
 pub use overview::overview;
 pub use sites::{files, sites};
 pub use task::{LiveOutput, task};
-pub use tasks::{TaskChoice, TaskKind, tasks};
-pub use workers::{WorkerChoice, workers};
+pub use tasks::{PhaseFilter, TaskListFilter, tasks};
+pub use workers::{WorkerListFilter, workers};
 
 use super::LiveProject;
 use crate::markup::{Markup, tag, text};
@@ -39,9 +39,9 @@ pub fn federation_navigation(has_project: bool) -> Markup {
 }
 
 /// Renders a warning if the master is not responding.
-pub fn trouble(project: &LiveProject) -> Markup {
+pub fn unreachable_alert(project: &LiveProject) -> Markup {
     project
-        .trouble
+        .last_error
         .as_ref()
         .map_or_else(Markup::default, |error| {
             let message = format!(
@@ -60,7 +60,7 @@ pub fn alert(message: &str) -> Markup {
 }
 
 /// Returns the value of a URL query parameter.
-pub fn value_of(query: &str, name: &str) -> Option<String> {
+pub fn query_value(query: &str, name: &str) -> Option<String> {
     let mut fields = form_urlencoded::parse(query.as_bytes());
     let found = fields.find(|(field, _)| field == name);
     found.map(|(_, value)| value.into_owned())

@@ -281,7 +281,7 @@ pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
 }
 
 /// Returns the number of tasks in a submitted batch. A resubmitted task counts once.
-pub fn tasks_of(submit: &SubmitProgress) -> u64 {
+pub fn task_count_of(submit: &SubmitProgress) -> u64 {
     let counts = [submit.done, submit.failed, submit.cancelled];
     counts
         .into_iter()
@@ -291,7 +291,7 @@ pub fn tasks_of(submit: &SubmitProgress) -> u64 {
 
 /// Formats the estimated time until a submitted batch finishes.
 pub fn describe_end(project: &LiveProject, submit: &SubmitProgress) -> String {
-    match project.expected_s_of(submit) {
+    match project.remaining_s_of(submit) {
         Some(remaining) => format!("ends in {}", about(remaining)),
         None if submit.open == 0 => "ended".to_owned(),
         None => "end unknown".to_owned(),

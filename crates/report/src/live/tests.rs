@@ -55,7 +55,7 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
         project.add(u64::from(second) * 1_000, status);
     }
     assert_eq!(project.rate(), Some(90.0));
-    assert_eq!(project.expected_s(), Some(6_000.0));
+    assert_eq!(project.remaining_s(), Some(6_000.0));
 
     project.overview.queues.push(WaitingQueue {
         tasks: 1,
@@ -63,7 +63,7 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
         reason: muster_proto::reason::Sentence::Text(String::new()),
         is_blocked: true,
     });
-    assert_eq!(project.expected_s(), None);
+    assert_eq!(project.remaining_s(), None);
 }
 
 #[test]
@@ -80,8 +80,8 @@ fn no_submit_is_expected_to_end_after_its_project() {
         ..SubmitProgress::default()
     };
 
-    assert_eq!(project.expected_s_of(&submit(1_000)), Some(99.0));
-    assert_eq!(project.expected_s_of(&submit(1)), Some(6_000.0));
+    assert_eq!(project.remaining_s_of(&submit(1_000)), Some(99.0));
+    assert_eq!(project.remaining_s_of(&submit(1)), Some(6_000.0));
 }
 
 #[test]
@@ -152,12 +152,21 @@ fn grafana_dashboard_queries_only_exported_metrics() {
         MetricsFormat::Prometheus,
     );
     let dashboard: serde_json::Value = serde_json::from_str(dashboard).expect("JSON");
-    let panels = dashboard["panels"].as_array().expect("the dashboard has a list of panels");
+    let panels = dashboard["panels"]
+        .as_array()
+        .expect("the dashboard has a list of panels");
     assert_eq!(panels.len(), 6);
     for panel in panels {
-        let query = panel["targets"][0]["expr"].as_str().expect("the panel has a query");
-        let start = query.find("muster_").expect("the query uses a Muster metric");
-        let name = query[start..].split('{').next().expect("the metric has a name");
+        let query = panel["targets"][0]["expr"]
+            .as_str()
+            .expect("the panel has a query");
+        let start = query
+            .find("muster_")
+            .expect("the query uses a Muster metric");
+        let name = query[start..]
+            .split('{')
+            .next()
+            .expect("the metric has a name");
         assert!(text.contains(&format!("\n{name}{{")), "{name}");
     }
 }

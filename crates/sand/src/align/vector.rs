@@ -24,7 +24,7 @@ pub struct Aligner {
     /// diagonal on which that score occurred.
     best: [Vec<i16>; 2],
     /// `[0][j]` holds the scores of the last column, and `[1][i]` the scores of the last row.
-    ends: [Vec<i16>; 2],
+    edge_scores: [Vec<i16>; 2],
 }
 
 impl Aligner {
@@ -44,8 +44,8 @@ impl Aligner {
         let best = match method {
             Method::Parts => self.best_local_end(),
             Method::Ends { .. } | Method::Band { .. } => {
-                let column = |j: usize| i32::from(self.ends[0][j]);
-                best_end(method, size, column, |i| i32::from(self.ends[1][i]))
+                let column = |j: usize| i32::from(self.edge_scores[0][j]);
+                best_end(method, size, column, |i| i32::from(self.edge_scores[1][i]))
             }
         };
         let Some((end, score)) = best else {
@@ -67,7 +67,7 @@ impl Aligner {
             best.clear();
             best.resize(width + 2 * LANES, 0);
         }
-        for (ends, length) in self.ends.iter_mut().zip([height, width]) {
+        for (ends, length) in self.edge_scores.iter_mut().zip([height, width]) {
             ends.clear();
             ends.resize(length + 1, 0);
         }
@@ -134,10 +134,10 @@ impl Aligner {
             current[diagonal] = top_border_score(diagonal as i32, method);
         }
         if let Some(j) = diagonal.checked_sub(width) {
-            self.ends[0][j] = current[width];
+            self.edge_scores[0][j] = current[width];
         }
         if let Some(i) = diagonal.checked_sub(height).filter(|i| *i <= width) {
-            self.ends[1][i] = current[i];
+            self.edge_scores[1][i] = current[i];
         }
         self.diagonals.rotate_right(1);
     }

@@ -34,14 +34,14 @@ impl CacheLimit {
     }
 
     /// Updates the peak size. Called before each eviction.
-    pub fn note_size(&mut self, stored: u64) {
-        self.peak = self.peak.max(stored);
+    pub fn note_size(&mut self, stored_bytes: u64) {
+        self.peak = self.peak.max(stored_bytes);
     }
 
-    /// Applies a measurement that was made while the cache held `stored` bytes.
-    pub fn set_space(&mut self, now: Time, space: DiskSpace, stored: u64) {
-        let peak = std::mem::replace(&mut self.peak, stored).max(stored);
-        (self.space, self.disk_limit) = (space, space.cache_limit(stored));
+    /// Applies a measurement that was made while the cache held `stored_bytes` bytes.
+    pub fn set_space(&mut self, now: Time, space: DiskSpace, stored_bytes: u64) {
+        let peak = std::mem::replace(&mut self.peak, stored_bytes).max(stored_bytes);
+        (self.space, self.disk_limit) = (space, space.cache_limit(stored_bytes));
         // The quota's size is unknown, so assume that it equals the cache's peak size. The cache
         // gets half, and the rest is left for the user's other files. If the cache later reaches a
         // higher peak without a quota error, raise the limit to half of that peak.

@@ -346,7 +346,7 @@ impl Child {
         class: u32,
         request: &Request,
         mean: Span,
-        share: u64,
+        queue_share: u64,
         has_several_masters: bool,
     ) -> bool {
         if !self.health.allows_lease(self.leases.length) {
@@ -372,7 +372,7 @@ impl Child {
         let limit = tasks_in(window - other_classes_time, mean)
             .saturating_add(overhead_tasks.min(slots))
             .min(slots * u64::from(PREFETCH_PER_SLOT_MAX))
-            .min(share.max(min_share));
+            .min(queue_share.max(min_share));
         let prefetched = u64::from(leases.prefetched);
         let refill_at = if limit < BATCH_REFILL_THRESHOLD {
             limit

@@ -95,7 +95,7 @@ impl ChildTable {
     }
 
     /// Takes the children that [`ChildTable::change`] has changed since the last call.
-    pub fn take_reshaped(&mut self) -> BTreeSet<u32> {
+    pub fn take_eligibility_changes(&mut self) -> BTreeSet<u32> {
         std::mem::take(&mut self.eligibility_changed)
     }
 

@@ -37,7 +37,7 @@ pub struct ClassSpec {
     /// The resources that each task occupies on its worker.
     pub request: Request,
     /// The project-wide counted resources that each task occupies.
-    pub of_project: Counted,
+    pub project_resources: Counted,
     /// The name of the person who submitted the tasks. Empty for the project's owner.
     pub submitter: String,
     /// The scheduling options, such as priority and time limit.
@@ -97,7 +97,7 @@ impl ClassSpec {
         Self {
             owner,
             request: template.request(),
-            of_project: Counted::NONE,
+            project_resources: Counted::NONE,
             submitter: template.submitter.clone().unwrap_or_default(),
             policy: template.policy.clone(),
             category: template.category.clone(),

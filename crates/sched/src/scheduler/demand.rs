@@ -117,12 +117,12 @@ impl Scheduler {
         let mut by_class: BTreeMap<u32, WaitingTasks> = BTreeMap::new();
         for task in self.overdue_for_pools(child) {
             let task = self.tasks.get(task);
-            let first = || WaitingTasks {
+            let empty_entry = || WaitingTasks {
                 count: 0,
                 first: task.key.task,
                 ..self.describe_class(task.class)
             };
-            by_class.entry(task.class).or_insert_with(first).count += 1;
+            by_class.entry(task.class).or_insert_with(empty_entry).count += 1;
         }
         by_class.into_values()
     }
@@ -262,8 +262,8 @@ impl Scheduler {
             return 0;
         }
         self.limits
-            .room(&class.spec)
-            .min(self.project.room(&class.spec.of_project))
+            .attempts_left(&class.spec)
+            .min(self.project.leasable_count(&class.spec.project_resources))
     }
 
     pub(super) fn describe_class(&self, number: u32) -> WaitingTasks {

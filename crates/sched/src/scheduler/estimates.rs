@@ -456,7 +456,7 @@ impl Scheduler {
     }
 
     /// Sets the inputs that subsequent estimates for this class assume.
-    pub(super) fn estimate_with(&mut self, class: u32, inputs: &[FileRef]) {
+    pub(super) fn set_assumed_inputs(&mut self, class: u32, inputs: &[FileRef]) {
         if self.estimates.site_count > 1 {
             let category = self.categories.get_mut(self.classes.get(class).category);
             category.estimate.inputs.clear();

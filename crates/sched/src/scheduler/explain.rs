@@ -184,7 +184,7 @@ impl Scheduler {
         };
         let number = self.tasks.get(task).class;
         let spec = &self.classes.get(number).spec;
-        if self.project.limit_of(&spec.of_project) == Some(WaitReason::ProjectHasTooFew) {
+        if self.project.limit_of(&spec.project_resources) == Some(WaitReason::ProjectHasTooFew) {
             return Some(WaitReason::ProjectHasTooFew);
         }
         if let Some(reason) = self

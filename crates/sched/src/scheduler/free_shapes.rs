@@ -205,14 +205,14 @@ impl Scheduler {
         // emptiest first. These workers are not reserved yet, but they would be reserved as soon as
         // a parent sent another task to fill them.
         for class in self.pass.blocked.clone() {
-            let mut missing = self
+            let mut workers_needed = self
                 .startable_count(class)
                 .saturating_sub(self.reservations.count(class));
             open.retain(|(child, _)| {
-                let is_needed = missing > 0
+                let is_needed = workers_needed > 0
                     && self.children.get(*child).kind == ChildKind::Worker
                     && self.waits_for_room(class, *child);
-                missing -= u32::from(is_needed);
+                workers_needed -= u32::from(is_needed);
                 !is_needed
             });
         }

@@ -620,14 +620,14 @@ impl Scheduler {
     fn prove_faults(&mut self, now: Time, key: TaskKey, class: u32) {
         for pair in self.earlier_hosts(key, class) {
             let record = self.record(pair);
-            let is_new = record.is_failing && record.has_no_good_host && !record.is_proven;
-            record.is_proven |= is_new;
+            let is_newly_proven = record.is_failing && record.has_no_good_host && !record.is_proven;
+            record.is_proven |= is_newly_proven;
             // Show the report only if no task has worked on the host since. Otherwise the task
             // itself may have been at fault.
             if record.failures > 0 {
                 self.show_report(pair);
             }
-            if is_new {
+            if is_newly_proven {
                 self.exclude_host(now, pair);
             }
         }

@@ -27,7 +27,7 @@ impl Scheduler {
     /// - No limit applies that only the master can enforce.
     /// - The task's placement algorithm prefers no other child.
     /// - The child can run the task, and does not have slow CPUs.
-    pub fn may_start_alone(&self, class: ClassId, child: ChildId) -> bool {
+    pub fn may_start_without_master(&self, class: ClassId, child: ChildId) -> bool {
         let spec = &self.classes.get(class.0).spec;
         self.children.find(child).is_some_and(|number| {
             let child = self.children.get(number);
@@ -36,7 +36,7 @@ impl Scheduler {
                 && !spec.policy.preferred.is_empty()
                 && child.preference(&spec.policy.preferred) > 0;
             spec.group.is_none()
-                && spec.of_project.is_empty()
+                && spec.project_resources.is_empty()
                 && !prefers_other
                 && (self.estimates.site_count < 2
                     || !self.has_slow_cpus(class.0, child.site_number))

@@ -5,7 +5,7 @@
 //! reports the start, because a leased task may wait for its files or for a slot.
 //!
 //! A class (a queue of tasks with equal requirements) with limits belongs to a [`LimitGroup`].
-//! Placement checks `limit_of` before each task. The scheduler calls `count_run` when a lease
+//! Placement checks `limit_of` before each task. The scheduler calls `count_attempt` when a lease
 //! begins, `count_start` when the child reports the start, and `count_end` when the lease ends.
 //! `pacing_deadline` returns when the next task may start.
 
@@ -62,12 +62,12 @@ impl Limits {
     }
 
     /// Returns how many more attempts of a class may be leased.
-    pub fn room(&self, spec: &ClassSpec) -> u32 {
-        let runs = spec
+    pub fn attempts_left(&self, spec: &ClassSpec) -> u32 {
+        let attempts = spec
             .group
             .map_or(0, |group| self.groups[&group].attempt_count);
         spec.leased_max
-            .map_or(u32::MAX, |limit| limit.saturating_sub(runs))
+            .map_or(u32::MAX, |limit| limit.saturating_sub(attempts))
     }
 
     /// Stops waiting for start reports from a child that cannot send them. Restarts the interval,
@@ -114,7 +114,7 @@ impl Scheduler {
         if let Some(child) = self.tasks.get(task).state.child()
             && self.classes.get(class).spec.group.is_some()
         {
-            self.count_run(task, child);
+            self.count_attempt(task, child);
             self.limits.speculation_permits.insert(key);
         }
         true
@@ -143,7 +143,7 @@ impl Scheduler {
     pub(super) fn limit_of(&self, class: u32) -> Option<WaitReason> {
         let spec = &self.classes.get(class).spec;
         self.limit_of_group(spec)
-            .or_else(|| self.project.limit_of(&spec.of_project))
+            .or_else(|| self.project.limit_of(&spec.project_resources))
     }
 
     /// Like `limit_of`, but checks only the limits of the class's group.
@@ -161,7 +161,7 @@ impl Scheduler {
     }
 
     /// Counts a new lease.
-    pub(super) fn count_run(&mut self, task: u32, child: u32) {
+    pub(super) fn count_attempt(&mut self, task: u32, child: u32) {
         let spec = &self.classes.get(self.tasks.get(task).class).spec;
         let Some(state) = self.limits.state_mut(spec) else {
             return;
@@ -202,9 +202,9 @@ impl Scheduler {
         if spec.group.is_none() {
             return;
         }
-        let runs = 1 + u32::from(self.limits.speculation_permits.remove(&key));
+        let attempts = 1 + u32::from(self.limits.speculation_permits.remove(&key));
         if let Some(state) = self.limits.state_mut(spec) {
-            state.attempt_count -= runs;
+            state.attempt_count -= attempts;
         }
         self.count_start(self.now, task);
     }

@@ -140,7 +140,7 @@ impl Scheduler {
     }
 
     /// Returns the number of children that can be given work.
-    pub fn open_children(&self) -> u64 {
+    pub fn open_child_count(&self) -> u64 {
         self.children.placeable()
     }
 

@@ -96,7 +96,7 @@ impl Scheduler {
             let Some(holder) = self.tasks.get(task).state.child() else {
                 continue;
             };
-            self.estimate_with(self.tasks.get(task).class, &fetch.inputs);
+            self.set_assumed_inputs(self.tasks.get(task).class, &fetch.inputs);
             let is_better = |sched: &Scheduler, child: u32| {
                 let site = sched.children.get(child).site_number;
                 site != fetch.site

@@ -56,17 +56,17 @@ impl Scheduler {
         inputs: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
-        let reshaped = self.children.take_reshaped();
-        reshaped
+        let changed_children = self.children.take_eligibility_changes();
+        changed_children
             .iter()
             .for_each(|child| self.reservations.release(*child));
-        self.unpark_fitting(&reshaped);
+        self.unpark_fitting(&changed_children);
         self.update_supplies();
         self.order
             .update_ladders(|class| self.classes.get(class).spec.size());
         self.group_new_tasks(inputs);
-        self.classes.projects.count_until(self.now, &self.total);
-        self.classes.people.count_until(self.now, &self.total);
+        self.classes.projects.charge_up_to(self.now, &self.total);
+        self.classes.people.charge_up_to(self.now, &self.total);
         self.reservations.begin_pass(self.now);
         self.review_slow_sites();
         self.reopen_released();
@@ -83,8 +83,8 @@ impl Scheduler {
         if !self.hand_over(out_len_max, inputs, out) {
             progress = PlacementProgress::BudgetSpent;
         }
-        self.classes.projects.note_parts(&self.total);
-        self.classes.people.note_parts(&self.total);
+        self.classes.projects.record_dominant_shares(&self.total);
+        self.classes.people.record_dominant_shares(&self.total);
         progress
     }
 

@@ -88,7 +88,7 @@ impl Scheduler {
                 // class.
                 if limit == WaitReason::ProjectResourcesInUse && self.has_child_for(class) {
                     self.project
-                        .keep_for(&self.classes.get(class).spec.of_project);
+                        .withhold_for(&self.classes.get(class).spec.project_resources);
                 }
                 // The class waits for a limit, not for a slot, so it is not blocked.
                 is_limited = true;
@@ -223,7 +223,7 @@ impl Scheduler {
             || self.has_distant_children()
         {
             task_inputs.for_each_input(key, &mut |file| inputs.push(file));
-            self.estimate_with(class, inputs);
+            self.set_assumed_inputs(class, inputs);
         }
         if !self.recalled.is_empty()
             && let Some(target) = self.recall_target(class, task)
@@ -426,14 +426,14 @@ impl Scheduler {
             && (kind == SlotKind::Prefetched || self.may_take_slot(class, child.number))
     }
 
-    fn may_prefetch(&mut self, number: u32, child: u32) -> bool {
-        let class = self.classes.get(number);
+    fn may_prefetch(&mut self, class_number: u32, child: u32) -> bool {
+        let class = self.classes.get(class_number);
         let mean = self.categories.get(class.category).run_times.recent();
         // Some tasks must not be prefetched. A prefetched task starts whenever its child has a
         // slot, which would defeat `--delay`. While it waits, it would also hold project resources,
         // and its worker's remaining time could become too short.
         let may_wait = class.spec.start_interval.is_none()
-            && class.spec.of_project.is_empty()
+            && class.spec.project_resources.is_empty()
             && class.spec.time_need.is_none();
         let Some(mean) = mean.filter(|_| !class.was_recalled && may_wait) else {
             return false;
@@ -445,13 +445,17 @@ impl Scheduler {
         let child = self.children.get_mut(child);
         // Do not prefetch if a blocked class could run on this child, because the prefetched task
         // would take the slot that the blocked class is waiting for.
-        let mut ahead = self.pass.blocked.iter().filter(|other| **other != number);
-        !ahead.any(|other| {
+        let mut blocked_classes = self
+            .pass
+            .blocked
+            .iter()
+            .filter(|other| **other != class_number);
+        !blocked_classes.any(|other| {
             child
                 .class_leases(*other, &self.classes.get(*other).spec.request)
                 .slots
                 > 0
-        }) && child.may_prefetch(number, &class.spec.request, mean, share, is_contended)
+        }) && child.may_prefetch(class_number, &class.spec.request, mean, share, is_contended)
     }
 }
 

@@ -35,7 +35,7 @@ impl ProjectResources {
     }
 
     /// Returns how many more tasks with this request may be leased.
-    pub fn room(&self, request: &Counted) -> u32 {
+    pub fn leasable_count(&self, request: &Counted) -> u32 {
         if self.has_unknown_leases && !request.is_empty() {
             0
         } else {
@@ -52,12 +52,13 @@ impl ProjectResources {
             Some(WaitReason::ProjectHasTooFew)
         } else {
             let is_awaited = request.iter().any(|(name, _)| self.awaited.get(name) > 0);
-            (is_awaited || self.room(request) == 0).then_some(WaitReason::ProjectResourcesInUse)
+            (is_awaited || self.leasable_count(request) == 0)
+                .then_some(WaitReason::ProjectResourcesInUse)
         }
     }
 
     /// Prevents later classes in this pass from taking the resources that `request` is short of.
-    pub fn keep_for(&mut self, request: &Counted) {
+    pub fn withhold_for(&mut self, request: &Counted) {
         if request.times_in(&self.total) > 0 {
             let is_lacking = |(name, amount): &(&str, u32)| {
                 self.used.get(name).saturating_add(*amount) > self.total.get(name)
@@ -91,7 +92,7 @@ impl Scheduler {
     /// Returns a queued task's request that exceeds the project's total, if there is one.
     pub fn excessive_request(&self) -> Option<&Counted> {
         let ranks = self.order.all().iter().take(CLASSES_CHECKED_MAX);
-        let mut requests = ranks.map(|rank| &self.classes.get(rank.class).spec.of_project);
+        let mut requests = ranks.map(|rank| &self.classes.get(rank.class).spec.project_resources);
         requests
             .find(|request| self.project.limit_of(request) == Some(WaitReason::ProjectHasTooFew))
     }

@@ -121,11 +121,11 @@ impl Scheduler {
     /// that has not moved before.
     pub(super) fn may_move_to(&self, task: u32, child: u32) -> bool {
         let target = self.children.get(child);
-        let is_certain = target.kind == ChildKind::Worker
+        let has_known_free_slots = target.kind == ChildKind::Worker
             || target.report.as_ref().is_some_and(|site| site.has_shapes);
         let recalled = self.recalled.get(&self.tasks.get(task).key);
         let returned_at = recalled.and_then(|recalled| recalled.returned_at);
-        returned_at.is_none_or(|at| is_certain && at + MOVE_INTERVAL_MIN <= self.now)
+        returned_at.is_none_or(|at| has_known_free_slots && at + MOVE_INTERVAL_MIN <= self.now)
             && self.could_run_task(task, child)
     }
 
@@ -185,7 +185,7 @@ impl Scheduler {
 
     /// Returns the tasks of `key`'s class that may be waiting at the same child. All are recalled,
     /// because only the worker knows which ones have not started.
-    pub fn unstarted_like(&mut self, key: TaskKey) -> Vec<Placement> {
+    pub fn recall_unstarted_of_class(&mut self, key: TaskKey) -> Vec<Placement> {
         let task = self.tasks.find(key).map(|task| self.tasks.get(task));
         let Some((class, holder)) = task.and_then(|task| Some((task.class, task.state.child()?)))
         else {

@@ -125,7 +125,8 @@ impl Scheduler {
     /// a limit that only the master can enforce.
     pub fn describe_reservable(&self, class: ClassId) -> Option<WaitingTasks> {
         let spec = &self.classes.get(class.0).spec;
-        (spec.group.is_none() && spec.of_project.is_empty()).then(|| self.describe_class(class.0))
+        (spec.group.is_none() && spec.project_resources.is_empty())
+            .then(|| self.describe_class(class.0))
     }
 
     /// Whether a task occupies a counted resource of its project.
@@ -135,7 +136,7 @@ impl Scheduler {
                 .classes
                 .get(self.tasks.get(task).class)
                 .spec
-                .of_project
+                .project_resources
                 .is_empty()
         };
         !self.project_resources().is_empty() && self.tasks.find(key).is_some_and(uses)

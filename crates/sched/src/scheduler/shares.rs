@@ -78,7 +78,7 @@ pub(super) struct Share {
 impl Share {
     /// Returns the dominant share of `total` that `sum` takes, counting only cores and contested
     /// resources.
-    fn part_of(&self, sum: ResourceSum, total: &ResourceSum) -> u64 {
+    fn dominant_share_of(&self, sum: ResourceSum, total: &ResourceSum) -> u64 {
         sum.restricted_to(&self.contested).dominant_share(total)
     }
 
@@ -202,7 +202,7 @@ impl<K: Ord + Clone> Shares<K> {
 
     /// Charges each holder for the time since the last scheduling pass. Called at the start of a
     /// pass.
-    pub fn count_until(&mut self, now: Time, total: &ResourceSum) {
+    pub fn charge_up_to(&mut self, now: Time, total: &ResourceSum) {
         let span = now.since(std::mem::replace(&mut self.charged_until, now));
         if !self.is_contended() {
             for share in self.holders.iter_mut().flatten() {
@@ -229,10 +229,10 @@ impl<K: Ord + Clone> Shares<K> {
 
     /// Records each holder's current dominant share, which the next pass charges. Called at the end
     /// of a pass.
-    pub fn note_parts(&mut self, total: &ResourceSum) {
+    pub fn record_dominant_shares(&mut self, total: &ResourceSum) {
         if self.is_contended() {
             for share in self.holders.iter_mut().flatten() {
-                share.part = share.part_of(share.used_everywhere(), total);
+                share.part = share.dominant_share_of(share.used_everywhere(), total);
             }
         }
     }
@@ -263,7 +263,7 @@ impl<K: Ord + Clone> Shares<K> {
                 .filter(|share| share.is_active)
         };
         let leader = present().max_by_key(|share| share.accumulated_usage);
-        let (max_usage, one_run) = leader.map_or((0, 0), |share| {
+        let (max_usage, credit_unit) = leader.map_or((0, 0), |share| {
             (
                 share.accumulated_usage,
                 share.charge(WHOLE, self.longest_run_time),
@@ -286,14 +286,14 @@ impl<K: Ord + Clone> Shares<K> {
             // other holder is causing that wait.
             let waits_for_uncontested_gpus =
                 share.queued.gpus_milli > 0 && share.contested.gpus_milli == 0;
-            let runs = if share.queues > 0 && !waits_for_uncontested_gpus {
+            let credit_units_max = if share.queues > 0 && !waits_for_uncontested_gpus {
                 CREDIT_RUNS_MAX
             } else {
                 1
             };
             share.accumulated_usage = share
                 .accumulated_usage
-                .max(max_usage.saturating_sub(runs * one_run));
+                .max(max_usage.saturating_sub(credit_units_max * credit_unit));
         }
     }
 
@@ -306,10 +306,10 @@ impl<K: Ord + Clone> Shares<K> {
         let run_time = share.run_times.recent().unwrap_or(self.longest_run_time);
         share.accumulated_usage
             + share.charge(
-                share.part_of(share.used_everywhere(), total),
+                share.dominant_share_of(share.used_everywhere(), total),
                 self.longest_run_time,
             )
-            + share.charge(share.part_of(share.waiting, total), run_time)
+            + share.charge(share.dominant_share_of(share.waiting, total), run_time)
     }
 
     /// Returns how many tasks with this request a holder may start before it is `rival`'s turn.
@@ -325,7 +325,7 @@ impl<K: Ord + Clone> Shares<K> {
             .saturating_sub(self.expected_usage(number, total));
         let share = self.get(number);
         let charge_per_task = share.charge(
-            share.part_of(ResourceSum::of(request), total),
+            share.dominant_share_of(ResourceSum::of(request), total),
             self.longest_run_time,
         );
         u32::try_from(lead.div_ceil(charge_per_task.max(1))).unwrap_or(u32::MAX)
@@ -333,7 +333,7 @@ impl<K: Ord + Clone> Shares<K> {
 
     /// Returns `(holder, actual share, fair share)` in percent for each active holder. Returns
     /// nothing unless several holders are active.
-    pub fn parts(&self, total: &ResourceSum) -> Vec<(K, u64, u64)> {
+    pub fn share_percentages(&self, total: &ResourceSum) -> Vec<(K, u64, u64)> {
         let holders = self
             .by_key
             .iter()
@@ -342,7 +342,7 @@ impl<K: Ord + Clone> Shares<K> {
         if present.len() < 2 {
             return Vec::new();
         }
-        let part = |share: &Share| share.part_of(share.used_everywhere(), total);
+        let part = |share: &Share| share.dominant_share_of(share.used_everywhere(), total);
         let used: u64 = present.iter().map(|(_, share)| part(share)).sum();
         let weights: u64 = present
             .iter()

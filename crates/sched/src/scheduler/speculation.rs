@@ -19,26 +19,26 @@ impl Scheduler {
         self.count_other_free_children(task, CHILDREN_SEARCHED_MAX);
         let free = self.candidates.iter().map(|child| child.number);
         // Prefer a worker, which is certain to start the copy. A foreman's report may be outdated.
-        let number =
+        let child_number =
             free.min_by_key(|child| self.children.get(*child).kind != ChildKind::Worker)?;
         let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
-        Some(self.lease_copy(key, class, number))
+        Some(self.lease_copy(key, class, child_number))
     }
 
     /// Leases a copy of a task to a child. The original is either running or uploading its result.
-    pub(super) fn lease_copy(&mut self, key: TaskKey, class: u32, number: u32) -> Placement {
+    pub(super) fn lease_copy(&mut self, key: TaskKey, class: u32, child_number: u32) -> Placement {
         if let Some(task) = self.tasks.find(key) {
             // Stop watching the original for slowness, because a third copy would hardly be faster.
             self.unwatch(task);
         }
         let state = SchedulingState::Leased {
-            child: number,
+            child: child_number,
             since: self.now,
         };
         let copy = self.tasks.insert(copy_key(key), class, state);
-        self.begin_lease(copy, number);
+        self.begin_lease(copy, child_number);
         self.speculated_tasks.insert(key);
-        let child = self.children.get(number).id;
+        let child = self.children.get(child_number).id;
         Placement { key, child }
     }
 
@@ -56,7 +56,7 @@ impl Scheduler {
     }
 
     /// Notes that the speculative copy of a task has started.
-    pub fn mark_second_started(&mut self, now: muster_proto::Time, key: TaskKey) {
+    pub fn mark_copy_started(&mut self, now: muster_proto::Time, key: TaskKey) {
         if let Some(copy) = self.tasks.find(copy_key(key)) {
             self.count_start(now, copy);
         }
@@ -79,7 +79,7 @@ impl Scheduler {
 
     /// Removes a task's original lease, leaving only the speculative copy. Returns the child that
     /// has the copy.
-    pub fn end_first_run(&mut self, key: TaskKey) -> Option<ChildId> {
+    pub fn end_original_lease(&mut self, key: TaskKey) -> Option<ChildId> {
         let child = self.speculative_child_of(key)?;
         self.speculated_tasks.remove(&key);
         self.remove(key);

@@ -44,7 +44,7 @@ impl Scheduler {
         child: u32,
         kind: SlotKind,
     ) -> Option<u32> {
-        let skips_max = PASSED_OVER_MAX.max(2 * self.children.placeable());
+        let skips_max = HEAD_SKIPS_MAX.max(2 * self.children.placeable());
         let has_affinity = self.affinities.contains_key(&self.tasks.get(first).key);
         if has_affinity || u64::from(self.classes.get(number).head_skip_count) >= skips_max {
             return None;
@@ -154,7 +154,7 @@ impl Scheduler {
 
 /// How many times the first task of a class may be skipped. The limit is higher with many children,
 /// because each child may have the files of other tasks.
-const PASSED_OVER_MAX: u64 = 64;
+const HEAD_SKIPS_MAX: u64 = 64;
 /// How many of a child's most recent files are compared with the inputs of waiting tasks.
 const FILES_COMPARED_MAX: usize = 64;
 /// The maximum number of classes whose first task is compared with the next task.

@@ -115,7 +115,7 @@ impl World {
                 world.sched.acquire_class(ClassSpec {
                     owner: MasterId(1),
                     request: resources.into(),
-                    of_project: muster_proto::counted::Counted::NONE,
+                    project_resources: muster_proto::counted::Counted::NONE,
                     policy,
                     category,
                     place: String::new(),
@@ -283,7 +283,7 @@ impl World {
     }
 
     fn continue_with_speculative_run(&mut self, key: TaskKey) -> bool {
-        let copy = self.sched.end_first_run(key);
+        let copy = self.sched.end_original_lease(key);
         if let (Some(copy), Some((_, child))) = (copy, self.leased.get_mut(&key)) {
             *child = copy;
         }

@@ -240,7 +240,7 @@ impl World {
     fn end_run(&mut self, ended: &str, name: &str) {
         let other = match ended {
             "lost" => self.sched.end_speculative_run(self.key(name)),
-            _ => self.sched.end_first_run(self.key(name)),
+            _ => self.sched.end_original_lease(self.key(name)),
         };
         assert!(other.is_some(), "{name} has a speculative copy");
     }
@@ -308,7 +308,7 @@ impl World {
                 gpu_share_milli: value("share=").map_or(0, |arg| arg.parse().unwrap()),
                 counted: counted(value("needs=")),
             },
-            of_project: counted(value("of_project=")),
+            project_resources: counted(value("of_project=")),
             policy,
             category,
             place: String::new(),

@@ -122,7 +122,7 @@ impl Comparison {
             [first, second] => format!("{first} and {second} compared"),
             names => format!("{} runs compared", names.len()),
         };
-        let (unit_s, unit) = amounts::time_unit(self.maximum(&metrics::makespan()));
+        let (unit_s, unit) = amounts::time_unit(self.largest_mean(&metrics::makespan()));
         let makespan = self.bars(&metrics::makespan(), unit_s, unit);
         let messages = self.bars(&metrics::top_messages(), 1e3, "thousands of messages");
         let bytes = self.bars(&metrics::top_bytes(), 1e6, "MB");
@@ -217,14 +217,14 @@ impl Comparison {
             };
             table.push([
                 side.name.clone(),
-                metrics::usual_bottleneck(&side.runs),
+                metrics::most_common_bottleneck(&side.runs),
                 costs.to_owned(),
             ]);
         }
         table
     }
 
-    fn maximum(&self, metric: &Metric) -> f64 {
+    fn largest_mean(&self, metric: &Metric) -> f64 {
         let figures = self
             .sides
             .iter()
@@ -350,13 +350,19 @@ mod tests {
     fn ratios_are_relative_to_the_first_side() {
         let text = comparison().text();
         let makespan = text.lines().find(|line| line.contains("Makespan"));
-        let cells: Vec<&str> = makespan.expect("the table has a makespan row").split_whitespace().collect();
+        let cells: Vec<&str> = makespan
+            .expect("the table has a makespan row")
+            .split_whitespace()
+            .collect();
         assert_eq!(cells, ["Makespan", "30.0", "d", "15.0", "d", "0.500"]);
         let json: Value = serde_json::from_str(&comparison().json()).expect("JSON");
         assert_eq!(json["schema"], "muster.sim.compare/1");
         let figures = json["figures"].as_array().expect("figures");
         let makespan = figures.iter().find(|figure| figure["name"] == "makespan_s");
-        assert_eq!(makespan.expect("the JSON has a makespan")["ratios"], json!([1.0, 0.5]));
+        assert_eq!(
+            makespan.expect("the JSON has a makespan")["ratios"],
+            json!([1.0, 0.5])
+        );
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub fn files(report: &RunReport) -> [(&'static str, String); 9] {
         ("files.csv", files_on_links(report)),
         ("latency.csv", latency(report)),
         ("run_times.csv", run_times(report)),
-        ("table.csv", table(report)),
+        ("table.csv", key_results(report)),
     ]
 }
 
@@ -129,7 +129,7 @@ fn run_times(report: &RunReport) -> String {
 /// Exports simulated results next to the values published for a real system ("claims"). The column
 /// `emerged` holds the simulated value. Lists the key results first, and then any other result that
 /// has a published value.
-fn table(report: &RunReport) -> String {
+fn key_results(report: &RunReport) -> String {
     let mut names: Vec<&str> = tables::KEY_FIGURES.iter().map(|(name, _)| *name).collect();
     for claim in &report.claims {
         if !names.contains(&claim.name.as_str()) {

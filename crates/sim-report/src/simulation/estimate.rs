@@ -35,14 +35,15 @@ impl Estimate {
     /// Returns whether two means differ at the 5 % significance level (Welch's t-test), or `None`
     /// if either has a single value.
     pub fn differs_from(&self, other: &Estimate) -> Option<bool> {
-        let ((a, a_freedom), (b, b_freedom)) = (self.error?, other.error?);
-        let combined_variance = a + b;
+        let ((own_variance, own_freedom), (other_variance, other_freedom)) =
+            (self.error?, other.error?);
+        let combined_variance = own_variance + other_variance;
         let distance = (self.mean - other.mean).abs();
         if combined_variance == 0.0 {
             return Some(distance > 0.0);
         }
-        let degrees_of_freedom =
-            combined_variance.powi(2) / (a.powi(2) / a_freedom + b.powi(2) / b_freedom);
+        let degrees_of_freedom = combined_variance.powi(2)
+            / (own_variance.powi(2) / own_freedom + other_variance.powi(2) / other_freedom);
         Some(distance > quantile(degrees_of_freedom) * combined_variance.sqrt())
     }
 }

@@ -12,7 +12,7 @@ use muster_report::charts::{EventMark, letter};
 
 /// Charts the workers of each pool over time.
 pub fn workers(report: &RunReport) -> Panels {
-    let (unit_s, unit) = amounts::time_unit(span_s(report));
+    let (unit_s, unit) = amounts::time_unit(timeline_length_s(report));
     let at = |point: &TimelinePoint| point.at_s as f64 / unit_s;
     let points = downsample(&report.timeline);
     let individual_pools = report.pools.len().min(POOLS_MAX);
@@ -67,7 +67,7 @@ pub fn workers(report: &RunReport) -> Panels {
 
 /// Charts running tasks, and below them attempts assigned and results received.
 pub fn tasks(report: &RunReport) -> Panels {
-    let (unit_s, unit) = amounts::time_unit(span_s(report));
+    let (unit_s, unit) = amounts::time_unit(timeline_length_s(report));
     let points = downsample(&report.timeline);
     let series = |name: &str, value_of: fn(&TimelinePoint) -> u64| Series {
         name: name.to_owned(),
@@ -115,15 +115,15 @@ pub fn run_times(report: &RunReport) -> Panels {
     let longest_s = report.run_times.last().map_or(0, |bar| bar.to_s) as f64;
     let (unit_s, unit) = amounts::time_unit(longest_s);
     let mut points = Vec::new();
-    let mut from = 0;
+    let mut bin_start_s = 0;
     for bar in &report.run_times {
-        points.push((from as f64 / unit_s, bar.count as f64));
-        from = bar.to_s;
+        points.push((bin_start_s as f64 / unit_s, bar.count as f64));
+        bin_start_s = bar.to_s;
     }
-    points.push((from as f64 / unit_s, 0.0));
-    let lines = report.abort_lines.iter();
+    points.push((bin_start_s as f64 / unit_s, 0.0));
+    let thresholds = report.abort_lines.iter();
     let (drawn, off_chart): (Vec<_>, Vec<_>) =
-        lines.partition(|(_, threshold_s)| **threshold_s <= DRAWN_LIMIT_MAX * longest_s);
+        thresholds.partition(|(_, threshold_s)| **threshold_s <= DRAWN_THRESHOLD_MAX * longest_s);
     let marks = drawn
         .iter()
         .enumerate()
@@ -175,7 +175,7 @@ fn describe_abort_threshold(category: &str, threshold_s: f64) -> String {
 
 /// A fast-abort threshold beyond this multiple of the longest run time is mentioned in the caption
 /// instead of drawn.
-const DRAWN_LIMIT_MAX: f64 = 2.0;
+const DRAWN_THRESHOLD_MAX: f64 = 2.0;
 
 /// Charts core time as busy, lost and idle.
 pub fn core_time(report: &RunReport) -> StackedBarChart {
@@ -309,7 +309,7 @@ pub fn files(report: &RunReport) -> Vec<(&'static str, Figure)> {
 /// Returns the scenario's events as chart marks. An unlabelled event gets the next letter, and
 /// events with the same time and label are merged.
 pub fn event_marks(report: &RunReport) -> Vec<EventMark> {
-    let (unit_s, _) = amounts::time_unit(span_s(report));
+    let (unit_s, _) = amounts::time_unit(timeline_length_s(report));
     let mut marks: Vec<EventMark> = Vec::new();
     for event in &report.marks {
         let next = letter(marks.len());
@@ -345,7 +345,7 @@ fn workers_in_pool(point: &TimelinePoint, pool: usize) -> f64 {
 }
 
 /// Returns the length of the time axis.
-fn span_s(report: &RunReport) -> f64 {
+fn timeline_length_s(report: &RunReport) -> f64 {
     report
         .timeline
         .last()

@@ -196,7 +196,7 @@ pub fn master_load() -> Metric {
 }
 
 /// Returns the most common bottleneck among the runs.
-pub fn usual_bottleneck(runs: &[Value]) -> String {
+pub fn most_common_bottleneck(runs: &[Value]) -> String {
     let names = || runs.iter().filter_map(|run| run["bottleneck"].as_str());
     let most_common = names().max_by_key(|name| names().filter(|other| other == name).count());
     most_common.unwrap_or(amounts::UNKNOWN).to_owned()
@@ -363,10 +363,10 @@ mod tests {
 
     #[test]
     fn runs_are_compared_in_pairs_by_seed_unless_they_are_incomplete() {
-        let runs = |first: u64, spans: [f64; 3]| {
+        let runs = |first: u64, makespans_s: [f64; 3]| {
             Vec::from_iter(
                 (first..)
-                    .zip(spans)
+                    .zip(makespans_s)
                     .map(|(seed, span)| json!({"seed": seed, "makespan_s": span})),
             )
         };

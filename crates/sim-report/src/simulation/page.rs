@@ -7,7 +7,7 @@ use super::{figures, tables, text};
 use muster_report::amounts;
 use muster_report::charts::list_events;
 use muster_report::markup::{Markup, all, tag};
-use muster_report::page::{self, CheckResult, Headline, beside, headlines, section};
+use muster_report::page::{self, CheckResult, Headline, headlines, section, side_by_side};
 use muster_report::table::Table;
 
 pub fn page(report: &RunReport) -> String {
@@ -22,7 +22,7 @@ pub fn page(report: &RunReport) -> String {
         section("What was simulated", paragraphs(&report.about)),
         section(
             "Results",
-            [beside([
+            [side_by_side([
                 tables::key_figures(report).html(),
                 ledger.table(report.assigned).html(),
             ])],
@@ -51,9 +51,9 @@ pub fn page(report: &RunReport) -> String {
         latency(report),
         section(
             "The run",
-            [beside([
+            [side_by_side([
                 tables::provenance(report).html(),
-                tables::top(report).html(),
+                tables::master_load(report).html(),
             ])],
         ),
     ];
@@ -83,7 +83,7 @@ fn checks(report: &RunReport, ledger: &Ledger) -> Vec<(CheckResult, String)> {
         true => CheckResult::NotOk,
         false => CheckResult::Open,
     };
-    let sums = match ledger.excess {
+    let sum_check = match ledger.excess {
         0 => (
             CheckResult::Ok,
             "results, losses and open attempts sum to the attempts assigned".to_owned(),
@@ -93,7 +93,7 @@ fn checks(report: &RunReport, ledger: &Ledger) -> Vec<(CheckResult, String)> {
             format!("results, losses and open attempts are {excess} off the attempts assigned"),
         ),
     };
-    vec![(complete, text::completion(report)), sums]
+    vec![(complete, text::completion(report)), sum_check]
 }
 
 /// Splits a text into paragraphs at blank lines.
@@ -130,7 +130,7 @@ fn groups(report: &RunReport) -> Markup {
 
 fn workers(report: &RunReport) -> Markup {
     let figure = figures::workers(report);
-    let event_key = match figure.events.as_slice() {
+    let event_legend = match figure.events.as_slice() {
         [] => Markup::default(),
         events => list_events(events),
     };
@@ -142,17 +142,17 @@ fn workers(report: &RunReport) -> Markup {
     };
     section(
         "Workers over time",
-        [figure.draw("workers").html(), event_key, hours],
+        [figure.draw("workers").html(), event_legend, hours],
     )
 }
 
 fn run_times(report: &RunReport) -> Markup {
     let figure = figures::run_times(report);
-    let event_key = match figure.events.as_slice() {
+    let event_legend = match figure.events.as_slice() {
         [] => Markup::default(),
         events => list_events(events),
     };
-    section("Run times", [figure.draw("run-times").html(), event_key])
+    section("Run times", [figure.draw("run-times").html(), event_legend])
 }
 
 fn links(report: &RunReport) -> Markup {
@@ -219,8 +219,8 @@ mod tests {
         for forbidden in ["NaN", "@import", "url(http"] {
             assert!(!html.contains(forbidden), "{forbidden}");
         }
-        for ledger in ["= assigned", "open at the end", "+ lost: evicted"] {
-            assert!(html.contains(ledger), "{ledger}");
+        for label in ["= assigned", "open at the end", "+ lost: evicted"] {
+            assert!(html.contains(label), "{label}");
         }
     }
 

@@ -26,9 +26,9 @@ pub struct Sweep {
     /// The reports of each setting, one for each seed.
     reports: Vec<Vec<RunReport>>,
     /// The reports as JSON, from which metrics are read.
-    values: Vec<Vec<Value>>,
+    json_reports: Vec<Vec<Value>>,
     /// The keys that differ between settings.
-    keys: Vec<String>,
+    swept_keys: Vec<String>,
 }
 
 /// The swept parameter that plots use as their x axis.
@@ -55,10 +55,10 @@ impl Sweep {
         let values: Result<Vec<Vec<Value>>, _> = values.collect();
         let keys = varying_keys(&settings);
         Ok(Sweep {
-            values: values?,
+            json_reports: values?,
             settings,
             reports,
-            keys,
+            swept_keys: keys,
         })
     }
 
@@ -77,8 +77,8 @@ impl Sweep {
 
     /// Returns the table as CSV, with plain numbers.
     pub fn csv(&self) -> String {
-        let metrics = metrics::sweep_metrics(&self.values.concat());
-        let mut header = self.keys.clone();
+        let metrics = metrics::sweep_metrics(&self.json_reports.concat());
+        let mut header = self.swept_keys.clone();
         header.extend(metrics.iter().map(Metric::name));
         header.extend(["seed", "trace_hash", "bottleneck"].map(str::to_owned));
         let scaling = metrics::scaling_metrics();
@@ -88,7 +88,7 @@ impl Sweep {
             runs.map(move |(value, report)| (setting, value, report))
         });
         let rows = runs.map(|(setting, value, report)| {
-            let figure = |metric: &Metric| {
+            let metric_cell = |metric: &Metric| {
                 metric
                     .value(value)
                     .map_or(String::new(), |number| number.to_string())
@@ -98,10 +98,10 @@ impl Sweep {
                 report.trace_hash.clone(),
                 report.scaling.bottleneck.clone(),
             ];
-            self.cells(setting)
-                .chain(metrics.iter().map(figure))
+            self.swept_values(setting)
+                .chain(metrics.iter().map(metric_cell))
                 .chain(provenance)
-                .chain(scaling.iter().map(figure))
+                .chain(scaling.iter().map(metric_cell))
                 .collect()
         });
         csv::file([header].into_iter().chain(rows))
@@ -182,12 +182,16 @@ impl Sweep {
     }
 
     fn rows(&self) -> impl Iterator<Item = (&[Override], &[Value], &[RunReport])> {
-        let zipped = self.settings.iter().zip(&self.values).zip(&self.reports);
+        let zipped = self
+            .settings
+            .iter()
+            .zip(&self.json_reports)
+            .zip(&self.reports);
         zipped.map(|((setting, values), reports)| (&**setting, &**values, &**reports))
     }
 
-    fn cells(&self, setting: &[Override]) -> impl Iterator<Item = String> {
-        let cells = self.keys.iter().map(|key| {
+    fn swept_values(&self, setting: &[Override]) -> impl Iterator<Item = String> {
+        let cells = self.swept_keys.iter().map(|key| {
             let found = setting.iter().rfind(|(name, _)| name == key);
             found.map_or(String::new(), |(_, value)| value.clone())
         });
@@ -195,14 +199,14 @@ impl Sweep {
     }
 
     fn table(&self) -> Table {
-        let metrics = metrics::sweep_metrics(&self.values.concat());
+        let metrics = metrics::sweep_metrics(&self.json_reports.concat());
         let labels = metrics.iter().map(|metric| metric.label.clone());
-        let columns = self.keys.iter().cloned().chain(labels);
+        let columns = self.swept_keys.iter().cloned().chain(labels);
         let caption = format!("{}; after the bytes, losses by cause", self.title());
         let mut table = Table::new(caption, columns);
         for (setting, value, _) in self.rows() {
             let figures = metrics.iter().map(|metric| metric.format(value));
-            table.push(self.cells(setting).chain(figures));
+            table.push(self.swept_values(setting).chain(figures));
         }
         table
     }
@@ -219,10 +223,10 @@ impl Sweep {
             .first()
             .into_iter()
             .flatten()
-            .filter(|(key, _)| !self.keys.contains(key))
+            .filter(|(key, _)| !self.swept_keys.contains(key))
             .map(|(key, value)| format!(", {key}={value}"))
             .collect();
-        let by = match self.keys.join(" and ") {
+        let by = match self.swept_keys.join(" and ") {
             keys if keys.is_empty() => String::new(),
             keys => format!(" by {keys}"),
         };
@@ -231,17 +235,17 @@ impl Sweep {
 
     /// Chooses the numeric key with the most distinct values as the x axis. The first wins a tie.
     fn axis(&self) -> Option<SweepAxis> {
-        let axes = (0..self.keys.len()).rev().filter_map(|key| {
+        let axes = (0..self.swept_keys.len()).rev().filter_map(|key| {
             let values: Vec<String> = self
                 .settings
                 .iter()
-                .filter_map(|setting| self.cells(setting).nth(key))
+                .filter_map(|setting| self.swept_values(setting).nth(key))
                 .collect();
             let (unit, x_values) = parse_axis(&values)?;
             let title = if unit.is_empty() {
-                self.keys[key].clone()
+                self.swept_keys[key].clone()
             } else {
-                format!("{} ({unit})", self.keys[key])
+                format!("{} ({unit})", self.swept_keys[key])
             };
             Some((
                 BTreeSet::from_iter(values).len(),
@@ -262,10 +266,10 @@ impl Sweep {
         let mut lines: Vec<(String, Vec<IntervalPoint>)> = Vec::new();
         for ((setting, runs, _), &x) in self.rows().zip(&axis.x_values) {
             let others = self
-                .keys
+                .swept_keys
                 .iter()
-                .zip(self.cells(setting))
-                .filter(|cell| *cell.0 != self.keys[axis.key]);
+                .zip(self.swept_values(setting))
+                .filter(|cell| *cell.0 != self.swept_keys[axis.key]);
             let name =
                 Vec::from_iter(others.map(|(key, value)| format!("{key}={value}"))).join(", ");
             let estimate = metric
@@ -297,13 +301,13 @@ impl Sweep {
             .iter()
             .map(|metric| metric.label.to_lowercase())
             .chain(["bottleneck".to_owned()]);
-        let mut table = Table::new("Scaling", self.keys.iter().cloned().chain(labels));
+        let mut table = Table::new("Scaling", self.swept_keys.iter().cloned().chain(labels));
         for (setting, values, _) in self.rows() {
             let figures = metrics.iter().map(|metric| metric.format(values));
             table.push(
-                self.cells(setting)
+                self.swept_values(setting)
                     .chain(figures)
-                    .chain([metrics::usual_bottleneck(values)]),
+                    .chain([metrics::most_common_bottleneck(values)]),
             );
         }
         table
@@ -334,7 +338,7 @@ impl Sweep {
                 runs => format!("{}, goodput {goodput}", metrics::makespan().format(runs)),
             };
             StackedBar {
-                name: self.cells(setting).collect::<Vec<_>>().join(", "),
+                name: self.swept_values(setting).collect::<Vec<_>>().join(", "),
                 lengths: vec![makespan.map_or(0.0, |figure| figure.mean) / unit_s],
                 note,
             }
@@ -343,7 +347,7 @@ impl Sweep {
             title: "Makespan and goodput.".to_owned(),
             description: format!(
                 "The length of a bar is the makespan; rows are {}.",
-                self.keys.join(", ")
+                self.swept_keys.join(", ")
             ),
             x_title: format!("makespan ({unit})"),
             segments: vec!["makespan".to_owned()],

@@ -306,7 +306,7 @@ pub fn latency(report: &RunReport) -> Table {
 }
 
 /// Load of the masters.
-pub fn top(report: &RunReport) -> Table {
+pub fn master_load(report: &RunReport) -> Table {
     let mut table = Table::new("Load of the masters", ["what", "value"]);
     let top = &report.top;
     table.push(["messages".to_owned(), amounts::count(top.messages)]);

@@ -24,7 +24,7 @@ pub fn text(report: &RunReport) -> String {
         unless_empty(tables::caches(report)),
         unless_empty(tables::files(report)),
         unless_empty(tables::latency(report)),
-        tables::top(report).plain(),
+        tables::master_load(report).plain(),
         simulator_statistics(report),
     ];
     let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();

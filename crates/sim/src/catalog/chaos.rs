@@ -35,15 +35,15 @@ pub struct CatalogChaosReport {
     /// Disks lost.
     pub wipes: usize,
     /// Network partitions injected.
-    pub cuts: usize,
+    pub partitions: usize,
     /// Hosts paused.
     pub pauses: usize,
     /// Membership changes.
-    pub changes: usize,
+    pub membership_changes: usize,
     /// Changes delivered to the watching client.
-    pub watched: usize,
+    pub watched_changes: usize,
     /// How often the watching client fell behind log compaction, and had to list all keys again.
-    pub gaps: usize,
+    pub watcher_relists: usize,
     /// Simulated events.
     pub events: u64,
 }
@@ -76,28 +76,28 @@ impl ChaosRun {
             CatalogMutant::None
         };
         let mut rng = Rng::new(seed ^ 0x5ca1_ab1e);
-        let hosts = [1, 3, 3, 3, 5][rng.below(5) as usize];
+        let host_count = [1, 3, 3, 3, 5][rng.below(5) as usize];
         // Use three replicas when targeting a mutant, because a mutant is only visible if replicas
         // can disagree.
-        let hosts = if target == CatalogMutant::None {
-            hosts
+        let host_count = if target == CatalogMutant::None {
+            host_count
         } else {
             3
         };
-        let mut world = CatalogWorld::new(seed, hosts, mutant, GOOD);
+        let mut world = CatalogWorld::new(seed, host_count, mutant, GOOD);
         world.compact_entries = [20, 60, 200, 100_000][rng.below(4) as usize];
         if target == CatalogMutant::ForgetMembership {
             world.compact_entries = 20;
         }
-        world.geography = Geography::draw(seed, hosts, target, mutant);
+        world.geography = Geography::draw(seed, host_count, target, mutant);
         if world.geography.distance_us > 0 {
             // Compact less often on slow links. A learner could never catch up if the log were
             // compacted more than once per round trip.
             world.compact_entries = world.compact_entries.max(200);
         }
         world.start_all();
-        let operator = CatalogOperator::new(&mut world, hosts);
-        let (count, keys) = match target {
+        let operator = CatalogOperator::new(&mut world, host_count);
+        let (client_count, key_count) = match target {
             CatalogMutant::None => (rng.between(2, 6) as usize, rng.between(2, 4)),
             CatalogMutant::LeaseRead
             | CatalogMutant::ForgetMembership
@@ -106,7 +106,7 @@ impl ChaosRun {
             | CatalogMutant::ReferToLeader
             | CatalogMutant::FoundAfterWipe => (8, 2),
         };
-        let clients = Clients::new(&mut world, count, keys);
+        let clients = Clients::new(&mut world, client_count, key_count);
         Self {
             world,
             target,
@@ -120,8 +120,8 @@ impl ChaosRun {
 
     fn run(&mut self) -> Result<CatalogChaosReport, String> {
         // All phases last longer if the hosts are far apart.
-        let second = SECOND * self.world.geography.slowness();
-        let formation_deadline = self.world.now + 20 * second;
+        let scaled_second = SECOND * self.world.geography.timeout_factor();
+        let formation_deadline = self.world.now + 20 * scaled_second;
         self.run_until(formation_deadline, |run| {
             run.operator.is_membership_complete(&run.world)
         })?;
@@ -132,12 +132,12 @@ impl ChaosRun {
         self.world.conditions = self.draw_conditions();
         self.world
             .schedule(self.world.now, CatalogEvent::Wake { client: FAULTS_ID });
-        let end = self.world.now + 25 * second;
+        let end = self.world.now + 25 * scaled_second;
         self.run_until(end, |_| false)?;
         self.end_faults();
         let healed_at = self.world.now;
         (self.clients.slowest_call_us, self.clients.healed_at) = (0, healed_at);
-        self.run_until(healed_at + 30 * second, |run| {
+        self.run_until(healed_at + 30 * scaled_second, |run| {
             run.operator.is_membership_complete(&run.world)
         })?;
         self.require(
@@ -145,11 +145,13 @@ impl ChaosRun {
             "the membership is not what it should be after healing",
         )?;
         // Let the clients run without faults, then wait for their last calls to return.
-        self.run_until(self.world.now + 5 * second, |_| false)?;
+        self.run_until(self.world.now + 5 * scaled_second, |_| false)?;
         self.clients.is_closing = true;
-        self.run_until(self.world.now + 10 * second, |run| run.clients.are_idle())?;
+        self.run_until(self.world.now + 10 * scaled_second, |run| {
+            run.clients.are_idle()
+        })?;
         self.require(self.clients.are_idle(), "calls do not return after healing")?;
-        self.run_until(self.world.now + 3 * second, |_| false)?;
+        self.run_until(self.world.now + 3 * scaled_second, |_| false)?;
         self.check_end_state()
     }
 
@@ -182,7 +184,7 @@ impl ChaosRun {
                 Vec::from_iter(ids).join(" ")
             };
             let status = |host: &ReplicaHost| {
-                let id = short_ids(&[host.storage]);
+                let id = short_ids(&[host.node_id]);
                 host.replica
                     .as_ref()
                     .map_or(format!("{id} is down"), |node| {
@@ -223,13 +225,13 @@ impl ChaosRun {
         if self.is_healed {
             return;
         }
-        let gap = self.rng.between(200, 2_500) * 1_000 * self.world.geography.slowness();
+        let gap = self.rng.between(200, 2_500) * 1_000 * self.world.geography.timeout_factor();
         self.world.schedule(
             self.world.now + gap,
             CatalogEvent::Wake { client: FAULTS_ID },
         );
-        let hosts = self.world.hosts.len() as u64;
-        let host = self.rng.below(hosts) as usize;
+        let host_count = self.world.hosts.len() as u64;
+        let host = self.rng.below(host_count) as usize;
         let leader = self.world.current_leader();
         // Bias faults towards the leader.
         let leader_permille = match self.target {
@@ -266,7 +268,7 @@ impl ChaosRun {
                 self.world.hosts[host].paused_until =
                     self.world.now + self.rng.between(100, 5_000) * 1_000;
             }
-            5..=7 => self.partition_host(host, hosts),
+            5..=7 => self.partition_host(host, host_count),
             8 => self.lose_disk(host),
             9 => self.operator.host_to_replace = self.is_membership_safe().then_some(host),
             10 => self.kill_majority(),
@@ -287,13 +289,13 @@ impl ChaosRun {
     }
 
     /// Cuts `host` off from one other host or from all others, for a random time.
-    fn partition_host(&mut self, host: usize, hosts: u64) {
-        self.report.cuts += 1;
+    fn partition_host(&mut self, host: usize, host_count: u64) {
+        self.report.partitions += 1;
         let until = self.world.now + self.rng.between(300, 6_000) * 1_000;
         // `directions` is 0 to cut incoming traffic, 1 to cut outgoing traffic, and 2 to cut both.
         let (directions, is_single_link) = (self.rng.below(3), self.rng.permille(300));
-        let single_peer = self.rng.below(hosts) as usize;
-        for other in (0..hosts as usize)
+        let single_peer = self.rng.below(host_count) as usize;
+        for other in (0..host_count as usize)
             .filter(|other| *other != host && (!is_single_link || *other == single_peer))
         {
             if directions != 0 {
@@ -362,24 +364,25 @@ impl ChaosRun {
         let Some(Response::Found(found)) = found else {
             return Err(format!("the last list is {found:?}"));
         };
-        if revisions_by_name(&found.items) != self.clients.watcher.versions {
+        if revisions_by_name(&found.items) != self.clients.watcher.setting_revisions {
             return Err(format!(
                 "the watcher has folded {:?} and not {:?}",
-                self.clients.watcher.versions,
+                self.clients.watcher.setting_revisions,
                 revisions_by_name(&found.items)
             ));
         }
         self.clients.check_histories()?;
         let slowest_call_ms = self.clients.slowest_call_us / 1_000;
         self.require(
-            self.report.wipes > 0 || slowest_call_ms < 6_500 * self.world.geography.slowness(),
+            self.report.wipes > 0
+                || slowest_call_ms < 6_500 * self.world.geography.timeout_factor(),
             &format!("a call took {slowest_call_ms} ms around the healing"),
         )?;
         Ok(CatalogChaosReport {
             calls: self.clients.call_count(),
-            changes: self.operator.change_count,
-            watched: self.clients.watcher.change_count,
-            gaps: self.clients.watcher.compacted_count,
+            membership_changes: self.operator.change_count,
+            watched_changes: self.clients.watcher.change_count,
+            watcher_relists: self.clients.watcher.compacted_count,
             events: self.world.event_count,
             ..self.report.clone()
         })
@@ -463,11 +466,11 @@ pub fn run_seeds(seeds: Range<u64>) -> CatalogChaosReport {
         sum.calls += report.calls;
         sum.crashes += report.crashes;
         sum.wipes += report.wipes;
-        sum.cuts += report.cuts;
+        sum.partitions += report.partitions;
         sum.pauses += report.pauses;
-        sum.changes += report.changes;
-        sum.watched += report.watched;
-        sum.gaps += report.gaps;
+        sum.membership_changes += report.membership_changes;
+        sum.watched_changes += report.watched_changes;
+        sum.watcher_relists += report.watcher_relists;
         sum.events += report.events;
     }
     sum

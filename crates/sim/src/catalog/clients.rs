@@ -67,7 +67,7 @@ struct PendingCall {
 pub struct CatalogWatcher {
     revision: Revision,
     /// The known settings with their revisions.
-    pub versions: BTreeMap<String, u64>,
+    pub setting_revisions: BTreeMap<String, u64>,
     watch_request: Option<RequestId>,
     list_request: Option<RequestId>,
     /// Changes delivered.
@@ -171,7 +171,7 @@ impl Clients {
         let operation = self.next_operation(index);
         let client = &mut self.clients[index];
         let only_host = world.geography.only_host_of(index, world.hosts.len());
-        let timeout = Span(REQUEST_TIMEOUT.0 * world.geography.slowness());
+        let timeout = Span(REQUEST_TIMEOUT.0 * world.geography.timeout_factor());
         let request = world.request(
             only_host.unwrap_or(client.host),
             &client.peer,
@@ -186,9 +186,9 @@ impl Clients {
         );
     }
 
-    fn begin_call(&mut self, world: &mut CatalogWorld, number: usize) {
+    fn begin_call(&mut self, world: &mut CatalogWorld, client_index: usize) {
         self.last_value += 1;
-        let client = &mut self.clients[number];
+        let client = &mut self.clients[client_index];
         let rng = &mut client.rng;
         let expect = rng.permille(300).then(|| rng.below(4));
         let operation = match rng.below(10) {
@@ -227,7 +227,7 @@ impl Clients {
         };
         let key = setting_key(pending.key);
         let seq = client.seq;
-        let op = Some(CommandId { session, seq });
+        let command_id = Some(CommandId { session, seq });
         match pending.operation {
             Operation::Get => CatalogOperation::Query(Query::Get(key), Freshness::Linearizable),
             Operation::Put { value, expect } => {
@@ -235,11 +235,11 @@ impl Clients {
                     Value::Setting(value.to_le_bytes().to_vec()),
                     precondition(expect),
                 );
-                CatalogOperation::Command(op, CatalogCommand::Put { key, value, expect })
+                CatalogOperation::Command(command_id, CatalogCommand::Put { key, value, expect })
             }
             Operation::Delete { expect } => {
                 let expect = precondition(expect);
-                CatalogOperation::Command(op, CatalogCommand::Delete { key, expect })
+                CatalogOperation::Command(command_id, CatalogCommand::Delete { key, expect })
             }
         }
     }
@@ -297,13 +297,13 @@ impl Clients {
                 false
             }
         };
-        let pause = if retry {
+        let pause_ms = if retry {
             client.rng.between(5, 60)
         } else {
             client.rng.between(1, 250)
         };
         world.schedule(
-            world.now + pause * 1_000,
+            world.now + pause_ms * 1_000,
             CatalogEvent::Wake {
                 client: index as u64,
             },
@@ -321,7 +321,7 @@ impl CatalogWatcher {
 
     fn wake(&mut self, world: &mut CatalogWorld) {
         world.schedule(
-            world.now + 700_000 * world.geography.slowness(),
+            world.now + 700_000 * world.geography.timeout_factor(),
             CatalogEvent::Wake { client: WATCHER_ID },
         );
         // In case the last request was lost, restart the watch from the last known revision.
@@ -335,7 +335,7 @@ impl CatalogWatcher {
         self.watch_request = Some(world.request(
             host,
             &identity(Role::User, "watcher"),
-            Span::millis(600 * world.geography.slowness()),
+            Span::millis(600 * world.geography.timeout_factor()),
             operation,
         ));
     }
@@ -356,9 +356,9 @@ impl CatalogWatcher {
                     self.change_count += 1;
                     match &change.item {
                         Some(item) => self
-                            .versions
+                            .setting_revisions
                             .insert(change.key.name.clone(), item.changed.0),
-                        None => self.versions.remove(&change.key.name),
+                        None => self.setting_revisions.remove(&change.key.name),
                     };
                 }
                 self.revision = self.revision.max(*revision);
@@ -379,7 +379,7 @@ impl CatalogWatcher {
                 self.list_request = Some(world.request(
                     host,
                     &identity(Role::User, "watcher"),
-                    Span::millis(600 * world.geography.slowness()),
+                    Span::millis(600 * world.geography.timeout_factor()),
                     operation,
                 ));
             }
@@ -391,7 +391,7 @@ impl CatalogWatcher {
                         Some("a linearizable list is older than a change that was seen".to_owned());
                 }
                 self.revision = found.revision;
-                self.versions = revisions_by_name(&found.items);
+                self.setting_revisions = revisions_by_name(&found.items);
             }
             Response::Applied(_)
             | Response::Found(_)

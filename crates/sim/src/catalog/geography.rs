@@ -17,7 +17,7 @@ pub struct Geography {
     /// Whether some clients can reach only one replica.
     pub has_firewalls: bool,
     /// Whether replicas forward requests to the leader. Replicas of release 0.3 do not.
-    pub forwards: bool,
+    pub forwards_requests: bool,
 }
 
 impl Geography {
@@ -28,7 +28,7 @@ impl Geography {
         if target == CatalogMutant::ReferToLeader {
             return Self {
                 has_firewalls: true,
-                forwards: mutant != target,
+                forwards_requests: mutant != target,
                 ..Self::default()
             };
         }
@@ -40,7 +40,7 @@ impl Geography {
             continents: (0..hosts).map(|_| rng.below(3)).collect(),
             distance_us: [0, 0, 0, 90_000, 500_000][rng.below(5) as usize],
             has_firewalls: forwards && rng.permille(500),
-            forwards,
+            forwards_requests: forwards,
         }
     }
 
@@ -51,7 +51,7 @@ impl Geography {
     }
 
     /// Returns the factor by which timeouts are scaled to allow for the distance.
-    pub fn slowness(&self) -> u64 {
+    pub fn timeout_factor(&self) -> u64 {
         1 + self.distance_us / 90_000
     }
 

@@ -90,7 +90,7 @@ struct Search<'a> {
     /// For each call, the index of its return in `events`.
     return_of: Vec<usize>,
     /// A bit set of the calls that are linearized so far.
-    ordered: Vec<u64>,
+    linearized: Vec<u64>,
     /// The combinations of linearized calls and register state that the search has already tried.
     seen: HashSet<(Vec<u64>, RegisterState)>,
 }
@@ -115,7 +115,7 @@ impl<'a> Search<'a> {
                 .map(|index| (index + count) % (count + 1))
                 .collect(),
             return_of,
-            ordered: vec![0; calls.len().div_ceil(64)],
+            linearized: vec![0; calls.len().div_ceil(64)],
             seen: HashSet::new(),
         }
     }
@@ -138,8 +138,8 @@ impl<'a> Search<'a> {
                 let result_matches = self.calls[call]
                     .ended
                     .is_none_or(|(_, expected)| expected == outcome);
-                self.ordered[call / 64] ^= 1 << (call % 64);
-                if result_matches && self.seen.insert((self.ordered.clone(), after)) {
+                self.linearized[call / 64] ^= 1 << (call % 64);
+                if result_matches && self.seen.insert((self.linearized.clone(), after)) {
                     stack.push((at, state));
                     state = after;
                     self.unlink(at);
@@ -147,7 +147,7 @@ impl<'a> Search<'a> {
                     at = self.next[head];
                     continue;
                 }
-                self.ordered[call / 64] ^= 1 << (call % 64);
+                self.linearized[call / 64] ^= 1 << (call % 64);
                 at = self.next[at];
                 continue;
             }
@@ -162,7 +162,7 @@ impl<'a> Search<'a> {
             };
             let (call, _) = self.events[index];
             state = before;
-            self.ordered[call / 64] ^= 1 << (call % 64);
+            self.linearized[call / 64] ^= 1 << (call % 64);
             self.link(self.return_of[call]);
             self.link(index);
             at = self.next[index];

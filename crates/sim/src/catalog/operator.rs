@@ -63,7 +63,7 @@ impl CatalogOperator {
         };
         let membership = node.membership().clone();
         if let Some(host) = self.host_to_replace
-            && !membership.voters.contains(&world.hosts[host].storage)
+            && !membership.voters.contains(&world.hosts[host].node_id)
         {
             self.host_to_replace = None;
         }
@@ -72,7 +72,7 @@ impl CatalogOperator {
             self.request = Some(world.request(
                 leader,
                 &user,
-                Span::secs(3 * world.geography.slowness()),
+                Span::secs(3 * world.geography.timeout_factor()),
                 CatalogOperation::ChangeMembership(change),
             ));
         }
@@ -94,7 +94,7 @@ impl CatalogOperator {
                 && world
                     .hosts
                     .iter()
-                    .all(|host| voters.contains(&host.storage))
+                    .all(|host| voters.contains(&host.node_id))
         };
         let sees_settled = |host: &ReplicaHost| {
             host.replica
@@ -116,14 +116,14 @@ impl CatalogOperator {
                 && world
                     .hosts
                     .iter()
-                    .all(|host| membership.voters.contains(&host.storage))
+                    .all(|host| membership.voters.contains(&host.node_id))
         };
-        let on_disk = |host| {
+        let is_settled_on_disk = |host| {
             world
                 .durable_membership(host)
                 .is_some_and(|membership| settled(&membership))
         };
-        self.is_membership_complete(world) && (0..world.hosts.len()).all(on_disk)
+        self.is_membership_complete(world) && (0..world.hosts.len()).all(is_settled_on_disk)
     }
 
     fn next_change(
@@ -141,22 +141,22 @@ impl CatalogOperator {
             return None;
         }
         // A host gets a new node id when its disk is wiped. A member whose id no host has is lost.
-        let current_ids: BTreeSet<NodeId> = world.hosts.iter().map(|host| host.storage).collect();
-        let find_lost = |nodes: &[NodeId]| {
+        let current_ids: BTreeSet<NodeId> = world.hosts.iter().map(|host| host.node_id).collect();
+        let find_lost_member = |nodes: &[NodeId]| {
             nodes
                 .iter()
                 .copied()
                 .find(|node| !current_ids.contains(node))
         };
         let is_member = |node: &NodeId| voters.contains(node) || learners.contains(node);
-        let (new, old) = (learners.first().copied(), find_lost(voters));
-        if let Some(node) = find_lost(learners) {
+        let (new, old) = (learners.first().copied(), find_lost_member(voters));
+        if let Some(node) = find_lost_member(learners) {
             return Some(MembershipChange::Remove(node));
         }
         if let Some(host) = world
             .hosts
             .iter()
-            .position(|host| !is_member(&host.storage) && host.replica.is_some())
+            .position(|host| !is_member(&host.node_id) && host.replica.is_some())
         {
             return Some(MembershipChange::AddLearner(world.member_of(host)));
         }
@@ -165,7 +165,7 @@ impl CatalogOperator {
             (None, Some(new)) => Some(MembershipChange::Promote(new)),
             (Some(_), None) => None,
             (None, None) => {
-                let to_remove = self.host_to_replace.map(|host| world.hosts[host].storage);
+                let to_remove = self.host_to_replace.map(|host| world.hosts[host].node_id);
                 to_remove
                     .filter(|node| voters.contains(node) && voters.len() == self.voters_wanted)
                     .map(MembershipChange::Remove)

@@ -26,7 +26,7 @@ pub struct ReplicaHost {
     /// The replica, if its process is up.
     pub replica: Option<CatalogReplica>,
     /// The node ID of the host's storage. A wiped disk gets a new ID.
-    pub storage: NodeId,
+    pub node_id: NodeId,
     pub identity: Peer,
     /// A counter that increases whenever the host's process starts or is killed. Events carry this
     /// number, so that events meant for an earlier process are ignored.
@@ -116,7 +116,7 @@ impl CatalogWorld {
             let storage = NodeId(world.rng.next() | 1);
             world.hosts.push(ReplicaHost {
                 replica: None,
-                storage,
+                node_id: storage,
                 identity: identity(Role::Catalog, &format!("c{host_index}")),
                 boot: 0,
                 paused_until: 0,
@@ -131,7 +131,7 @@ impl CatalogWorld {
                 linked_hosts: BTreeSet::new(),
             });
         }
-        world.first_membership.voters = vec![world.hosts[0].storage];
+        world.first_membership.voters = vec![world.hosts[0].node_id];
         world
     }
 
@@ -155,7 +155,7 @@ impl CatalogWorld {
     /// Returns the membership entry for a host.
     pub fn member_of(&self, host: usize) -> Member {
         Member {
-            node: self.hosts[host].storage,
+            node: self.hosts[host].node_id,
             peer: self.hosts[host].identity.clone(),
             addresses: vec![format!("c{host}:7000")],
         }
@@ -203,7 +203,7 @@ impl CatalogWorld {
         };
         Config {
             new_storage: NewStorage {
-                node: host.storage,
+                node: host.node_id,
                 role,
             },
             peer: host.identity.clone(),
@@ -228,7 +228,7 @@ impl CatalogWorld {
 
     /// Returns the host whose storage has this node ID.
     pub fn host_of(&self, id: NodeId) -> Option<usize> {
-        self.hosts.iter().position(|host| host.storage == id)
+        self.hosts.iter().position(|host| host.node_id == id)
     }
 
     /// Processes events until a client needs attention or an invariant is violated. Returns `false`
@@ -336,8 +336,8 @@ impl CatalogWorld {
 
     /// Starts a process from its disk.
     pub fn start_process(&mut self, host_index: usize) {
-        let run = self.rng.next();
-        let config = self.config(host_index, run);
+        let process_run = self.rng.next();
+        let config = self.config(host_index, process_run);
         let host = &mut self.hosts[host_index];
         host.boot += 1;
         let records: Vec<CatalogRecord> = host
@@ -382,12 +382,13 @@ impl CatalogWorld {
     }
 
     fn link_up(&mut self, host: usize, boot: u64, other: usize, other_boot: u64) {
-        let current = (self.hosts[host].boot, self.hosts[other].boot) == (boot, other_boot);
-        if !current || self.hosts[other].replica.is_none() {
+        let are_boots_current =
+            (self.hosts[host].boot, self.hosts[other].boot) == (boot, other_boot);
+        if !are_boots_current || self.hosts[other].replica.is_none() {
             return;
         }
         let (node, peer) = (
-            self.hosts[other].storage,
+            self.hosts[other].node_id,
             self.hosts[other].identity.clone(),
         );
         if !self.hosts[host].linked_hosts.insert(other) {
@@ -397,7 +398,7 @@ impl CatalogWorld {
         let measured = ReplicaInput::LinkMeasured {
             node,
             round_trip: Span(2 * self.geography.delay_us(host, other)),
-            takes_forwarded: self.geography.forwards,
+            takes_forwarded: self.geography.forwards_requests,
         };
         self.handle_input(host, measured);
     }
@@ -407,10 +408,10 @@ impl CatalogWorld {
         if self.hosts[host_index].replica.is_none() {
             return;
         }
-        let pending =
+        let unsynced_count =
             self.hosts[host_index].last_record() - self.hosts[host_index].last_durable_record;
-        let surviving_unsynced = if pending > 0 {
-            self.rng.below(pending + 1)
+        let surviving_unsynced = if unsynced_count > 0 {
+            self.rng.below(unsynced_count + 1)
         } else {
             0
         };
@@ -419,7 +420,7 @@ impl CatalogWorld {
             (host.last_durable_record + surviving_unsynced + 1 - host.first_record) as usize;
         host.records.truncate(kept_count);
         host.replica = None;
-        let (id, boot) = (host.storage, host.boot);
+        let (id, boot) = (host.node_id, host.boot);
         host.boot += 1;
         (host.is_syncing, host.is_rewriting, host.tick_at) = (false, false, None);
         host.gated_messages.clear();
@@ -452,7 +453,7 @@ impl CatalogWorld {
         (host.first_record, host.last_durable_record) = (1, 0);
         host.is_founder = self.mutant == CatalogMutant::FoundAfterWipe;
         if self.mutant != CatalogMutant::VoteAfterWipe {
-            host.storage = NodeId(self.rng.next() | 1);
+            host.node_id = NodeId(self.rng.next() | 1);
         }
     }
 
@@ -500,9 +501,9 @@ impl CatalogWorld {
     fn perform_outputs(&mut self, host_index: usize, out: Vec<ReplicaOutput>) {
         for output in out {
             match output {
-                ReplicaOutput::Record(event) => {
+                ReplicaOutput::Record(record) => {
                     let mut bytes = Vec::new();
-                    event.encode(&mut bytes);
+                    record.encode(&mut bytes);
                     self.hosts[host_index].records.push(bytes);
                 }
                 ReplicaOutput::Send {
@@ -594,11 +595,11 @@ impl CatalogWorld {
         host.is_syncing = false;
         host.last_durable_record = host.last_durable_record.max(lsn.0);
         self.handle_input(host_index, ReplicaInput::Durable { lsn });
-        self.send_released(host_index);
+        self.send_ungated_messages(host_index);
         self.schedule_sync(host_index);
     }
 
-    fn send_released(&mut self, host_index: usize) {
+    fn send_ungated_messages(&mut self, host_index: usize) {
         let host = &mut self.hosts[host_index];
         let durable = host.last_durable_record;
         let (ready, held): (Vec<_>, Vec<_>) = std::mem::take(&mut host.gated_messages)
@@ -639,7 +640,7 @@ impl CatalogWorld {
         host.is_rewriting = false;
         let lsn = Lsn(host.last_record());
         self.handle_input(host_index, ReplicaInput::Rewritten { lsn });
-        self.send_released(host_index);
+        self.send_ungated_messages(host_index);
     }
 
     fn send_message(&mut self, from: usize, to: NodeId, mut message: Message) {
@@ -666,7 +667,7 @@ impl CatalogWorld {
                 .retain(|node| !self.first_membership.voters.contains(node));
         }
         let copies = 1 + u64::from(self.rng.permille(self.conditions.duplicate_permille));
-        let from_id = self.hosts[from].storage;
+        let from_id = self.hosts[from].node_id;
         for _ in 0..copies {
             let (low, high) = self.conditions.latency_ms;
             let at = self.now + self.rng.between(low * 300, high * 1_000);
@@ -694,13 +695,13 @@ impl CatalogWorld {
         };
         let status = node.status();
         if node.is_leader() {
-            let other = *self
+            let first_leader = *self
                 .leader_of_term
                 .entry(status.term)
                 .or_insert(status.node);
-            if other != status.node {
+            if first_leader != status.node {
                 self.violation = Some(format!(
-                    "{other:?} and {:?} lead in term {}",
+                    "{first_leader:?} and {:?} lead in term {}",
                     status.node, status.term
                 ));
             }

@@ -193,9 +193,9 @@ impl FaultInjector {
             // Never copy the name of the world's last worker, because generated tasks may refuse to
             // run on a worker of that name. Such tasks would then also refuse the renamed worker,
             // and might have no worker left.
-            let is_later =
+            let is_later_worker =
                 |actor: ActorId| actor > other && world.identity(actor).role == Role::Worker;
-            if world.actors().any(is_later) {
+            if world.actors().any(is_later_worker) {
                 world.share_name(one, other);
             }
         }
@@ -266,10 +266,10 @@ impl FaultInjector {
     /// timeout.
     fn plan_flapping<O: Observer>(&mut self, world: &World<RoleMachine, O>) {
         let (child, parent) = self.pick_link(world);
-        let (directions, longest) = (self.rng.below(4), *self.rng.pick(&[500, 3_000, 30_000]));
+        let (directions, longest_ms) = (self.rng.below(4), *self.rng.pick(&[500, 3_000, 30_000]));
         let mut at = world.now();
         for _ in 0..self.rng.between(2, 10) {
-            let heals_at = at + Span::millis(self.rng.between(20, longest));
+            let heals_at = at + Span::millis(self.rng.between(20, longest_ms));
             let cut = LinkCut {
                 child,
                 parent,
@@ -277,7 +277,7 @@ impl FaultInjector {
                 directions,
             };
             self.planned_cuts.insert((at, cut));
-            at = heals_at + Span::millis(self.rng.between(1, longest));
+            at = heals_at + Span::millis(self.rng.between(1, longest_ms));
         }
     }
 
@@ -306,17 +306,17 @@ impl FaultInjector {
         }
     }
 
-    /// Stalls a random process or its disk, depending on `begin`. Stalls may overlap.
+    /// Stalls a random process or its disk, depending on `start_stall`. Stalls may overlap.
     fn stall<O: Observer>(
         &mut self,
         world: &mut World<RoleMachine, O>,
-        begin: fn(&mut World<RoleMachine, O>, ActorId, Span),
+        start_stall: fn(&mut World<RoleMachine, O>, ActorId, Span),
     ) {
         if let Some(victim) = self.pick_victim(world) {
             let (low, high) = *self
                 .rng
                 .pick(&[(20, 2_000), (2_000, 40_000), (40_000, 150_000)]);
-            begin(world, victim, Span::millis(self.rng.between(low, high)));
+            start_stall(world, victim, Span::millis(self.rng.between(low, high)));
         }
     }
 

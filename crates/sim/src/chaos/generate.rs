@@ -105,7 +105,7 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         check_interval: 7,
         has_power_cuts: true,
         cache_disk_bytes: fault_plan.cache_disk_bytes,
-        lacking_program: builder.actors_by_role.lacking_program.clone(),
+        workers_without_program: builder.actors_by_role.lacking_program.clone(),
         mutant: profile.mutant,
         ..WorldConfig::default()
     };

@@ -17,7 +17,7 @@ use super::ChaosWorld;
 use super::focus::{Focus, OPERATOR_FEATURES};
 use crate::actor::{ActorId, LocalInput, OperatorAction};
 use crate::disk::Backup;
-use crate::role_machine::fold;
+use crate::role_machine::replay_records;
 use crate::role_machine::{RoleConfig, RoleMachine};
 
 /// Performs random actions during a test's fault injection phase.
@@ -104,7 +104,7 @@ impl Operator {
             // Never back up an empty journal: a master restored from it would be a different
             // master.
             (Role::Master, 3..5) if !world.journal(actor).durable_records().is_empty() => {
-                world.announce(actor, &OperatorAction::BackUp);
+                world.report_operator_action(actor, &OperatorAction::BackUp);
                 self.backups.insert(actor, world.back_up(actor));
             }
             (Role::Master, 5..7) => self.restore(world, actor),
@@ -122,7 +122,7 @@ impl Operator {
     fn terminate(&mut self, world: &mut ChaosWorld, actor: ActorId) {
         let checkpoint_time = if let Some(RoleMachine::Worker(worker)) = world.state_machine(actor)
         {
-            worker.saving_time()
+            worker.longest_grace_time()
         } else {
             Span::ZERO
         };
@@ -133,7 +133,7 @@ impl Operator {
                 world.now() + TERMINATION_TIMEOUT + checkpoint_time,
             ),
         );
-        world.announce(actor, &OperatorAction::Terminate);
+        world.report_operator_action(actor, &OperatorAction::Terminate);
         world.drain_process(actor);
     }
 
@@ -158,7 +158,8 @@ impl Operator {
     /// Restarts a master in another directory. The master starts from its last backup if it has
     /// one, and otherwise from a complete copy of its current state.
     fn restore(&mut self, world: &mut ChaosWorld, master: ActorId) {
-        let last_epoch = fold::<DurableState>(world.journal(master).durable_records()).epoch;
+        let last_epoch =
+            replay_records::<DurableState>(world.journal(master).durable_records()).epoch;
         let RoleConfig::Master { settings, seed, .. } = world.role_config_mut(master) else {
             return;
         };
@@ -178,13 +179,13 @@ impl Operator {
         settings.location += 1;
         world.kill_process(master, Some(Span::millis(self.rng.between(10, 20_000))));
         let Some(backup) = backup else {
-            return world.announce(master, &OperatorAction::Move);
+            return world.report_operator_action(master, &OperatorAction::Move);
         };
         world.restore(master, backup);
-        world.announce(master, &OperatorAction::Restore);
+        world.report_operator_action(master, &OperatorAction::Restore);
         for user in world.actors() {
             if world.identity(user).role.is_person() && world.parents(user) == [master] {
-                world.tell(user, LocalInput::MasterRestored);
+                world.send_local_input(user, LocalInput::MasterRestored);
             }
         }
     }
@@ -269,8 +270,8 @@ fn set_rules(world: &mut ChaosWorld, foreman: ActorId, mut new: SiteRules) {
         new.reserve = rules.reserve;
         rules.clone_from(&new);
     }
-    world.announce(foreman, &OperatorAction::SetRules(Box::new(new.clone())));
-    world.tell(foreman, LocalInput::Rules(Box::new(new)));
+    world.report_operator_action(foreman, &OperatorAction::SetRules(Box::new(new.clone())));
+    world.send_local_input(foreman, LocalInput::Rules(Box::new(new)));
 }
 
 /// Compacts the durable part of a journal, while its process appends to it.
@@ -281,6 +282,6 @@ fn compact(world: &mut ChaosWorld, actor: ActorId) {
         .and_then(|machine| machine.compact(durable))
         && world.compact_journal(actor, records)
     {
-        world.announce(actor, &OperatorAction::Compact);
+        world.report_operator_action(actor, &OperatorAction::Compact);
     }
 }

@@ -41,7 +41,7 @@ fn steered_seeds_reach_every_feature_and_pair() {
     let mut report = ChaosReport::default();
     for (first_seed, pair) in (0..).zip(FeaturePair::all()) {
         let is_rare = RARE_FEATURES.contains(&pair.0) || RARE_FEATURES.contains(&pair.1);
-        let scope = if is_rare || pair.exclusion().is_some() {
+        let scope = if is_rare || pair.exclusion_reason().is_some() {
             Scope::World
         } else {
             Scope::Task
@@ -121,7 +121,7 @@ fn each_seed_has_its_own_description_and_faults() {
         20,
         "each seed has a different description"
     );
-    let kinds = |seed| {
+    let fault_kind_count = |seed| {
         generate_world(seed, &profile)
             .fault_plan
             .weighted_kinds
@@ -129,7 +129,10 @@ fn each_seed_has_its_own_description_and_faults() {
     };
     // Seeds with a single fault kind are rare, because all other kinds must be left out by chance.
     // Search many seeds to find one.
-    assert!((0..4_000).any(|seed| kinds(seed) == 1) && (0..200).any(|seed| kinds(seed) > 3));
+    assert!(
+        (0..4_000).any(|seed| fault_kind_count(seed) == 1)
+            && (0..200).any(|seed| fault_kind_count(seed) > 3)
+    );
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn assert_seeds_pass(seeds: Range<u64>, profile: &Profile) -> ChaosReport {
         "{}",
         describe_first_failure(&report)
     );
-    for pair in FeaturePair::all().filter(|pair| pair.exclusion().is_some()) {
+    for pair in FeaturePair::all().filter(|pair| pair.exclusion_reason().is_some()) {
         assert!(
             !report.coverage.contains(Scope::Task, pair),
             "seeds {seeds:?} cover {pair}, which is listed as impossible"

@@ -32,7 +32,7 @@ impl Transcript {
         let masters = actors
             .masters
             .iter()
-            .filter(|(_, queue)| tasks.iter().any(|key| key.master == *queue));
+            .filter(|(_, master_id)| tasks.iter().any(|key| key.master == *master_id));
         let masters: BTreeSet<ActorId> = masters.map(|(actor, _)| *actor).collect();
         Self {
             tasks: tasks.iter().copied().collect(),

@@ -123,13 +123,13 @@ impl WrittenFiles {
     pub(super) fn advance_to(&mut self, steps: u64) {
         while self.steps < steps {
             self.steps += 1;
-            let line =
+            let step_hash =
                 mix(self.invocation_hash ^ mix(2 * self.steps + u64::from(self.has_deleted_input)));
             for (file, _) in &mut self.files {
                 let before = hash(decode(file.file).0, file.name.as_str().as_bytes());
-                file.file = encode(mix(before ^ line), self.steps);
+                file.file = encode(mix(before ^ step_hash), self.steps);
             }
-            self.stdout = mix(self.stdout ^ line);
+            self.stdout = mix(self.stdout ^ step_hash);
             self.has_deleted_input = true;
         }
     }

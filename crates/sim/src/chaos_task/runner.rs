@@ -13,7 +13,7 @@ use muster_proto::rng::{Rng, mix};
 use muster_proto::task::{Checkpoint, EXIT_CODE_RESTART};
 
 use super::{
-    CORRECTION, ChaosTask, EXIT_NOT_FOUND, Invocation, LATE_PROCESSOR, OnSignal, Quirk,
+    CORRECTION, ChaosTask, EXIT_NOT_FOUND, Invocation, NEWER_CPU_LEVEL, OnSignal, Quirk,
     WrittenFiles,
 };
 use crate::actor::SimulatedRun;
@@ -123,7 +123,7 @@ fn natural_exit(
         };
     }
     let limit = run.resources.memory_bytes;
-    if task.quirk == Quirk::NeedsLateProcessor && run.processor_level < LATE_PROCESSOR {
+    if task.quirk == Quirk::NeedsLateProcessor && run.processor_level < NEWER_CPU_LEVEL {
         return fail_early(Failure::Signal(SIGILL));
     }
     // The task runs out of memory if its limit is too low. A limit of 0 means no limit.

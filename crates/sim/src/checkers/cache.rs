@@ -110,7 +110,11 @@ impl CacheChecker {
     }
 
     /// Returns the files of `held` that nothing at `actor` can need, with their sizes.
-    pub fn unneeded(&self, actor: ActorId, held: &BTreeMap<Digest, u64>) -> BTreeMap<Digest, u64> {
+    pub fn unneeded_files(
+        &self,
+        actor: ActorId,
+        held: &BTreeMap<Digest, u64>,
+    ) -> BTreeMap<Digest, u64> {
         let first_task = TaskKey {
             master: MasterId(0),
             task: TaskId(0),
@@ -490,7 +494,7 @@ impl CacheChecker {
             };
             // The receiver may refuse the lease. For example, a foreman keeps an adopted attempt
             // instead if that attempt has made much progress.
-            let is_refused = self.reported_running.remove(&(to, key))
+            let may_be_refused = self.reported_running.remove(&(to, key))
                 || self.refusing_actors.contains(&to)
                 || self.terminating_actors.contains(&to)
                 || self
@@ -510,7 +514,7 @@ impl CacheChecker {
                     })
                     .collect(),
                 // A task that is leased ahead may lose its lease when any of its predecessors ends.
-                certainty: if is_refused || !task.body.dependencies.is_empty() {
+                certainty: if may_be_refused || !task.body.dependencies.is_empty() {
                     Certainty::Uncertain
                 } else {
                     Certainty::Certain

@@ -25,7 +25,7 @@ pub(super) fn check(
     };
     let Some(acknowledged) = facts
         .actors
-        .queue_of(*from)
+        .master_id_of(*from)
         .map(|master| ledger.acknowledged_count(master))
     else {
         return;

@@ -175,7 +175,8 @@ impl Coverage {
 
     /// Returns the features and the allowed pairs that were not reached.
     pub fn missing(&self, scope: Scope) -> Vec<FeaturePair> {
-        let is_allowed = |pair: &FeaturePair| scope == Scope::World || pair.exclusion().is_none();
+        let is_allowed =
+            |pair: &FeaturePair| scope == Scope::World || pair.exclusion_reason().is_none();
         FeaturePair::all()
             .filter(is_allowed)
             .filter(|pair| !self.contains(scope, *pair))
@@ -212,7 +213,7 @@ impl FeaturePair {
     }
 
     /// Returns why no task can have both features, or `None` if the pair is possible.
-    pub fn exclusion(self) -> Option<&'static str> {
+    pub fn exclusion_reason(self) -> Option<&'static str> {
         let excludes = |exclusion: &&Exclusion, one, other| {
             exclusion.left.contains(&one) && exclusion.right.contains(&other)
         };

@@ -64,7 +64,7 @@ impl DurabilityChecker {
                 to,
                 frame: Frame::Ack(ack),
                 ..
-            } if facts.actors.queue_of(*from).is_none() => {
+            } if facts.actors.master_id_of(*from).is_none() => {
                 self.check_ack(*from, *to, ack, findings)
             }
             Observation::DiskLost { actor } => {
@@ -109,7 +109,7 @@ impl DurabilityChecker {
         frame: &Frame,
         findings: &mut Findings<'_>,
     ) {
-        match (frame, facts.actors.queue_of(from)) {
+        match (frame, facts.actors.master_id_of(from)) {
             (Frame::Submitted(reply), Some(master)) => {
                 let tasks = reply
                     .result
@@ -164,9 +164,9 @@ impl DurabilityChecker {
             let reported = self.reported_checkpoints.get(&(foreman, child, attempt));
             // A foreman may also acknowledge an interrupted attempt, once its durable checkpoint is
             // at least as advanced as the reported one.
-            let is_saved =
+            let is_checkpoint_durable =
                 reported.is_some() && reported <= self.durable_checkpoints.get(&(foreman, attempt));
-            if !is_saved && !self.durable_results.contains(&(foreman, attempt)) {
+            if !is_checkpoint_durable && !self.durable_results.contains(&(foreman, attempt)) {
                 let description = format!(
                     "foreman {} acknowledges {attempt}, which is not durable",
                     foreman.0

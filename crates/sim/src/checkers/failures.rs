@@ -43,7 +43,7 @@ impl FailureChecker {
     }
 
     /// Returns whether a site had a valid reason to refuse writing a task's output to `place`.
-    fn is_write_refused(
+    fn is_write_failure_justified(
         &self,
         facts: Facts<'_>,
         key: TaskKey,
@@ -161,8 +161,10 @@ impl FailureChecker {
                     .min(self.kills + self.lost_links.get(&key).unwrap_or(&0))
                     >= KILLS_MIN
             }
-            Failure::Dependency(other) => is_prevented(facts.book, key, entry, *other),
-            Failure::OutputGone(producer, output) => is_gone(facts.book, key, *producer, output),
+            Failure::Dependency(other) => is_dependency_unmet(facts.book, key, entry, *other),
+            Failure::OutputGone(producer, output) => {
+                is_output_gone(facts.book, key, *producer, output)
+            }
             Failure::InputMissing(name) if name.as_str() == SITE_DATA => {
                 facts.book.is_restored(key.master)
             }
@@ -175,13 +177,13 @@ impl FailureChecker {
                     .dependencies
                     .iter()
                     .any(|dependency| {
-                        dependency
-                            .output()
-                            .is_some_and(|output| is_gone(facts.book, key, dependency.last, output))
+                        dependency.output().is_some_and(|output| {
+                            is_output_gone(facts.book, key, dependency.last, output)
+                        })
                     })
             }
             Failure::NotStored(place, write_failure) => {
-                self.is_write_refused(facts, key, place, *write_failure)
+                self.is_write_failure_justified(facts, key, place, *write_failure)
             }
             Failure::NoCheckpoint(_) => {
                 facts
@@ -215,7 +217,7 @@ impl FailureChecker {
 }
 
 /// Returns whether the outcome of `other` prevents one of a task's dependencies from being met.
-fn is_prevented(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId) -> bool {
+fn is_dependency_unmet(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId) -> bool {
     let Some((other, is_done)) = book
         .get(TaskKey { task: other, ..key })
         .and_then(|task| Some((task.uid(), task.is_done()?)))
@@ -243,15 +245,16 @@ fn is_prevented(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId
 }
 
 /// Returns whether an output of `producer` is legitimately no longer available to the task `key`.
-fn is_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelPath) -> bool {
+fn is_output_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelPath) -> bool {
     let task = producer;
-    is_dropped(book, TaskKey { task, ..key }, output) || recomputation_failed(book, key, producer)
+    is_output_deleted(book, TaskKey { task, ..key }, output)
+        || recomputation_failed(book, key, producer)
 }
 
 /// Returns whether an output was deliberately deleted, which happens in two ways. The master may
 /// evict the output from its cache. Or the output is stored at a site, which deletes it once its
 /// first readers have ended.
-fn is_dropped(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
+fn is_output_deleted(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
     let Some(BookedTask {
         outcome:
             Some((

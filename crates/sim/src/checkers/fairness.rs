@@ -37,10 +37,10 @@ struct MasterShare {
     acknowledged: u64,
     started: BTreeSet<TaskKey>,
     cores_milli: u64,
-    /// Core time received during contention, in millicore-microseconds. `core_time_due` is the fair
+    /// Core time received during contention, in millicore-microseconds. `fair_core_time` is the fair
     /// share in the same unit.
     core_time: u128,
-    core_time_due: u128,
+    fair_core_time: u128,
     contention: Span,
     /// When the master began to wait for its next task start.
     waiting_since: Option<Time>,
@@ -69,10 +69,10 @@ impl SmallestShare {
 }
 
 impl FairnessChecker {
-    /// Creates a checker for masters whose runs take at most `longest` each.
-    pub fn new(actors: &ActorsByRole, longest: Span) -> Self {
+    /// Creates a checker for masters whose runs take at most `longest_run` each.
+    pub fn new(actors: &ActorsByRole, longest_run: Span) -> Self {
         let masters = actors.masters.iter();
-        let round = longest.0 + PREFETCH_MAX.0;
+        let round = longest_run.0 + PREFETCH_MAX.0;
         Self {
             masters: masters
                 .map(|(actor, _)| (*actor, MasterShare::default()))
@@ -93,7 +93,7 @@ impl FairnessChecker {
             .filter(|master| master.contention >= CONTENTION_MIN);
         let ratios = measured
             .clone()
-            .map(|master| master.core_time as f64 / master.core_time_due.max(1) as f64);
+            .map(|master| master.core_time as f64 / master.fair_core_time.max(1) as f64);
         let contention = measured.map(|master| master.contention).max()?;
         Some(SmallestShare {
             least_share: ratios.fold(f64::INFINITY, f64::min),
@@ -140,7 +140,7 @@ impl FairnessChecker {
 
     fn master_of(&mut self, key: TaskKey) -> Option<&mut MasterShare> {
         let mut masters = self.actors.masters.iter();
-        let (actor, _) = masters.find(|(_, queue)| *queue == key.master)?;
+        let (actor, _) = masters.find(|(_, master_id)| *master_id == key.master)?;
         self.masters.get_mut(actor)
     }
 
@@ -187,7 +187,7 @@ impl FairnessChecker {
             .filter(|master| master.is_waiting())
         {
             master.core_time += u128::from(master.cores_milli) * u128::from(elapsed.0);
-            master.core_time_due += used * u128::from(elapsed.0) / count;
+            master.fair_core_time += used * u128::from(elapsed.0) / count;
             master.contention += elapsed;
         }
     }

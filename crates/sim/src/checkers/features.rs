@@ -125,10 +125,10 @@ impl FeatureTracker {
                 | Frame::Vacate(Vacate { master, attempts }) => {
                     for (task, attempt_no) in attempts {
                         let attempt = AttemptId::new(*master, *task, *attempt_no);
-                        self.run_revoked(facts, rules, from, frame, attempt);
+                        self.on_run_revoked(facts, rules, from, frame, attempt);
                     }
                 }
-                Frame::Reports(reports) => self.losses_reported(facts, rules, from, reports),
+                Frame::Reports(reports) => self.on_losses_reported(facts, rules, from, reports),
                 _ => {}
             },
             Observation::Operated { actor, action } => {
@@ -152,7 +152,7 @@ impl FeatureTracker {
     fn on_operator_action(&mut self, facts: Facts<'_>, actor: ActorId, action: &OperatorAction) {
         let tasks = facts
             .actors
-            .queue_of(actor)
+            .master_id_of(actor)
             .into_iter()
             .flat_map(|master| facts.book.tasks_of(master));
         let open = tasks
@@ -188,7 +188,7 @@ impl FeatureTracker {
                 .filter(|(_, other)| other.template.category == template.category)
         };
         // Count `--delay` if the previous task started less than two intervals ago.
-        let is_paced = template.start_interval.is_some_and(|interval| {
+        let is_delayed = template.start_interval.is_some_and(|interval| {
             self.last_starts
                 .insert(template.category.clone(), now)
                 .is_some_and(|last| now < last + interval + interval)
@@ -212,7 +212,7 @@ impl FeatureTracker {
                     .running_max
                     .is_some_and(|limit| same_category().count() + 1 == limit as usize),
             ),
-            (Feature::Delay, is_paced),
+            (Feature::Delay, is_delayed),
             (Feature::WorkerResource, !template.counted.is_empty()),
             (
                 Feature::ProjectResource,
@@ -259,7 +259,7 @@ impl FeatureTracker {
             .runs
             .runs_of(attempt)
             .find(|(run_worker, _)| *run_worker == worker);
-        let is_due = run
+        let is_stop_due = run
             .and_then(|(_, run)| run.stop_after)
             .is_some_and(|stop_after| stop_after <= ran.measured.wall);
         // A task that asks for a restart without having saved any progress causes a back-off.
@@ -273,7 +273,7 @@ impl FeatureTracker {
             {
                 Feature::BackOff
             }
-            Err(Failure::Cancelled) if is_due && ran.checkpoint().is_some() => {
+            Err(Failure::Cancelled) if is_stop_due && ran.checkpoint().is_some() => {
                 Feature::PeriodicStop
             }
             Ok(())
@@ -291,7 +291,7 @@ impl FeatureTracker {
     }
 
     /// Infers why a parent cancels or vacates a running attempt, and records the matching feature.
-    fn run_revoked(
+    fn on_run_revoked(
         &mut self,
         facts: Facts<'_>,
         rules: &RuleChecker,
@@ -303,17 +303,18 @@ impl FeatureTracker {
             return;
         };
         let is_vacated = matches!(frame, Frame::Vacate(_));
-        let is_first = !is_vacated || self.vacated.insert(attempt);
-        let site = rules.rules_of(parent);
+        let is_first_request = !is_vacated || self.vacated.insert(attempt);
+        let site_rules = rules.rules_of(parent);
         let is_older = |(_, other): (ActorId, &SimulatedRun)| {
             other.attempt.key == attempt.key
                 && other.attempt.attempt_no < attempt.attempt_no
                 && other.started < run.started
         };
         // "Overtaking" means that an attempt is cancelled while an older attempt still runs.
-        let feature = if site.is_some_and(|site| site.state == SiteState::Stopped) {
+        let feature = if site_rules.is_some_and(|site_rules| site_rules.state == SiteState::Stopped)
+        {
             Feature::SiteStop
-        } else if is_vacated && is_first && site.is_none() {
+        } else if is_vacated && is_first_request && site_rules.is_none() {
             Feature::FastAbort
         } else if !is_vacated
             && facts.runs.running().any(is_older)
@@ -329,20 +330,20 @@ impl FeatureTracker {
         self.add(facts, attempt.key, feature);
     }
 
-    fn losses_reported(
+    fn on_losses_reported(
         &mut self,
         facts: Facts<'_>,
         rules: &RuleChecker,
         child: ActorId,
         reports: &Reports,
     ) {
-        let site = rules
+        let site_rules = rules
             .rules_of(child)
-            .filter(|site| site.state != SiteState::Stopped);
+            .filter(|site_rules| site_rules.state != SiteState::Stopped);
         for report in &reports.reports {
             let feature = match report.end {
                 AttemptEnd::Lost(Loss::FastAbort) => Feature::FastAbort,
-                AttemptEnd::Lost(Loss::Evicted | Loss::NotServed) if site.is_some() => {
+                AttemptEnd::Lost(Loss::Evicted | Loss::NotServed) if site_rules.is_some() => {
                     Feature::SiteRules
                 }
                 _ => continue,
@@ -444,7 +445,7 @@ fn features_from_history(
         })
         .min();
     // An input has changed if it differs from the output in its producer's outcome.
-    let is_changed = run.made_inputs.iter().any(|produced| {
+    let has_changed_input = run.made_inputs.iter().any(|produced| {
         let outcome = facts
             .book
             .get(TaskKey {
@@ -462,10 +463,15 @@ fn features_from_history(
         else {
             return false;
         };
-        let first = ran.outputs.iter().find(|output| {
+        let original = ran.outputs.iter().find(|output| {
             output.location == OutputLocation::Site && output.name == produced.output
         });
-        first.is_some_and(|first| produced.files.iter().all(|input| input.file != first.file))
+        original.is_some_and(|original| {
+            produced
+                .files
+                .iter()
+                .all(|input| input.file != original.file)
+        })
     });
     [
         (Feature::Checkpoint, run.saved_time() > Span::ZERO),
@@ -485,7 +491,7 @@ fn features_from_history(
             Feature::Recomputation,
             entry.origin == Origin::Recomputation,
         ),
-        (Feature::ChangedInput, is_changed),
+        (Feature::ChangedInput, has_changed_input),
         (Feature::Retry, entry.origin == Origin::Retry),
         (Feature::Correction, entry.is_corrected),
         (

@@ -21,7 +21,7 @@ pub(super) struct HostFaultChecker {
     missing_program_times: BTreeMap<TaskKey, Vec<Time>>,
     /// How often an attempt of each task was reported to a parent as lost. Each report resets the
     /// site's count of moves for the task.
-    return_counts: BTreeMap<TaskKey, usize>,
+    loss_counts: BTreeMap<TaskKey, usize>,
 }
 
 impl HostFaultChecker {
@@ -62,7 +62,7 @@ impl HostFaultChecker {
                     .filter(|report| matches!(report.end, AttemptEnd::Lost(_)));
                 for task in lost.map(|report| report.task) {
                     *self
-                        .return_counts
+                        .loss_counts
                         .entry(TaskKey { master, task })
                         .or_default() += 1;
                 }
@@ -102,7 +102,7 @@ impl HostFaultChecker {
             failure_times.len(),
             usize::from(submitted.template.policy.retries) + 1,
         );
-        let returns = self.return_counts.get(&key).copied().unwrap_or(0);
+        let losses = self.loss_counts.get(&key).copied().unwrap_or(0);
         let has_single_worker = facts.actors.workers_of(key.master).count() == 1;
         let moves_max = if has_single_worker {
             0
@@ -117,7 +117,7 @@ impl HostFaultChecker {
                 )
             }
             // Allow one run per try, `moves_max` moves, and as many moves again per loss.
-            None if runs > tries + moves_max * (returns + 1) => {
+            None if runs > tries + moves_max * (losses + 1) => {
                 format!("{key} has run {runs} times, although no host has its program")
             }
             Some(_) | None => return,

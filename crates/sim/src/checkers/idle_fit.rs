@@ -25,7 +25,7 @@ use crate::checkers::{Facts, Findings};
 pub(super) struct IdleFitChecker {
     waiting_since: BTreeMap<TaskKey, Time>,
     /// The last start or end of a run at each worker.
-    changed_at: BTreeMap<ActorId, Time>,
+    last_activity: BTreeMap<ActorId, Time>,
     /// The two longest runs of each worker, in ascending order.
     longest_runs: BTreeMap<ActorId, [Span; 2]>,
     /// The categories in which a task failed for a reason other than a missing program. These
@@ -56,7 +56,7 @@ impl IdleFitChecker {
             }
             _ => return,
         };
-        self.changed_at.insert(*actor, now);
+        self.last_activity.insert(*actor, now);
         self.waiting_since.remove(&key);
     }
 
@@ -83,10 +83,10 @@ impl IdleFitChecker {
         // The free resources of each worker that has been inactive for longer than its bound.
         let mut free = BTreeMap::from_iter(facts.actors.workers.iter().copied());
         free.retain(|worker, _| {
-            let [slow_run, _] = self.longest_runs.get(worker).copied().unwrap_or_default();
-            self.changed_at
+            let [second_longest, _] = self.longest_runs.get(worker).copied().unwrap_or_default();
+            self.last_activity
                 .get(worker)
-                .is_none_or(|at| *at + bound + slow_run + slow_run < now)
+                .is_none_or(|at| *at + bound + second_longest + second_longest < now)
         });
         for (worker, run) in facts.runs.running() {
             if may_reserve {
@@ -97,15 +97,17 @@ impl IdleFitChecker {
         }
         // Skip categories in which a task has failed on one host and waits for a better host. That
         // task holds one of the category's leases in the meantime.
-        let moved = (waiting.iter()).filter(|(key, _)| facts.runs.results(*key).next().is_some());
-        let moved = BTreeSet::from_iter(moved.map(|(key, task)| category_key(*key, task)));
+        let moved_categories =
+            (waiting.iter()).filter(|(key, _)| facts.runs.results(*key).next().is_some());
+        let moved_categories =
+            BTreeSet::from_iter(moved_categories.map(|(key, task)| category_key(*key, task)));
         for (key, task) in waiting {
             let since = (*self.waiting_since.entry(key).or_insert(now)).max(fault_free_since);
             let submitted = &*task.description;
             let category = category_key(key, task);
             if now <= since + bound
                 || task.origin != Origin::Submit
-                || moved.contains(&category)
+                || moved_categories.contains(&category)
                 || !needs_only_a_slot(submitted)
                 || self.failing_categories.contains(&category)
             {

@@ -43,9 +43,9 @@ impl InPlaceChecker {
             }
             Observation::ProcessKilled { actor } => self
                 .0
-                .retain(|key, _| facts.actors.queue_of(*actor) != Some(key.master)),
+                .retain(|key, _| facts.actors.master_id_of(*actor) != Some(key.master)),
             Observation::RecordDurable { actor, record } if !self.0.is_empty() => {
-                let Some(master) = facts.actors.queue_of(*actor) else {
+                let Some(master) = facts.actors.master_id_of(*actor) else {
                     return;
                 };
                 let Ok(MasterEvent::Accounted(outcomes)) = MasterEvent::decode(record) else {

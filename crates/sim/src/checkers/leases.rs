@@ -51,7 +51,7 @@ struct HeldAttempt {
     attempt_no: AttemptNo,
     leased_at: Time,
     /// After the child's link is lost, the earliest time at which the task may be leased again.
-    not_before: Option<Time>,
+    grace_ends_at: Option<Time>,
     /// When the parent learnt of the attempt from an inventory. If the parent crashes soon
     /// afterwards, it forgets the attempt again.
     adopted_at: Option<Time>,
@@ -59,7 +59,7 @@ struct HeldAttempt {
     /// already be cancelling this attempt.
     is_contested: bool,
     /// Whether the attempt was leased before a predecessor had finished.
-    is_ahead: bool,
+    is_leased_ahead: bool,
 }
 
 impl HeldAttempt {
@@ -68,10 +68,10 @@ impl HeldAttempt {
             child,
             attempt_no,
             leased_at,
-            not_before: None,
+            grace_ends_at: None,
             adopted_at: None,
             is_contested: false,
-            is_ahead: false,
+            is_leased_ahead: false,
         }
     }
 }
@@ -196,12 +196,13 @@ impl LeaseChecker {
                 continue;
             }
             let previous = self.held.get(&(parent, key)).filter(|previous| {
-                let is_protected = previous.not_before.is_none_or(|until| queued_at < until);
+                let is_protected = previous.grace_ends_at.is_none_or(|until| queued_at < until);
                 // Allow a new attempt to replace a leased-ahead attempt at the same child. If the
                 // parent withdrew the old attempt while the link was down, it could not send a
                 // cancellation.
-                let is_replaced =
-                    previous.is_ahead && previous.not_before.is_some() && previous.child == child;
+                let is_replaced = previous.is_leased_ahead
+                    && previous.grace_ends_at.is_some()
+                    && previous.child == child;
                 previous.attempt_no != assigned.attempt_no
                     && previous.leased_at <= queued_at
                     && is_protected
@@ -229,7 +230,7 @@ impl LeaseChecker {
                 successors.or_default().insert(key);
             }
             let lease = HeldAttempt {
-                is_ahead: !assigned.body.dependencies.is_empty(),
+                is_leased_ahead: !assigned.body.dependencies.is_empty(),
                 ..HeldAttempt::new(child, assigned.attempt_no, queued_at)
             };
             self.held.insert((parent, key), lease);
@@ -273,13 +274,13 @@ impl LeaseChecker {
     /// leased ahead to other children may now be invalid, so their leases are forgotten,
     /// recursively.
     fn release_successors(&mut self, parent: ActorId, child: ActorId, key: TaskKey) {
-        let mut ended = vec![key];
-        while let Some(key) = ended.pop() {
+        let mut to_visit = vec![key];
+        while let Some(key) = to_visit.pop() {
             for &successor in self.successors.get(&(parent, key)).into_iter().flatten() {
                 let held = self.held.get(&(parent, successor));
                 if held.is_some_and(|held| held.child != child) {
                     self.held.remove(&(parent, successor));
-                    ended.push(successor);
+                    to_visit.push(successor);
                 }
             }
         }
@@ -349,7 +350,7 @@ impl LeaseChecker {
             let lease = self.held.entry((parent, key)).or_insert_with(adopted);
             if lease.child != child && held.run_time > Span::ZERO {
                 lease.is_contested = true;
-                if lease.not_before.is_some() {
+                if lease.grace_ends_at.is_some() {
                     // The current holder is disconnected, so the parent may have adopted the listed
                     // attempt instead.
                     *lease = adopted();
@@ -358,7 +359,7 @@ impl LeaseChecker {
             if (lease.child, lease.attempt_no) == (child, attempt_no) {
                 // If the grace period has expired, treat the attempt as newly adopted. The parent
                 // may have leased the task again, in a frame that is still waiting for its journal.
-                if lease.not_before.take().is_some_and(|until| until <= now) {
+                if lease.grace_ends_at.take().is_some_and(|until| until <= now) {
                     (lease.leased_at, lease.adopted_at) = (now, Some(now));
                 }
             }
@@ -370,14 +371,14 @@ impl LeaseChecker {
             .inventories
             .remove(&(parent, child))
             .unwrap_or_default();
-        let Some(since) = self.linked_since.get(&(parent, child)).copied() else {
+        let Some(linked_at) = self.linked_since.get(&(parent, child)).copied() else {
             return;
         };
         // A lease from before the reconnect has ended if a settled inventory omits it.
         if inventory.settled {
             self.held.retain(|(lease_parent, key), lease| {
                 let predates_link =
-                    *lease_parent == parent && lease.child == child && lease.leased_at < since;
+                    *lease_parent == parent && lease.child == child && lease.leased_at < linked_at;
                 !predates_link
                     || listed.contains(&AttemptId {
                         key: *key,
@@ -406,7 +407,7 @@ impl LeaseChecker {
         for ((lease_parent, _), lease) in &mut self.held {
             if *lease_parent == parent && lease.child == child {
                 lease
-                    .not_before
+                    .grace_ends_at
                     .get_or_insert(now + shortest_by_fast_clock(grace));
             }
         }
@@ -433,7 +434,7 @@ impl LeaseChecker {
         for ((lease_parent, _), lease) in &mut self.held {
             if *lease_parent == parent {
                 lease
-                    .not_before
+                    .grace_ends_at
                     .get_or_insert(now + shortest_by_fast_clock(FOREMAN_GRACE));
             }
         }

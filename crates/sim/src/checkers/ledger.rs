@@ -23,11 +23,11 @@ pub struct OutcomeChecker {
     /// The `task_uid`s in each submit, by user and sequence number.
     submits: BTreeMap<(ActorId, u64), Vec<u64>>,
     /// The task key that the master acknowledged for each `task_uid`.
-    acknowledged: BTreeMap<u64, TaskKey>,
+    acknowledged_tasks: BTreeMap<u64, TaskKey>,
     /// Tasks whose outcome and files have reached their user.
     delivered: BTreeSet<TaskKey>,
     /// When a parent first acknowledged the report of each attempt.
-    acknowledged_runs: BTreeMap<AttemptId, Time>,
+    acknowledged_attempts: BTreeMap<AttemptId, Time>,
     /// The `(worker, attempt)` pairs whose acknowledgement has reached the worker.
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
     /// Failed attempts that a foreman may rerun on another host, although they were acknowledged.
@@ -47,7 +47,7 @@ pub struct OutcomeChecker {
 impl OutcomeChecker {
     /// Returns how many tasks of a master were acknowledged to users.
     pub fn acknowledged_count(&self, master: MasterId) -> u64 {
-        self.acknowledged
+        self.acknowledged_tasks
             .values()
             .filter(|key| key.master == master)
             .count() as u64
@@ -103,7 +103,7 @@ impl OutcomeChecker {
                     .iter()
                     .filter(|report| matches!(report.end, AttemptEnd::Lost(_)))
                 {
-                    self.acknowledged_runs.remove(&AttemptId::new(
+                    self.acknowledged_attempts.remove(&AttemptId::new(
                         frame.master,
                         report.task,
                         report.attempt_no,
@@ -129,7 +129,7 @@ impl OutcomeChecker {
                 ..
             } if facts
                 .actors
-                .queue_of(*peer)
+                .master_id_of(*peer)
                 .is_some_and(|master| !facts.book.is_restored(master))
                 // The fetching actor is a user if it has sent submit number 1.
                 && self.submits.contains_key(&(*actor, 1))
@@ -143,7 +143,7 @@ impl OutcomeChecker {
                 action: OperatorAction::Restore,
                 ..
             } => self
-                .acknowledged
+                .acknowledged_tasks
                 .retain(|_, key| facts.book.get(*key).is_some()),
             _ => {}
         }
@@ -172,9 +172,9 @@ impl OutcomeChecker {
         queued_at: Time,
         findings: &mut Findings<'_>,
     ) {
-        match (frame, facts.actors.queue_of(from)) {
+        match (frame, facts.actors.master_id_of(from)) {
             (Frame::Assign(assign), master) => {
-                self.check_repetition(facts.book, to, assign, queued_at, findings);
+                self.check_not_leased_again(facts.book, to, assign, queued_at, findings);
                 if master.is_some() {
                     check_assign(facts.book, assign, queued_at, findings);
                 }
@@ -203,7 +203,7 @@ impl OutcomeChecker {
             (Frame::Ack(ack), _) => {
                 for attempt in ended_attempts(facts, ack) {
                     self.reserve_attempts.remove(&(to, attempt));
-                    self.acknowledged_runs
+                    self.acknowledged_attempts
                         .entry(attempt)
                         .or_insert(findings.now);
                 }
@@ -241,7 +241,7 @@ impl OutcomeChecker {
         }
         for (task, uid) in (first.0..).map(TaskId).zip(uids) {
             let key = TaskKey { master, task };
-            let previous = self.acknowledged.insert(*uid, key);
+            let previous = self.acknowledged_tasks.insert(*uid, key);
             if previous.is_some_and(|previous| previous != key)
                 || book.get(key).is_none_or(|entry| entry.uid() != *uid)
             {
@@ -288,7 +288,7 @@ impl OutcomeChecker {
     ///
     /// Uses the time at which the frame was queued, not sent. The attempt may have been
     /// acknowledged while the frame was waiting for the journal.
-    fn check_repetition(
+    fn check_not_leased_again(
         &mut self,
         book: &TaskBook,
         to: ActorId,
@@ -307,7 +307,7 @@ impl OutcomeChecker {
                 && !was_reserved
                 && !self.rerunnable_attempts.contains(&attempt)
                 && self
-                    .acknowledged_runs
+                    .acknowledged_attempts
                     .get(&attempt)
                     .is_some_and(|at| *at < queued_at)
             {
@@ -339,7 +339,7 @@ pub(super) fn check_run(
         .is_some_and(|task| task.description.template.checkpoint);
     // The master may change a result in two ways. A success becomes `NotStored` if its files cannot
     // be stored. An interruption becomes the failure that explains why the task is not resumed.
-    let is_same = |observed: &RunResult| {
+    let matches_outcome = |observed: &RunResult| {
         (observed.result == ran.result
             || observed.result.is_ok()
                 && matches!(
@@ -351,21 +351,21 @@ pub(super) fn check_run(
             && (observed.measured.wall == ran.measured.wall
                 || has_checkpoints && observed.measured.wall < ran.measured.wall)
     };
-    let is_not_run = matches!(
+    let never_started = matches!(
         ran.result,
         Err(muster_proto::outcome::Failure::InputMissing(_))
     );
     // A task that is cancelled between attempts reports its checkpoint, which matches no run.
-    let is_snapshot = ran.worker == "checkpoint" && outcome.is_cancelled();
-    if !is_not_run
-        && !is_snapshot
+    let is_checkpoint_only = ran.worker == "checkpoint" && outcome.is_cancelled();
+    if !never_started
+        && !is_checkpoint_only
         && !facts
             .runs
             .results_of(AttemptId {
                 key,
                 attempt_no: *attempt_no,
             })
-            .any(is_same)
+            .any(matches_outcome)
     {
         findings.add(
             "ledger",

@@ -82,7 +82,7 @@ impl LimitChecker {
                 self.forget_leases(|parent, child| parent == actor || child == actor);
                 // A master does not journal its last start times, so forget them when it dies.
                 self.last_starts
-                    .retain(|(master, _), _| facts.actors.queue_of(actor) != Some(*master));
+                    .retain(|(master, _), _| facts.actors.master_id_of(actor) != Some(*master));
             }
             Observation::RunKilled {
                 actor,
@@ -113,7 +113,7 @@ impl LimitChecker {
         parent: ActorId,
         child: ActorId,
         frame: &Frame,
-        since: Time,
+        queued_at: Time,
     ) {
         match frame {
             Frame::Assign(assign) => {
@@ -138,7 +138,7 @@ impl LimitChecker {
                             (child, attempt),
                             Lease {
                                 parent,
-                                since,
+                                since: queued_at,
                                 is_listed: false,
                             },
                         );
@@ -150,18 +150,18 @@ impl LimitChecker {
                     let attempt = AttemptId::new(cancel.master, *task, *attempt_no);
                     self.leases.remove(&(child, attempt));
                     self.suspects.retain(|suspect| {
-                        suspect.at < since || !suspect.attempts.contains(&attempt)
+                        suspect.at < queued_at || !suspect.attempts.contains(&attempt)
                     });
                     // Forget a start that happened while the cancellation waited for the journal.
                     self.last_starts
-                        .retain(|_, (last, at)| *last != attempt || *at < since);
+                        .retain(|_, (last, at)| *last != attempt || *at < queued_at);
                 }
             }
             _ => {}
         }
     }
 
-    fn frame_received(&mut self, since: Time, child: ActorId, parent: ActorId, frame: &Frame) {
+    fn frame_received(&mut self, now: Time, child: ActorId, parent: ActorId, frame: &Frame) {
         match frame {
             Frame::Reports(reports) => {
                 for report in &reports.reports {
@@ -177,7 +177,7 @@ impl LimitChecker {
                         (child, held.attempt),
                         Lease {
                             parent,
-                            since,
+                            since: now,
                             is_listed: true,
                         },
                     );
@@ -206,13 +206,13 @@ impl LimitChecker {
         mut child: ActorId,
         attempt: AttemptId,
     ) -> Option<Lease> {
-        let mut is_listed = false;
+        let mut is_from_inventory = false;
         loop {
             let lease = self.leases.get(&(child, attempt))?;
-            is_listed |= lease.is_listed;
-            if facts.actors.queue_of(lease.parent).is_some() {
+            is_from_inventory |= lease.is_listed;
+            if facts.actors.master_id_of(lease.parent).is_some() {
                 return Some(Lease {
-                    is_listed,
+                    is_listed: is_from_inventory,
                     ..*lease
                 });
             }

@@ -36,7 +36,7 @@ impl OrderChecker {
                 from,
                 frame: Frame::Assign(assign),
                 ..
-            } if facts.actors.queue_of(*from).is_some() => {
+            } if facts.actors.master_id_of(*from).is_some() => {
                 check_assign(facts.book, assign, findings);
             }
             Observation::RecordDurable { actor, record }
@@ -149,14 +149,14 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
     for assigned in &assign.tasks {
         let (task, leased_dependencies) = (assigned.task, &assigned.body.dependencies);
         let key = TaskKey { master, task };
-        let is_harmless = !leased_dependencies.is_empty()
+        let may_lease_ahead = !leased_dependencies.is_empty()
             && !has_side_effects(task)
             && !leased_dependencies
                 .iter()
                 .any(|dependency| has_side_effects(dependency.last));
         // Only a dependency on a success may be unmet when the task is leased ahead.
         let is_early = |dependency: &&Dependency| {
-            !(is_harmless && needs_success(dependency) || is_met(book, master, dependency))
+            !(may_lease_ahead && needs_success(dependency) || is_met(book, master, dependency))
         };
         let entry = book.get(key).into_iter();
         let mut dependencies = entry.flat_map(|entry| &entry.description.body.dependencies);

@@ -59,7 +59,7 @@ impl ProgressChecker {
                 frame,
                 queued_at,
                 ..
-            } if facts.actors.queue_of(from).is_some() => {
+            } if facts.actors.master_id_of(from).is_some() => {
                 for attempt in self.on_master_frame(to, frame, queued_at) {
                     if facts
                         .book
@@ -78,7 +78,7 @@ impl ProgressChecker {
             }
             Observation::FrameReceived {
                 from, to, frame, ..
-            } => match (frame, facts.actors.queue_of(to)) {
+            } => match (frame, facts.actors.master_id_of(to)) {
                 (Frame::Reports(reports), Some(master)) => reports
                     .reports
                     .iter()
@@ -95,7 +95,7 @@ impl ProgressChecker {
                 action: OperatorAction::Restore,
             } => self
                 .tasks
-                .retain(|key, _| facts.actors.queue_of(actor) != Some(key.master)),
+                .retain(|key, _| facts.actors.master_id_of(actor) != Some(key.master)),
             _ => {}
         }
     }
@@ -108,7 +108,7 @@ impl ProgressChecker {
         frame: &Frame,
         queued_at: Time,
     ) -> Vec<AttemptId> {
-        let mut leaders = Vec::new();
+        let mut cancelled_leaders = Vec::new();
         match frame {
             Frame::Assign(assign) => {
                 for task in &assign.tasks {
@@ -138,13 +138,13 @@ impl ProgressChecker {
                         && !progress.has_result
                         && progress.leader == Some((*attempt_no, child, queued_at))
                     {
-                        leaders.push(AttemptId::new(cancel.master, *task, *attempt_no));
+                        cancelled_leaders.push(AttemptId::new(cancel.master, *task, *attempt_no));
                     }
                 }
             }
             _ => {}
         }
-        leaders
+        cancelled_leaders
     }
 
     fn reported(&mut self, now: Time, master: MasterId, report: &AttemptReport) {
@@ -154,15 +154,15 @@ impl ProgressChecker {
         let progress = self.progress_mut(master, report.task);
         progress.has_result = true;
         // Ignore the checkpoint if another attempt is further along, because the master does too.
-        let has_leader = progress.leader.is_some_and(|(leader, ..)| {
+        let has_other_leader = progress.leader.is_some_and(|(leader, ..)| {
             leader != report.attempt_no && !progress.cancelled.contains(&leader)
         });
-        if !has_leader {
+        if !has_other_leader {
             progress.leader = None;
         }
         if let Some(saved) = ran
             .checkpoint()
-            .filter(|_| ran.is_interrupted() && !has_leader)
+            .filter(|_| ran.is_interrupted() && !has_other_leader)
         {
             progress
                 .reported
@@ -185,26 +185,29 @@ impl ProgressChecker {
             .peekable();
         // A speculative copy at another child has the same attempt number as the leader. Don't let
         // the copy replace the leader.
-        let has_other_run = progress
+        let is_speculative_copy = progress
             .leader
             .is_some_and(|(leader, at, _)| leader == attempt_no && at != child);
-        if !has_other_run && others.peek().is_some() && others.all(|(_, clock)| is_behind(clock)) {
+        if !is_speculative_copy
+            && others.peek().is_some()
+            && others.all(|(_, last_known)| is_behind(last_known))
+        {
             progress.leader = Some((attempt_no, child, now));
         }
-        let clock = progress
+        let last_known = progress
             .run_times
             .entry(attempt_no)
             .or_insert((held.run_time, now));
         // Update the `(run time, observed at)` pair if the inventory shows more progress.
-        if clock.0 + now.since(clock.1) < held.run_time {
-            *clock = (held.run_time, now);
+        if last_known.0 + now.since(last_known.1) < held.run_time {
+            *last_known = (held.run_time, now);
         }
     }
 
     /// Checks that the attempt after an interrupted attempt starts from its checkpoint.
     fn check_start(&self, facts: Facts<'_>, run: &SimulatedRun, findings: &mut Findings<'_>) {
         let AttemptId { key, attempt_no } = run.attempt;
-        let Some((progress, (saving_attempt, at, run_time))) = self
+        let Some((progress, (saving_attempt, reported_at, run_time))) = self
             .tasks
             .get(&key)
             .and_then(|progress| Some((progress, progress.acknowledged_checkpoint?)))
@@ -220,13 +223,13 @@ impl ProgressChecker {
             && progress
                 .leased_at
                 .get(&attempt_no)
-                .is_some_and(|leased| at <= *leased);
+                .is_some_and(|leased| reported_at <= *leased);
         // Require consecutive attempt numbers, because a lease in between may have been sent over a
         // lost link and never observed.
         let is_next = is_next && (attempt_no.n == 1 || saving_attempt.n + 1 == attempt_no.n);
-        let is_kept =
+        let is_checkpoint_usable =
             !progress.cancelled.contains(&saving_attempt) && is_progress_valid(facts, run.attempt);
-        if is_next && is_kept && run.saved_time() < run_time {
+        if is_next && is_checkpoint_usable && run.saved_time() < run_time {
             findings.add(
                 "progress",
                 format!(

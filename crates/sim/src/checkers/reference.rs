@@ -67,11 +67,11 @@ impl ReferenceChecker {
         let mut combinations = vec![Vec::new()];
         for dependency in &file_dependencies {
             let versions = versions(book, key.master, dependency);
-            let extend = |before: &Vec<Files>| {
+            let extend = |combination: &Vec<Files>| {
                 Vec::from_iter(
                     versions
                         .iter()
-                        .map(|version| [&before[..], std::slice::from_ref(version)].concat()),
+                        .map(|version| [&combination[..], std::slice::from_ref(version)].concat()),
                 )
             };
             combinations = combinations.iter().flat_map(extend).collect();
@@ -160,9 +160,9 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
             origin != Origin::Recomputation || returned.location == OutputLocation::Site
         };
         let files = ran.outputs.iter().filter(is_valid).filter_map(|returned| {
-            let is_in_pack = returned.is_archive() && output.below(&returned.name).is_some();
+            let is_in_archive = returned.is_archive() && output.below(&returned.name).is_some();
             Some((
-                if is_in_pack {
+                if is_in_archive {
                     name.clone()
                 } else {
                     returned.name.moved(output, name)?

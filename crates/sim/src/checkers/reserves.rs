@@ -36,7 +36,7 @@ impl ReserveChecker {
             }
             Observation::LinkDown { actor, peer } => {
                 self.linked_since.remove(&(actor, peer));
-                if facts.actors.queue_of(peer).is_none() {
+                if facts.actors.master_id_of(peer).is_none() {
                     self.exempt_foremen.insert(actor);
                 }
             }

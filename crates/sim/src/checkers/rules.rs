@@ -49,13 +49,13 @@ impl RuleChecker {
         let Some((windows, _)) = self.drains.get(&master).filter(|(_, since)| *since < at) else {
             return false;
         };
-        let (peer, ms) = (
+        let (peer, master_clock_ms) = (
             &actors.peers[child.0],
             actors.clocks[master.0].reading_at(at).0 / 1_000,
         );
         windows.iter().any(|window| {
             [&peer.name, &peer.site].contains(&&window.name)
-                && (window.begins_ms..window.ends_ms).contains(&ms)
+                && (window.begins_ms..window.ends_ms).contains(&master_clock_ms)
         })
     }
 
@@ -88,7 +88,9 @@ impl RuleChecker {
             Observation::ProcessKilled { actor } => {
                 self.terminating.remove(&actor);
             }
-            Observation::ProcessStarted { actor, .. } if facts.actors.queue_of(actor).is_some() => {
+            Observation::ProcessStarted { actor, .. }
+                if facts.actors.master_id_of(actor).is_some() =>
+            {
                 self.drains.insert(
                     actor,
                     (
@@ -149,7 +151,7 @@ impl RuleChecker {
                 task: assigned.task,
             })
         });
-        let is_refused = tasks.any(|task| {
+        let is_submitter_refused = tasks.any(|task| {
             rules.is_some_and(|rules| {
                 !rules.people.allow(&Template {
                     submitter: task.description.submitter.clone(),
@@ -161,11 +163,11 @@ impl RuleChecker {
         let master = masters.find(|(_, queue)| *queue == assign.master);
         let project = master.map(|(actor, _)| &facts.actors.peers[actor.0].name);
         let served = rules.and_then(|rules| rules.projects.as_ref());
-        let is_banned = served
+        let is_project_refused = served
             .zip(project)
             .is_some_and(|(served, name)| !(served.allows)(name));
         let breaches = [
-            (is_banned, "its site does not serve the project"),
+            (is_project_refused, "its site does not serve the project"),
             (
                 self.terminating
                     .get(&parent)
@@ -176,7 +178,10 @@ impl RuleChecker {
                 rules.is_some_and(|rules| rules.state != SiteState::Open),
                 "its site is not open",
             ),
-            (is_refused, "its site does not serve the submitter"),
+            (
+                is_submitter_refused,
+                "its site does not serve the submitter",
+            ),
             (
                 self.is_drained(facts.actors, parent, child, at),
                 "that is drained",

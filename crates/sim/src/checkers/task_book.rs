@@ -159,20 +159,22 @@ impl TaskBook {
                 frame: Frame::Submit(submit),
                 ..
             } => self.record_submit(submit, actors.submitters.get(from)),
-            Observation::Operated { actor, action } => match (actors.queue_of(*actor), action) {
-                (Some(master), OperatorAction::BackUp) => {
-                    self.backups
-                        .insert(master, self.queues.entry(master).or_default().clone());
+            Observation::Operated { actor, action } => {
+                match (actors.master_id_of(*actor), action) {
+                    (Some(master), OperatorAction::BackUp) => {
+                        self.backups
+                            .insert(master, self.queues.entry(master).or_default().clone());
+                    }
+                    (Some(master), OperatorAction::Move) => {
+                        self.moved.insert(master);
+                    }
+                    (Some(master), OperatorAction::Restore) => {
+                        self.queues.insert(master, self.backups[&master].clone());
+                        self.restored.insert(master);
+                    }
+                    _ => {}
                 }
-                (Some(master), OperatorAction::Move) => {
-                    self.moved.insert(master);
-                }
-                (Some(master), OperatorAction::Restore) => {
-                    self.queues.insert(master, self.backups[&master].clone());
-                    self.restored.insert(master);
-                }
-                _ => {}
-            },
+            }
             _ => {}
         }
     }

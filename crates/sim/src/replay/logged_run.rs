@@ -87,7 +87,7 @@ impl LoggedRun {
     /// Adds the details that only the journal records. A task that has not run gets the mean run
     /// time of its category.
     pub fn add_journal(&mut self, run: &JournaledRun) {
-        let (means, mean) = run.means();
+        let (means, mean) = run.mean_run_times();
         for submit in &run.submits {
             let template = &submit.template;
             for (task, body) in &submit.tasks {
@@ -210,7 +210,7 @@ impl LoggedRun {
                 "Failed tasks, which fail at each attempt, and for which no --after-end or --after-failure waits",
             ),
             (
-                tasks().filter(|task| task.lacks_files()).count() as u64,
+                tasks().filter(|task| task.has_only_file_totals()).count() as u64,
                 "Tasks of an earlier release, which share the smallest input of their category and have no dependencies",
             ),
             (
@@ -300,7 +300,7 @@ impl LoggedRun {
                 self.dependencies_and_files(task, submitted_ms, &steps, &mut writers);
             // Invent files that match the totals. The smallest input size in the category is
             // assumed to be one file that all its tasks share.
-            if task.lacks_files() {
+            if task.has_only_file_totals() {
                 let shared = min_input_bytes[&record.category];
                 let file = |name, bytes| {
                     (bytes > 0).then_some(NamedFile {
@@ -375,7 +375,7 @@ impl LoggedRun {
                 .map(|(predecessor, _)| *predecessor)
                 .filter(has_same_submitter),
         );
-        let since_end = |predecessor: &TaskId| {
+        let ms_from_end_to_submit = |predecessor: &TaskId| {
             submitted_ms.checked_sub(self.tasks[predecessor].record.ended_ms?)
         };
         // Prefer a writer that is a declared predecessor. Otherwise take the file's first writer,
@@ -387,7 +387,7 @@ impl LoggedRun {
                 .next()
                 .or(candidates
                     .first()
-                    .filter(|writer| since_end(writer).is_some()))
+                    .filter(|writer| ms_from_end_to_submit(writer).is_some()))
                 .copied()
                 .filter(has_same_submitter)
         };
@@ -397,8 +397,9 @@ impl LoggedRun {
                 .filter_map(writer_of)
                 .chain(after.iter().copied()),
         );
-        let is_recent =
-            |predecessor: &TaskId| since_end(predecessor).is_some_and(|ms| ms < REACTION_MS);
+        let ended_just_before = |predecessor: &TaskId| {
+            ms_from_end_to_submit(predecessor).is_some_and(|ms| ms < REACTION_MS)
+        };
         // The log may omit inputs: it lists none for a task that ran in the user's directory, and
         // only the largest for a task with many files. The task therefore waits for the whole
         // previous step in two cases:
@@ -406,21 +407,28 @@ impl LoggedRun {
         // - It declares no dependency, and at least 3 inputs, but not all, have a known writer.
         let has_unlisted_inputs =
             after.is_empty() && (3..work.inputs.len()).contains(&predecessors.len());
-        let step = Some(steps.before(id))
-            .filter(|step| step.iter().all(has_same_submitter))
-            .filter(|step| {
+        let previous_step = Some(steps.before(id))
+            .filter(|previous_step| previous_step.iter().all(has_same_submitter))
+            .filter(|previous_step| {
                 if predecessors.is_empty() {
-                    step.iter().any(is_recent)
+                    previous_step.iter().any(ended_just_before)
                 } else {
                     has_unlisted_inputs
                 }
             })
             .unwrap_or_default();
-        let is_reaction = predecessors.iter().chain(step).any(is_recent);
+        let is_reaction = predecessors
+            .iter()
+            .chain(previous_step)
+            .any(ended_just_before);
         let name_output = |file| named_file(Some(id), file);
         let names = TaskNames {
             id: id.to_string(),
-            after: after.iter().chain(step).map(TaskId::to_string).collect(),
+            after: after
+                .iter()
+                .chain(previous_step)
+                .map(TaskId::to_string)
+                .collect(),
             inputs: work
                 .inputs
                 .iter()
@@ -447,7 +455,7 @@ impl LoggedTask {
     }
 
     /// Returns whether the log has only the total sizes of the task's files.
-    fn lacks_files(&self) -> bool {
+    fn has_only_file_totals(&self) -> bool {
         self.work.is_empty() && (self.record.input_bytes > 0 || self.record.output_bytes > 0)
     }
 }

@@ -92,16 +92,16 @@ impl Platform {
         choice: WorkerChoice,
         assumptions: &mut Vec<String>,
     ) -> String {
-        let mut estimate = ShapeEstimator::new(tasks, choice);
+        let mut estimator = ShapeEstimator::new(tasks, choice);
         let mut text = format!("\n[[master]]\nname = \"{MASTER}\"\n{LINK}\n");
         let mut names = BTreeSet::from([MASTER, "none", ""].map(str::to_owned));
-        for (site, history) in self.histories(&span_ms, &mut estimate) {
-            let mut site_key = String::new();
+        for (site, history) in self.histories(&span_ms, &mut estimator) {
+            let mut site_line = String::new();
             for (shape, arrivals) in choice.apply(history.arrivals()) {
                 let name = unique_name(&site.name, &mut names);
-                if site.has_foreman && site_key.is_empty() {
+                if site.has_foreman && site_line.is_empty() {
                     text += &format!("\n[[site]]\nname = \"{name}\"\n{LINK}\n");
-                    site_key = format!("site = \"{name}\"\n");
+                    site_line = format!("site = \"{name}\"\n");
                 }
                 let Resources {
                     gpus, memory_bytes, ..
@@ -112,7 +112,7 @@ impl Platform {
                     memory_bytes >> 20
                 ));
                 text += &format!(
-                    "\n[[pool]]\nname = \"{name}\"\n{site_key}machines = {workers}\ncores = {cores}\n\
+                    "\n[[pool]]\nname = \"{name}\"\n{site_line}machines = {workers}\ncores = {cores}\n\
                      memory = {memory_bytes}\ngpus = {gpus}\ndisk = \"1TB\"\n{}",
                     arrivals_toml(&name, &arrivals)
                 );
@@ -124,7 +124,7 @@ impl Platform {
                 ));
             }
         }
-        if estimate.is_used {
+        if estimator.is_used {
             assumptions.push("The log lacks the sizes of some workers, so they are estimated from the tasks. Set the pools' real `cores`, `memory` and `gpus`.".to_owned());
         }
         assumptions.extend(ASSUMPTIONS.map(str::to_owned));
@@ -135,7 +135,7 @@ impl Platform {
     fn histories(
         &self,
         span_ms: &Range<u64>,
-        estimate: &mut ShapeEstimator<'_>,
+        estimator: &mut ShapeEstimator<'_>,
     ) -> Vec<(Site, WorkerHistory)> {
         let mut histories = Vec::new();
         for (site, changes) in &self.changes {
@@ -146,7 +146,7 @@ impl Platform {
                 BTreeMap::from_iter(earlier.iter().map(|change| (&change.child, change)));
             let later = later.iter().take_while(|change| change.at_ms < span_ms.end);
             let changes = Vec::from_iter(at_start.into_values().chain(later));
-            let site_cores = estimate.cores_at(&site.name, &changes);
+            let site_cores = estimator.cores_at(&site.name, &changes);
             let (mut history, mut by_child) = (WorkerHistory::default(), BTreeMap::new());
             for change in changes {
                 let mut workers = change.workers.clone();
@@ -156,7 +156,7 @@ impl Platform {
                     } else {
                         change.slots
                     };
-                    workers = estimate.workers(cores, change.slots / cores);
+                    workers = estimator.workers(cores, change.slots / cores);
                 }
                 let before = by_child.entry(&change.child).or_default();
                 history.change(
@@ -172,9 +172,9 @@ impl Platform {
         }
         // If the log records no workers, assume one worker for each host that ran a task.
         if histories.is_empty() {
-            for (name, hosts) in estimate.hosts.clone() {
+            for (name, hosts) in estimator.hosts.clone() {
                 let mut history = WorkerHistory::default();
-                let workers = estimate.workers(estimate.max_task_cores, hosts.len() as u32);
+                let workers = estimator.workers(estimator.max_task_cores, hosts.len() as u32);
                 history.change(Span::ZERO, &WorkerCounts::new(), &workers);
                 histories.push((
                     Site {
@@ -193,7 +193,7 @@ impl WorkerChoice {
     /// Applies the overrides to the workers of one site. If the number of workers changes, the mix
     /// of shapes stays in proportion, with at least one worker of each shape.
     fn apply(self, arrivals: BTreeMap<Resources, Vec<Span>>) -> Vec<(Resources, Vec<Span>)> {
-        let mut logged: usize = arrivals.values().map(Vec::len).sum();
+        let mut remaining_logged: usize = arrivals.values().map(Vec::len).sum();
         let mut remaining_target = self.workers_per_site.map(|count| count as usize);
         let mut pools = Vec::from_iter(arrivals);
         pools.sort_unstable_by_key(|(shape, times)| (times.len(), *shape));
@@ -203,10 +203,12 @@ impl WorkerChoice {
                 .cores
                 .map_or(shape.cores_milli, |cores| cores.saturating_mul(1_000));
             if let Some(remaining_target) = &mut remaining_target {
-                let count =
-                    (*remaining_target * times.len() / logged).clamp(1, WORKERS_MAX as usize);
-                (*remaining_target, logged) =
-                    (remaining_target.saturating_sub(count), logged - times.len());
+                let count = (*remaining_target * times.len() / remaining_logged)
+                    .clamp(1, WORKERS_MAX as usize);
+                (*remaining_target, remaining_logged) = (
+                    remaining_target.saturating_sub(count),
+                    remaining_logged - times.len(),
+                );
                 *times = vec![times[0]; count];
             }
         }
@@ -230,7 +232,7 @@ struct ShapeEstimator<'a> {
 
 impl<'a> ShapeEstimator<'a> {
     fn new(tasks: &'a BTreeMap<TaskId, LoggedTask>, choice: WorkerChoice) -> Self {
-        let mut estimate = ShapeEstimator {
+        let mut estimator = ShapeEstimator {
             hosts: BTreeMap::new(),
             max_task_cores: 1,
             max_task_memory_bytes: 1,
@@ -240,19 +242,19 @@ impl<'a> ShapeEstimator<'a> {
         };
         for task in tasks.values() {
             let (record, settings) = (&task.record, task.settings());
-            estimate.max_task_cores = estimate.max_task_cores.max(task.cores());
-            estimate.max_task_memory_bytes =
-                estimate.max_task_memory_bytes.max(settings.memory_bytes);
-            estimate.max_task_gpus = estimate.max_task_gpus.max(settings.gpus);
+            estimator.max_task_cores = estimator.max_task_cores.max(task.cores());
+            estimator.max_task_memory_bytes =
+                estimator.max_task_memory_bytes.max(settings.memory_bytes);
+            estimator.max_task_gpus = estimator.max_task_gpus.max(settings.gpus);
             if !record.host.is_empty() {
-                estimate
+                estimator
                     .hosts
                     .entry(&record.site)
                     .or_default()
                     .insert(&record.host);
             }
         }
-        estimate
+        estimator
     }
 
     /// Estimates the cores per worker at a site.

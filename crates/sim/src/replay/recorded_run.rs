@@ -199,7 +199,7 @@ impl JournaledRun {
     }
 
     /// Returns the mean run time of each category, and of all tasks.
-    pub fn means(&self) -> (BTreeMap<&str, Span>, Span) {
+    pub fn mean_run_times(&self) -> (BTreeMap<&str, Span>, Span) {
         // Each sum is `(total microseconds, number of tasks)`.
         let mut sums: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
         let mut overall = (0, 0);

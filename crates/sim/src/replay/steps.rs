@@ -15,16 +15,16 @@ impl Steps {
     /// Finds the steps. `tasks` must be in order, each with the time of its submit.
     pub fn find<'a>(tasks: impl ExactSizeIterator<Item = (&'a TaskRecord, Option<u64>)>) -> Steps {
         let dependencies_per_task = (DEPENDENCIES_MAX / tasks.len().max(1)).max(1);
-        // `ends` holds `(end time, task)` for the successful tasks of the current step.
-        let (mut steps, mut ends, mut last_end_ms) = (BTreeMap::new(), Vec::new(), 0);
+        // `successes` holds `(end time, task)` for the successful tasks of the current step.
+        let (mut steps, mut successes, mut last_end_ms) = (BTreeMap::new(), Vec::new(), 0);
         for (record, submitted_ms) in tasks {
             if submitted_ms.is_some_and(|ms| ms >= last_end_ms) {
-                ends.sort_unstable();
-                let last = ends.drain(..).rev().take(dependencies_per_task);
-                steps.insert(record.task, last.map(|(_, task)| task).collect());
+                successes.sort_unstable();
+                let last_finished = successes.drain(..).rev().take(dependencies_per_task);
+                steps.insert(record.task, last_finished.map(|(_, task)| task).collect());
             }
             last_end_ms = record.ended_ms.unwrap_or(u64::MAX).max(last_end_ms);
-            ends.extend(
+            successes.extend(
                 (record.state == TaskState::Done).then_some((record.ended_ms, record.task)),
             );
         }

@@ -131,7 +131,7 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
             output_bytes: work.output_bytes.0,
             checkpoint_bytes: work.checkpoint_bytes.unwrap_or_default().0,
             keeps_intermediates: work.keeps_intermediates,
-            list: work.table as u64,
+            list_index: work.table as u64,
             salt: mix(options.seed),
         };
         match &work.jobs {
@@ -182,10 +182,10 @@ impl ScenarioBuilder<'_> {
                 self.weights
                     .extend(weight.map(|weight| (name.clone(), weight)));
                 let channel = self.add_link(&spec.link, &format!("link of master {}", spec.name));
-                let queue = MasterId(1_001 + self.actors_by_name.len() as u64);
+                let master_id = MasterId(1_001 + self.actors_by_name.len() as u64);
                 let config = RoleConfig::Master {
                     seed: self.rng.next(),
-                    queue,
+                    queue: master_id,
                     settings: crate::role_machine::OperatorSettings::default(),
                 };
                 let mut actor_spec = actor_spec(Role::Master, &name, &name, config, Vec::new());
@@ -197,7 +197,7 @@ impl ScenarioBuilder<'_> {
                     spec.processor_speed,
                     &format!("master {}", spec.name),
                 );
-                self.world.observer.set_master_id(master, queue);
+                self.world.observer.set_master_id(master, master_id);
             }
         }
     }
@@ -281,10 +281,10 @@ impl ScenarioBuilder<'_> {
 
     /// Adds a link whose load is reported under `name`.
     fn add_link(&mut self, link: &LinkSpec, name: &str) -> LinkChannels {
-        let share = self.scenario.costs.map_or(1.0, |_| Costs::PAYLOAD_SHARE);
+        let payload_share = self.scenario.costs.map_or(1.0, |_| Costs::PAYLOAD_SHARE);
         let channels = self
             .world
-            .add_channels((link.carried_bytes_per_s() as f64 * share) as u64);
+            .add_channels((link.usable_bytes_per_s() as f64 * payload_share) as u64);
         let watched = &mut self.world.observer.watched.channels;
         watched.push((format!("{name}, towards the workers"), channels.down));
         watched.push((format!("{name}, from the workers"), channels.up));
@@ -457,8 +457,8 @@ impl ScenarioBuilder<'_> {
             routes.extend(masters.map(|&(master, channel)| parent_route(master, channel, link)));
         }
         let masters = self.scenario.masters.iter().map(|kind| &kind.link);
-        let widest = masters.max_by_key(|link| link.carried_bytes_per_s());
-        let link = spec.link.as_ref().or(widest);
+        let fastest_link = masters.max_by_key(|link| link.usable_bytes_per_s());
+        let link = spec.link.as_ref().or(fastest_link);
         let link = link.map(|link| self.add_link(link, &format!("link of pool {}", spec.name)));
         PoolSite {
             site_name: spec.name.clone(),

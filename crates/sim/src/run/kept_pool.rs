@@ -62,7 +62,7 @@ impl OnDemandPool {
         rng: Rng,
     ) -> OnDemandPool {
         let to_ms = |time: crate::scenario::Duration| time.0.0 / 1_000;
-        let fixed = (!on_demand.sizes_jobs).then(|| spec.shape());
+        let fixed_shape = (!on_demand.sizes_jobs).then(|| spec.shape());
         let definition = Definition {
             min_workers: on_demand.min_workers,
             max_workers: on_demand.max_workers,
@@ -70,9 +70,9 @@ impl OnDemandPool {
             queue_time_ms: to_ms(on_demand.queue_time),
             time_limit_ms: spec.walltime.map(to_ms),
             idle_ms: to_ms(on_demand.idle),
-            cores_milli: fixed.map(|shape| shape.cores_milli),
-            gpus: fixed.map(|shape| shape.gpus),
-            memory_bytes: fixed.map(|shape| shape.memory_bytes),
+            cores_milli: fixed_shape.map(|shape| shape.cores_milli),
+            gpus: fixed_shape.map(|shape| shape.gpus),
+            memory_bytes: fixed_shape.map(|shape| shape.memory_bytes),
             disk_bytes: Some(spec.disk.0),
             ..Definition::new(&spec.name, "sim", BatchSystem::Slurm)
         };
@@ -91,10 +91,10 @@ impl OnDemandPool {
     /// Returns how many more workers the pool can provide, including pending workers.
     pub fn remaining_capacity(&self, now: Time) -> u32 {
         // A pool that is on hold submits no jobs.
-        if self.pool.hold.is_on(wall_ms(now)) {
+        if self.pool.hold.is_blocking(wall_ms(now)) {
             0
         } else {
-            self.pool.room(wall_ms(now), &self.definition)
+            self.pool.startable_workers(wall_ms(now), &self.definition)
         }
     }
 
@@ -142,7 +142,7 @@ impl OnDemandPool {
         let requests = self.submit_and_cancel(now, &plan, pilots);
         if plan.list {
             let reply = self.list(pilots, &requests);
-            self.pool.listed(now, &self.definition, reply);
+            self.pool.apply_listing(now, &self.definition, reply);
         }
         self.pool.take_events();
         let jobs = pilots.len() + requests.submit.len();
@@ -174,7 +174,7 @@ impl OnDemandPool {
             };
             Some((self.definition.job_name(*number), limits))
         }));
-        self.pool.learn(now, &self.definition, &samples);
+        self.pool.record_samples(now, &self.definition, &samples);
     }
 
     /// Returns the resources that a job gets, or `None` if its request fits no node. A job that
@@ -209,7 +209,7 @@ impl OnDemandPool {
             assert!(!pilots.contains_key(job), "job {job} is submitted twice");
             let Some(shape) = self.grant(self.pool.jobs[job].shape) else {
                 self.pool
-                    .refused(now, &self.definition, *job, "no node is large enough");
+                    .record_refusal(now, &self.definition, *job, "no node is large enough");
                 continue;
             };
             let is_refused = self.draw_chance(self.refusal_chance);
@@ -221,7 +221,7 @@ impl OnDemandPool {
             } else {
                 Ok(job.to_string().into())
             };
-            self.pool.submitted(*job, reply);
+            self.pool.record_submission(*job, reply);
         }
         for job in plan.cancel.iter().chain(&plan.kill) {
             if !self.draw_chance(self.silence_chance) {

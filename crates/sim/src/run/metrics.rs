@@ -61,7 +61,7 @@ pub(super) struct RunMetrics {
     /// Core time of workers while they were up, in core microseconds.
     present_core_us: u128,
     /// The workers' core time before the first submit, in core microseconds.
-    early_core_us: u128,
+    core_us_before_submit: u128,
     pub watched: scaling::WatchedResources,
     timeline: Timeline,
     /// The scenario's events, to be shown on the timeline.
@@ -129,7 +129,7 @@ impl RunMetrics {
             workers_present: vec![0; scenario.pools.len()],
             running: 0,
             present_core_us: 0,
-            early_core_us: 0,
+            core_us_before_submit: 0,
             watched: Default::default(),
             timeline: Timeline {
                 points: Vec::new(),
@@ -297,7 +297,7 @@ impl RunMetrics {
             }
             Frame::Submitted(reply) => {
                 if let Some(rows) = &mut self.attempts.tasks {
-                    rows.add_answer(to, self.actors[from.0].queue, reply);
+                    rows.add_submit_reply(to, self.actors[from.0].queue, reply);
                 }
             }
             Frame::Outcomes(outcomes) => {
@@ -313,7 +313,7 @@ impl RunMetrics {
             && !self.has_submit()
         {
             self.attempts.first_submit = Some(now);
-            self.early_core_us = self.present_core_us(now);
+            self.core_us_before_submit = self.present_core_us(now);
         }
         if let Frame::Submitted(submitted) = frame
             && let Ok((task, _)) = submitted.result
@@ -350,9 +350,9 @@ impl RunMetrics {
         let (receiver_level, sender_level) = (self.level_of(actor), self.level_of(peer));
         let (sender, receiver) = (self.kind_of_actor[peer.0], self.kind_of_actor[actor.0]);
         self.traffic.count_file(sender, receiver, bytes);
-        let from_above = self.traffic.is_above(sender, receiver);
+        let from_parent = self.traffic.is_above(sender, receiver);
         self.file_traffic
-            .file_arrived(digest, bytes, receiver_level, from_above);
+            .file_arrived(digest, bytes, receiver_level, from_parent);
         let add = |(files, sum): &mut (u64, u64)| {
             *files += 1;
             *sum += bytes;
@@ -364,7 +364,7 @@ impl RunMetrics {
             }
             (ActorLevel::Worker { .. }, _) => add(&mut self.inputs.by_workers),
             (ActorLevel::Foreman, ActorLevel::Master) => add(&mut self.inputs.by_foremen),
-            (ActorLevel::Foreman, ActorLevel::Foreman) if from_above => {
+            (ActorLevel::Foreman, ActorLevel::Foreman) if from_parent => {
                 add(&mut self.inputs.by_foremen);
             }
             (ActorLevel::Foreman | ActorLevel::Master | ActorLevel::User, _) => {}
@@ -393,14 +393,14 @@ impl RunMetrics {
         }
     }
 
-    pub fn set_master_id(&mut self, actor: ActorId, queue: MasterId) {
-        self.actors[actor.0].queue = queue;
+    pub fn set_master_id(&mut self, actor: ActorId, master_id: MasterId) {
+        self.actors[actor.0].queue = master_id;
         let kind = self.traffic.name_of(self.kind_of_actor[actor.0]);
         let group = self
             .attempts
             .groups
             .index_or_insert(GroupKind::Master, kind);
-        self.masters.insert(queue, group);
+        self.masters.insert(master_id, group);
     }
 
     pub fn set_shape(&mut self, actor: ActorId, shape: Resources) {
@@ -426,11 +426,11 @@ impl RunMetrics {
             (run.resources.cores_milli, self.actors[actor.0].cores_milli);
         // A slot is an equal share of the worker. The number of slots is how many such tasks fit on
         // the worker, by both cores and memory.
-        let by_memory = self.actors[actor.0]
+        let slots_by_memory = self.actors[actor.0]
             .memory_bytes
             .checked_div(run.resources.memory_bytes);
-        let slots =
-            u64::from(worker_cores_milli / cores_milli.max(1)).min(by_memory.unwrap_or(u64::MAX));
+        let slots = u64::from(worker_cores_milli / cores_milli.max(1))
+            .min(slots_by_memory.unwrap_or(u64::MAX));
         let slot_milli = worker_cores_milli / slots.max(1) as u32;
         self.attempts.run_started(
             actor,

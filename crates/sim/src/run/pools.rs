@@ -410,7 +410,7 @@ impl Pools {
         let states = on_demand.pilots.iter().map(state).collect();
         let mut waiting = Vec::new();
         if let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(on_demand.reader) {
-            (reader.room, reader.interval) =
+            (reader.remaining_capacity, reader.interval) =
                 (on_demand.remaining_capacity(now), self.poll_interval);
             reader.limit = self.reports_limits.then(|| on_demand.limit());
             waiting = reader.waiting();
@@ -490,7 +490,7 @@ impl Pools {
         let pool_state = &mut self.pools[pool];
         let lifetime = pool_state
             .spec
-            .returns_for
+            .restart_period
             .as_ref()
             .map(|lifetime| lifetime.draw(&mut pool_state.rng));
         let pilot = pool_state.pilots.len();
@@ -528,7 +528,7 @@ impl Pools {
 
     /// Returns the pools that will never have a worker again, each with the time in seconds at
     /// which its last worker left.
-    pub fn ended(&self, scenario: &Scenario) -> BTreeMap<String, f64> {
+    pub fn exhausted_pools(&self, scenario: &Scenario) -> BTreeMap<String, f64> {
         let mut ended = BTreeMap::new();
         for spec in &scenario.pools {
             let mut pools = self.pools.iter().filter(|pool| pool.spec.name == spec.name);

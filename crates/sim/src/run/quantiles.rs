@@ -72,9 +72,10 @@ impl Quantiles {
             // A bucket may span several bars, so spread its count evenly over them.
             let (first, last) = (bar_of(lowest), bar_of(bucket_max_us(bucket)));
             let bars_spanned = (last - first + 1) as u64;
-            for (bar, share) in (first..=last).zip(0..) {
+            for (bar, position) in (first..=last).zip(0..) {
                 // Subtracting cumulative shares loses nothing to rounding.
-                counts[bar] += count * (share + 1) / bars_spanned - count * share / bars_spanned;
+                counts[bar] +=
+                    count * (position + 1) / bars_spanned - count * position / bars_spanned;
             }
         }
         let ends = (1..=bars).map(|bar| bar * width);

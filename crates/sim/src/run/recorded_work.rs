@@ -45,13 +45,14 @@ impl RecordedWork {
             if !body.argv.is_empty() {
                 body.argv = replace_argv(&body.argv, model_index);
             }
-            let weight = body.weight();
+            let body_bytes = body.weight();
             // Start a new submit when the task would not fit in the current frame.
-            if bodies.len() == BATCH_MAX || bytes + template.weight() + weight > BODY_BYTES_MAX {
+            if bodies.len() == BATCH_MAX || bytes + template.weight() + body_bytes > BODY_BYTES_MAX
+            {
                 actions.push(std::mem::take(&mut bodies));
                 bytes = 0;
             }
-            bytes += weight;
+            bytes += body_bytes;
             bodies.push(body);
         }
         actions.push(bodies);

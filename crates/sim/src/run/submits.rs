@@ -94,11 +94,11 @@ fn sorted_entries(all_work: &[WorkSpec], master: &str) -> Vec<Entry> {
     let mut last_at: BTreeMap<&String, Time> = BTreeMap::new();
     for spec in all_work.iter().filter(|spec| spec.is_for(master)) {
         // Work with `after` is submitted no earlier than the category that it waits for.
-        let before = spec
+        let predecessor_at = spec
             .after
             .as_ref()
             .and_then(|name| last_at.get(name).copied());
-        let at = (Time(0) + spec.at.0).max(before.unwrap_or_default());
+        let at = (Time(0) + spec.at.0).max(predecessor_at.unwrap_or_default());
         let last = last_at.entry(&spec.category).or_default();
         *last = at.max(*last);
         let table_entry = Entry {
@@ -159,16 +159,16 @@ impl<'a> SubmitPlan<'a> {
     /// has one time and one template, fits in a frame, and depends only on earlier submits.
     fn add_body(&mut self, at: Time, template: &Arc<Template>, body: TaskBody) {
         self.task_count += 1;
-        let weight = body.weight();
+        let body_bytes = body.weight();
         if let Some((last_at, UserAction::Submit(last_template, bodies))) = self.actions.last_mut()
             && *last_at == at
             && Arc::ptr_eq(last_template, template)
-            && weight <= self.free_bytes
+            && body_bytes <= self.free_bytes
             && bodies.len() < BATCH_MAX / 2
             && body
                 .dependencies
                 .iter()
-                .all(|before| before.last.0 < self.last_submit_first_task)
+                .all(|dependency| dependency.last.0 < self.last_submit_first_task)
         {
             bodies.push(body);
         } else {
@@ -177,7 +177,7 @@ impl<'a> SubmitPlan<'a> {
             self.actions
                 .push((at, UserAction::Submit(Arc::clone(template), vec![body])));
         }
-        self.free_bytes = self.free_bytes.saturating_sub(weight);
+        self.free_bytes = self.free_bytes.saturating_sub(body_bytes);
     }
 
     /// Returns a seed that differs for each master, work and row.

@@ -217,7 +217,7 @@ mod tests {
             .collect();
         let count = draws.len() as f64;
         let mean = draws.iter().sum::<f64>() / count;
-        let square = draws.iter().map(|x| (x - mean) * (x - mean)).sum::<f64>() / count;
-        (mean, square.sqrt())
+        let variance = draws.iter().map(|x| (x - mean) * (x - mean)).sum::<f64>() / count;
+        (mean, variance.sqrt())
     }
 }

@@ -288,7 +288,7 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
             None
         },
         hosts,
-        returns_for: keys.dist("stays")?,
+        restart_period: keys.dist("stays")?,
         kept: on_demand_options(&mut keys)?,
     };
     keys.finish().map(|()| spec)

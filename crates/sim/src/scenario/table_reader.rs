@@ -31,12 +31,12 @@ pub(super) struct TableReader<'r, 'd> {
     /// The table's path in overrides. Empty for the scenario itself.
     path: String,
     /// Which forms of override apply to this table.
-    reach: OverrideReach,
+    override_forms: OverrideForms,
     known_keys: Vec<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OverrideReach {
+enum OverrideForms {
     /// Overrides apply with or without a path, for example `latency=1ms`.
     Bare,
     /// Only overrides with a path apply, for example `link.latency=1ms`.
@@ -52,14 +52,14 @@ struct FoundValue<'d> {
 
 impl<'r, 'd> TableReader<'r, 'd> {
     /// Creates a reader for the whole scenario.
-    pub fn root(reader: &'r mut LoadContext<'d>, table: &'d DeTable<'d>) -> Self {
+    pub fn root(load_context: &'r mut LoadContext<'d>, table: &'d DeTable<'d>) -> Self {
         Self {
-            context: reader,
+            context: load_context,
             table: Some(table),
             location: SourceLocation::Whole,
             title: "the scenario".to_owned(),
             path: String::new(),
-            reach: OverrideReach::Bare,
+            override_forms: OverrideForms::Bare,
             known_keys: Vec::new(),
         }
     }
@@ -107,7 +107,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         key: &'static str,
         kind: ReferenceKind,
     ) -> Result<Option<String>, InvalidScenario> {
-        let Some(found) = self.find_value(key, self.reach) else {
+        let Some(found) = self.find_value(key, self.override_forms) else {
             return Ok(None);
         };
         let Some(name) = found.value.as_str() else {
@@ -363,7 +363,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         key: &'static str,
         word: Option<&str>,
     ) -> Result<TableReader<'_, 'd>, InvalidScenario> {
-        let found = self.find_value(key, OverrideReach::Dotted);
+        let found = self.find_value(key, OverrideForms::Dotted);
         let (table, location) = match found.map(|found| (found.value, found.location)) {
             None => (None, self.location),
             Some((DeValue::Table(table), location)) => (Some(table), location),
@@ -384,7 +384,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             context: self.context,
             table,
             location,
-            reach: OverrideReach::Bare,
+            override_forms: OverrideForms::Bare,
             known_keys: Vec::new(),
         })
     }
@@ -392,7 +392,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
     /// Returns whether the table under `key` is in the file or in an override.
     pub fn has(&mut self, key: &'static str) -> bool {
         let path = join_path(&self.path, key);
-        self.find_value(key, OverrideReach::Dotted).is_some()
+        self.find_value(key, OverrideForms::Dotted).is_some()
             || self.context.overrides.has_key_below(&path)
     }
 
@@ -424,7 +424,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
                 context: self.context,
                 table: Some(table),
                 location,
-                reach: OverrideReach::Bare,
+                override_forms: OverrideForms::Bare,
                 known_keys: Vec::new(),
             })?);
         }
@@ -478,7 +478,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         key: &'static str,
         read: impl FnOnce(&DeValue<'_>) -> Result<T, String>,
     ) -> Result<Option<T>, InvalidScenario> {
-        match self.find_value(key, self.reach) {
+        match self.find_value(key, self.override_forms) {
             None => Ok(None),
             Some(found) => read(found.value)
                 .map(Some)
@@ -487,11 +487,11 @@ impl<'r, 'd> TableReader<'r, 'd> {
     }
 
     /// Returns the value from an override, or else from the file.
-    fn find_value(&mut self, key: &'static str, reach: OverrideReach) -> Option<FoundValue<'d>> {
+    fn find_value(&mut self, key: &'static str, reach: OverrideForms) -> Option<FoundValue<'d>> {
         self.known_keys.push(key);
         // `[claims]` holds published results to compare with. An override without a path, such as
         // `workers=10`, must not change them.
-        let bare = (reach == OverrideReach::Bare && self.path != "claims").then_some(key);
+        let bare = (reach == OverrideForms::Bare && self.path != "claims").then_some(key);
         match self
             .context
             .overrides
@@ -509,7 +509,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
     }
 
     fn location_of(&mut self, key: &'static str) -> SourceLocation<'d> {
-        self.find_value(key, self.reach)
+        self.find_value(key, self.override_forms)
             .map_or(self.location, |found| found.location)
     }
 

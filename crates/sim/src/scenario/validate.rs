@@ -49,8 +49,8 @@ pub(super) fn validate(
     references: &[Reference<'_>],
 ) -> Result<(), InvalidScenario> {
     let mut locations: BTreeMap<&str, Vec<SourceLocation<'_>>> = BTreeMap::new();
-    for (list, location) in entries {
-        locations.entry(list).or_default().push(*location);
+    for (table_kind, location) in entries {
+        locations.entry(table_kind).or_default().push(*location);
     }
     let validator = Validator {
         scenario,
@@ -72,9 +72,9 @@ struct Validator<'s, 'd> {
 }
 
 impl Validator<'_, '_> {
-    fn error_at(&self, list: &str, index: usize, message: String) -> InvalidScenario {
-        let list_locations = self.locations.get(list);
-        let location = list_locations.and_then(|list_locations| list_locations.get(index));
+    fn error_at(&self, table_kind: &str, index: usize, message: String) -> InvalidScenario {
+        let kind_locations = self.locations.get(table_kind);
+        let location = kind_locations.and_then(|kind_locations| kind_locations.get(index));
         location
             .copied()
             .unwrap_or(SourceLocation::Whole)
@@ -102,11 +102,11 @@ impl Validator<'_, '_> {
             .map(|pool| ("pool", (pool.name.as_str(), 1)))
             .collect();
         // Masters and sites share a namespace; pools have their own. A group is `(name, count)`.
-        for all in [processes, pools] {
+        for namespace in [processes, pools] {
             let mut seen: Vec<(&str, u32)> = Vec::new();
-            let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-            for (list, group) in all {
-                let index = counts.entry(list).or_default();
+            let mut next_indexes: BTreeMap<&str, usize> = BTreeMap::new();
+            for (table_kind, group) in namespace {
+                let index = next_indexes.entry(table_kind).or_default();
                 let collides =
                     |other: &&(&str, u32)| names_collide(other.0, other.1, group.0, group.1);
                 if let Some(other) = seen.iter().find(collides) {
@@ -115,7 +115,7 @@ impl Validator<'_, '_> {
                     } else {
                         format!("one of `{}` may be called `{}` as well", other.0, group.0)
                     };
-                    return Err(self.error_at(list, *index, message));
+                    return Err(self.error_at(table_kind, *index, message));
                 }
                 *index += 1;
                 seen.push(group);
@@ -158,9 +158,9 @@ impl Validator<'_, '_> {
         if exists {
             return Ok(());
         }
-        let text = &reference.origin;
+        let origin = &reference.origin;
         let hint = self.suggestion_for(name, reference.kind);
-        let message = format!("{text} is `{name}`, and there is no {message} of that name{hint}");
+        let message = format!("{origin} is `{name}`, and there is no {message} of that name{hint}");
         Err(reference.location.error(message))
     }
 
@@ -305,7 +305,7 @@ impl Validator<'_, '_> {
         } = self.scenario;
         let (work, category) = (&all[index], &all[index].category);
         if let Some(name) = &work.after {
-            let mut named = all[..index]
+            let mut predecessors = all[..index]
                 .iter()
                 .filter(|other| other.category == *name)
                 .peekable();
@@ -314,7 +314,7 @@ impl Validator<'_, '_> {
                     && other.master == work.master
                     && other.submitter == work.submitter
             };
-            if named.peek().is_none() || !named.chain([work]).all(is_compatible) {
+            if predecessors.peek().is_none() || !predecessors.chain([work]).all(is_compatible) {
                 return Err(format!(
                     "`after` of work `{category}` must name an earlier [[work]] of the same master and submitter, and neither may be a list"
                 ));
@@ -348,7 +348,7 @@ impl Validator<'_, '_> {
             .scenario
             .pools
             .iter()
-            .filter(|pool| self.reaches(master, pool))
+            .filter(|pool| self.is_served_by(master, pool))
             .collect();
         if pools.is_empty() {
             return Err(format!(
@@ -356,8 +356,8 @@ impl Validator<'_, '_> {
                 master.name
             ));
         }
-        let files = work.shared_inputs.iter().map(|file| file.0).sum::<u64>();
-        let bytes = files
+        let shared_bytes = work.shared_inputs.iter().map(|file| file.0).sum::<u64>();
+        let bytes = shared_bytes
             .saturating_add(work.own_input_bytes.0)
             .saturating_add(work.output_bytes.0);
         let largest =
@@ -400,7 +400,7 @@ impl Validator<'_, '_> {
         }
     }
 
-    fn reaches(&self, master: &MasterSpec, pool: &PoolSpec) -> bool {
+    fn is_served_by(&self, master: &MasterSpec, pool: &PoolSpec) -> bool {
         let Some(name) = &pool.site else {
             return true;
         };

@@ -25,19 +25,18 @@ pub(super) enum RecordKind {
 impl Record {
     /// Packs the record into 128 bits: the ID (64), a tag for the kind (32) and its value (32).
     pub fn encode(self) -> Vec<u8> {
-        let (kind, value) = match self.fact {
+        let (tag, value) = match self.fact {
             RecordKind::Opened(epoch) => (0, epoch.0),
             RecordKind::Names(file) => (1, file.into()),
             RecordKind::Releases(file) => (2, file.into()),
         };
-        ((u128::from(self.id) << 64) | (kind << 32) | u128::from(value))
+        ((u128::from(self.id) << 64) | (tag << 32) | u128::from(value))
             .to_le_bytes()
             .to_vec()
     }
 
     pub fn decode(bytes: &[u8]) -> Record {
-        let packed =
-            u128::from_le_bytes(bytes.try_into().expect("an encoded record has 16 bytes"));
+        let packed = u128::from_le_bytes(bytes.try_into().expect("an encoded record has 16 bytes"));
         let fact = match (packed >> 32) as u32 {
             0 => RecordKind::Opened(Epoch(packed as u32)),
             1 => RecordKind::Names(packed as u8),
@@ -85,7 +84,7 @@ impl Disk {
     }
 
     /// Returns the log sequence number of the journal's last record, counting from 1.
-    pub fn last(&self) -> Lsn {
+    pub fn last_lsn(&self) -> Lsn {
         Lsn(self.journal.len() as u64)
     }
 
@@ -103,7 +102,7 @@ impl Disk {
 
     /// Returns a file that the journal needs and the disk lacks.
     pub fn missing_file(&self) -> Option<u8> {
-        (0..FILES).find(|file| {
+        (0..FILE_COUNT).find(|file| {
             !self.files.contains(&digest_of(*file)) && is_needed(self.journal.iter(), *file)
         })
     }
@@ -121,4 +120,4 @@ pub(super) fn is_needed<'a>(
 }
 
 /// The number of distinct files. It is small, so that a deleted file is soon referenced again.
-pub(super) const FILES: u8 = 6;
+pub(super) const FILE_COUNT: u8 = 6;

@@ -62,8 +62,8 @@ impl FaultPlan {
         let (mut faults, mut at) = (Vec::new(), Time(0));
         loop {
             // Vary the gaps widely, so that some faults hit during a take-over or a snapshot.
-            let pause_max = *rng.pick(&[50_000, 1_000_000, 4_000_000, 20_000_000]);
-            at = at + Span(rng.below(pause_max));
+            let gap_max_us = *rng.pick(&[50_000, 1_000_000, 4_000_000, 20_000_000]);
+            at = at + Span(rng.below(gap_max_us));
             if at >= FAULTS_END {
                 break;
             }
@@ -85,8 +85,8 @@ fn draw_fault(rng: &mut Rng) -> Fault {
         Target::Standby,
         random_host,
     ]);
-    let duration_max = *rng.pick(&[500_000, 7_000_000, FAULT_TIME_MAX.0]);
-    let duration = Span(rng.below(duration_max));
+    let duration_max_us = *rng.pick(&[500_000, 7_000_000, FAULT_TIME_MAX.0]);
+    let duration = Span(rng.below(duration_max_us));
     match rng.below(16) {
         0..=2 => Fault::Crash(target, duration),
         3..=4 => Fault::LoseDisk(target, duration),

@@ -31,12 +31,14 @@ impl History {
         index: usize,
         record: Record,
     ) -> Result<(), Finding> {
-        let (latest, inherited) = &self.latest_primary;
+        let (latest_process, initial_journal) = &self.latest_primary;
         let matches_history = self
             .acknowledged
             .get(index)
             .is_none_or(|earlier| *earlier == record);
-        if !matches_history || process != *latest && inherited.get(index) != Some(&record) {
+        if !matches_history
+            || process != *latest_process && initial_journal.get(index) != Some(&record)
+        {
             return Err((
                 "one_primary",
                 format!(

@@ -17,7 +17,7 @@ use muster_standby::{
 };
 
 use super::StandbyMutant;
-use super::disk::{Disk, FILES, Record, RecordKind, Role, digest_of, is_needed};
+use super::disk::{Disk, FILE_COUNT, Record, RecordKind, Role, digest_of, is_needed};
 use super::history::Finding;
 use super::mirror::{Sender, StandbyProcess};
 use super::network::{Message, Stream};
@@ -57,14 +57,14 @@ pub(super) struct PrimaryProcess {
 }
 
 impl Host {
-    pub fn new(disk: Disk, rate: u64) -> Host {
+    pub fn new(disk: Disk, rate_permille: u64) -> Host {
         Host {
             disk,
             process: Process::Down(Time(0)),
             process_id: 0,
             paused_until: Time(0),
             slow_until: Time(0),
-            clock_rate_permille: rate,
+            clock_rate_permille: rate_permille,
         }
     }
 
@@ -173,7 +173,7 @@ impl World {
         match self.hosts[host].process {
             Process::Down(_) => Ok(()),
             Process::Primary(_) => self.step_primary(host, PrimaryInput::Catalog(answer)),
-            Process::Standby(_) => self.answer_standby(host, answer),
+            Process::Standby(_) => self.answer_standby_call(host, answer),
         }
     }
 
@@ -193,9 +193,9 @@ impl World {
         if self.now >= *slow_until {
             disk.journal.append(&mut primary.unwritten);
         }
-        let file = self.rng.below(FILES.into()) as u8;
-        let (acknowledged, later) = disk.journal.split_at(primary.acknowledged);
-        let is_referenced_again = later
+        let file = self.rng.below(FILE_COUNT.into()) as u8;
+        let (acknowledged, unacknowledged) = disk.journal.split_at(primary.acknowledged);
+        let is_referenced_again = unacknowledged
             .iter()
             .chain(&primary.unwritten)
             .any(|record| record.fact == RecordKind::Names(file));
@@ -209,7 +209,7 @@ impl World {
                 .for_each(|backlog| backlog.push_forget(digest_of(file)));
         }
         if self.rng.permille(500) {
-            let file = self.rng.below(FILES.into()) as u8;
+            let file = self.rng.below(FILE_COUNT.into()) as u8;
             let referenced = self.rng.permille(500).then(|| digest_of(file));
             let record = Record {
                 id: self.rng.next(),
@@ -240,20 +240,20 @@ impl World {
             return Ok(());
         };
         // The position of the last appended record, which may not be on disk yet.
-        let last = Lsn(disk.last().0 + primary.unwritten.len() as u64);
+        let last_appended = Lsn(disk.last_lsn().0 + primary.unwritten.len() as u64);
         let mut outputs = Vec::new();
         primary
             .machine
-            .handle(now, PrimaryInput::Appended(last), &mut outputs);
+            .handle(now, PrimaryInput::Appended(last_appended), &mut outputs);
         primary.machine.handle(now, input, &mut outputs);
         primary.machine.check();
         outputs
             .into_iter()
-            .for_each(|output| self.perform(host, last, output));
+            .for_each(|output| self.perform(host, last_appended, output));
         self.acknowledge(host)
     }
 
-    fn perform(&mut self, host: usize, last: Lsn, output: PrimaryOutput) {
+    fn perform(&mut self, host: usize, last_appended: Lsn, output: PrimaryOutput) {
         let Host {
             disk,
             process: Process::Primary(primary),
@@ -271,11 +271,11 @@ impl World {
                 self.call_catalog(host, call);
             }
             PrimaryOutput::Alone => disk.role = Role::Alone,
-            PrimaryOutput::Begin(link, mirror) => {
-                primary.backlog = Some(Backlog::after(last));
+            PrimaryOutput::BeginMirror(link, mirror) => {
+                primary.backlog = Some(Backlog::after(last_appended));
                 primary.sender = Some(Sender::with_snapshot(
                     link,
-                    last,
+                    last_appended,
                     primary.standby_files.clone(),
                 ));
                 self.send(link, Stream::Items, Message::Start(mirror, epoch));
@@ -293,7 +293,7 @@ impl World {
                 primary.sender.take_if(|sender| sender.link == link);
                 self.send(link, Stream::Signals, Message::Closed);
             }
-            PrimaryOutput::End => (primary.backlog, primary.sender) = (None, None),
+            PrimaryOutput::EndMirror => (primary.backlog, primary.sender) = (None, None),
             PrimaryOutput::AskToTakeOver(link) => {
                 self.send(link, Stream::Signals, Message::Signal(Signal::TakeOver))
             }
@@ -323,12 +323,12 @@ impl World {
         }
         let is_blocked = primary.machine.standby_state() == Some(StandbyState::Blocking);
         // Two mutants acknowledge records without waiting for the standby.
-        let is_unlimited = self.mutant == Some(StandbyMutant::AcknowledgeBeforeMirror)
+        let ignores_standby = self.mutant == Some(StandbyMutant::AcknowledgeBeforeMirror)
             || is_blocked && self.mutant == Some(StandbyMutant::AloneWithoutCatalog);
-        let limit = if is_unlimited {
-            disk.last()
+        let limit = if ignores_standby {
+            disk.last_lsn()
         } else {
-            primary.machine.limit().min(disk.last())
+            primary.machine.ack_limit().min(disk.last_lsn())
         };
         if primary.acknowledged >= limit.0 as usize {
             return Ok(());

@@ -62,7 +62,7 @@ pub(super) struct StandbyProcess {
     link: Option<LinkId>,
     last_heartbeat_at: Time,
     /// The mirror and the epoch that the primary has announced on this link.
-    pub start: Option<(MirrorId, Epoch)>,
+    pub announced_mirror: Option<(MirrorId, Epoch)>,
     pub unwritten: Vec<Record>,
     /// The number of messages received on this link, not counting signals such as heartbeats.
     items_received: u64,
@@ -97,7 +97,7 @@ impl World {
         };
         let mut messages = Vec::new();
         match &mut sender.stage {
-            Stage::AwaitingJournal(min_lsn, _) if disk.last() < *min_lsn => {}
+            Stage::AwaitingJournal(min_lsn, _) if disk.last_lsn() < *min_lsn => {}
             Stage::AwaitingJournal(_, standby_files) => {
                 sender.stage =
                     Stage::SendingSnapshot(disk.journal.clone(), std::mem::take(standby_files))
@@ -157,7 +157,7 @@ impl World {
             machine,
             link: None,
             last_heartbeat_at: self.now,
-            start: None,
+            announced_mirror: None,
             unwritten: Vec::new(),
             items_received: 0,
         }));
@@ -182,9 +182,9 @@ impl World {
             .and_then(|copy| copy.mirror)
             .map(|mirror| MirrorPosition {
                 mirror,
-                durable: disk.last(),
+                durable: disk.last_lsn(),
             });
-        match (standby.link, standby.start) {
+        match (standby.link, standby.announced_mirror) {
             (Some(_), _) if self.now > standby.last_heartbeat_at + PRIMARY_TIMEOUT => {
                 self.disconnect_from_primary(host)
             }
@@ -222,7 +222,7 @@ impl World {
         if let Process::Standby(standby) = &mut self.hosts[host].process
             && let Some(link) = standby.link.take()
         {
-            standby.start = None;
+            standby.announced_mirror = None;
             self.send(link, Stream::ToPrimary, Message::Closed);
         }
     }
@@ -248,10 +248,10 @@ impl World {
         match message {
             // An older epoch means that the sender has been replaced as the primary.
             Message::Start(_, epoch) if epoch < disk.epoch() => self.disconnect_from_primary(host),
-            Message::Start(mirror, epoch) => standby.start = Some((mirror, epoch)),
+            Message::Start(mirror, epoch) => standby.announced_mirror = Some((mirror, epoch)),
             Message::Signal(Signal::Heartbeat) => {
                 standby.last_heartbeat_at = self.now;
-                return self.step_standby(host, StandbyInput::Heard);
+                return self.step_standby(host, StandbyInput::HeartbeatReceived);
             }
             Message::Signal(Signal::TakeOver) => {
                 return self.step_standby(host, StandbyInput::AskedToTakeOver);
@@ -262,12 +262,14 @@ impl World {
                 standby.unwritten.push(Record::decode(&bytes));
                 assert_eq!(
                     lsn.0,
-                    disk.last().0 + standby.unwritten.len() as u64,
+                    disk.last_lsn().0 + standby.unwritten.len() as u64,
                     "records come without gaps"
                 );
             }
             Message::Snapshot(journal) => {
-                let (mirror, _) = standby.start.expect("`Start` precedes the snapshot");
+                let (mirror, _) = standby
+                    .announced_mirror
+                    .expect("`Start` precedes the snapshot");
                 (disk.id, disk.role, disk.journal) =
                     (CopyId(self.rng.next()), Role::Mirror(mirror), journal);
                 let copy = local_copy(disk).expect("a snapshot has at least one record");
@@ -280,7 +282,7 @@ impl World {
     }
 
     /// Passes a catalog answer to a standby. The mutant falsely lists the standby as in sync.
-    pub fn answer_standby(
+    pub fn answer_standby_call(
         &mut self,
         host: usize,
         mut answer: CatalogAnswer,

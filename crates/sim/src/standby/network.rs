@@ -50,7 +50,7 @@ struct Link {
 pub(super) struct Network {
     links: Vec<Link>,
     /// When each one-way partition ends, by `(source, destination)`.
-    cut_until: BTreeMap<(usize, usize), Time>,
+    partitioned_until: BTreeMap<(usize, usize), Time>,
 }
 
 impl Network {
@@ -64,7 +64,7 @@ impl Network {
     }
 
     /// Returns the source and the destination of a stream.
-    pub fn ends(&self, link: LinkId, stream: Stream) -> (usize, usize) {
+    pub fn endpoints(&self, link: LinkId, stream: Stream) -> (usize, usize) {
         let Link {
             standby, primary, ..
         } = self.links[link.0 as usize];
@@ -82,13 +82,16 @@ impl Network {
             .or_default()
     }
 
-    pub fn cut(&mut self, from: usize, to: usize, now: Time, duration: Span) {
-        let until = self.cut_until.entry((from, to)).or_default();
+    pub fn partition(&mut self, from: usize, to: usize, now: Time, duration: Span) {
+        let until = self.partitioned_until.entry((from, to)).or_default();
         *until = (*until).max(now + duration);
     }
 
     /// Returns when the latest partition from `from` to `to` ends.
-    pub fn open_at(&self, from: usize, to: usize) -> Time {
-        self.cut_until.get(&(from, to)).copied().unwrap_or_default()
+    pub fn partition_end(&self, from: usize, to: usize) -> Time {
+        self.partitioned_until
+            .get(&(from, to))
+            .copied()
+            .unwrap_or_default()
     }
 }

@@ -9,14 +9,14 @@ use muster_proto::catalog::{CatalogCommand, CommandId, CommandReply, Key, Value}
 use muster_proto::rng::Rng;
 use muster_proto::wire::StandbyState;
 use muster_proto::{CopyId, LinkId, MasterId, Peer, Role as PeerRole, Span, Time};
-use muster_standby::{CatalogAnswer, CatalogCall, PrimaryInput, Recorded};
+use muster_standby::{CatalogAnswer, CatalogCall, PrimaryInput, VersionedRecord};
 
 use super::disk::{Disk, Role};
 use super::faults::{DIRECTIONS, FAULT_TIME_MAX, FAULTS_END, Fault, FaultPlan, Target};
 use super::history::{Finding, History};
 use super::host::{Host, Process};
 use super::network::{CATALOG, HOSTS, Message, Network, Stream};
-use super::{Broken, StandbyCounts, StandbyMutant};
+use super::{BrokenGuarantee, StandbyCounts, StandbyMutant};
 use crate::event_queue::EventQueue;
 
 pub(super) enum Event {
@@ -82,12 +82,13 @@ impl World {
         world
     }
 
-    pub fn run(mut self) -> Result<StandbyCounts, Broken> {
-        self.run_to_end().map_err(|(checker, description)| Broken {
-            checker,
-            at: self.now,
-            description,
-        })?;
+    pub fn run(mut self) -> Result<StandbyCounts, BrokenGuarantee> {
+        self.run_to_end()
+            .map_err(|(checker, description)| BrokenGuarantee {
+                checker,
+                at: self.now,
+                description,
+            })?;
         Ok(StandbyCounts {
             acknowledged: self.history.acknowledged.len() as u64,
             ..self.counts
@@ -132,7 +133,7 @@ impl World {
             // If the event is for a paused host, postpone the event until the pause ends.
             let host = match &event {
                 Event::Tick(host) | Event::Answer((host, _), _) => Some(*host),
-                Event::Deliver(link, stream) => Some(self.network.ends(*link, *stream).1),
+                Event::Deliver(link, stream) => Some(self.network.endpoints(*link, *stream).1),
                 Event::Call(..) | Event::Fault(_) => None,
             };
             match host
@@ -158,8 +159,8 @@ impl World {
                 self.tick(host)
             }
             Event::Deliver(link, stream) => {
-                let (from, to) = self.network.ends(link, stream);
-                let open_at = self.network.open_at(from, to);
+                let (from, to) = self.network.endpoints(link, stream);
+                let open_at = self.network.partition_end(from, to);
                 if open_at > self.now {
                     self.events.schedule(open_at, Event::Deliver(link, stream));
                     return Ok(());
@@ -178,7 +179,7 @@ impl World {
             Event::Call(caller, call, is_awaited) => {
                 let answer = self.execute_catalog_call(call);
                 if is_awaited {
-                    let is_lost = self.network.open_at(CATALOG, caller.0) > self.now;
+                    let is_lost = self.network.partition_end(CATALOG, caller.0) > self.now;
                     let (delay, answer) = if is_lost {
                         (CALL_TIMEOUT, CatalogAnswer::Failed)
                     } else {
@@ -206,7 +207,7 @@ impl World {
     /// Sends a call to the catalog. A delayed call may still arrive after its caller has timed out.
     pub fn call_catalog(&mut self, host: usize, call: CatalogCall) {
         let caller = (host, self.hosts[host].process_id);
-        let mut at = self.network.open_at(host, CATALOG).max(self.now) + self.draw_delay();
+        let mut at = self.network.partition_end(host, CATALOG).max(self.now) + self.draw_delay();
         if self.rng.permille(self.plan.late_call_permille) {
             at = at + CALL_TIMEOUT + Span(self.rng.below(10_000_000));
         }
@@ -286,12 +287,12 @@ impl World {
         )
     }
 
-    fn catalog_entry(&self) -> Option<Recorded> {
+    fn catalog_entry(&self) -> Option<VersionedRecord> {
         let item = self.catalog.get(&Key::of_primary(MASTER))?;
         let Value::Primary(record) = &item.value else {
             return None;
         };
-        Some(Recorded {
+        Some(VersionedRecord {
             version: item.version,
             record: record.clone(),
         })
@@ -300,12 +301,13 @@ impl World {
     /// Returns whether the catalog names a host's disk as the primary's or as the in-sync mirror.
     fn may_be_primary(&self, host: usize) -> bool {
         let disk = &self.hosts[host].disk;
-        self.catalog_entry().is_some_and(|Recorded { record, .. }| {
-            record.copy == disk.id
-                || record
-                    .standby
-                    .is_some_and(|id| disk.role == Role::Mirror(id))
-        })
+        self.catalog_entry()
+            .is_some_and(|VersionedRecord { record, .. }| {
+                record.copy == disk.id
+                    || record
+                        .standby
+                        .is_some_and(|id| disk.role == Role::Mirror(id))
+            })
     }
 
     fn host_of(&self, target: Target) -> usize {
@@ -321,7 +323,7 @@ impl World {
             .unwrap_or(0);
         let is_following = |host: &usize| {
             *host != primary
-                && matches!(&self.hosts[*host].process, Process::Standby(standby) if standby.start.is_some())
+                && matches!(&self.hosts[*host].process, Process::Standby(standby) if standby.announced_mirror.is_some())
         };
         match target {
             Target::Primary => primary,
@@ -366,11 +368,11 @@ impl World {
                     .enumerate()
                     .filter(|(bit, _)| bits & (1 << bit) != 0)
                 {
-                    self.network.cut(ends[from], ends[to], now, duration);
+                    self.network.partition(ends[from], ends[to], now, duration);
                 }
             }
             Fault::CatalogDown(duration) => {
-                (0..HOSTS).for_each(|host| self.network.cut(host, CATALOG, now, duration))
+                (0..HOSTS).for_each(|host| self.network.partition(host, CATALOG, now, duration))
             }
             Fault::SlowDisk(target, duration) => {
                 let host = self.host_of(target);

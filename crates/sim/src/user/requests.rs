@@ -15,7 +15,7 @@ use super::{User, UserAction, UserOutputs};
 use crate::chaos_task::{CORRECTION, digest_from_seed, path};
 
 /// The delay before a rejected request is resent.
-const RETRY_DELAY: Span = Span::secs(1);
+const RESEND_DELAY: Span = Span::secs(1);
 
 /// The maximum number of task ranges that a user watches individually. With more ranges, the user
 /// watches all tasks.
@@ -24,7 +24,7 @@ const RETRY_DELAY: Span = Span::secs(1);
 /// from a backup can lose individual submits.
 pub(super) const SEPARATE_RANGES_MAX: usize = 256;
 /// A cancellation also targets this many task IDs after the last task of each submit.
-const NEIGHBOURS: u64 = 8;
+const EXTRA_CANCELLED_IDS: u64 = 8;
 
 impl User {
     pub(super) fn perform(&mut self, action: UserAction, out: &mut UserOutputs) {
@@ -48,7 +48,7 @@ impl User {
                 let task_ids = self
                     .submits
                     .iter()
-                    .flat_map(|(first, last)| first.0..=last.0 + NEIGHBOURS)
+                    .flat_map(|(first, last)| first.0..=last.0 + EXTRA_CANCELLED_IDS)
                     .chain(self.retries.iter().map(|task| task.0));
                 let chosen = task_ids
                     .filter(|task| task % divisor == remainder)
@@ -79,22 +79,22 @@ impl User {
     }
 
     pub(super) fn repeat_request(&self, out: &mut UserOutputs) {
-        if let Some(request) = &self.unanswered {
+        if let Some(request) = &self.pending_request {
             self.send(request.clone(), out);
         }
     }
 
     pub(super) fn handle_submitted(&mut self, now: Time, reply: Submitted, out: &mut UserOutputs) {
-        if !matches!(&self.unanswered, Some(Frame::Submit(pending)) if pending.sequence == reply.sequence)
+        if !matches!(&self.pending_request, Some(Frame::Submit(pending)) if pending.sequence == reply.sequence)
         {
             return;
         }
         let Ok((first, count)) = reply.result else {
-            self.resubmit_at = Some(now + RETRY_DELAY);
+            self.resubmit_at = Some(now + RESEND_DELAY);
             return;
         };
         // The request is answered. If it created no tasks, there is nothing to track.
-        let (Some(Frame::Submit(submit)), 1..) = (self.unanswered.take(), count) else {
+        let (Some(Frame::Submit(submit)), 1..) = (self.pending_request.take(), count) else {
             return;
         };
         let range = (first, TaskId(first.0 + u64::from(count) - 1));
@@ -103,9 +103,9 @@ impl User {
             .push(self.task_counts.last().unwrap_or(&0) + u64::from(count));
         // Don't wait for batch jobs, because a master does not deliver their outcomes.
         if submit.template.batch_job.is_none() {
-            self.ranges.push(range);
+            self.expected_ranges.push(range);
             // Past the limit, a single watch already covers all tasks, so no new watch is needed.
-            if self.ranges.len() <= SEPARATE_RANGES_MAX + 1 {
+            if self.expected_ranges.len() <= SEPARATE_RANGES_MAX + 1 {
                 self.watch_outcomes(out);
             }
         }
@@ -116,21 +116,22 @@ impl User {
 
     pub(super) fn handle_retried(&mut self, reply: &Retried) {
         self.retries.extend(reply.tasks.iter().map(|(_, new)| *new));
-        self.unanswered
+        self.pending_request
             .take_if(|request| matches!(request, Frame::RetryTasks(_)));
     }
 
     pub(super) fn handle_updated(&mut self) {
-        self.unanswered
+        self.pending_request
             .take_if(|request| matches!(request, Frame::UpdateTasks(_)));
     }
 
     pub(super) fn handle_found(&mut self, now: Time, reply: &FoundData) {
-        if matches!(&self.unanswered, Some(Frame::FindData(pending)) if pending.ask == reply.ask) {
+        if matches!(&self.pending_request, Some(Frame::FindData(pending)) if pending.ask == reply.ask)
+        {
             if reply.found.is_ok() {
-                self.unanswered = None;
+                self.pending_request = None;
             } else {
-                self.resubmit_at = Some(now + RETRY_DELAY);
+                self.resubmit_at = Some(now + RESEND_DELAY);
             }
         }
     }
@@ -140,15 +141,16 @@ impl User {
         let task_ids = self
             .submits
             .iter()
-            .chain(&self.ranges)
+            .chain(&self.expected_ranges)
             .flat_map(|(first, last)| first.0..=last.0);
         self.lost.extend(
             task_ids
                 .map(TaskId)
                 .filter(|task| !numbering.is_issued(*task)),
         );
-        self.ranges.retain(|(first, _)| !self.lost.contains(first));
-        if let Some(Frame::Submit(submit)) = &mut self.unanswered {
+        self.expected_ranges
+            .retain(|(first, _)| !self.lost.contains(first));
+        if let Some(Frame::Submit(submit)) = &mut self.pending_request {
             drop_dependencies(&mut submit.tasks, &self.lost);
         }
     }
@@ -159,11 +161,11 @@ impl User {
         let task = outcome.task;
         if self.watches_all
             && !self
-                .ranges
+                .expected_ranges
                 .iter()
                 .any(|(first, last)| (*first..=*last).contains(&task))
         {
-            self.ranges.push((task, task));
+            self.expected_ranges.push((task, task));
         }
         if self.has_retries
             && !self.delivered.contains(task)
@@ -228,7 +230,7 @@ impl User {
     }
 
     fn send_request(&mut self, request: impl Into<Frame>, out: &mut UserOutputs) {
-        self.unanswered = Some(request.into());
+        self.pending_request = Some(request.into());
         self.repeat_request(out);
     }
 

@@ -104,7 +104,7 @@ impl LimitCase {
     /// previous layer. `tasks` overrides the total number of tasks. A `FoundJob` is one task in the
     /// format of a job list.
     pub fn layers(self, tasks: Option<u32>, seed: u64) -> Vec<Vec<FoundJob>> {
-        let (default_count, depth, mean_ms, bytes) = match self {
+        let (default_count, layer_count, mean_ms, bytes) = match self {
             LimitCase::Flat | LimitCase::Foremen => (6_000, 1, 500, 0),
             LimitCase::Link => (160, 1, 500, 100_000),
             LimitCase::Graph | LimitCase::Replay => (200, 5, 1_200, 200_000),
@@ -113,17 +113,20 @@ impl LimitCase {
             u64::from(tasks.unwrap_or(default_count)),
             Rng::new(seed).fork(self as u64),
         );
-        let width = count.div_ceil(depth);
+        let layer_size = count.div_ceil(layer_count);
         let file = |name: String| NamedFile {
             name,
             bytes: Some(bytes),
         };
         let jobs = Vec::from_iter((0..count).map(|number| {
             // Read from two tasks of the previous layer: the same position, and a random one.
-            let mut inputs = match (number / width).checked_sub(1) {
-                Some(layer) => [number - width, layer * width + rng.below(width)]
-                    .map(|task| file(format!("out{task}")))
-                    .into(),
+            let mut inputs = match (number / layer_size).checked_sub(1) {
+                Some(previous_layer) => [
+                    number - layer_size,
+                    previous_layer * layer_size + rng.below(layer_size),
+                ]
+                .map(|task| file(format!("out{task}")))
+                .into(),
                 None => vec![file(format!("in{number}"))],
             };
             inputs.dedup();
@@ -145,7 +148,9 @@ impl LimitCase {
                 names: (bytes > 0).then(|| Box::new(names)),
             }
         }));
-        jobs.chunks(width as usize).map(<[_]>::to_vec).collect()
+        jobs.chunks(layer_size as usize)
+            .map(<[_]>::to_vec)
+            .collect()
     }
 
     /// Returns the workload's scenario as TOML.
@@ -199,9 +204,9 @@ pub fn real_tasks<E>(
     layers: &[Vec<FoundJob>],
     mut store: impl FnMut(Digest, &[u8]) -> Result<(), E>,
 ) -> Result<Vec<Vec<TaskBody>>, E> {
-    let (mut writers, mut count) = (BTreeMap::new(), 0);
+    let (mut writers, mut task_id) = (BTreeMap::new(), 0);
     let mut body_of = |entry: &FoundJob| {
-        count += 1;
+        task_id += 1;
         let (mut body, mut script) = (TaskBody::default(), "sleep $0".to_owned());
         let names = entry.names.clone().unwrap_or_default();
         for NamedFile { name, bytes } in names.inputs {
@@ -213,7 +218,7 @@ pub fn real_tasks<E>(
                 });
                 continue;
             }
-            let contents = contents(bytes.unwrap_or(0), count);
+            let contents = contents(bytes.unwrap_or(0), task_id);
             let file = FileRef {
                 digest: Digest(*blake3::hash(&contents).as_bytes()),
                 bytes: contents.len() as u64,
@@ -233,7 +238,7 @@ pub fn real_tasks<E>(
                 when: ReturnWhen::Success,
                 location: OutputLocation::Master,
             });
-            writers.insert(name, TaskId(count));
+            writers.insert(name, TaskId(task_id));
         }
         body.argv = Argv::new(&[
             "/bin/sh",

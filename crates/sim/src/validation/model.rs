@@ -44,17 +44,18 @@ pub struct Model {
 impl Model {
     /// Builds the model of `workload` on a host. `site_name` maps a site's index to its name.
     pub fn new(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String) -> Model {
-        let start = Span(match workload.files {
+        let overhead = Span(match workload.files {
             Some(_) => host.script_us,
             None => host.start_us,
         });
         let name = workload.kind.name().to_owned();
-        let rows = workload.lengths.iter();
-        let rows = rows.map(|length| format!("{:.6}\n", (*length + start).as_secs_f64()));
+        let rows = workload.sleep_times.iter();
+        let rows =
+            rows.map(|sleep_time| format!("{:.6}\n", (*sleep_time + overhead).as_secs_f64()));
         Model {
             toml: toml(workload, host, site_name),
             run_times_csv: rows.collect(),
-            task_overhead: start,
+            task_overhead: overhead,
             task_input_bytes: workload.files.map(|files| files.own_bytes),
             name,
         }
@@ -73,12 +74,12 @@ impl Model {
     pub fn run(&self, tasks: &WorkloadTasks, seed: u64) -> Result<RunReport, InvalidScenario> {
         let mut read = |_: &str| Ok(self.run_times_csv.clone());
         let scenario = Scenario::load(&self.toml, &[], &mut read)?;
-        let bodies = tasks.bodies.iter().zip(&tasks.lengths).enumerate();
+        let bodies = tasks.bodies.iter().zip(&tasks.sleep_times).enumerate();
         let work = RecordedWork {
             at: SUBMIT_AT,
             template: tasks.template.clone(),
             tasks: bodies
-                .map(|(n, (body, length))| (body.clone(), self.task_result(n, *length)))
+                .map(|(n, (body, sleep_time))| (body.clone(), self.task_result(n, *sleep_time)))
                 .collect(),
         };
         let options = RunOptions {
@@ -90,14 +91,14 @@ impl Model {
     }
 
     /// Returns the result of task `n`.
-    fn task_result(&self, n: usize, length: Span) -> RunResult {
-        let wall = length + self.task_overhead;
+    fn task_result(&self, n: usize, sleep_time: Span) -> RunResult {
+        let wall = sleep_time + self.task_overhead;
         let output = |own_bytes| {
             ReturnedFile::new(
                 RelPath::new(OUTPUT).expect("the output name is a valid path"),
                 FileRef {
                     digest: Digest(*blake3::hash(format!("output {n}").as_bytes()).as_bytes()),
-                    bytes: output_bytes(own_bytes, length),
+                    bytes: output_bytes(own_bytes, sleep_time),
                 },
                 OutputLocation::Master,
             )
@@ -131,7 +132,7 @@ fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String
          [[work]]\ncategory = \"{name}\"\nat = \"{at}us\"\ntasks = {tasks}\nrun = {{ trace = \"{name}.csv\" }}\n",
         about = workload.description(),
         at = SUBMIT_AT.0,
-        tasks = workload.lengths.len(),
+        tasks = workload.sleep_times.len(),
     );
     if let Some(files) = workload.files {
         toml += &format!(
@@ -194,7 +195,7 @@ mod tests {
     };
 
     #[test]
-    fn each_model_does_all_its_tasks_in_about_the_time_that_they_sleep() {
+    fn makespan_is_close_to_sleep_time_per_slot() {
         for kind in WorkloadKind::ALL {
             let workload = Workload::new(kind, None, 0);
             let Ok(tasks) = WorkloadTasks::new(&workload, |_, _| Ok::<_, Infallible>(()));
@@ -202,12 +203,16 @@ mod tests {
             let report = model.run(&tasks, 0).expect("the scenario is valid");
             let losses: u64 = report.losses.values().sum();
             let total_sleep_s: f64 = workload
-                .lengths
+                .sleep_times
                 .iter()
-                .map(|length| length.as_secs_f64())
+                .map(|sleep_time| sleep_time.as_secs_f64())
                 .sum();
             let lower_bound_s = total_sleep_s / f64::from(WORKERS * workload.cores);
-            assert_eq!(report.received, workload.lengths.len() as u64, "{kind:?}");
+            assert_eq!(
+                report.received,
+                workload.sleep_times.len() as u64,
+                "{kind:?}"
+            );
             assert!(
                 (lower_bound_s..lower_bound_s + 3.0).contains(&report.makespan_s),
                 "{kind:?}: expected just over {lower_bound_s} s, got {}",

@@ -16,7 +16,7 @@ pub struct WorkloadTasks {
     pub template: Template,
     pub bodies: Vec<TaskBody>,
     /// The time that each task sleeps.
-    pub lengths: Vec<Span>,
+    pub sleep_times: Vec<Span>,
 }
 
 impl WorkloadTasks {
@@ -50,11 +50,11 @@ impl WorkloadTasks {
             });
         }
         let mut bodies = Vec::new();
-        for (n, length) in workload.lengths.iter().enumerate() {
+        for (n, sleep_time) in workload.sleep_times.iter().enumerate() {
             let input_bytes = workload.files.map(|files| files.own_bytes);
             let inputs = input_bytes.map(|bytes| input("own", bytes, 1 + n as u64));
             bodies.push(TaskBody {
-                argv: command(&seconds(*length), input_bytes.is_some()),
+                argv: command(&seconds(*sleep_time), input_bytes.is_some()),
                 inputs: inputs.transpose()?.into_iter().collect(),
                 ..TaskBody::default()
             });
@@ -62,7 +62,7 @@ impl WorkloadTasks {
         Ok(WorkloadTasks {
             template,
             bodies,
-            lengths: workload.lengths.clone(),
+            sleep_times: workload.sleep_times.clone(),
         })
     }
 }
@@ -83,8 +83,8 @@ pub fn template(category: String) -> Template {
 
 /// Returns the size of a task's output. The output is a copy of the task's own input, followed by
 /// the sleep time as text and a newline.
-pub fn output_bytes(own_bytes: u64, length: Span) -> u64 {
-    own_bytes + seconds(length).len() as u64 + 1
+pub fn output_bytes(own_bytes: u64, sleep_time: Span) -> u64 {
+    own_bytes + seconds(sleep_time).len() as u64 + 1
 }
 
 /// Returns a command that sleeps for `seconds`. If `has_files`, the command also writes a unique
@@ -99,8 +99,8 @@ fn command(seconds: &str, has_files: bool) -> Argv {
 }
 
 /// Formats a duration as the argument of `sleep`.
-fn seconds(length: Span) -> String {
-    format!("{:.3}", length.as_secs_f64())
+fn seconds(sleep_time: Span) -> String {
+    format!("{:.3}", sleep_time.as_secs_f64())
 }
 
 /// Generates incompressible bytes that differ for each seed.

@@ -83,7 +83,7 @@ impl WorkShape {
     /// Returns a lower bound on the makespan. Takes the time for sleeping or the time for uploading
     /// the inputs, whichever is longer. Then adds one round trip, and a second round trip if the
     /// tasks have files.
-    pub fn least_time(self, link: WideAreaLink) -> Span {
+    pub fn makespan_lower_bound(self, link: WideAreaLink) -> Span {
         let slots = u64::from(SITE_WORKERS * SITE_WORKER_CORES);
         let steps = self.steps();
         let sleeps = steps
@@ -162,21 +162,24 @@ impl WorkShape {
 }
 
 fn pipeline_steps() -> Vec<Step> {
-    let reads = || Some(DependencyKind::of_output(path(OUTPUT), path("in")));
-    let large = |script, needs| Step {
+    let reads_output = || Some(DependencyKind::of_output(path(OUTPUT), path("in")));
+    let large_step = |script, dependency| Step {
         tasks: 8,
         sleep: Span::millis(500),
         script,
-        dependency_kind: needs,
+        dependency_kind: dependency,
         input_bytes: None,
         output: Some((4 << 20, OutputLocation::Site)),
     };
-    let mut steps = vec![large("sleep .5; head -c 4194304 /dev/urandom > out", None)];
-    steps.extend((0..5).map(|_| large("sleep .5; { cat in; echo; } > out", reads())));
+    let mut steps = vec![large_step(
+        "sleep .5; head -c 4194304 /dev/urandom > out",
+        None,
+    )];
+    steps.extend((0..5).map(|_| large_step("sleep .5; { cat in; echo; } > out", reads_output())));
     steps.push(Step {
         sleep: Span::ZERO,
         output: Some((20, OutputLocation::Master)),
-        ..large("cksum in > out", reads())
+        ..large_step("cksum in > out", reads_output())
     });
     steps
 }
@@ -284,7 +287,7 @@ mod tests {
 
             let seconds = predict_seconds(&work, &host, link).expect("the scenario is valid");
 
-            let ratio = seconds / shape.least_time(link).as_secs_f64();
+            let ratio = seconds / shape.makespan_lower_bound(link).as_secs_f64();
             assert!((1.0..1.35).contains(&ratio), "{shape:?}: {ratio}");
         }
     }

@@ -42,7 +42,7 @@ pub struct Workload {
     /// Cores of each worker. Tasks only sleep, so there may be more than the host has.
     pub cores: u32,
     /// The time that each task sleeps.
-    pub lengths: Vec<Span>,
+    pub sleep_times: Vec<Span>,
     /// The files of the tasks, if they have any.
     pub files: Option<WorkloadFiles>,
     /// The index of each worker to kill and the delay after the submit, in chronological order. No
@@ -78,11 +78,11 @@ impl Workload {
             WorkloadKind::Files => (4, 200, short_sleeps),
         };
         let mut rng = Rng::new(seed).fork(kind as u64);
-        let draw = |_| in_millis(lengths.draw(&mut rng));
+        let draw = |_| round_to_millis(lengths.draw(&mut rng));
         Workload {
             kind,
             cores,
-            lengths: (0..tasks.unwrap_or(default_count)).map(draw).collect(),
+            sleep_times: (0..tasks.unwrap_or(default_count)).map(draw).collect(),
             files: (kind == WorkloadKind::Files).then_some(WorkloadFiles {
                 shared_bytes: 4 << 20,
                 own_bytes: 256 << 10,
@@ -103,8 +103,8 @@ impl Workload {
         let slots = WORKERS * self.cores;
         let mut text = format!(
             "{} tasks that sleep {:.2} s on average, on {SITES} sites, {WORKERS} workers, {slots} slots",
-            self.lengths.len(),
-            self.mean_s(),
+            self.sleep_times.len(),
+            self.mean_sleep_s(),
         );
         if let Some(files) = self.files {
             text += &format!(
@@ -119,16 +119,20 @@ impl Workload {
         text
     }
 
-    fn mean_s(&self) -> f64 {
-        let sum: f64 = self.lengths.iter().map(|length| length.as_secs_f64()).sum();
-        sum / self.lengths.len().max(1) as f64
+    fn mean_sleep_s(&self) -> f64 {
+        let sum: f64 = self
+            .sleep_times
+            .iter()
+            .map(|sleep_time| sleep_time.as_secs_f64())
+            .sum();
+        sum / self.sleep_times.len().max(1) as f64
     }
 }
 
 /// Rounds a duration down to whole milliseconds, at least one, which is the precision of the tasks'
 /// `sleep` argument.
-fn in_millis(length: Span) -> Span {
-    Span::millis((length.0 / 1_000).max(1))
+fn round_to_millis(sleep_time: Span) -> Span {
+    Span::millis((sleep_time.0 / 1_000).max(1))
 }
 
 /// Number of sites that run a workload.
@@ -142,12 +146,12 @@ mod tests {
 
     #[test]
     fn sleep_times_are_determined_by_seed() {
-        let lengths = |seed| Workload::new(WorkloadKind::Sleeps, None, seed).lengths;
+        let lengths = |seed| Workload::new(WorkloadKind::Sleeps, None, seed).sleep_times;
         assert_eq!(lengths(3), lengths(3));
         assert_ne!(lengths(3), lengths(4));
         let total_s = lengths(0)
             .iter()
-            .map(|length| length.as_secs_f64())
+            .map(|sleep_time| sleep_time.as_secs_f64())
             .sum::<f64>();
         assert!((430.0..530.0).contains(&total_s), "{total_s} s in all");
     }

@@ -61,9 +61,9 @@ pub struct Bandwidth {
     completions: BTreeSet<(Time, usize)>,
     /// Channels whose transfers have changed since the rates were last computed.
     changed: Vec<ChannelId>,
-    /// When the files queued by `start_in_order` will have been sent, assuming no other traffic.
+    /// When the files queued by `queue_on_connection` will have been sent, assuming no other traffic.
     /// Keyed by path and by the order of magnitude of the file size.
-    order_ends: BTreeMap<(Path, u32), Time>,
+    connection_queue_ends: BTreeMap<(Path, u32), Time>,
     /// The number of rate computations ("rounds") so far.
     round: u64,
 }
@@ -71,8 +71,8 @@ pub struct Bandwidth {
 #[derive(Debug)]
 struct Channel {
     bytes_per_s: u64,
-    /// When the files queued by `take_turn` will have been sent, assuming no other traffic.
-    turns_end: Time,
+    /// When the files queued by `queue_on_channels` will have been sent, assuming no other traffic.
+    queue_end: Time,
     /// The active paths that cross this channel.
     paths: Vec<usize>,
     /// The last rate computation that visited this channel.
@@ -87,7 +87,7 @@ struct Channel {
     /// The integral of the load over the time before `load_since`, in seconds.
     used_s: f64,
     /// When the channel became saturated, if it still is.
-    full_since: Option<Time>,
+    saturated_since: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -115,7 +115,7 @@ impl Bandwidth {
     pub fn add_channel(&mut self, bytes_per_s: u64) -> ChannelId {
         self.channels.push(Channel {
             bytes_per_s: bytes_per_s.max(1),
-            turns_end: Time(0),
+            queue_end: Time(0),
             paths: Vec::new(),
             round: 0,
             unallocated: 0.0,
@@ -123,7 +123,7 @@ impl Bandwidth {
             load: 0.0,
             load_since: Time(0),
             used_s: 0.0,
-            full_since: None,
+            saturated_since: None,
         });
         ChannelId(self.channels.len() as u32 - 1)
     }
@@ -146,15 +146,15 @@ impl Bandwidth {
 
     /// Queues a file on each channel of `path`, behind the files from earlier calls. Returns when
     /// the file's transfer starts, which is no earlier than `ready`.
-    pub fn take_turn(&mut self, ready: Time, path: &Path, bytes: u64) -> Time {
+    pub fn queue_on_channels(&mut self, ready: Time, path: &Path, bytes: u64) -> Time {
         let ends = path
             .channels
             .iter()
-            .map(|channel| self.channels[channel.0 as usize].turns_end);
+            .map(|channel| self.channels[channel.0 as usize].queue_end);
         let start = ends.fold(ready, Time::max);
         for channel in &path.channels {
             let channel = &mut self.channels[channel.0 as usize];
-            channel.turns_end = start + Span(bytes * 1_000_000 / channel.bytes_per_s);
+            channel.queue_end = start + Span(bytes * 1_000_000 / channel.bytes_per_s);
         }
         start
     }
@@ -162,14 +162,14 @@ impl Bandwidth {
     /// Queues a file on a path whose transfers share one connection. Returns when the file's
     /// transfer starts, which is no earlier than `ready`. Files of similar size are sent in order,
     /// but a much smaller file may overtake them.
-    pub fn start_in_order(&mut self, ready: Time, path: Path, bytes: u64) -> Time {
+    pub fn queue_on_connection(&mut self, ready: Time, path: Path, bytes: u64) -> Time {
         let rates = path
             .channels
             .iter()
             .map(|channel| self.channels[channel.0 as usize].bytes_per_s);
         let us = bytes as f64 * 1e6 / rates.min().unwrap_or(1) as f64;
         let end = self
-            .order_ends
+            .connection_queue_ends
             .entry((path, bytes.max(100_000).ilog10()))
             .or_default();
         let start = ready.max(*end);
@@ -270,17 +270,17 @@ impl Bandwidth {
     }
 
     /// Computes the rates of all transfers that a change may have affected.
-    pub fn share(&mut self, now: Time) {
+    pub fn recompute_rates(&mut self, now: Time) {
         self.round += 1;
-        let (channels, paths) = self.affected();
-        let mut limited: Vec<(u64, usize)> = paths
+        let (channels, paths) = self.reset_affected();
+        let mut rate_limits: Vec<(u64, usize)> = paths
             .iter()
             .filter_map(|path| {
                 let max = self.paths[*path].path.transfer_bytes_per_s_max?;
                 Some((max, *path))
             })
             .collect();
-        limited.sort_unstable_by(|a, b| b.cmp(a));
+        rate_limits.sort_unstable_by(|a, b| b.cmp(a));
         // Process channels in order of increasing fair share. Assigning a rate can raise the share
         // of other channels, but never lowers it. An outdated heap entry is therefore reinserted
         // with its new share. The heap holds the bits of each share, which sort like the
@@ -299,10 +299,10 @@ impl Bandwidth {
                 continue;
             }
             // A path whose rate limit is below the fair share gets exactly its limit.
-            if let Some((max, path)) = limited.last().copied()
+            if let Some((max, path)) = rate_limits.last().copied()
                 && (max as f64) < current_share
             {
-                limited.pop();
+                rate_limits.pop();
                 self.set_rate(now, path, max as f64);
                 shares.push(Reverse((share, channel)));
                 continue;
@@ -317,7 +317,8 @@ impl Bandwidth {
             let channel = &mut self.channels[id.0 as usize];
             (channel.used_s, channel.load_since) = (used_s, now);
             channel.load = 1.0 - channel.unallocated / channel.bytes_per_s as f64;
-            channel.full_since = (channel.load > 0.99).then(|| channel.full_since.unwrap_or(now));
+            channel.saturated_since =
+                (channel.load > 0.99).then(|| channel.saturated_since.unwrap_or(now));
         }
     }
 
@@ -329,12 +330,12 @@ impl Bandwidth {
 
     /// Returns when a channel became saturated, if it still is.
     pub fn full_since(&self, channel: ChannelId) -> Option<Time> {
-        self.channels[channel.0 as usize].full_since
+        self.channels[channel.0 as usize].saturated_since
     }
 
     /// Returns the channels and paths that are transitively connected to a changed channel, and
     /// resets those channels for a new rate computation.
-    fn affected(&mut self) -> (Vec<ChannelId>, Vec<usize>) {
+    fn reset_affected(&mut self) -> (Vec<ChannelId>, Vec<usize>) {
         let mut pending = std::mem::take(&mut self.changed);
         let (mut channels, mut paths) = (Vec::new(), BTreeSet::new());
         while let Some(channel) = pending.pop() {

@@ -17,7 +17,7 @@ pub(super) struct DiskStall {
     until: Option<Time>,
     /// Whether the process has noticed the stall.
     is_noticed: bool,
-    delayed: Vec<ScheduledEvent>,
+    deferred_events: Vec<ScheduledEvent>,
 }
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
@@ -49,7 +49,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         | ScheduledEvent::StoreAnswered { actor, .. } = event
             && self.actors[actor.0].details.stall.until.is_some()
         {
-            self.actors[actor.0].details.stall.delayed.push(event);
+            self.actors[actor.0]
+                .details
+                .stall
+                .deferred_events
+                .push(event);
             return None;
         }
         Some(event)
@@ -59,7 +63,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn check_disk(&mut self, actor: ActorId) {
         let stall = &mut self.actors[actor.0].details.stall;
         if stall.until.take_if(|until| *until <= self.now).is_some() {
-            for event in stall.delayed.drain(..) {
+            for event in stall.deferred_events.drain(..) {
                 self.event_queue.schedule(self.now, event);
             }
         }

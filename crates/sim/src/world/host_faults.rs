@@ -64,7 +64,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     fn rename(&mut self, actor: ActorId, name: String) {
-        self.announce(actor, &OperatorAction::Rename);
+        self.report_operator_action(actor, &OperatorAction::Rename);
         self.kill_process(actor, Some(RENAME_TIME));
         let spec = &mut self.actors[actor.0].details.spec;
         B::rename(&mut spec.config, &name);
@@ -79,15 +79,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if !self.has_shared_names {
             return true;
         }
-        let name = self.actors[dialler.0].details.spec.peer.clone();
-        for older in self.connections_with_same_name(&name, dialler, listener) {
-            let endpoint = self.network.get(older);
+        let identity = self.actors[dialler.0].details.spec.peer.clone();
+        for older in self.connections_with_same_name(&identity, dialler, listener) {
+            let connection = self.network.get(older);
             // Endpoint 1 is the listener's end. It is silent while it receives no packets.
-            let is_alive = endpoint.is_some_and(|older| !older.endpoints[1].is_silent);
+            let is_alive = connection.is_some_and(|older| !older.endpoints[1].is_silent);
             if is_alive && !self.has_mutant(Mutant::PushOffNamesake) {
                 self.close_endpoint(conn, ConnectionSide::Listener, CloseMode::Notify);
                 // Truncate the name so that the suffix fits, as the real worker does.
-                let prefix: String = name.name.chars().take(NAME_BYTES_MAX - 5).collect();
+                let prefix: String = identity.name.chars().take(NAME_BYTES_MAX - 5).collect();
                 let new_name = format!("{prefix}-{:04x}", self.rng.below(1 << 16));
                 self.rename(dialler, new_name);
                 return false;

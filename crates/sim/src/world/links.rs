@@ -94,7 +94,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             is_sending_inventory: side == ConnectionSide::Dialer,
         };
         process.links.insert(link, link_state);
-        self.count_links(actor, 1.0);
+        self.update_keep_alive_load(actor, 1.0);
         self.charge(actor, |costs| costs.handshake);
         let identity = self.actors[peer.0].details.spec.peer.clone();
         let relation = match (side, identity.role) {
@@ -217,11 +217,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
-        let (dialler, listener) = (connection.endpoints[0].actor, connection.endpoints[1].actor);
-        if !self.admit_name(conn, dialler, listener) {
+        let (dialer, listener) = (connection.endpoints[0].actor, connection.endpoints[1].actor);
+        if !self.admit_name(conn, dialer, listener) {
             return;
         }
-        for older in self.network.connections_between(dialler, listener) {
+        for older in self.network.connections_between(dialer, listener) {
             if older < conn {
                 self.close_endpoint(older, ConnectionSide::Listener, CloseMode::Notify);
             }
@@ -348,13 +348,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         // Fail the link's fetches first, because no input may refer to a link after its `LinkDown`.
-        let lost: Vec<u64> = process
+        let lost_fetches: Vec<u64> = process
             .fetches
             .iter()
             .filter(|(_, fetch)| fetch.link == link)
             .map(|(id, _)| *id)
             .collect();
-        for fetch in lost {
+        for fetch in lost_fetches {
             self.finish_fetch(actor, fetch, FetchResult::Failed);
         }
         let Some(process) = &mut self.actors[actor.0].process else {
@@ -363,7 +363,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         process.links.remove(link);
         process.fetches.retain(|_, fetch| fetch.link != link);
         let dial = process.dialers.iter().position(|dial| dial.parent == peer);
-        self.count_links(actor, -1.0);
+        self.update_keep_alive_load(actor, -1.0);
         self.link_about_to_drop(actor);
         self.observe(&Observation::LinkDown { actor, peer });
         self.handle_input(actor, Input::LinkDown { link });
@@ -411,8 +411,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let end = &mut connection.endpoints[side as usize];
         end.is_silent = is_now_silent;
         // A new number invalidates the idle timer of any earlier silence.
-        end.silence_no += 1;
-        let silence_no = end.silence_no;
+        end.silence_generation += 1;
+        let silence_no = end.silence_generation;
         if is_now_silent {
             let since_last_packet = Span(self.rng.below(KEEP_ALIVE_INTERVAL.0));
             let at = self.now + (IDLE_TIMEOUT - since_last_packet);
@@ -432,7 +432,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         let end = &connection.endpoints[side as usize];
-        if end.is_silent && end.silence_no == silence && !self.has_mutant(Mutant::NeverIdle) {
+        if end.is_silent && end.silence_generation == silence && !self.has_mutant(Mutant::NeverIdle)
+        {
             self.close_endpoint(conn, side, CloseMode::Silent);
         }
     }

@@ -28,18 +28,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return Vec::new();
         }
         let worker = host.details.spec.peer.clone();
-        let Some(source) = &mut self.actors[parent.0].process else {
+        let Some(parent_process) = &mut self.actors[parent.0].process else {
             return Vec::new();
         };
-        let mut trees = std::mem::take(&mut source.broadcast_trees);
+        let mut trees = std::mem::take(&mut parent_process.broadcast_trees);
         let is_connected = |sibling: &SitePeer| {
             let sibling = self.actors[actor_at(sibling.address).0].process.iter();
             let mut links = sibling.flat_map(|process| process.links.iter());
             links.any(|link| link.peer == parent)
         };
         let upstream_peers = trees.join(digest, &worker, address_of(actor), is_connected);
-        if let Some(source) = &mut self.actors[parent.0].process {
-            source.broadcast_trees = trees;
+        if let Some(parent_process) = &mut self.actors[parent.0].process {
+            parent_process.broadcast_trees = trees;
         }
         let siblings = upstream_peers
             .iter()

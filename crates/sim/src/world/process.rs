@@ -57,7 +57,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 pause: REDIAL_MIN,
             });
         let dialers: Vec<ParentDialer> = dialers.collect();
-        let parents = dialers.len();
+        let parent_count = dialers.len();
         host.process = Some(Process {
             state_machine,
             links: LinkTable::default(),
@@ -74,7 +74,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         });
         self.stale_frames.receiver_started(actor);
         self.observe(&Observation::ProcessStarted { actor, incarnation });
-        for dial in 0..parents {
+        for dial in 0..parent_count {
             self.schedule_dial(actor, dial);
         }
         self.schedule_wake(actor);
@@ -124,12 +124,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Reports an operator's action to the observer.
-    pub fn announce(&mut self, actor: ActorId, action: &OperatorAction) {
+    pub fn report_operator_action(&mut self, actor: ActorId, action: &OperatorAction) {
         self.observe(&Observation::Operated { actor, action });
     }
 
     /// Delivers a role-specific input to a process.
-    pub fn tell(&mut self, actor: ActorId, input: LocalInput) {
+    pub fn send_local_input(&mut self, actor: ActorId, input: LocalInput) {
         self.handle_input(actor, Input::Local(input));
     }
 

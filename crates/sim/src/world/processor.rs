@@ -121,7 +121,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Updates a process's keep-alive load after its number of links has changed by `change`.
-    pub(super) fn count_links(&mut self, actor: ActorId, change: f64) {
+    pub(super) fn update_keep_alive_load(&mut self, actor: ActorId, change: f64) {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
         {

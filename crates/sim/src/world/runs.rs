@@ -52,7 +52,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     fn execute_run(&mut self, actor: ActorId, mut run_spec: SimulatedRun) {
         run_spec.started = self.now;
-        run_spec.lacks_program = self.config.lacking_program.contains(&actor);
+        run_spec.lacks_program = self.config.workers_without_program.contains(&actor);
         if self.refuse_run(actor, &run_spec) {
             return;
         }

@@ -25,7 +25,7 @@ const SOURCE_RETRY: Span = Span::millis(20);
 const PEER_ROUND_TRIPS: u64 = 3;
 /// Maximum length of a chain of waiting workers to search for a cycle. It exceeds the depth of any
 /// broadcast tree.
-const CHAIN_MAX: usize = 32;
+const WAIT_CHAIN_MAX: usize = 32;
 /// The interval at which a stalled transfer is checked again.
 const STALL_RETRY: Span = Span::secs(1);
 
@@ -46,7 +46,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .unwrap_or_else(|| latency_us.max(self.actors[parent.0].details.spec.latency_us));
         let mut other_sources = self.choose_sources(actor, parent, digest, bytes);
         let source = other_sources.pop().unwrap_or(parent);
-        let trips = if self.is_pushed(actor, source, bytes) {
+        let round_trips = if self.is_pushed(actor, source, bytes) {
             // No request is needed, because the file was pushed with the frame that references it.
             0
         } else if source == parent {
@@ -86,7 +86,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             );
             self.report_violation("cache", description);
         }
-        self.schedule_fetch(actor, fetch, 2 * trips * latency_us);
+        self.schedule_fetch(actor, fetch, 2 * round_trips * latency_us);
     }
 
     /// Schedules the first event of a fetch: `FetchStarted` if it uses channels or is streamed, and
@@ -129,9 +129,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 && let Some(path) = self.path_between(actor, source)
             {
                 if self.config.costs.is_some() {
-                    start = self.bandwidth.start_in_order(start, path, bytes);
+                    start = self.bandwidth.queue_on_connection(start, path, bytes);
                 } else if bytes <= PUSHED_BYTES_MAX {
-                    start = self.bandwidth.take_turn(start, &path, bytes);
+                    start = self.bandwidth.queue_on_channels(start, &path, bytes);
                 }
             }
             return self.event_queue.schedule(start, event);
@@ -169,8 +169,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Returns whether transfers between two actors share a channel.
     fn has_channel(&self, actor: ActorId, peer: ActorId) -> bool {
-        let is_below = self.parents(actor).contains(&peer);
-        let lower = if is_below { actor } else { peer };
+        let is_child_of_peer = self.parents(actor).contains(&peer);
+        let lower = if is_child_of_peer { actor } else { peer };
         !self.actors[lower.0].details.spec.parent_links.is_empty()
     }
 
@@ -346,7 +346,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Returns whether `peer` is directly or indirectly fetching the file from `actor`.
     fn has_wait_cycle(&self, mut peer: ActorId, actor: ActorId, digest: Digest) -> bool {
-        for _ in 0..CHAIN_MAX {
+        for _ in 0..WAIT_CHAIN_MAX {
             let process = self.actors[peer.0].process.iter();
             let mut fetches = process.flat_map(|process| process.fetches.values());
             match fetches.find(|fetch| fetch.digest == digest) {
@@ -373,9 +373,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// without another source fail when their link is lost.
     pub(super) fn redirect_blocked_fetches(
         &mut self,
-        followers: impl Iterator<Item = ScheduledEvent>,
+        blocked_events: impl Iterator<Item = ScheduledEvent>,
     ) {
-        for event in followers {
+        for event in blocked_events {
             let (ScheduledEvent::FetchStarted {
                 actor,
                 incarnation,
@@ -403,8 +403,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// that file has progressed or failed.
     fn resume_blocked_fetches(&mut self, peer: ActorId, digest: Digest) {
         let process = self.actors[peer.0].process.as_mut();
-        let followers = process.and_then(|process| process.blocked_fetches.remove(&digest));
-        for event in followers.into_iter().flatten() {
+        let blocked_events = process.and_then(|process| process.blocked_fetches.remove(&digest));
+        for event in blocked_events.into_iter().flatten() {
             self.event_queue.schedule(self.now, event);
         }
     }
@@ -514,8 +514,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             // This fetch has caught up with its source, and waits for the rest of the file.
             return self.wait_for_source(peer, digest, retry_event);
         }
-        let end = self.fetch_result_from(peer, peer_incarnation, digest, bytes);
-        if end == FetchResult::Absent {
+        let result = self.fetch_result_from(peer, peer_incarnation, digest, bytes);
+        if result == FetchResult::Absent {
             self.handle_input(peer, Input::Missed { digest });
             // A parent must not wait for a child that is fetching the same file from that parent.
             let is_parent_of_source = self.parents(peer).contains(&actor);
@@ -526,17 +526,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     .schedule(self.now + SOURCE_RETRY, retry_event);
             }
         }
-        let is_refused = matches!(end, FetchResult::Absent | FetchResult::Failed);
+        let is_refused = matches!(result, FetchResult::Absent | FetchResult::Failed);
         if is_refused && !is_last_source {
             return self.fetch_from_next_source(actor, fetch);
         }
-        if end == FetchResult::Stored && !self.has_free_space(actor, bytes) {
+        if result == FetchResult::Stored && !self.has_free_space(actor, bytes) {
             if self.hides_full_disk(actor, peer) {
                 return self.schedule_fetch(actor, fetch, STALL_RETRY.0);
             }
             return self.finish_fetch(actor, fetch, FetchResult::DiskFull);
         }
-        self.finish_fetch(actor, fetch, end);
+        self.finish_fetch(actor, fetch, result);
     }
 
     /// Returns the result of a transfer from `peer`. It fails if `peer` has restarted since

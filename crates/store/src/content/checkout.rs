@@ -57,7 +57,7 @@ pub struct ExclusiveLink {
     file: File,
     initial_metadata: Metadata,
     /// Whether the file was written so recently that another write might not change its timestamps.
-    is_fresh: bool,
+    is_recently_written: bool,
 }
 
 impl ExclusiveLink {
@@ -72,7 +72,7 @@ impl ExclusiveLink {
             )
         };
         let current = self.file.metadata();
-        !self.is_fresh
+        !self.is_recently_written
             && current.is_ok_and(|current| stamp(&current) == stamp(&self.initial_metadata))
     }
 }
@@ -118,11 +118,11 @@ impl ContentStore {
                     fs::remove_file(target)?;
                 }
                 let age = Stamp::of(&before).age();
-                let is_fresh = age.is_none_or(|age| age < CLOCK_TICK);
+                let is_recently_written = age.is_none_or(|age| age < CLOCK_TICK);
                 let link = || ExclusiveLink {
                     file,
                     initial_metadata: before,
-                    is_fresh,
+                    is_recently_written,
                 };
                 Ok(is_same_file.then(link))
             }

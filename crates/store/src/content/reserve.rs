@@ -14,7 +14,7 @@ use std::sync::PoisonError;
 
 use super::ContentStore;
 use crate::Durability;
-use crate::file_system::fill;
+use crate::file_system::write_incompressible;
 
 impl ContentStore {
     /// Deletes the reserve so that the journal can use its space. Returns whether it existed.
@@ -50,7 +50,7 @@ impl ContentStore {
                 // recreates the directory.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                create_result => fill(&create_result?, RESERVE_BYTES)
+                create_result => write_incompressible(&create_result?, RESERVE_BYTES)
                     .inspect_err(|_| drop(fs::remove_file(&path)))?,
             }
             *has_reserve = true;

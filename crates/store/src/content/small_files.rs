@@ -160,15 +160,18 @@ impl ContentStore {
         if need != CompactionNeed::Routine {
             segments.detect_deleted();
         }
-        let Some(number) = segments.choose_for_compaction(need) else {
+        let Some(segment_number) = segments.choose_for_compaction(need) else {
             return Ok(false);
         };
         self.note_full_disk();
-        match segments.compact(number, need).map_err(ContentError::from) {
+        match segments
+            .compact(segment_number, need)
+            .map_err(ContentError::from)
+        {
             Err(error @ ContentError::Full(_)) => {
                 self.note_error(&error);
                 // Retry with the disk space that the store keeps in reserve.
-                self.without_reserve(|| segments.compact(number, CompactionNeed::Urgent))?;
+                self.without_reserve(|| segments.compact(segment_number, CompactionNeed::Urgent))?;
             }
             result => result?,
         }

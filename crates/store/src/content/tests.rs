@@ -327,10 +327,10 @@ fn contents_are_placed_as_links_or_copies() {
     );
     let absent = digest_of(b"absent");
     for usage in [FileUse::Data, FileUse::Program] {
-        for placement in [CheckoutMode::HardLink, CheckoutMode::Copy] {
+        for checkout_mode in [CheckoutMode::HardLink, CheckoutMode::Copy] {
             let error = fixture
                 .store
-                .checkout(absent, &fixture.dir.path().join("x"), placement, usage)
+                .checkout(absent, &fixture.dir.path().join("x"), checkout_mode, usage)
                 .unwrap_err();
             assert!(
                 matches!(error, ContentError::Absent { digest } if digest == absent),
@@ -346,14 +346,14 @@ fn corrupt_contents_are_not_copied_to_a_task() {
     let (digest, _) = fixture.put(b"good");
     fixture.overwrite(digest, b"evil");
     let target = fixture.dir.path().join("target");
-    for (placement, usage) in [
+    for (checkout_mode, usage) in [
         (CheckoutMode::Copy, FileUse::Data),
         (CheckoutMode::HardLink, FileUse::Data),
         (CheckoutMode::HardLink, FileUse::Program),
     ] {
         let error = fixture
             .store
-            .checkout(digest, &target, placement, usage)
+            .checkout(digest, &target, checkout_mode, usage)
             .unwrap_err();
         assert!(matches!(error, ContentError::WrongDigest { .. }), "{error}");
         assert!(!target.exists());

@@ -150,12 +150,12 @@ fn modified_ns(metadata: &Metadata) -> i128 {
 }
 
 fn set_time(file: &File, modified_ns: i64) -> Result<(), ContentError> {
-    Ok(futimens(file, &times_of(modified_ns))?)
+    Ok(futimens(file, &mtime_only_timestamps(modified_ns))?)
 }
 
 /// Returns timestamps that set the modification time, in nanoseconds since 1970, and leave the
 /// access time unchanged.
-pub fn times_of(modified_ns: i64) -> Timestamps {
+pub fn mtime_only_timestamps(modified_ns: i64) -> Timestamps {
     Timestamps {
         last_access: Timespec {
             tv_sec: 0,

@@ -173,8 +173,9 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
             self.written_bytes += group.len() as u64;
             return Ok(());
         }
-        let is_contiguous =
-            |split_item: &ChunkNum| split_item.to_bytes() + self.pending_bytes == start.to_bytes();
+        let is_contiguous = |first_group: &ChunkNum| {
+            first_group.to_bytes() + self.pending_bytes == start.to_bytes()
+        };
         if !self.groups.first().is_some_and(is_contiguous) || self.slices.len() == SLICES_MAX {
             self.write()?;
         }
@@ -203,13 +204,13 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
     /// Writes the pairs and then the groups that they prove.
     fn write(&mut self) -> io::Result<()> {
         self.write_pairs()?;
-        let Some(split_item) = self.groups.first() else {
+        let Some(first_group) = self.groups.first() else {
             return Ok(());
         };
         self.partial
-            .write_groups(split_item.to_bytes(), &mut self.slices)?;
+            .write_groups(first_group.to_bytes(), &mut self.slices)?;
         self.partial
-            .mark_written(*split_item, self.groups.len() as u64);
+            .mark_written(*first_group, self.groups.len() as u64);
         self.groups.clear();
         self.slices.clear();
         self.written_bytes += std::mem::take(&mut self.pending_bytes);

@@ -18,7 +18,7 @@ use super::error::ContentError;
 use super::tree_hasher::{TreeHash, TreeHasher};
 use super::{ContentStore, FileUse, OnProgress, parallel_hash};
 use crate::dirfd::DirFd;
-use crate::lock::cannot_lock;
+use crate::lock::is_locking_unsupported;
 use crate::publish::flush;
 use crate::sparse::write_sparse_at;
 
@@ -334,7 +334,7 @@ fn random_name() -> io::Result<String> {
 /// locks, a file counts as abandoned after a day.
 fn is_abandoned(file: &File) -> io::Result<bool> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
-        Err(errno) if cannot_lock(errno) => {
+        Err(errno) if is_locking_unsupported(errno) => {
             let age = file.metadata()?.modified()?.elapsed();
             Ok(age.is_ok_and(|age| age > UNLOCKED_AGE_MAX))
         }
@@ -348,7 +348,7 @@ pub(super) fn try_lock(file: &File) -> io::Result<bool> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file.metadata()?.nlink() > 0),
         Err(Errno::WOULDBLOCK) => Ok(false),
-        Err(errno) if cannot_lock(errno) => Ok(file.metadata()?.nlink() > 0),
+        Err(errno) if is_locking_unsupported(errno) => Ok(file.metadata()?.nlink() > 0),
         Err(errno) => Err(errno.into()),
     }
 }

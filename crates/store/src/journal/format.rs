@@ -59,7 +59,7 @@ impl FileHeader {
             return Err(JournalError::Foreign { file: file.into() });
         }
         let version = u16::from_le_bytes(read_array(bytes, 8));
-        if version > VERSION_WITH_SEGMENTS {
+        if version > VERSION_WITH_PACKED_OBJECTS {
             return Err(JournalError::Newer {
                 file: file.into(),
                 version,
@@ -242,7 +242,7 @@ pub(super) const VERSION: u16 = 1;
 /// The manifest version of a daemon whose content store packs small objects into shared files.
 /// Older releases cannot read those objects, and the higher version makes them refuse to open the
 /// state. The journal's own layout is the same as in `VERSION`.
-pub(super) const VERSION_WITH_SEGMENTS: u16 = 2;
+pub(super) const VERSION_WITH_PACKED_OBJECTS: u16 = 2;
 /// The length of a file header. Its fields and their sizes in bytes are: magic (8), version (2),
 /// padding (2), salt (4), generation (8), number (8), LSN (8) and checksum (4).
 pub(super) const FILE_HEADER_BYTES: usize = 44;

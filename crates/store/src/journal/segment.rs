@@ -8,8 +8,8 @@ use std::path::Path;
 
 use super::error::JournalError;
 use super::format::{
-    FILE_HEADER_BYTES, FileHeader, FileKind, FileName, VERSION, VERSION_WITH_SEGMENTS, list_files,
-    manifest_path, segment_path, temporary_path,
+    FILE_HEADER_BYTES, FileHeader, FileKind, FileName, VERSION, VERSION_WITH_PACKED_OBJECTS,
+    list_files, manifest_path, segment_path, temporary_path,
 };
 use super::replay::Replay;
 use super::scan::SegmentReader;
@@ -122,12 +122,12 @@ pub(super) fn write_new_manifest(dir: &Path, header: FileHeader) -> io::Result<(
 ///
 /// # Errors
 /// Fails if the manifest cannot be replaced. The content store must then not pack objects.
-pub fn require_segment_support(dir: &Path) -> Result<(), JournalError> {
-    if manifest_version(dir)? < VERSION_WITH_SEGMENTS {
+pub fn require_packed_object_support(dir: &Path) -> Result<(), JournalError> {
+    if manifest_version(dir)? < VERSION_WITH_PACKED_OBJECTS {
         let header = super::replay::read_manifest(dir)?;
         write_temporary(
             &manifest_path(dir),
-            &header.encode_as(FileKind::Manifest, VERSION_WITH_SEGMENTS),
+            &header.encode_as(FileKind::Manifest, VERSION_WITH_PACKED_OBJECTS),
         )?;
         activate_manifest(dir)?;
     }

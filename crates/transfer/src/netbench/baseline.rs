@@ -30,7 +30,7 @@ pub fn measure_quic(
     let serve_link = move |link: Link| async move {
         let mut streams = Tasks::new();
         while let Ok((mut sending, _)) = link.accept().await {
-            let credit = link.window().send(segment_bytes);
+            let credit = link.window().reserve_send(segment_bytes);
             streams.spawn("bare stream", async move {
                 let chunk = vec![7; CHUNK_BYTES];
                 let mut bytes_left = segment_bytes;
@@ -52,10 +52,11 @@ pub fn measure_quic(
         let (mut streams, mut requested) = (Tasks::new(), 0);
         for received in 0..segments {
             // Keep at least one segment in flight, and more while the window has space.
-            while requested < segments && (requested == received || link.window().room() > 0) {
+            while requested < segments && (requested == received || link.window().free_bytes() > 0)
+            {
                 let (link, credit, sender) = (
                     link.clone(),
-                    link.window().receive(segment_bytes),
+                    link.window().reserve_receive(segment_bytes),
                     sender.clone(),
                 );
                 requested += 1;

@@ -36,7 +36,7 @@ pub(super) async fn fetch_all(
     store: &StoreHandle,
     incoming: &Arc<IncomingParts>,
 ) -> Result<FetchResult, ReceiveError> {
-    let target = Arc::new(Destination {
+    let destination = Arc::new(Destination {
         store: store.clone(),
         incoming: Arc::clone(incoming),
         writers: Semaphore::new(transfer_threads()),
@@ -45,14 +45,14 @@ pub(super) async fn fetch_all(
     let missing = incoming.partial.missing();
     let groups: u64 = missing.iter().map(|range| range.end - range.start).sum();
     if link.prefers_tcp(groups * GROUP_BYTES) {
-        match fetch_segments(link, &target, StreamKind::Tcp).await? {
+        match fetch_segments(link, &destination, StreamKind::Tcp).await? {
             SegmentOutcome::Received => return Ok(FetchResult::Stored),
             SegmentOutcome::Absent => return Ok(FetchResult::Absent),
             SegmentOutcome::NoTcp => {}
         }
     }
     Ok(
-        match fetch_segments(link, &target, StreamKind::Quic).await? {
+        match fetch_segments(link, &destination, StreamKind::Quic).await? {
             SegmentOutcome::Received => FetchResult::Stored,
             SegmentOutcome::Absent | SegmentOutcome::NoTcp => FetchResult::Absent,
         },
@@ -78,10 +78,10 @@ enum SegmentOutcome {
 /// failure.
 async fn fetch_segments(
     link: &Link,
-    target: &Arc<Destination>,
+    destination: &Arc<Destination>,
     kind: StreamKind,
 ) -> Result<SegmentOutcome, ReceiveError> {
-    let mut missing = VecDeque::from(target.incoming.partial.missing());
+    let mut missing = VecDeque::from(destination.incoming.partial.missing());
     let (sender, mut finished_segments) = mpsc::channel(1);
     let (mut tasks, mut in_flight, mut result) = (Tasks::new(), 0, Ok(SegmentOutcome::Received));
     loop {
@@ -93,7 +93,7 @@ async fn fetch_segments(
                 StreamKind::Tcp => next_runtime(),
             };
             let (segment, sender) = (
-                Segment::take(&mut missing, link, kind, target),
+                Segment::take(&mut missing, link, kind, destination),
                 sender.clone(),
             );
             in_flight += 1;
@@ -104,11 +104,11 @@ async fn fetch_segments(
         if in_flight == 0 {
             return result;
         }
-        if let Ok(Some(end)) = timeout(REFILL_INTERVAL, finished_segments.recv()).await {
+        if let Ok(Some(outcome)) = timeout(REFILL_INTERVAL, finished_segments.recv()).await {
             in_flight -= 1;
-            if end != Ok(SegmentOutcome::Received) {
+            if outcome != Ok(SegmentOutcome::Received) {
                 missing.clear();
-                result = result.and(end);
+                result = result.and(outcome);
             }
         }
     }
@@ -123,9 +123,9 @@ fn choose_link(link: &Link, kind: StreamKind, in_flight: usize) -> Option<Link> 
     let parallel = link
         .parallel_links()
         .into_iter()
-        .max_by_key(|candidate| candidate.window().room());
+        .max_by_key(|candidate| candidate.window().free_bytes());
     let chosen = parallel.unwrap_or_else(|| link.clone());
-    (in_flight < SEGMENTS_MIN || chosen.window().room() > 0).then_some(chosen)
+    (in_flight < SEGMENTS_MIN || chosen.window().free_bytes() > 0).then_some(chosen)
 }
 
 /// The partial file that all segments of one transfer write to.
@@ -144,7 +144,7 @@ struct Segment {
     link: Link,
     /// The segment's share of the QUIC connection's window.
     credit: Option<ReceiveCredit>,
-    target: Arc<Destination>,
+    destination: Arc<Destination>,
 }
 
 impl Segment {
@@ -152,7 +152,7 @@ impl Segment {
         missing: &mut VecDeque<Range<u64>>,
         link: Link,
         kind: StreamKind,
-        target: &Arc<Destination>,
+        destination: &Arc<Destination>,
     ) -> Segment {
         let bytes_max = match kind {
             StreamKind::Tcp => TCP_SEGMENT_BYTES,
@@ -173,17 +173,18 @@ impl Segment {
                 missing.push_front(end..range.end);
             }
         }
-        let credit = (kind == StreamKind::Quic).then(|| link.window().receive(count * GROUP_BYTES));
+        let credit =
+            (kind == StreamKind::Quic).then(|| link.window().reserve_receive(count * GROUP_BYTES));
         Segment {
             groups,
             link,
             credit,
-            target: Arc::clone(target),
+            destination: Arc::clone(destination),
         }
     }
 
     async fn fetch(mut self, kind: StreamKind) -> Result<SegmentOutcome, ReceiveError> {
-        let tree = self.target.incoming.partial.tree();
+        let tree = self.destination.incoming.partial.tree();
         let request = BulkRequest::Parts {
             digest: tree.digest,
             groups: self.groups.iter().map(to_wire_groups).collect(),
@@ -208,7 +209,7 @@ impl Segment {
     }
 
     async fn receive(&mut self, stream: &mut impl Source) -> Result<SegmentOutcome, ReceiveError> {
-        let tree = self.target.incoming.partial.tree();
+        let tree = self.destination.incoming.partial.tree();
         match stream::read_length(stream).await? {
             ABSENT => return Ok(SegmentOutcome::Absent),
             bytes if bytes == tree.bytes => {}
@@ -220,10 +221,10 @@ impl Segment {
             }
         }
         let mut writer = self
-            .target
+            .destination
             .store
             .threads()
-            .drop_on_pool(self.target.incoming.partial.writer(&self.groups));
+            .drop_on_pool(self.destination.incoming.partial.writer(&self.groups));
         let mut chunk = Vec::new();
         let mut status = self.read_chunk(stream, &mut chunk).await;
         loop {
@@ -231,7 +232,7 @@ impl Segment {
             self.link.rate_limiter().wait_after_receive(bytes).await;
             // Write the chunk even if the read failed, because the bytes that did arrive are
             // usable.
-            let write = self.target.write(writer, chunk);
+            let write = self.destination.write(writer, chunk);
             // Read and decrypt the next chunk during the write. The read must be cancelled if the
             // write fails or completes the segment, and `try_join` stops early only on `Err`. The
             // write future therefore returns `Err(Err(error))` after a failure, and
@@ -296,12 +297,12 @@ impl Segment {
         chunk: &mut Vec<u8>,
     ) -> Result<ReadStatus, TransferError> {
         let status = loop {
-            let received = self.target.incoming.received_bytes();
+            let received = self.destination.incoming.received_bytes();
             match stream::read_more(stream, 1, chunk).await {
                 // Keep waiting while other segments make progress, because the peer may be relaying
                 // the file and not have this segment yet.
-                Err(TransferError::Stalled) if self.target.incoming.received_bytes() > received => {
-                }
+                Err(TransferError::Stalled)
+                    if self.destination.incoming.received_bytes() > received => {}
                 status => break status?,
             }
         };

@@ -145,7 +145,7 @@ impl Tunnel {
             Ok(Err(error)) => return log_refusal(self.remote.ip(), &error),
             Err(_) => return log_refusal(self.remote.ip(), &"the handshake took too long"),
         };
-        let server = (*self.context.general).clone();
+        let server = (*self.context.default_config).clone();
         let Ok(endpoint) = tunnel::endpoint(stream.into(), self.remote, self.config, Some(server))
         else {
             return;

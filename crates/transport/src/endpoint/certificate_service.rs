@@ -39,11 +39,11 @@ pub(super) struct CertificateService {
     trust_list_permits: Semaphore,
     threads: ThreadPool,
     clock: Clock,
-    relayed: Mutex<RelayState>,
+    forwarding: Mutex<ForwardingState>,
 }
 
 #[derive(Default)]
-struct RelayState {
+struct ForwardingState {
     /// The signatures of the requests being forwarded. A duplicate indicates a forwarding loop.
     in_flight: BTreeSet<Vec<u8>>,
     /// The authority is assumed to be unreachable until this time.
@@ -52,12 +52,12 @@ struct RelayState {
 
 /// Marks a request as being forwarded until the guard is dropped. The bytes are the request's
 /// signature.
-struct RelayGuard<'a>(&'a CertificateService, &'a [u8]);
+struct ForwardingGuard<'a>(&'a CertificateService, &'a [u8]);
 
-impl Drop for RelayGuard<'_> {
+impl Drop for ForwardingGuard<'_> {
     fn drop(&mut self) {
         self.0
-            .with_relayed(|relayed| relayed.in_flight.remove(self.1));
+            .with_forwarding(|state| state.in_flight.remove(self.1));
     }
 }
 
@@ -70,7 +70,7 @@ impl CertificateService {
             trust_list_permits: Semaphore::new(TRUST_LISTS_MAX),
             threads: ThreadPool::new("certificates", 2),
             clock: Clock::start(),
-            relayed: Mutex::default(),
+            forwarding: Mutex::default(),
         }
     }
 
@@ -104,7 +104,7 @@ impl CertificateService {
         };
         let (mut send_stream, bytes) = timeout(TRANSFER_TIMEOUT, received).await.ok()??;
         if let Some(query) = TrustQuery::decode(&bytes) {
-            let response = trust_exchange::answer(
+            let response = trust_exchange::answer_query(
                 connection,
                 send_stream,
                 &self.credentials,
@@ -157,18 +157,18 @@ impl CertificateService {
             return reply;
         }
         // Prepare the fallback reply, if the requester may have the shared credentials.
-        let shared = peer_chain(connection).first().and_then(|peer_certificate| {
+        let shared_reply = peer_chain(connection).first().and_then(|peer_certificate| {
             requests::shared_credentials_reply(credentials, &request, peer_certificate)
         });
         let is_unreachable =
-            self.with_relayed(|relayed| self.clock.now() < relayed.unreachable_until);
-        let limit = match shared {
-            Some(shared) if is_unreachable => return shared,
+            self.with_forwarding(|state| self.clock.now() < state.unreachable_until);
+        let time_limit = match shared_reply {
+            Some(shared_reply) if is_unreachable => return shared_reply,
             Some(_) => WORKER_TIMEOUT,
-            None => RELAY_TIMEOUT,
+            None => FORWARD_TIMEOUT,
         };
         let signer = request.signer.clone().into();
-        let reply = timeout(limit, self.reach_authority(request))
+        let reply = timeout(time_limit, self.reach_authority(request))
             .await
             .ok()
             .flatten();
@@ -178,13 +178,13 @@ impl CertificateService {
         {
             credentials.record_refusal(member, refusal);
         }
-        if reply.is_none() && shared.is_some() {
-            self.with_relayed(|relayed| {
-                relayed.unreachable_until = self.clock.now() + UNREACHABLE_FOR
+        if reply.is_none() && shared_reply.is_some() {
+            self.with_forwarding(|state| {
+                state.unreachable_until = self.clock.now() + UNREACHABLE_FOR
             });
         }
         reply
-            .or(shared)
+            .or(shared_reply)
             .unwrap_or(CertificateReply::Refused(CertificateRefusal::NoAuthority))
     }
 
@@ -218,11 +218,11 @@ impl CertificateService {
         request.hops = request.hops.saturating_add(1);
         // Stop a request that has been forwarded too often, or that has come back in a loop.
         if request.hops > HOPS_MAX
-            || !self.with_relayed(|relayed| relayed.in_flight.insert(request.signature.clone()))
+            || !self.with_forwarding(|state| state.in_flight.insert(request.signature.clone()))
         {
             return None;
         }
-        let _open = RelayGuard(self, &request.signature);
+        let _guard = ForwardingGuard(self, &request.signature);
         let _permit = self.request_permits.acquire().await;
         // Connect anonymously, because this process's own certificate may have expired.
         let anonymous = Applicant::of(&self.credentials)
@@ -237,8 +237,13 @@ impl CertificateService {
         (reply != CertificateReply::Refused(CertificateRefusal::NoAuthority)).then_some(reply)
     }
 
-    fn with_relayed<T>(&self, access: impl FnOnce(&mut RelayState) -> T) -> T {
-        access(&mut self.relayed.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_forwarding<T>(&self, access: impl FnOnce(&mut ForwardingState) -> T) -> T {
+        access(
+            &mut self
+                .forwarding
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
     }
 }
 
@@ -254,7 +259,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for sending a refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a forwarded request, shorter than the requester's own timeout.
-const RELAY_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_sub(Duration::from_secs(1));
+const FORWARD_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_sub(Duration::from_secs(1));
 /// The timeout for a worker's forwarded request, after which the worker gets the shared
 /// credentials.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(2_500);

@@ -59,7 +59,7 @@ pub enum DialError {
     },
 }
 
-/// Dials `address` for a connection of `kind` with a peer that has one of the roles `expected`.
+/// Dials `address` for a connection of `kind` with a peer that has one of the roles `expected_roles`.
 ///
 /// Each link has its own socket, so that each is driven by its own task.
 ///
@@ -77,14 +77,14 @@ pub fn dial<'a>(
     address: SocketAddr,
     credentials: &'a Credentials,
     kind: LinkKind,
-    expected: &'a [Role],
+    expected_roles: &'a [Role],
 ) -> BoxFuture<'a, Result<Link, DialError>> {
     Box::pin(async move {
         let timeouts = DialTimeouts {
             answer: HANDSHAKE_TIMEOUT,
             before_tcp: Some(TCP_DELAY),
         };
-        dial_within(address, credentials, kind, expected, timeouts).await
+        dial_within(address, credentials, kind, expected_roles, timeouts).await
     })
 }
 
@@ -96,14 +96,14 @@ pub fn dial<'a>(
 pub fn dial_parallel(
     address: SocketAddr,
     credentials: &Credentials,
-    expected: Role,
+    expected_roles: Role,
 ) -> BoxFuture<'_, Result<Link, DialError>> {
     Box::pin(async move {
         let target = Target {
             address,
             credentials,
             kind: LinkKind::Bulk,
-            expected: &[expected],
+            expected: &[expected_roles],
             thread: Some(&next_runtime()),
         };
         target.dial_udp(HANDSHAKE_TIMEOUT).await
@@ -129,10 +129,10 @@ pub(crate) async fn dial_within(
     address: SocketAddr,
     credentials: &Credentials,
     kind: LinkKind,
-    expected: &[Role],
+    expected_roles: &[Role],
     timeouts: DialTimeouts,
 ) -> Result<Link, DialError> {
-    let dialled = dial_once(address, credentials, kind, expected, timeouts).await;
+    let dialled = dial_once(address, credentials, kind, expected_roles, timeouts).await;
     let is_untrusted = matches!(
         &dialled,
         Err(DialError::Handshake {
@@ -151,7 +151,7 @@ pub(crate) async fn dial_within(
             None,
         );
         if renewed.is_ok() {
-            return dial_once(address, credentials, kind, expected, timeouts).await;
+            return dial_once(address, credentials, kind, expected_roles, timeouts).await;
         }
     }
     dialled
@@ -161,14 +161,14 @@ pub(super) async fn dial_once(
     address: SocketAddr,
     credentials: &Credentials,
     kind: LinkKind,
-    expected: &[Role],
+    expected_roles: &[Role],
     timeouts: DialTimeouts,
 ) -> Result<Link, DialError> {
     let target = Target {
         address,
         credentials,
         kind,
-        expected,
+        expected: expected_roles,
         thread: None,
     };
     if route::is_tunnelled(address) {
@@ -215,13 +215,13 @@ pub(super) async fn dial_once(
         dialled = &mut udp => if is_final(&dialled) { dialled } else { tcp.await },
         dialled = &mut tcp => if is_final(&dialled) { dialled } else { udp.await },
     };
-    let reached = match &dialled {
+    let outcome = match &dialled {
         Ok(link) if link.carrier() == Carrier::Tcp => DialOutcome::ByTcp,
         Err(DialError::NoAnswer { .. }) => DialOutcome::Not,
         // A refusal also shows that the peer is reachable.
         Ok(_) | Err(_) => DialOutcome::ByUdp,
     };
-    dial_history(credentials.peer()).record(address, reached);
+    dial_history(credentials.peer()).record(address, outcome);
     dialled
 }
 
@@ -376,14 +376,14 @@ impl Target<'_> {
             address,
             credentials,
             kind,
-            expected,
+            expected: expected_roles,
             thread,
         } = *self;
         let mut config = ClientConfig::new(tls::client(credentials, kind)?);
         let (role, streams) = (credentials.peer().role, tuning::streams_from_listener(kind));
         // Auxiliary links carry files or certificates, or connect a client to the catalog.
         let is_auxiliary = matches!(kind, LinkKind::Bulk | LinkKind::Certificates)
-            || expected == [Role::Catalog] && role != Role::Catalog;
+            || expected_roles == [Role::Catalog] && role != Role::Catalog;
         let profile = match thread {
             Some(_) => Profile::Parallel,
             None if is_auxiliary && is_daemon_loop() => Profile::Quiet,
@@ -424,7 +424,7 @@ impl Target<'_> {
         };
         let policy = PeerPolicy {
             federation: credentials.federation().to_owned(),
-            roles: expected.to_vec(),
+            roles: expected_roles.to_vec(),
             trusted: Arc::clone(credentials.trusted()),
         };
         match policy.admit(&connection) {

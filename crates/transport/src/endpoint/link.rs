@@ -50,7 +50,7 @@ pub struct Link {
 struct ParallelLinks {
     open: Vec<Link>,
     /// The total traffic of parallel connections that have closed.
-    ended: LinkStatistics,
+    closed_traffic: LinkStatistics,
 }
 
 /// The time and datagram counts at which [`Link::silence`] last saw traffic from the peer.
@@ -172,7 +172,7 @@ impl Link {
     }
 
     /// Returns whether the peer of a bulk connection supports ranges and parallel connections.
-    pub fn has_current_bulk_protocol(&self) -> bool {
+    pub fn supports_ranges_and_parallel(&self) -> bool {
         alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN || name == RANGES_ALPN)
     }
 
@@ -196,7 +196,10 @@ impl Link {
 
     /// Returns this link's open parallel connections, and drops the closed connections.
     pub fn parallel_links(&self) -> Vec<Link> {
-        let ParallelLinks { open, ended } = &mut *self.lock_parallel();
+        let ParallelLinks {
+            open,
+            closed_traffic: ended,
+        } = &mut *self.lock_parallel();
         for link in open.extract_if(.., |link| link.is_closed()) {
             *ended = ended.plus(link.own_statistics());
         }
@@ -212,7 +215,7 @@ impl Link {
         let parallel = self.lock_parallel();
         let others = parallel.open.iter().map(Link::own_statistics);
         others.fold(
-            self.own_statistics().plus(parallel.ended),
+            self.own_statistics().plus(parallel.closed_traffic),
             LinkStatistics::plus,
         )
     }
@@ -268,8 +271,8 @@ impl Link {
         }
         let silence = now.since(last_traffic.at);
         let is_awaiting_ack = stats.udp_tx.datagrams > last_traffic.sent;
-        let expected = SILENCE_MIN + 4 * self.connection.rtt();
-        (is_awaiting_ack && Duration::from_micros(silence.0) > expected).then_some(silence)
+        let tolerated_silence = SILENCE_MIN + 4 * self.connection.rtt();
+        (is_awaiting_ack && Duration::from_micros(silence.0) > tolerated_silence).then_some(silence)
     }
 
     /// Waits until sending has made no progress for `limit` plus four round trips. Detecting a

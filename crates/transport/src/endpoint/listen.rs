@@ -36,12 +36,12 @@ pub struct Listener {
     address: SocketAddr,
     links: mpsc::Receiver<Link>,
     /// Tells all tunnels to close.
-    tunnels: watch::Sender<Option<CloseCode>>,
+    close_tunnels: watch::Sender<Option<CloseCode>>,
     accept_task: Tasks,
     context: Weak<HandshakeContext>,
 }
 
-/// Listens at `address`, and admits peers whose role is in `allowed`.
+/// Listens at `address`, and admits peers whose role is in `allowed_roles`.
 ///
 /// # Errors
 /// Fails if the address or the credentials cannot be used.
@@ -51,7 +51,7 @@ pub struct Listener {
 pub fn listen(
     address: SocketAddr,
     credentials: &Credentials,
-    allowed: &[Role],
+    allowed_roles: &[Role],
 ) -> Result<Listener, EndpointError> {
     let crypto = tls::server(credentials)?;
     let config = |transport| {
@@ -79,13 +79,13 @@ pub fn listen(
     let (sender, links) = mpsc::channel(HANDSHAKES_MAX);
     let policy = PeerPolicy {
         federation: credentials.federation().to_owned(),
-        roles: allowed.to_vec(),
+        roles: allowed_roles.to_vec(),
         trusted: Arc::clone(credentials.trusted()),
     };
     let context = Arc::new(HandshakeContext {
         credentials: credentials.clone(),
         certificates: CertificateService::new(credentials.clone()),
-        general,
+        default_config: general,
         configs,
         policy,
         links: sender,
@@ -111,7 +111,7 @@ pub fn listen(
         endpoint,
         address,
         links,
-        tunnels,
+        close_tunnels: tunnels,
         accept_task,
         context: Arc::downgrade(&context),
     })
@@ -134,7 +134,7 @@ impl Listener {
         };
         let listener =
             tcp_listener(address).map_err(|source| EndpointError::Tcp { address, source })?;
-        let accept_tunnels = AcceptTunnels::new(context, listener, self.tunnels.subscribe())?;
+        let accept_tunnels = AcceptTunnels::new(context, listener, self.close_tunnels.subscribe())?;
         self.accept_task.spawn("TCP listener", accept_tunnels.run());
         Ok(())
     }
@@ -147,9 +147,9 @@ impl Listener {
     /// Closes all links accepted here with `code`, and waits until the peers have been told.
     pub async fn close(&self, code: CloseCode) {
         self.endpoint.close(VarInt::from_u32(code as u32), b"");
-        self.tunnels.send_replace(Some(code));
+        self.close_tunnels.send_replace(Some(code));
         self.endpoint.wait_idle().await;
-        self.tunnels.closed().await;
+        self.close_tunnels.closed().await;
     }
 }
 
@@ -163,7 +163,7 @@ impl Drop for Listener {
 
 /// The state shared by all handshake tasks.
 pub(super) struct HandshakeContext {
-    pub(super) general: Arc<ServerConfig>,
+    pub(super) default_config: Arc<ServerConfig>,
     /// Server configurations, indexed by `Route` and `Profile`.
     configs: [[Arc<ServerConfig>; 3]; 2],
     policy: PeerPolicy,

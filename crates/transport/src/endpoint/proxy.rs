@@ -249,8 +249,8 @@ fn percent_decode(text: &str) -> Vec<u8> {
 /// Returns whether a `no_proxy` entry matches `ip`: `*`, the address itself, or a network such as
 /// 10.0.0.0/8.
 fn matches_ip(entry: &str, ip: IpAddr) -> bool {
-    let (network, bits) = match entry.split_once('/') {
-        Some((network, bits)) => (network, bits.parse().ok()),
+    let (network, prefix_length) = match entry.split_once('/') {
+        Some((network, prefix_length)) => (network, prefix_length.parse().ok()),
         None => (entry, None),
     };
     // Returns the address left-aligned in 128 bits, and its length in bits.
@@ -262,9 +262,9 @@ fn matches_ip(entry: &str, ip: IpAddr) -> bool {
         return entry == "*";
     };
     let ((network_bits, length), (ip_bits, _)) = (to_bits(network), to_bits(ip));
-    let bits: u32 = bits.unwrap_or(length).min(length);
+    let prefix_length: u32 = prefix_length.unwrap_or(length).min(length);
     let differing = (network_bits ^ ip_bits)
-        .checked_shr(128 - bits)
+        .checked_shr(128 - prefix_length)
         .unwrap_or(0);
     network.is_ipv4() == ip.is_ipv4() && differing == 0
 }

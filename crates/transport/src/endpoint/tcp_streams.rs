@@ -43,11 +43,11 @@ pub struct TcpTransfer {
     path: Arc<TcpPath>,
     /// Enforces a minimum throughput. `None` if QUIC is itself tunnelled over TCP, because falling
     /// back would gain nothing.
-    pace: Option<ThroughputCheck>,
+    throughput_check: Option<ThroughputCheck>,
     _permit: SemaphorePermit<'static>,
 }
 
-/// The deadline by which a stream must deliver its next [`PACE_BYTES`].
+/// The deadline by which a stream must deliver its next [`CHECK_BYTES_MIN`].
 #[derive(Debug)]
 struct ThroughputCheck {
     deadline: Pin<Box<Sleep>>,
@@ -58,7 +58,7 @@ struct ThroughputCheck {
 #[derive(Debug, Default)]
 pub(super) struct TcpPath {
     /// This process's credentials, if it is the side that dialled the link.
-    dialer: Option<Credentials>,
+    dialer_credentials: Option<Credentials>,
     failed_at: Mutex<Option<Instant>>,
     pub sent_bytes: AtomicU64,
     pub received_bytes: AtomicU64,
@@ -98,7 +98,7 @@ impl Link {
             .export_keying_material(&mut token, ALPN, &id.to_le_bytes())
             .ok()?;
         let connect = async {
-            if let Some(credentials) = &self.tcp.dialer {
+            if let Some(credentials) = &self.tcp.dialer_credentials {
                 recv_stream.read_u8().await.ok()?;
                 let dialled = self.dial_stream(credentials, token).await;
                 let stream = dialled.inspect_err(|error| self.tcp.pause(error)).ok()?;
@@ -117,7 +117,7 @@ impl Link {
             stream,
             connection: self.connection.clone(),
             path: Arc::clone(&self.tcp),
-            pace: (self.carrier() == Carrier::Udp).then(ThroughputCheck::start),
+            throughput_check: (self.carrier() == Carrier::Udp).then(ThroughputCheck::start),
             _permit: permit,
         })
     }
@@ -185,8 +185,8 @@ impl TcpTransfer {
     pub async fn read(&mut self, max_bytes: u64, contents: &mut Vec<u8>) -> io::Result<usize> {
         let mut stream = (&mut self.stream).take(max_bytes);
         let read = while_open(&self.connection, stream.read_buf(contents));
-        let count = match &mut self.pace {
-            Some(pace) => pace.enforce(read).await?,
+        let count = match &mut self.throughput_check {
+            Some(check) => check.enforce(read).await?,
             None => read.await?,
         };
         self.path.received_bytes.fetch_add(count as u64, Relaxed);
@@ -205,7 +205,7 @@ impl TcpTransfer {
     }
 
     /// Makes the link use QUIC for a while. Call this after the stream has failed.
-    pub fn pause_path(&self, error: &dyn std::fmt::Display) {
+    pub fn fall_back_to_quic(&self, error: &dyn std::fmt::Display) {
         self.path.pause(error);
     }
 }
@@ -213,7 +213,7 @@ impl TcpTransfer {
 impl ThroughputCheck {
     fn start() -> ThroughputCheck {
         ThroughputCheck {
-            deadline: Box::pin(sleep(PACE_INTERVAL)),
+            deadline: Box::pin(sleep(CHECK_INTERVAL)),
             bytes: 0,
         }
     }
@@ -228,7 +228,7 @@ impl ThroughputCheck {
             () = &mut self.deadline => return Err(io::ErrorKind::TimedOut.into()),
         };
         self.bytes += count;
-        if self.bytes >= PACE_BYTES {
+        if self.bytes >= CHECK_BYTES_MIN {
             *self = ThroughputCheck::start();
         }
         Ok(count)
@@ -238,7 +238,7 @@ impl ThroughputCheck {
 impl TcpPath {
     pub fn new(dialer: Option<Credentials>) -> TcpPath {
         TcpPath {
-            dialer,
+            dialer_credentials: dialer,
             ..TcpPath::default()
         }
     }
@@ -349,11 +349,11 @@ const DISTANT_BYTES_MIN: u64 = 32 << 20;
 /// short because the peer's kernel answers even under load.
 const NEAR_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 const NEAR_TLS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A stream that delivers less than this in one [`PACE_INTERVAL`] falls back to QUIC. The fallback
+/// A stream that delivers less than this in one [`CHECK_INTERVAL`] falls back to QUIC. The fallback
 /// is harmless even if the cause is a slow disk, because TCP only saves CPU time, which does not
 /// matter at low rates.
-const PACE_BYTES: usize = 16 << 20;
-const PACE_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_BYTES_MIN: usize = 16 << 20;
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a link avoids TCP after a failure.
 const TCP_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// A path is lossy if QUIC has lost more than this percentage of its packets. The number of sent

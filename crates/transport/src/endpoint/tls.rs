@@ -179,7 +179,7 @@ impl ClientCertVerifier for ClientVerifier {
         if is_applicant(end_entity) {
             return Ok(ClientCertVerified::assertion());
         }
-        let clients = &self.0.known().clients;
+        let clients = &self.0.known().client_verifier;
         clients.verify_client_cert(end_entity, &[], now)
     }
 
@@ -236,7 +236,7 @@ impl ServerCertVerifier for ServerVerifier {
                 TrustedKeys::of(authority).map_err(|_| unknown())?.known()
             }
         };
-        let servers = &verifiers.servers;
+        let servers = &verifiers.server_verifier;
         servers.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
     }
 

@@ -50,7 +50,7 @@ pub fn next_runtime() -> Handle {
 }
 
 fn start_thread() -> Option<Handle> {
-    crate::memory::keep_chunks();
+    crate::memory::reuse_transfer_buffers();
     let runtime = Runtime::for_daemon().ok()?;
     let (handle, (sender, receiver)) = (runtime.handle().clone(), mpsc::sync_channel::<Runtime>(1));
     let run = move || {
@@ -62,7 +62,7 @@ fn start_thread() -> Option<Handle> {
         .name("transfer".to_owned())
         .spawn(run)
     {
-        limits::note_refusal(&error);
+        limits::warn_limit_reached(&error);
         runtime.shutdown_background();
         return None;
     }

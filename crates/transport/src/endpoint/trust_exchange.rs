@@ -87,7 +87,7 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
 
 /// Sends the trust list to the process at `address`. Returns that process's identity and member
 /// key, or `None` if the process does not confirm receipt.
-pub async fn tell(
+pub async fn push_trust_list(
     credentials: &Credentials,
     address: SocketAddr,
 ) -> Option<(Peer, Option<Digest>)> {
@@ -126,7 +126,7 @@ async fn sync_trust_list(link: &Link, credentials: &Credentials) -> Option<u64> 
 }
 
 /// Answers a query, and returns how long the peer may wait on this connection for a newer list.
-pub(super) async fn answer(
+pub(super) async fn answer_query(
     connection: &Connection,
     mut send_stream: SendStream,
     credentials: &Credentials,

@@ -60,8 +60,8 @@ pub(super) fn endpoint(
             stream,
             received: Vec::new(),
             unsent: Vec::new(),
-            driver: Waker::noop().clone(),
-            senders: Vec::new(),
+            receiver_waker: Waker::noop().clone(),
+            sender_wakers: Vec::new(),
         }),
     };
     Endpoint::new_with_abstract_socket(config, server, Arc::new(socket), Arc::new(QuietRuntime))
@@ -82,9 +82,9 @@ struct Tunnel {
     received: Vec<u8>,
     unsent: Vec<u8>,
     /// Wakes the task that receives packets, which also flushes `unsent`.
-    driver: Waker,
+    receiver_waker: Waker,
     /// The tasks that are waiting for space in `unsent`.
-    senders: Vec<Waker>,
+    sender_wakers: Vec<Waker>,
 }
 
 impl TunnelSocket {
@@ -97,8 +97,8 @@ impl Tunnel {
     /// Writes as much as the stream accepts. The receiving task is woken when the stream is
     /// writable again.
     fn flush(&mut self) -> io::Result<()> {
-        let driver = self.driver.clone();
-        let mut context = Context::from_waker(&driver);
+        let waker = self.receiver_waker.clone();
+        let mut context = Context::from_waker(&waker);
         let mut sent = 0;
         let flush_result = loop {
             let Some(rest) = self.unsent.get(sent..).filter(|rest| !rest.is_empty()) else {
@@ -111,7 +111,7 @@ impl Tunnel {
         };
         self.unsent.drain(..sent);
         if flush_result.is_ready() || self.unsent.len() < UNSENT_BYTES_MAX {
-            self.senders.drain(..).for_each(Waker::wake);
+            self.sender_wakers.drain(..).for_each(Waker::wake);
         }
         Ok(())
     }
@@ -184,7 +184,7 @@ impl AsyncUdpSocket for TunnelSocket {
         tunnel.unsent.extend_from_slice(transmit.contents);
         if tunnel.flush().is_err() {
             // Wake the receiving task, which then hits the same error and closes the connection.
-            tunnel.driver.wake_by_ref();
+            tunnel.receiver_waker.wake_by_ref();
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl AsyncUdpSocket for TunnelSocket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let mut tunnel = self.tunnel();
-        tunnel.driver.clone_from(context.waker());
+        tunnel.receiver_waker.clone_from(context.waker());
         tunnel.flush().map_err(into_fatal_error)?;
         loop {
             let count = tunnel.take_packets(self.remote, buffers, meta);
@@ -227,8 +227,8 @@ impl UdpPoller for WritablePoller {
             return Poll::Ready(Ok(()));
         }
         let is_known = |sender: &Waker| sender.will_wake(context.waker());
-        if !tunnel.senders.iter().any(is_known) {
-            tunnel.senders.push(context.waker().clone());
+        if !tunnel.sender_wakers.iter().any(is_known) {
+            tunnel.sender_wakers.push(context.waker().clone());
         }
         Poll::Pending
     }

@@ -27,9 +27,9 @@ const ADDRESSES_MAX: usize = 10_000;
 
 /// Returns this process's dial history. Workers that share a process, as in a benchmark, each have
 /// their own history.
-pub(super) fn dial_history(peer: &Peer) -> Arc<UnansweredTries> {
+pub(super) fn dial_history(peer: &Peer) -> Arc<DialHistory> {
     // Keyed by worker name. All other roles share the entry `None`.
-    static HISTORIES: Mutex<BTreeMap<Option<String>, Arc<UnansweredTries>>> =
+    static HISTORIES: Mutex<BTreeMap<Option<String>, Arc<DialHistory>>> =
         Mutex::new(BTreeMap::new());
     let worker = (peer.role == Role::Worker).then(|| peer.name.clone());
     Arc::clone(
@@ -44,7 +44,7 @@ pub(super) fn dial_history(peer: &Peer) -> Arc<UnansweredTries> {
 /// The number of failed attempts since each address last answered. An address that was last reached
 /// over TCP has the count [`u32::MAX`].
 #[derive(Debug, Default)]
-pub(super) struct UnansweredTries(Mutex<BTreeMap<SocketAddr, u32>>);
+pub(super) struct DialHistory(Mutex<BTreeMap<SocketAddr, u32>>);
 
 /// How a dial attempt reached the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(super) enum DialOutcome {
     Not,
 }
 
-impl UnansweredTries {
+impl DialHistory {
     /// Returns the delay before also trying TCP, or `None` if UDP has not failed often enough.
     pub(super) fn tcp_delay(&self, address: SocketAddr) -> Option<Duration> {
         let history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn tcp_is_tried_when_udp_has_failed_several_times() {
-        let history = UnansweredTries(Mutex::new(BTreeMap::new()));
+        let history = DialHistory(Mutex::new(BTreeMap::new()));
         let address = SocketAddr::from(([127, 0, 0, 1], 9_123));
         history.record(address, DialOutcome::Not);
         assert_eq!(history.tcp_delay(address), Some(FIRST_TCP_DELAY));

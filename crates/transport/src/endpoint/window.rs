@@ -102,12 +102,12 @@ impl PathWindow {
     }
 
     /// Returns how many bytes may be requested in addition to the outstanding bytes.
-    pub fn room(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         self.bytes().saturating_sub(self.state().outstanding)
     }
 
     /// Reserves window space for receiving a response of `bytes` bytes.
-    pub fn receive(self: &Arc<Self>, bytes: u64) -> ReceiveCredit {
+    pub fn reserve_receive(self: &Arc<Self>, bytes: u64) -> ReceiveCredit {
         self.change(|state| {
             state.outstanding += bytes;
             state.receiving_bytes += bytes;
@@ -121,7 +121,7 @@ impl PathWindow {
     }
 
     /// Reserves window space for sending a response of at most `bytes` bytes.
-    pub fn send(self: &Arc<Self>, bytes: u64) -> SendCredit {
+    pub fn reserve_send(self: &Arc<Self>, bytes: u64) -> SendCredit {
         let bytes = bytes.min(WINDOW_BYTES_MAX);
         self.change(|state| state.sending_bytes += bytes);
         self.credit_taken.notify_one();

@@ -172,7 +172,7 @@ impl Credentials {
     }
 
     /// Returns whether the certificate currently needs renewal or replacement.
-    pub fn need(&self) -> Need {
+    pub fn renewal_need(&self) -> Need {
         let (current, trusted) = (self.current_certificate(), &self.inner.trusted);
         let host_key = self.with_sources(|sources| sources.host_key());
         // `keys[1]` is the requesting host's key, which changes when the host joins again.
@@ -290,11 +290,11 @@ impl Credentials {
     /// Renewal blocks, so a daemon's event loop only renews a certificate that has become unusable.
     pub(crate) fn certificate(&self) -> Arc<Certificate> {
         if let Some(dir) = self.authority_dir()
-            && !(runtime::is_daemon_loop() && self.need().is_usable())
+            && !(runtime::is_daemon_loop() && self.renewal_need().is_usable())
             && self.is_attempt_due()
         {
             let renewed = self.renew_by_authority(&dir);
-            self.record_attempt(self.need(), renewed.err().as_ref());
+            self.record_attempt(self.renewal_need(), renewed.err().as_ref());
         }
         self.current_certificate()
     }
@@ -302,7 +302,7 @@ impl Credentials {
     fn renew_by_authority(&self, dir: &Path) -> Result<(), IdentityError> {
         let authority = Authority::open_or_create(dir)?;
         self.inner.trusted.reread();
-        match self.need() {
+        match self.renewal_need() {
             Need::NewKey | Need::Replacement => self.adopt(&authority.issue(&self.peer)?),
             Need::Nothing | Need::Renewal | Need::UrgentRenewal | Need::Recovery => self.replace(
                 authority.renew(&self.current_certificate().leaf, &self.certified_peer())?,

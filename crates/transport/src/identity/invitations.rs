@@ -302,7 +302,7 @@ impl Authority {
         if let Some(invitation) = read(&used)? {
             return Ok(Ok(invitation));
         }
-        for path in files(&dir).filter(|path| is_unused(path, &id)) {
+        for path in files(&dir).filter(|path| is_remaining_use_of(path, &id)) {
             let Some(invitation) = read(&path)? else {
                 continue;
             };
@@ -331,8 +331,9 @@ impl Authority {
         let id = key_digest(&certificate)
             .ok_or(IdentityError::NoRandom)?
             .to_string();
-        let is_open =
-            |path: &Path| !is_used(path) && path.file_stem().is_some_and(|stem| *stem == *id);
+        let is_open = |path: &Path| {
+            !is_used_or_temporary(path) && path.file_stem().is_some_and(|stem| *stem == *id)
+        };
         for path in files(&self.invitations_dir()?).filter(|path| is_open(path)) {
             fs::remove_file(&path).map_err(|source| IdentityError::Disk { path, source })?;
         }
@@ -352,9 +353,9 @@ impl Authority {
         let ids = Vec::from_iter(
             files(&dir).filter_map(|path| name(&path).strip_suffix(&suffix).map(str::to_owned)),
         );
-        for path in files(&dir)
-            .filter(|path| !is_used(path) && ids.iter().any(|id| name(path).starts_with(id)))
-        {
+        for path in files(&dir).filter(|path| {
+            !is_used_or_temporary(path) && ids.iter().any(|id| name(path).starts_with(id))
+        }) {
             fs::remove_file(&path).map_err(|source| IdentityError::Disk { path, source })?;
         }
         Ok(())
@@ -368,7 +369,7 @@ impl Authority {
         let dir = self.invitations_dir()?;
         remove_expired(&dir);
         let mut open: Vec<(Invitation, u32)> = Vec::new();
-        for path in files(&dir).filter(|path| !is_used(path)) {
+        for path in files(&dir).filter(|path| !is_used_or_temporary(path)) {
             let Some(invitation) = read(&path)? else {
                 continue;
             };
@@ -393,14 +394,14 @@ fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
     entries.map(|entry| entry.path())
 }
 
-fn is_used(path: &Path) -> bool {
+fn is_used_or_temporary(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.contains(".for-") || name.ends_with(".tmp")
 }
 
-fn is_unused(path: &Path, id: &Digest) -> bool {
+fn is_remaining_use_of(path: &Path, id: &Digest) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    !is_used(path) && name.starts_with(&id.to_string())
+    !is_used_or_temporary(path) && name.starts_with(&id.to_string())
 }
 
 /// Reads an invitation file. Returns `None` if the file is missing or malformed.

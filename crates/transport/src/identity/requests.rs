@@ -102,16 +102,16 @@ impl Applicant {
     /// credentials, or with the credentials being renewed.
     pub(crate) fn request_with_credentials(
         &self,
-        holder: &Credentials,
+        signer: &Credentials,
         wanted: &Peer,
     ) -> Result<CertificateRequest, IdentityError> {
-        let holder = holder.certificate();
+        let signer = signer.certificate();
         self.build_request(
             Some(wanted.role),
             Some(&wanted.site),
             &wanted.name,
-            holder.key(),
-            holder.leaf(),
+            signer.key(),
+            signer.leaf(),
         )
     }
 
@@ -211,13 +211,13 @@ pub(crate) fn check_signer(
     signer: &CertificateDer<'_>,
 ) -> Result<(Peer, Vec<Digest>), CertificateRefusal> {
     let (_, ends_ms) = validity_ms(signer).map_err(|_| CertificateRefusal::Malformed)?;
-    let holder =
+    let signer_peer =
         member_of(trusted, federation, signer).ok_or(CertificateRefusal::OtherFederation)?;
     let keys = keys_of(signer);
     match trusted.revocation(&keys) {
         Some(reason) => Err(CertificateRefusal::Revoked(reason)),
         None if ends_ms + RENEWABLE_MS < wall_ms() => Err(CertificateRefusal::Expired),
-        None => Ok((holder, keys)),
+        None => Ok((signer_peer, keys)),
     }
 }
 
@@ -252,10 +252,11 @@ pub(crate) fn shared_credentials_reply(
         &request.signature,
     );
     let wanted = WantedCertificate::decode(&request.wanted).filter(|_| has_valid_signature)?;
-    let (holder, keys) =
+    let (signer_peer, keys) =
         check_signer(credentials.trusted(), credentials.federation(), &signer).ok()?;
     let site = &shared.peer().site;
-    let is_from_site = holder.site == *site && matches!(holder.role, Role::Foreman | Role::Worker);
+    let is_from_site =
+        signer_peer.site == *site && matches!(signer_peer.role, Role::Foreman | Role::Worker);
     let is_worker = wanted.role == Some(Role::Worker) && wanted.site.as_ref() == Some(site);
     // The signer must belong to the site, or have the same host key as the shared credentials.
     let is_allowed = is_worker && (is_from_site || keys.last() == shared.keys().last());
@@ -268,7 +269,7 @@ type Answer = Result<(CertificateDer<'static>, Trust), CertificateRefusal>;
 /// The contents of a certificate that is about to be issued.
 struct ApprovedCertificate {
     subject: Peer,
-    holder: Option<Digest>,
+    host_key: Option<Digest>,
     lifetime_ms: u64,
     /// Whether the certificate goes into the member list. False for a member's processes.
     is_member: bool,
@@ -300,16 +301,16 @@ impl Authority {
         let is_invited = super::is_applicant(&signer);
         let _lock = is_invited.then(|| self.begin_change()).transpose()?;
         let approved = if is_invited {
-            self.check_invited(&signer, &digest, &wanted)?
+            self.approve_invited_request(&signer, &digest, &wanted)?
         } else {
-            self.check_member(&self.current_certificate(signer)?, &digest, &wanted)
+            self.approve_member_request(&self.current_certificate(signer)?, &digest, &wanted)
         };
         let approved = match approved {
             Ok(approved) => approved,
             Err(refusal) => return Ok(Err(refusal)),
         };
         let lifetime = Duration::from_millis(approved.lifetime_ms);
-        let leaf = self.certify(&key, &approved.subject, approved.holder, lifetime)?;
+        let leaf = self.certify(&key, &approved.subject, approved.host_key, lifetime)?;
         if approved.is_member {
             self.record_member(&leaf)?;
         }
@@ -317,7 +318,7 @@ impl Authority {
         Ok(Ok((leaf, self.trust()?)))
     }
 
-    fn check_invited(
+    fn approve_invited_request(
         &self,
         signer: &CertificateDer<'_>,
         applicant: &Digest,
@@ -351,7 +352,7 @@ impl Authority {
                 site: invitation.site,
                 name,
             },
-            holder: None,
+            host_key: None,
             lifetime_ms: CERTIFICATE_LIFE_MS,
             is_member: true,
         }))
@@ -360,51 +361,59 @@ impl Authority {
     /// Approves the renewal of the host certificate for `key`, requested by a process on that host.
     /// The host's certificate may have expired long ago, because the process's certificate proves
     /// that the host is still a member.
-    fn check_host(&self, key: &Digest) -> Result<ApprovedCertificate, CertificateRefusal> {
+    fn approve_host_renewal(
+        &self,
+        key: &Digest,
+    ) -> Result<ApprovedCertificate, CertificateRefusal> {
         let member = self.member(key).map_err(|_| CertificateRefusal::Failed)?;
         Ok(ApprovedCertificate {
             subject: member.ok_or(CertificateRefusal::Expired)?.peer,
-            holder: None,
+            host_key: None,
             lifetime_ms: CERTIFICATE_LIFE_MS,
             is_member: true,
         })
     }
 
-    fn check_member(
+    fn approve_member_request(
         &self,
         signer: &CertificateDer<'_>,
         applicant: &Digest,
         wanted: &WantedCertificate,
     ) -> Result<ApprovedCertificate, CertificateRefusal> {
-        let (holder, keys) = check_signer(self.trusted(), self.federation(), signer)?;
+        let (signer_peer, keys) = check_signer(self.trusted(), self.federation(), signer)?;
         let subject = Peer {
-            role: wanted.role.unwrap_or(holder.role),
-            site: wanted.site.clone().unwrap_or_else(|| holder.site.clone()),
+            role: wanted.role.unwrap_or(signer_peer.role),
+            site: wanted
+                .site
+                .clone()
+                .unwrap_or_else(|| signer_peer.site.clone()),
             name: wanted.name.clone(),
         };
         let signer_host_key = keys.get(1).copied();
         let is_renewal = keys.first() == Some(applicant);
         // `None` means that the request is refused. A renewal may not change the identity.
         let life_ms = match (is_renewal, signer_host_key) {
-            (true, Some(_)) if holder == subject && holder.role == Role::Worker => {
+            (true, Some(_)) if signer_peer == subject && signer_peer.role == Role::Worker => {
                 Some(WORKER_LIFE_MS)
             }
-            (true, _) => (holder == subject).then_some(CERTIFICATE_LIFE_MS),
+            (true, _) => (signer_peer == subject).then_some(CERTIFICATE_LIFE_MS),
             // Only hosts and people may request certificates for other keys. An expired signer is
             // accepted, because it could simply renew first.
-            (false, None) => derived_lifetime_ms(&holder, &subject),
-            (false, Some(host)) if host == *applicant => return self.check_host(applicant),
+            (false, None) => derived_lifetime_ms(&signer_peer, &subject),
+            (false, Some(host)) if host == *applicant => {
+                return self.approve_host_renewal(applicant);
+            }
             (false, Some(_)) => None,
         };
         let Some(life_ms) = life_ms else {
             return Err(CertificateRefusal::NotAllowed {
-                holder: holder.to_string(),
+                holder: signer_peer.to_string(),
                 wanted: subject.to_string(),
             });
         };
         Ok(ApprovedCertificate {
             subject,
-            holder: if is_renewal {
+            host_key: if is_renewal {
                 signer_host_key
             } else {
                 keys.first().copied()

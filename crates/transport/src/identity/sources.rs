@@ -134,7 +134,7 @@ impl Credentials {
     /// Returns the shared worker credentials, if they are still usable.
     pub(crate) fn shared(&self) -> Option<Credentials> {
         self.with_sources(|sources| sources.shared.clone())
-            .filter(|shared| shared.need().is_usable())
+            .filter(|shared| shared.renewal_need().is_usable())
     }
 
     /// Records the earliest expiry among the host's certificates.
@@ -144,7 +144,7 @@ impl Credentials {
 
     /// Returns whether the certificate needs renewal or replacement, and the back-off has elapsed.
     pub(crate) fn is_attempt_due(&self) -> bool {
-        self.is_due_for(self.need())
+        self.is_due_for(self.renewal_need())
     }
 
     /// Returns whether the back-off allows another attempt at the renewal or replacement in `need`.

@@ -135,13 +135,13 @@ fn concurrent_creation_yields_one_authority() {
 #[test]
 fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
     let fixture = TempAuthority::new();
-    let (key, copy) = (
+    let (key, certificate_path) = (
         fixture.dir().join("authority.key"),
         fixture.dir().join("authority.pem"),
     );
-    let (key_text, copy_text) = (
+    let (key_text, certificate_text) = (
         fs::read_to_string(&key).unwrap(),
-        fs::read_to_string(&copy).unwrap(),
+        fs::read_to_string(&certificate_path).unwrap(),
     );
     let other = TempAuthority::new();
     let other_text = fs::read_to_string(other.dir().join("authority.key")).unwrap();
@@ -151,9 +151,9 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
         "",
         "rubbish",
         &key_text[..key_text.len() / 2],
-        &copy_text,
+        &certificate_text,
         other_key,
-        &(other_key.to_owned() + &copy_text),
+        &(other_key.to_owned() + &certificate_text),
     ] {
         fs::write(&key, damaged).unwrap();
         let error = Authority::open_or_create(fixture.dir()).unwrap_err();
@@ -183,14 +183,17 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
     );
 
     fs::write(&key, &key_text).unwrap();
-    fs::remove_file(&copy).unwrap();
+    fs::remove_file(&certificate_path).unwrap();
     assert_eq!(
         Authority::open_or_create(fixture.dir())
             .unwrap()
             .federation(),
         fixture.authority.federation()
     );
-    assert_eq!(fs::read_to_string(&copy).unwrap(), copy_text);
+    assert_eq!(
+        fs::read_to_string(&certificate_path).unwrap(),
+        certificate_text
+    );
 
     fs::rename(&key, fixture.dir().join("elsewhere")).unwrap();
     std::os::unix::fs::symlink("elsewhere", &key).unwrap();

@@ -43,8 +43,8 @@ pub(crate) struct TrustSnapshot {
     authorities: Vec<CertificateDer<'static>>,
     /// The reason for each revoked key.
     revoked: BTreeMap<Digest, String>,
-    pub(crate) clients: Arc<dyn ClientCertVerifier>,
-    pub(crate) servers: Arc<dyn ServerCertVerifier>,
+    pub(crate) client_verifier: Arc<dyn ClientCertVerifier>,
+    pub(crate) server_verifier: Arc<dyn ServerCertVerifier>,
 }
 
 impl TrustedKeys {
@@ -234,7 +234,9 @@ impl TrustSnapshot {
         let name = ServerName::try_from(SERVER_NAME);
         let at = UnixTime::since_unix_epoch(Duration::from_millis(at_ms));
         name.is_ok_and(|name| {
-            let verified = self.servers.verify_server_cert(leaf, &[], &name, &[], at);
+            let verified = self
+                .server_verifier
+                .verify_server_cert(leaf, &[], &name, &[], at);
             verified.is_ok()
         })
     }
@@ -255,8 +257,8 @@ impl TrustSnapshot {
             signed: None,
             authorities,
             revoked: BTreeMap::new(),
-            clients: clients.build().map_err(|_| PemError::NotACertificate)?,
-            servers: servers.build().map_err(|_| PemError::NotACertificate)?,
+            client_verifier: clients.build().map_err(|_| PemError::NotACertificate)?,
+            server_verifier: servers.build().map_err(|_| PemError::NotACertificate)?,
         })
     }
 

@@ -29,7 +29,7 @@ const TOKENS_DIR: &str = "tokens";
 ///
 /// # Errors
 /// Fails if the token's file cannot be written.
-pub fn issue_worker_token(pool: &Path, identity: &Credentials) -> Result<Token, IdentityError> {
+pub fn issue_worker_token(pool: &Path, credentials: &Credentials) -> Result<Token, IdentityError> {
     let dir = pool.join(TOKENS_DIR);
     fs::create_dir_all(&dir).map_err(|source| IdentityError::Disk {
         path: dir.clone(),
@@ -44,8 +44,8 @@ pub fn issue_worker_token(pool: &Path, identity: &Credentials) -> Result<Token, 
     files
         .filter(|path| is_expired(path))
         .for_each(|path| drop(fs::remove_file(path)));
-    let pem = identity.to_pem();
-    let token = Token::for_text(identity.federation(), &pem)?;
+    let pem = credentials.to_pem();
+    let token = Token::for_text(credentials.federation(), &pem)?;
     let id = key_digest(&token.key()?.1).ok_or(IdentityError::NoRandom)?;
     key_files::write_atomically(&dir.join(id.to_string()), &pem, WriteMode::Replace)?;
     Ok(token)

@@ -59,7 +59,7 @@ impl StoredCredentials {
     pub fn need(&self) -> Need {
         self.credentials
             .as_ref()
-            .map_or(Need::Replacement, Credentials::need)
+            .map_or(Need::Replacement, Credentials::renewal_need)
     }
 }
 
@@ -166,7 +166,7 @@ impl JoinedHost {
         if let Some(route) = self.route() {
             let projects = route.settings.projects.iter().cloned();
             return projects
-                .map(|name| route.text(Destination::Project(name)))
+                .map(|name| route.name_for(Destination::Project(name)))
                 .collect();
         }
         let replicas = self.replicas();
@@ -223,10 +223,10 @@ impl JoinedHost {
     ) -> Result<Credentials, IdentityError> {
         let parents = [parents, &self.addresses()].concat();
         let shared = self
-            .shared_workers(&identity.site)
+            .stored_for_workers(&identity.site)
             .and_then(|stored| stored.credentials);
-        let Some(shared) =
-            shared.filter(|shared| identity.role == Role::Worker && shared.need().is_usable())
+        let Some(shared) = shared
+            .filter(|shared| identity.role == Role::Worker && shared.renewal_need().is_usable())
         else {
             return self.request_credentials(identity, &parents).await;
         };
@@ -249,7 +249,7 @@ impl JoinedHost {
         // An older authority (wire version 8) refuses a host whose certificate has expired, so
         // renew it and retry.
         if let Err(IdentityError::Refused(CertificateRefusal::NotAllowed { .. })) = &derived
-            && self.credentials.need() == Need::Recovery
+            && self.credentials.renewal_need() == Need::Recovery
         {
             renew(&self.credentials, parents).await?;
             return derive(&self.credentials, identity, parents).await;
@@ -264,7 +264,7 @@ impl JoinedHost {
         process: Option<&Credentials>,
         parents: &[SocketAddr],
     ) -> Result<(), IdentityError> {
-        if self.credentials.need() == Need::Nothing {
+        if self.credentials.renewal_need() == Need::Nothing {
             return Ok(());
         }
         let renewed = renew(&self.credentials, parents).await;
@@ -299,7 +299,7 @@ impl JoinedHost {
 
     /// Returns the separate credentials for this host's commands. Returns `None` if commands use
     /// the host's own credentials or are not allowed.
-    pub(super) fn commands(&self) -> Option<StoredCredentials> {
+    pub(super) fn stored_for_commands(&self) -> Option<StoredCredentials> {
         let host = self.credentials.peer();
         let role = match host.role {
             Role::Master => Role::Submitter,
@@ -316,7 +316,7 @@ impl JoinedHost {
     }
 
     /// Returns the shared credentials of the workers at a site, if this host may run such workers.
-    pub(super) fn shared_workers(&self, site: &str) -> Option<StoredCredentials> {
+    pub(super) fn stored_for_workers(&self, site: &str) -> Option<StoredCredentials> {
         let identity = Peer {
             role: Role::Worker,
             site: site.to_owned(),
@@ -351,16 +351,19 @@ impl JoinedHost {
     /// are usable, renewal has a short timeout and backs off.
     pub(super) fn command_credentials(&self) -> Result<Credentials, IdentityError> {
         let host = &self.credentials;
-        let mut stored = self.commands();
+        let mut stored = self.stored_for_commands();
         if stored.is_none() && !host.peer().role.is_person() {
             return Err(IdentityError::Joined {
                 as_whom: host.peer().clone(),
             });
         }
         let command_need = |stored: &Option<StoredCredentials>| {
-            stored.as_ref().map_or(host.need(), StoredCredentials::need)
+            stored
+                .as_ref()
+                .map_or(host.renewal_need(), StoredCredentials::need)
         };
-        let need = |stored: &Option<StoredCredentials>| command_need(stored).max(host.need());
+        let need =
+            |stored: &Option<StoredCredentials>| command_need(stored).max(host.renewal_need());
         let path = self.dir.join(ATTEMPTS_FILE);
         let mut attempts: RenewalAttempts = fs::read(&path)
             .ok()
@@ -571,11 +574,12 @@ fn addresses_to_redeem(dir: &Path, token: &Token) -> Vec<SocketAddr> {
 }
 
 /// Returns the role for which the key directory `dir` has already redeemed `token`, if any.
-pub fn joined_by(dir: &Path, token: &Token) -> Option<JoinedHost> {
+pub fn role_joined_with(dir: &Path, token: &Token) -> Option<JoinedHost> {
     let wanted = Some(vec![digest_of(token)]);
     let mut roles = roles::open_all(dir).ok()?.into_iter();
     roles.find(|host| {
-        read_lines(&host.dir.join(INVITATION_FILE)) == wanted && host.credentials.need().is_usable()
+        read_lines(&host.dir.join(INVITATION_FILE)) == wanted
+            && host.credentials.renewal_need().is_usable()
     })
 }
 

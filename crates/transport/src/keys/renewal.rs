@@ -26,7 +26,7 @@ use crate::tasks::{BoxFuture, Tasks};
 /// also renews the credentials of the host, its commands and its site's workers.
 pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
     // Read the files now, during start-up, so that the returned future does no file IO.
-    let mut host = HostUpkeep::load(&credentials);
+    let mut host = HostCredentials::load(&credentials);
     preload_addresses(&credentials);
     let dirs = Vec::from_iter(
         credentials
@@ -72,7 +72,7 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
 
 /// Renews all certificates that are due, and returns the host's current credentials. This call
 /// blocks.
-fn renew_now(credentials: &Credentials) -> Option<HostUpkeep> {
+fn renew_now(credentials: &Credentials) -> Option<HostCredentials> {
     // With access to the authority, `certificate` renews as a side effect.
     if credentials.has_authority() {
         credentials.certificate();
@@ -80,7 +80,7 @@ fn renew_now(credentials: &Credentials) -> Option<HostUpkeep> {
     }
     // Reload, because another process may have renewed the host's credentials, or the host may have
     // joined again.
-    let mut host = HostUpkeep::load(credentials);
+    let mut host = HostCredentials::load(credentials);
     let renewed = Runtime::new()
         .ok()?
         .block_on(renew_all(credentials, host.as_mut()));
@@ -98,7 +98,7 @@ fn renew_now(credentials: &Credentials) -> Option<HostUpkeep> {
 pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
     credentials.certificate();
     // `Need` is ordered by urgency. Less urgent needs are left to `keep_renewed`.
-    if credentials.need() < Need::NewKey || credentials.has_authority() {
+    if credentials.renewal_need() < Need::NewKey || credentials.has_authority() {
         return Ok(());
     }
     let host = credentials
@@ -111,7 +111,13 @@ pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
         host.as_ref(),
         &credentials.parents(),
     ))?;
-    recovered.or_else(|error| credentials.need().is_usable().then_some(()).ok_or(error))
+    recovered.or_else(|error| {
+        credentials
+            .renewal_need()
+            .is_usable()
+            .then_some(())
+            .ok_or(error)
+    })
 }
 
 /// Renews `credentials` if necessary, or has `host` request a replacement.
@@ -120,7 +126,7 @@ pub(super) async fn renew_or_replace(
     host: Option<&JoinedHost>,
     parents: &[SocketAddr],
 ) -> Result<(), IdentityError> {
-    let need = credentials.need();
+    let need = credentials.renewal_need();
     if need == Need::Nothing {
         return Ok(());
     }
@@ -143,17 +149,17 @@ pub(super) async fn renew_or_replace(
 }
 
 /// The credentials of a joined host, which a process on that host renews along with its own.
-struct HostUpkeep {
+struct HostCredentials {
     host: JoinedHost,
     /// Whether this process renews the host's credentials. Most workers do not, because thousands
     /// of them may share one home directory.
     renews_host: bool,
     commands: Option<StoredCredentials>,
-    shared: Option<StoredCredentials>,
+    shared_workers: Option<StoredCredentials>,
 }
 
-impl HostUpkeep {
-    fn load(process: &Credentials) -> Option<HostUpkeep> {
+impl HostCredentials {
+    fn load(process: &Credentials) -> Option<HostCredentials> {
         let host = JoinedHost::open_role(&process.host_dir()?).ok()??;
         if host.credentials.federation() != process.federation() {
             return None;
@@ -162,15 +168,15 @@ impl HostUpkeep {
         let (role, site) = (process.peer().role, &process.peer().site);
         let renews_host = role != Role::Worker || host.credentials.peer().role == Role::Worker;
         let is_daemon = renews_host && !role.is_person();
-        let commands = host.commands().filter(|_| is_daemon);
+        let commands = host.stored_for_commands().filter(|_| is_daemon);
         let shared = host
-            .shared_workers(site)
+            .stored_for_workers(site)
             .filter(|_| is_daemon && role != Role::Catalog);
-        Some(HostUpkeep {
+        Some(HostCredentials {
             host,
             renews_host,
             commands,
-            shared,
+            shared_workers: shared,
         })
     }
 
@@ -178,7 +184,7 @@ impl HostUpkeep {
         let stored = self
             .commands
             .iter()
-            .chain(&self.shared)
+            .chain(&self.shared_workers)
             .filter_map(|stored| stored.credentials.as_ref());
         stored.chain(self.renews_host.then_some(&self.host.credentials))
     }
@@ -188,7 +194,7 @@ impl HostUpkeep {
         process.set_host_expiry(self.all().map(Credentials::expires_ms).min());
         if process.peer().role != Role::Worker {
             process.set_shared(
-                self.shared
+                self.shared_workers
                     .as_ref()
                     .and_then(|stored| stored.credentials.clone()),
             );
@@ -197,9 +203,9 @@ impl HostUpkeep {
 }
 
 /// Passes the newest trust list to the host's credentials, and returns the most urgent need of all.
-fn most_urgent_need(process: &Credentials, host: Option<&HostUpkeep>) -> Need {
+fn most_urgent_need(process: &Credentials, host: Option<&HostCredentials>) -> Need {
     let Some(host) = host else {
-        return process.need();
+        return process.renewal_need();
     };
     let trust = process.trusted().signed();
     for credentials in host
@@ -213,16 +219,16 @@ fn most_urgent_need(process: &Credentials, host: Option<&HostUpkeep>) -> Need {
     let stored = host
         .commands
         .iter()
-        .chain(&host.shared)
+        .chain(&host.shared_workers)
         .map(StoredCredentials::need);
     stored
-        .chain(host.all().map(Credentials::need))
-        .fold(process.need(), Need::max)
+        .chain(host.all().map(Credentials::renewal_need))
+        .fold(process.renewal_need(), Need::max)
 }
 
 async fn renew_all(
     process: &Credentials,
-    upkeep: Option<&mut HostUpkeep>,
+    upkeep: Option<&mut HostCredentials>,
 ) -> Result<(), IdentityError> {
     let parents = process.parents();
     let own_result = renew_or_replace(
@@ -235,10 +241,10 @@ async fn renew_all(
         own_result,
         Err(IdentityError::Unreachable(_) | IdentityError::Refused(CertificateRefusal::NoAuthority))
     );
-    let Some(HostUpkeep {
+    let Some(HostCredentials {
         host,
         commands,
-        shared,
+        shared_workers: shared,
         ..
     }) = upkeep.filter(|upkeep| upkeep.renews_host && !is_unreachable)
     else {

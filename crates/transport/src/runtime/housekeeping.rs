@@ -48,7 +48,7 @@ pub async fn repeat(disk: Disk, poll: impl FnMut() -> Span + Send + 'static) {
     let poller = loop {
         match Poller::for_disk(&disk) {
             Ok(poller) => break poller,
-            Err(error) => limits::note_refusal(&error),
+            Err(error) => limits::warn_limit_reached(&error),
         }
         sleep(limits::RETRY_PAUSE).await;
     };

@@ -51,7 +51,7 @@ pub fn lacks_descriptors(error: &io::Error) -> bool {
 }
 
 /// Warns, at most once a minute, that the process has hit a limit on threads or file descriptors.
-pub fn note_refusal(error: &io::Error) {
+pub fn warn_limit_reached(error: &io::Error) {
     static WARNED_MS: AtomicU64 = AtomicU64::new(0);
     if wall_ms().abs_diff(WARNED_MS.load(Ordering::Relaxed)) >= 60_000 {
         WARNED_MS.store(wall_ms(), Ordering::Relaxed);
@@ -65,7 +65,7 @@ pub fn note_refusal(error: &io::Error) {
 /// Logs that a limit was reached, and blocks until the next attempt. Polling is necessary because
 /// the system does not signal a free thread or descriptor.
 pub fn pause_after(error: &io::Error) {
-    note_refusal(error);
+    warn_limit_reached(error);
     thread::sleep(RETRY_PAUSE);
 }
 

@@ -40,7 +40,7 @@ struct Shared {
 struct PoolState {
     jobs: VecDeque<Box<dyn FnOnce() + Send>>,
     threads: usize,
-    running: usize,
+    running_jobs: usize,
     is_closed: bool,
 }
 
@@ -115,7 +115,7 @@ impl ThreadPool {
     }
 
     /// Wraps a value so that this pool drops it.
-    pub fn own<T: Send + 'static>(&self, value: T) -> DropOn<T> {
+    pub fn drop_on_pool<T: Send + 'static>(&self, value: T) -> DropOn<T> {
         DropOn {
             value: Some(value),
             pool: self.clone(),
@@ -125,7 +125,7 @@ impl ThreadPool {
     /// Blocks until all jobs have ended, for at most `limit`.
     pub fn wait_until_idle(&self, limit: Duration) {
         let is_busy =
-            |state: &mut PoolState| state.threads > 0 && state.running + state.jobs.len() > 0;
+            |state: &mut PoolState| state.threads > 0 && state.running_jobs + state.jobs.len() > 0;
         drop(self.shared().became_idle.wait_timeout_while(
             lock(&self.shared().state),
             limit,
@@ -165,7 +165,7 @@ impl Shared {
     /// Starts a thread if a job needs one, and returns whether the pool has any thread.
     fn grow(self: &Arc<Self>) -> bool {
         let mut state = lock(&self.state);
-        if state.threads >= self.threads_max.min(state.running + state.jobs.len()) {
+        if state.threads >= self.threads_max.min(state.running_jobs + state.jobs.len()) {
             return true;
         }
         let pool = Arc::clone(self);
@@ -178,7 +178,7 @@ impl Shared {
         // this pool.
         drop(state);
         if let Err(error) = started {
-            limits::note_refusal(&error);
+            limits::warn_limit_reached(&error);
         }
         has_thread
     }
@@ -187,15 +187,15 @@ impl Shared {
         let mut state = lock(&self.state);
         loop {
             while let Some(job) = state.jobs.pop_front() {
-                state.running += 1;
+                state.running_jobs += 1;
                 drop(state);
                 // Keep the thread alive after a panic. The caller notices it because the job's
                 // sender is dropped.
                 catch_unwind(AssertUnwindSafe(job)).ok();
                 state = lock(&self.state);
-                state.running -= 1;
+                state.running_jobs -= 1;
             }
-            if state.running == 0 {
+            if state.running_jobs == 0 {
                 self.became_idle.notify_all();
             }
             let idle_timeout = if state.threads > 1 {

@@ -9,7 +9,7 @@ use muster_proto::certificates::{CertificateRefusal, SHARED_WORKER};
 use muster_proto::{Peer, Role};
 use muster_transport::certificates::{derive, join, renew};
 use muster_transport::clock::wall_ms;
-use muster_transport::endpoint::trust_exchange::tell;
+use muster_transport::endpoint::trust_exchange::push_trust_list;
 use muster_transport::endpoint::{
     CloseReason, DialError, LinkKind, Listener, PeerRejection, dial, listen,
 };
@@ -269,7 +269,7 @@ async fn old_certificates_work_until_the_rotation_finishes() {
         None,
         "the old certificate is still good"
     );
-    assert_eq!(foreman.need(), Need::Nothing);
+    assert_eq!(foreman.renewal_need(), Need::Nothing);
     renew(&foreman, &[federation.address()]).await.unwrap();
     let authority = open(federation.dir.path());
     let count_old_certificates = |authority: &Authority| {
@@ -318,10 +318,10 @@ async fn member_that_lost_its_renewal_reply_survives_a_rotation() {
         &[federation.address()],
     )
     .await;
-    assert_eq!(worker.unwrap().need(), Need::Nothing);
-    assert_eq!(foreman.need(), Need::Replacement);
+    assert_eq!(worker.unwrap().renewal_need(), Need::Nothing);
+    assert_eq!(foreman.renewal_need(), Need::Replacement);
     renew(&foreman, &[federation.address()]).await.unwrap();
-    assert_eq!(foreman.need(), Need::Nothing);
+    assert_eq!(foreman.renewal_need(), Need::Nothing);
 }
 
 #[tokio::test]
@@ -414,15 +414,15 @@ async fn rotation_notice_is_accepted_only_from_the_same_federation() {
     let other = TestFederation::new();
     other.authority.rotate().unwrap();
 
-    tell(
+    push_trust_list(
         &open(other.dir.path()).issue(&user).unwrap(),
         listener.local_address(),
     )
     .await;
-    assert_eq!(foreman.need(), Need::Nothing);
+    assert_eq!(foreman.renewal_need(), Need::Nothing);
 
     federation.authority.rotate().unwrap();
-    let recipient = tell(
+    let recipient = push_trust_list(
         &open(federation.dir.path()).issue(&user).unwrap(),
         listener.local_address(),
     )
@@ -431,7 +431,7 @@ async fn rotation_notice_is_accepted_only_from_the_same_federation() {
         recipient.map(|(peer, _)| peer).as_ref(),
         Some(foreman.peer())
     );
-    assert_eq!(foreman.need(), Need::UrgentRenewal);
+    assert_eq!(foreman.renewal_need(), Need::UrgentRenewal);
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ fn w1_draining_worker_stops_checkpointing_runs_and_kills_the_others() {
         (harness.stopped, harness.killed),
         (vec![runs[0].0], vec![runs[1].0])
     );
-    assert_eq!(harness.worker.saving_time(), Span::secs(120));
+    assert_eq!(harness.worker.longest_grace_time(), Span::secs(120));
 }
 
 #[test]

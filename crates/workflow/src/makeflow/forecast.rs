@@ -25,7 +25,7 @@ impl<'a> Forecast<'a> {
     }
 
     /// Returns the workflow's duration in microseconds if up to `jobs` rules run concurrently.
-    pub fn end(&self, jobs: usize) -> u64 {
+    pub fn duration_us(&self, jobs: usize) -> u64 {
         let none_complete = vec![false; self.run_times.len()];
         let mut schedule =
             Schedule::new(self.makeflow, self.graph, &none_complete, Collection::None);
@@ -51,7 +51,7 @@ impl<'a> Forecast<'a> {
     pub fn critical_path(&self) -> (Vec<u32>, u64) {
         let mut finish_times = vec![0; self.run_times.len()];
         for rule in self.graph.order() {
-            let needed = self.graph.needed[rule as usize].iter();
+            let needed = self.graph.predecessors[rule as usize].iter();
             let start = needed.map(|needed| finish_times[*needed as usize]).max();
             finish_times[rule as usize] = start.unwrap_or(0) + self.run_times[rule as usize];
         }
@@ -63,7 +63,7 @@ impl<'a> Forecast<'a> {
         let mut next = last_to_finish(&mut numbers.into_iter());
         while let Some(rule) = next {
             path.push(rule);
-            next = last_to_finish(&mut self.graph.needed[rule as usize].iter().copied());
+            next = last_to_finish(&mut self.graph.predecessors[rule as usize].iter().copied());
         }
         path.reverse();
         (path, finish_times.into_iter().max().unwrap_or(0))
@@ -73,7 +73,7 @@ impl<'a> Forecast<'a> {
     /// critical path.
     pub fn best_jobs(&self) -> usize {
         let (_, critical_duration) = self.critical_path();
-        let is_enough = |jobs| self.end(jobs) <= critical_duration + critical_duration / 20;
+        let is_enough = |jobs| self.duration_us(jobs) <= critical_duration + critical_duration / 20;
         // Double the concurrency until it is enough, and then bisect.
         let (mut low, mut high) = (0, 1);
         while high < self.run_times.len() && !is_enough(high) {

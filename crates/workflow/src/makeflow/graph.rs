@@ -17,9 +17,9 @@ pub struct Graph {
     /// producer, because the rule would otherwise depend on itself.
     inputs_in_own_output: BTreeSet<u32>,
     /// The direct successors of each rule.
-    pub followers: Vec<Vec<u32>>,
+    pub successors: Vec<Vec<u32>>,
     /// The direct predecessors of each rule.
-    pub needed: Vec<Vec<u32>>,
+    pub predecessors: Vec<Vec<u32>>,
 }
 
 /// The reason why a workflow's rules have no valid order.
@@ -60,29 +60,29 @@ impl Graph {
             }
         }
         let mut graph = Graph {
-            followers: vec![Vec::new(); makeflow.rules.len()],
-            needed: vec![Vec::new(); makeflow.rules.len()],
+            successors: vec![Vec::new(); makeflow.rules.len()],
+            predecessors: vec![Vec::new(); makeflow.rules.len()],
             producers,
             inputs_in_own_output: BTreeSet::new(),
         };
         for (number, rule) in (0..).zip(&makeflow.rules) {
             for input in &rule.inputs {
                 let is_declared_output = graph.producers[input.file as usize].is_some();
-                if !is_declared_output && graph.maker_of(makeflow, input.file) == Some(number) {
+                if !is_declared_output && graph.producer_of(makeflow, input.file) == Some(number) {
                     graph.inputs_in_own_output.insert(input.file);
                 }
             }
         }
         for (number, rule) in (0..).zip(&makeflow.rules) {
             let producers = rule.inputs.iter();
-            let producers = producers.filter_map(|input| graph.maker_of(makeflow, input.file));
-            let mut needed: Vec<u32> = producers.collect();
-            needed.sort_unstable();
-            needed.dedup();
-            for producer in &needed {
-                graph.followers[*producer as usize].push(number);
+            let producers = producers.filter_map(|input| graph.producer_of(makeflow, input.file));
+            let mut rule_predecessors: Vec<u32> = producers.collect();
+            rule_predecessors.sort_unstable();
+            rule_predecessors.dedup();
+            for producer in &rule_predecessors {
+                graph.successors[*producer as usize].push(number);
             }
-            graph.needed[number as usize] = needed;
+            graph.predecessors[number as usize] = rule_predecessors;
         }
         match graph.find_cycle() {
             Some(cycle) => {
@@ -95,7 +95,7 @@ impl Graph {
     }
 
     /// Returns the rule that produces a file or one of its ancestor directories.
-    pub fn maker_of(&self, makeflow: &Makeflow, file: u32) -> Option<u32> {
+    pub fn producer_of(&self, makeflow: &Makeflow, file: u32) -> Option<u32> {
         if let Some(producer) = self.producers[file as usize] {
             return Some(producer);
         }
@@ -116,14 +116,14 @@ impl Graph {
     /// Returns the rules of one dependency cycle, if there is any.
     fn find_cycle(&self) -> Option<Vec<u32>> {
         // Repeatedly remove the rules without predecessors. `unmet` counts those left per rule.
-        let mut unmet: Vec<usize> = self.needed.iter().map(Vec::len).collect();
+        let mut unmet: Vec<usize> = self.predecessors.iter().map(Vec::len).collect();
         let numbers = 0..u32::try_from(unmet.len()).unwrap_or(u32::MAX);
         let mut ready: Vec<u32> = numbers.filter(|rule| unmet[*rule as usize] == 0).collect();
         while let Some(rule) = ready.pop() {
-            for follower in &self.followers[rule as usize] {
-                unmet[*follower as usize] -= 1;
-                if unmet[*follower as usize] == 0 {
-                    ready.push(*follower);
+            for successor in &self.successors[rule as usize] {
+                unmet[*successor as usize] -= 1;
+                if unmet[*successor as usize] == 0 {
+                    ready.push(*successor);
                 }
             }
         }
@@ -136,28 +136,30 @@ impl Graph {
                 return Some(path.split_off(start));
             }
             path.push(rule);
-            let needed = &self.needed[rule as usize];
-            rule = *needed.iter().find(|rule| unmet[**rule as usize] > 0)?;
+            let rule_predecessors = &self.predecessors[rule as usize];
+            rule = *rule_predecessors
+                .iter()
+                .find(|rule| unmet[**rule as usize] > 0)?;
         }
     }
 
     /// Returns the rules in dependency order, completing one branch before starting the next so
     /// that few files are needed at a time.
     pub fn order(&self) -> Vec<u32> {
-        let mut order = Vec::with_capacity(self.needed.len());
-        let mut is_visited = vec![false; self.needed.len()];
-        let numbers = 0..u32::try_from(self.needed.len()).unwrap_or(u32::MAX);
-        let sink = numbers.filter(|rule| self.followers[*rule as usize].is_empty());
+        let mut order = Vec::with_capacity(self.predecessors.len());
+        let mut is_visited = vec![false; self.predecessors.len()];
+        let numbers = 0..u32::try_from(self.predecessors.len()).unwrap_or(u32::MAX);
+        let sink = numbers.filter(|rule| self.successors[*rule as usize].is_empty());
         for sink in sink {
             // Each entry is a rule and the number of its dependencies that are already ordered.
             let mut stack = vec![(sink, 0)];
             is_visited[sink as usize] = true;
             while let Some((rule, next)) = stack.last_mut() {
-                match self.needed[*rule as usize].get(*next) {
-                    Some(needed) => {
+                match self.predecessors[*rule as usize].get(*next) {
+                    Some(predecessor) => {
                         *next += 1;
-                        if !std::mem::replace(&mut is_visited[*needed as usize], true) {
-                            stack.push((*needed, 0));
+                        if !std::mem::replace(&mut is_visited[*predecessor as usize], true) {
+                            stack.push((*predecessor, 0));
                         }
                     }
                     None => {

@@ -206,7 +206,7 @@ fn parse_files(
             .ok_or_else(type_error)?;
         files.push(RuleFile {
             file: makeflow.files.add(name),
-            name_there: sandbox_name
+            sandbox_name: sandbox_name
                 .filter(|sandbox_name| *sandbox_name != name)
                 .map(Into::into),
         });

@@ -94,7 +94,7 @@ struct Usage {
 
 impl Usage {
     /// Charges for copying or comparing data, at one step per 256 bytes.
-    fn count_copy(&mut self, bytes: u64) {
+    fn charge_copy(&mut self, bytes: u64) {
         self.steps += bytes / 256;
     }
 }
@@ -146,7 +146,7 @@ impl Evaluator<'_> {
             Expression::List(items) => self.list(items),
             Expression::Unary(offset, operator, operand) => {
                 let operand = self.value(operand)?;
-                self.count_result(*offset, operators::unary(operator, &operand))
+                self.charge_result(*offset, operators::unary(operator, &operand))
             }
             Expression::Chain(first, operations) => self.evaluate_chain(first, operations),
             Expression::Index(offset, parts) => {
@@ -159,7 +159,7 @@ impl Evaluator<'_> {
                 for (bound, end) in bounds.iter_mut().zip(ends.iter()) {
                     *bound = end.as_ref().map(|end| self.value(end)).transpose()?;
                 }
-                self.count_result(*offset, operators::slice(&container, &bounds))
+                self.charge_result(*offset, operators::slice(&container, &bounds))
             }
             Expression::Call(offset, name, arguments) => self.call(*offset, name, arguments),
         }
@@ -183,8 +183,8 @@ impl Evaluator<'_> {
                 break;
             }
             let right = self.value(right)?;
-            self.usage.count_copy(left.bytes().min(right.bytes()));
-            left = self.count_result(
+            self.usage.charge_copy(left.bytes().min(right.bytes()));
+            left = self.charge_result(
                 *offset,
                 operators::binary(operator, &left, &right, self.decimals),
             )?;
@@ -202,7 +202,7 @@ impl Evaluator<'_> {
             } else {
                 let text = value::text_of(&name, self.decimals)
                     .map_err(|message| self.error(self.at, message))?;
-                self.usage.count_copy(name.bytes());
+                self.usage.charge_copy(name.bytes());
                 self.usage.held_bytes += text.len() as u64;
                 text.into()
             };
@@ -210,7 +210,7 @@ impl Evaluator<'_> {
             let value = self.value(value)?;
             object.entry(name).or_insert(value);
         }
-        self.count_result(self.at, Ok(Value::object(object)))
+        self.charge_result(self.at, Ok(Value::object(object)))
     }
 
     fn list(&mut self, items: &[Item]) -> Result<Value, SyntaxError> {
@@ -224,7 +224,7 @@ impl Evaluator<'_> {
             }
             self.add_items(&item.value, &item.loops, &mut list)?;
         }
-        self.count_result(self.at, Ok(list.into()))
+        self.charge_result(self.at, Ok(list.into()))
     }
 
     /// Appends a list item's value for each iteration of its loops. Returns the bytes added.
@@ -279,14 +279,14 @@ impl Evaluator<'_> {
     }
 
     /// Charges the time and memory for the result of the operation at `offset`.
-    fn count_result(
+    fn charge_result(
         &mut self,
         offset: usize,
         result: Result<Value, Problem>,
     ) -> Result<Value, SyntaxError> {
         self.at = offset;
         let value = result.map_err(|message| self.error(offset, message))?;
-        self.usage.count_copy(value.shallow_bytes());
+        self.usage.charge_copy(value.shallow_bytes());
         self.usage.held_bytes += value.shallow_bytes();
         Ok(value)
     }

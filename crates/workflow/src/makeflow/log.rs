@@ -72,7 +72,7 @@ pub struct Inherited {
     pub until_us: u64,
     /// Whether the log has a `# MUSTER` line. If so, the `# BEGIN` lines record which rules have
     /// started.
-    pub is_of_this_release: bool,
+    pub has_muster_line: bool,
     /// The numbers of rules that have run.
     pub rules: BTreeSet<u32>,
     /// The rules that Makeflow completed, by rule number.
@@ -115,7 +115,7 @@ pub struct Owned {
     /// How many ancestor directories of the output the rule also created.
     pub levels: usize,
     /// If true, the rule created only `names`. If false, it created everything except `names`.
-    pub is_listed: bool,
+    pub owns_only_names: bool,
     /// Whether the output is a file or symbolic link. A directory that replaces it is not owned.
     pub is_file: bool,
     /// The `name_hash` of each path. An output file that existed before the rule is listed by a
@@ -154,7 +154,7 @@ impl Owned {
     pub fn only(levels: usize, names: BTreeSet<u64>) -> Owned {
         Owned {
             levels,
-            is_listed: true,
+            owns_only_names: true,
             is_file: false,
             names,
         }
@@ -170,14 +170,14 @@ impl Owned {
 
     /// Returns whether the rule created `path`.
     pub fn has(&self, path: &str) -> bool {
-        self.names.contains(&name_hash(path)) == self.is_listed
+        self.names.contains(&name_hash(path)) == self.owns_only_names
     }
 
     /// Returns the log line for this output.
     pub fn line(&self, output: &str) -> String {
         let kind = if self.is_file {
             "file"
-        } else if self.is_listed {
+        } else if self.owns_only_names {
             "only"
         } else {
             "except"
@@ -201,7 +201,7 @@ pub fn begin_line(makeflow: &Makeflow, rule: &Rule) -> String {
 }
 
 /// Returns the `# MUSTER` line that starts a run.
-pub fn release_line(decimals: Decimals) -> &'static str {
+pub fn run_start_line(decimals: Decimals) -> &'static str {
     match decimals {
         Decimals::AsMakeflow => "# MUSTER makeflow\n",
         Decimals::AsJson => "# MUSTER json\n",
@@ -286,7 +286,7 @@ impl RuleAtSite {
 pub const FORGET_TASKS: &str = "# FORGET TASKS\n";
 
 /// Appended to a truncated last line, so that readers keep ignoring it.
-pub const CUT: &str = " (this line was cut)\n";
+pub const TRUNCATION_MARKER: &str = " (this line was cut)\n";
 
 /// Returns whether `text` looks like a log: it has a recognised line, or no complete line.
 pub fn is_log(text: &str) -> bool {
@@ -301,7 +301,7 @@ pub fn is_log(text: &str) -> bool {
 
 fn complete_lines(text: &str) -> impl Iterator<Item = &str> {
     text.split_inclusive('\n')
-        .filter(|line| line.ends_with('\n') && !line.ends_with(CUT))
+        .filter(|line| line.ends_with('\n') && !line.ends_with(TRUNCATION_MARKER))
 }
 
 /// Parses a log, skipping truncated and unknown lines.
@@ -334,7 +334,7 @@ impl Reader {
         match fields[..] {
             ["#", "MUSTER", _] => {
                 logged.inherited = Inherited {
-                    is_of_this_release: true,
+                    has_muster_line: true,
                     ..Inherited::default()
                 }
             }
@@ -349,17 +349,17 @@ impl Reader {
                 }
             }
             ["#", "OWN", name, levels, kind, ref names @ ..] => {
-                let (head, names) = (
+                let (name_and_levels, names) = (
                     parse_hex(&[name, levels])?,
                     parse_hex(names)?.into_iter().collect(),
                 );
                 let owned = Owned {
-                    levels: head[1].try_into().ok()?,
-                    is_listed: kind != "except",
+                    levels: name_and_levels[1].try_into().ok()?,
+                    owns_only_names: kind != "except",
                     is_file: kind == "file",
                     names,
                 };
-                logged.owned.insert(head[0], owned);
+                logged.owned.insert(name_and_levels[0], owned);
             }
             ["#", "DONE", rule, fingerprint] => {
                 let (rule, fingerprint) = (rule.parse().ok()?, parse_hex(&[fingerprint])?[0]);
@@ -400,22 +400,22 @@ impl Reader {
     /// Handles `# COMPLETED` by marking all earlier `# SITE` entries as checked. Before a workflow
     /// completes, it verifies that the outputs kept at sites are the versions that its rules read.
     fn mark_checked(&mut self) {
-        for rule in std::mem::take(&mut self.unchecked) {
-            let task = self.logged.site_tasks.entry(rule);
+        for fingerprint in std::mem::take(&mut self.unchecked) {
+            let task = self.logged.site_tasks.entry(fingerprint);
             task.and_modify(|entry| entry.is_checked = true);
         }
     }
 
-    fn read_task(&mut self, kind: &str, rule: u64, task: RuleTask) {
+    fn read_task(&mut self, kind: &str, fingerprint: u64, task: RuleTask) {
         if kind == "SITE" {
             let is_checked = false;
             self.logged
                 .site_tasks
-                .insert(rule, RuleAtSite { task, is_checked });
-            self.unchecked.push(rule);
+                .insert(fingerprint, RuleAtSite { task, is_checked });
+            self.unchecked.push(fingerprint);
         } else {
-            self.logged.finished.remove(&rule);
-            self.logged.tasks.insert(rule, task);
+            self.logged.finished.remove(&fingerprint);
+            self.logged.tasks.insert(fingerprint, task);
         }
     }
 
@@ -522,7 +522,7 @@ pub fn fingerprint(makeflow: &Makeflow, rule: &Rule) -> u64 {
         hash.add(kind);
         for file in files {
             hash.add(makeflow.name(file));
-            hash.add(file.name_there.as_deref().unwrap_or_default());
+            hash.add(file.sandbox_name.as_deref().unwrap_or_default());
         }
     }
     hash.0

@@ -352,7 +352,7 @@ impl<'a> Parser<'a> {
     }
 
     fn read_rule(&mut self, line: Part<'a>, colon: usize) -> Result<(), SyntaxError> {
-        let number = self.start_line;
+        let line_number = self.start_line;
         let header = |start, end| Part { start, end, ..line };
         let outputs = self.rule_files(header(line.start, colon))?;
         let inputs = self.rule_files(header(colon + 1, line.end))?;
@@ -401,7 +401,7 @@ impl<'a> Parser<'a> {
             .environment(&rule_variables, resources)
             .map_err(|message| self.error(line.start, message))?;
         self.makeflow.rules.push(Rule {
-            line: number,
+            line: line_number,
             action,
             inputs,
             outputs,
@@ -421,11 +421,11 @@ impl<'a> Parser<'a> {
             match word {
                 Word::Name(name) => files.push(RuleFile {
                     file: self.makeflow.files.add(&name),
-                    name_there: None,
+                    sandbox_name: None,
                 }),
                 Word::Arrow => match (files.last_mut(), words.next()) {
-                    (Some(file), Some(Word::Name(name))) if file.name_there.is_none() => {
-                        file.name_there = Some(name.into());
+                    (Some(file), Some(Word::Name(name))) if file.sandbox_name.is_none() => {
+                        file.sandbox_name = Some(name.into());
                     }
                     _ => return Err(self.error(part.start, "expected FILE->REMOTE_NAME")),
                 },

@@ -82,7 +82,7 @@ impl Schedule {
             positions,
             states: vec![State::Waiting; order.len()],
             unmet_dependencies: graph
-                .needed
+                .predecessors
                 .iter()
                 .map(|needed| needed.len() as u32)
                 .collect(),
@@ -215,7 +215,7 @@ impl Schedule {
 
     fn complete(&mut self, makeflow: &Makeflow, graph: &Graph, rule: u32) {
         self.set_state(rule, State::Complete);
-        for follower in &graph.followers[rule as usize] {
+        for follower in &graph.successors[rule as usize] {
             let missing = &mut self.unmet_dependencies[*follower as usize];
             *missing -= 1;
             if *missing == 0 && self.states[*follower as usize] == State::Waiting {
@@ -255,12 +255,12 @@ impl Schedule {
     }
 
     /// Returns whether a file may be garbage-collected once its consumers are complete.
-    pub fn is_collected(&self, file: u32) -> bool {
+    pub fn is_collectable(&self, file: u32) -> bool {
         self.uses[file as usize].is_some()
     }
 
     /// Marks a waiting rule as complete without running it.
-    pub fn pass_over(&mut self, makeflow: &Makeflow, graph: &Graph, rule: u32) {
+    pub fn skip_as_complete(&mut self, makeflow: &Makeflow, graph: &Graph, rule: u32) {
         self.ready.remove(&self.positions[rule as usize]);
         self.complete(makeflow, graph, rule);
         self.unneeded.clear();
@@ -277,7 +277,7 @@ pub(super) fn uses_of_files(makeflow: &Makeflow, graph: &Graph) -> Vec<Option<u3
     for rule in &makeflow.rules {
         // A rule releases a file once for each mention, so each mention counts as a use.
         for input in &rule.inputs {
-            if graph.maker_of(makeflow, input.file).is_some() {
+            if graph.producer_of(makeflow, input.file).is_some() {
                 *uses[input.file as usize].get_or_insert(0) += 1;
             }
         }

@@ -35,7 +35,7 @@ fn parses_rule_files_variables_and_resources() {
     let rule = &makeflow.rules[0];
     assert_eq!(rule.command(), "cat in > o; echo 3 $HOME /home");
     assert_eq!(makeflow.name(&rule.outputs[0]), "out");
-    assert_eq!(rule.outputs[0].name_there.as_deref(), Some("o"));
+    assert_eq!(rule.outputs[0].sandbox_name.as_deref(), Some("o"));
     assert_eq!(
         (&*rule.category, makeflow.resources(rule).cores),
         ("map", Some(2))
@@ -185,7 +185,7 @@ proptest! {
         let mut done = vec![false; needs.len()];
         while let Some(rule) = schedule.ready().last() {
             for input in &makeflow.rules[rule as usize].inputs {
-                let maker = graph.maker_of(&makeflow, input.file).expect("a rule");
+                let maker = graph.producer_of(&makeflow, input.file).expect("a rule");
                 prop_assert!(done[maker as usize]);
             }
             schedule.start(rule);
@@ -203,7 +203,10 @@ fn forecast_predicts_duration_critical_path_and_concurrency() {
     let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
     let forecast = Forecast::new(&makeflow, &graph, &[1, 5, 5, 5, 2]);
     // The workflow's duration with one, two and three concurrent jobs.
-    assert_eq!([1, 2, 3].map(|jobs| forecast.end(jobs)), [18, 13, 8]);
+    assert_eq!(
+        [1, 2, 3].map(|jobs| forecast.duration_us(jobs)),
+        [18, 13, 8]
+    );
     let (path, duration) = forecast.critical_path();
     assert_eq!((path.len(), duration, forecast.best_jobs()), (3, 8, 3));
 }

@@ -112,7 +112,7 @@ pub fn up_to_date(
                 !logged.removed.contains(&name_hash(makeflow.name(output)))
                     || files.state(makeflow.name(output)).is_some()
             })
-            && graph.needed[number as usize]
+            && graph.predecessors[number as usize]
                 .iter()
                 .all(is_producer_current)
             && has_same_inputs(makeflow, graph, number, &success, files)
@@ -123,7 +123,7 @@ pub fn up_to_date(
     }
     // Going backwards, find the rules whose deleted outputs are needed by a rule that will run.
     for number in order.into_iter().rev().map(|number| number as usize) {
-        let is_needed = graph.followers[number]
+        let is_needed = graph.successors[number]
             .iter()
             .any(|follower| statuses[*follower as usize] != RuleStatus::UpToDate);
         let mut outputs = makeflow.rules[number].outputs.iter();
@@ -249,7 +249,7 @@ pub fn stamp_of_inputs(
 
 /// Returns a hash of a rule's variables and context, or `None` if it has neither. A nested workflow
 /// that the rule starts includes this hash in its own context.
-pub fn context_below(
+pub fn nested_context_hash(
     makeflow: &Makeflow,
     graph: &Graph,
     number: u32,
@@ -289,7 +289,7 @@ fn hashes_of_context(
 
 fn is_generated(makeflow: &Makeflow, graph: &Graph, name: &str) -> bool {
     let file = makeflow.files.find(name);
-    file.is_some_and(|file| graph.maker_of(makeflow, file).is_some())
+    file.is_some_and(|file| graph.producer_of(makeflow, file).is_some())
 }
 
 /// Returns the hashes of the files in a rule's source directories.
@@ -333,7 +333,7 @@ pub fn stamp_of_outputs(
         add_state(&mut hashes, state);
         let owned = owned
             .get(&name_hash(name))
-            .filter(|owned| owned.is_listed && state.is_some_and(|file| file.is_directory));
+            .filter(|owned| owned.owns_only_names && state.is_some_and(|file| file.is_directory));
         if let Some(owned) = owned {
             for (_, state) in files
                 .entries(name)
@@ -367,7 +367,7 @@ fn sources<'a>(
     let inputs = rule
         .inputs
         .iter()
-        .filter(|input| graph.maker_of(makeflow, input.file).is_none());
+        .filter(|input| graph.producer_of(makeflow, input.file).is_none());
     inputs.map(|input| makeflow.name(input))
 }
 

@@ -67,7 +67,7 @@ pub fn to_json(makeflow: &Makeflow) -> Value {
 
 fn rule_json(makeflow: &Makeflow, rule: &Rule) -> Value {
     let files = |files: &[RuleFile]| -> Vec<Value> {
-        let file = |file: &RuleFile| match &file.name_there {
+        let file = |file: &RuleFile| match &file.sandbox_name {
             Some(sandbox_name) => {
                 json!({ "dag_name": makeflow.name(file), "task_name": sandbox_name })
             }
@@ -136,10 +136,10 @@ pub struct Shape {
 impl Shape {
     /// Computes the depth and width of a dependency graph.
     pub fn of(graph: &Graph) -> Shape {
-        let mut levels = vec![0_usize; graph.needed.len()];
+        let mut levels = vec![0_usize; graph.predecessors.len()];
         let mut widths: BTreeMap<usize, usize> = BTreeMap::new();
         for rule in graph.order() {
-            let needed = &graph.needed[rule as usize];
+            let needed = &graph.predecessors[rule as usize];
             let predecessor_level = needed.iter().map(|needed| levels[*needed as usize]).max();
             let level = predecessor_level.map_or(1, |predecessor_level| predecessor_level + 1);
             levels[rule as usize] = level;

@@ -1,10 +1,10 @@
 //! Checks that the results of a replica exchange are physically plausible. The checks apply to any
 //! simulated system. A rung is an index into the list of temperatures.
 
-use super::{Pair, Statistics};
+use super::{Statistics, SwapStats};
 
 /// Returns one sentence for each failed check.
-pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> Vec<String> {
+pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[SwapStats]) -> Vec<String> {
     let mut faults = Vec::new();
     if energies.iter().any(|energy| energy.count() < COUNT_MIN) {
         faults.push(format!(
@@ -62,7 +62,7 @@ fn check_energy_rise(
 
 /// Returns a message if two neighbouring rungs never swap or always swap. No swaps split the
 /// ensemble in two. Constant swaps mean that the temperatures are effectively equal.
-fn check_swap_rate(temperatures: &[f64], pair: &Pair, cold: usize) -> Option<String> {
+fn check_swap_rate(temperatures: &[f64], pair: &SwapStats, cold: usize) -> Option<String> {
     let verdict = match (pair.tried, pair.accepted) {
         (0, _) => "were never tried",
         (_, 0) => "were never accepted",

@@ -147,7 +147,7 @@ fn equilibration_rounds_swap_but_record_no_statistics() {
         [1, 0],
         "the replicas swap once during equilibration"
     );
-    assert_eq!(exchange.pairs(), [Pair::default()]);
+    assert_eq!(exchange.pairs(), [SwapStats::default()]);
     assert!(exchange.energies().iter().all(|energy| energy.count() == 0));
     exchange.finish_round(&[3.0, 4.0]).unwrap();
     assert_eq!(

@@ -73,7 +73,7 @@ impl Contender {
     fn prepare(self) -> Result<()> {
         match self {
             Self::Cp | Self::Copy => Ok(()),
-            Self::Muster if ordinary::binary().is_some() => Ok(()),
+            Self::Muster if ordinary::inherited_binary_path().is_some() => Ok(()),
             Self::Muster => muster::prepare(),
             Self::WorkQueue | Self::WorkQueueForemen => cctools::prepare_work_queue(),
             Self::TaskVine => cctools::prepare_task_vine(),
@@ -121,7 +121,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     ];
     let [tasks, shared_mib, own_kib, sites, workers] = parse_numeric_options(options, defaults)?;
     // This is `Some` only in the unprivileged rerun.
-    let inherited_binary = ordinary::binary();
+    let inherited_binary = ordinary::inherited_binary_path();
     let muster = inherited_binary
         .clone()
         .map_or_else(cargo::release_binary, Ok)?;
@@ -145,7 +145,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
         shared_bytes: shared_mib << 20,
         own_bytes: own_kib << 10,
         sites,
-        workers,
+        workers_per_site: workers,
         scratch: folder.join("turns"),
         muster,
     };

@@ -40,7 +40,10 @@ fn test_user_sees_only_toolchains_in_private_directory() {
 
     assert!(status.unwrap().success());
     assert_eq!(fs::metadata(&base).unwrap().mode() & 0o777, 0o700);
-    assert!(base.path().join("a/secret").exists(), "the mounts hide nothing from the parent process");
+    assert!(
+        base.path().join("a/secret").exists(),
+        "the mounts hide nothing from the parent process"
+    );
 }
 
 #[test]

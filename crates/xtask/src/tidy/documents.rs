@@ -133,8 +133,8 @@ fn workspace_dependencies(manifest: &File) -> Vec<&str> {
 fn check_error_pages(files: &[File]) -> Vec<Finding> {
     // The file and line in which each error code first occurs.
     let mut used: BTreeMap<String, (&File, usize)> = BTreeMap::new();
-    let is_code = |file: &&File| file.is_rust() || file.path.ends_with(".py");
-    for file in files.iter().filter(is_code) {
+    let is_source_file = |file: &&File| file.is_rust() || file.path.ends_with(".py");
+    for file in files.iter().filter(is_source_file) {
         for (number, line) in file
             .lines()
             .filter(|(_, line)| !line.trim_start().starts_with("//"))

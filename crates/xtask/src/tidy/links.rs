@@ -18,7 +18,7 @@ pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
     let pages: BTreeMap<&str, (&File, Page)> = documents
         .map(|file| (file.path.as_str(), (file, Page::read(&file.text))))
         .collect();
-    let (mut findings, mut listed) = (Vec::new(), BTreeSet::from([SUMMARY.to_owned()]));
+    let (mut findings, mut pages_in_summary) = (Vec::new(), BTreeSet::from([SUMMARY.to_owned()]));
     for (file, page) in pages.values() {
         // A link with a colon is a URL, which is not checked.
         for (line, link) in page.links.iter().filter(|(_, link)| !link.contains(':')) {
@@ -34,12 +34,12 @@ pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
             };
             let advice = problem.map(|problem| format!("correct the link {link}: {problem}."));
             findings.extend(advice.map(|advice| Finding::at_line(file, *line, advice)));
-            listed.extend((file.path == SUMMARY).then_some(path));
+            pages_in_summary.extend((file.path == SUMMARY).then_some(path));
         }
     }
     let unlisted = pages
         .keys()
-        .filter(|path| path.starts_with(BOOK) && !listed.contains(**path));
+        .filter(|path| path.starts_with(BOOK) && !pages_in_summary.contains(**path));
     findings.extend(unlisted.map(|path| Finding::in_file(path, format!("list it in {SUMMARY}."))));
     findings
 }

@@ -1,4 +1,4 @@
-//! Tests with tasks that tamper with their inputs, `in` and `large`. The stored files must stay
+//! Tests with tasks that tamper with their inputs, `in` and `large_contents`. The stored files must stay
 //! intact or the damage must be detected, so that the next task gets intact inputs. `$PROTECTED` is
 //! a directory outside the sandbox that must not change.
 //!
@@ -146,7 +146,7 @@ fn tampered_idle_copy_is_not_reused() {
             .stdout
             .file
             .expect("long stdout is saved in the store");
-        assert!(fixture.world.contents(stdout_digest) == large().as_bytes());
+        assert!(fixture.world.contents(stdout_digest) == large_contents().as_bytes());
     };
     assert_input_is_intact(&mut fixture);
     for (description, script) in [

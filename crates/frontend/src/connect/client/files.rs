@@ -226,7 +226,7 @@ impl FileTransfers {
     async fn receive(&self, download: &mut Download<'_>) -> Result<(), ClientError> {
         let mut tries_left = TRIES_MAX;
         while download.remaining() > 0 {
-            if download.take_direct().await? {
+            if download.move_direct_outputs().await? {
                 continue;
             }
             let progress_before = (download.remaining(), download.resume_offset());
@@ -334,12 +334,12 @@ async fn back_off_or_fail(failure: TransferFailure, tries_left: u32) -> Result<u
         return Ok(tries_left);
     }
     match failure {
-        TransferFailure::Connection(stop) if tries_left > 1 => {
-            tracing::debug!(why = %stop, "a transfer was interrupted; trying again");
+        TransferFailure::Connection(cause) if tries_left > 1 => {
+            tracing::debug!(why = %cause, "a transfer was interrupted; trying again");
             sleep(INITIAL_RETRY_DELAY * (1 << (TRIES_MAX - tries_left))).await;
             Ok(tries_left - 1)
         }
-        TransferFailure::Connection(stop) => Err(stop.into()),
+        TransferFailure::Connection(cause) => Err(cause.into()),
         TransferFailure::Permanent(error) => Err(error),
     }
 }

@@ -31,7 +31,7 @@ struct CheckState {
 
 impl IdentityCheck {
     /// Records the task numbers that a request refers to. Open-ended ranges are ignored.
-    pub fn note_named(&self, ranges: &[TaskRange]) {
+    pub fn record_used_tasks(&self, ranges: &[TaskRange]) {
         let range_ends = ranges.iter().map(|(_, last)| *last);
         let mut state = self.lock();
         state.highest_used = range_ends
@@ -40,7 +40,7 @@ impl IdentityCheck {
     }
 
     /// Records a task number that the master has reported in a submit reply or an outcome.
-    pub fn note_issued(&self, task: TaskId) {
+    pub fn record_issued_task(&self, task: TaskId) {
         let mut state = self.lock();
         state.highest_used = state.highest_used.max(task);
         if let Some(numbering) = &mut state.numbering {
@@ -157,7 +157,7 @@ mod tests {
     fn task_number_from_another_incarnation_is_rejected() {
         let check = IdentityCheck::default();
         check.accept(&numbering_after_restart(10, 3)).unwrap();
-        check.note_issued(TaskId(5));
+        check.record_issued_task(TaskId(5));
         assert!(check.accept(&numbering_after_restart(20, 9)).is_err());
         assert!(check.accept(&numbering_after_restart(10, 4)).is_err());
         assert!(check.accept_earlier_release(&status(1, 3, 9)).is_err());
@@ -168,7 +168,7 @@ mod tests {
     fn losing_unused_tasks_is_not_an_error() {
         let check = IdentityCheck::default();
         check.accept(&numbering_after_restart(10, 9)).unwrap();
-        check.note_named(&[(TaskId(1), TaskId(3)), (TaskId(1), TaskId(u64::MAX))]);
+        check.record_used_tasks(&[(TaskId(1), TaskId(3)), (TaskId(1), TaskId(u64::MAX))]);
         assert!(check.accept(&numbering_after_restart(20, 4)).is_ok());
         assert!(
             check
@@ -195,7 +195,7 @@ mod tests {
             check
                 .accept_earlier_release(&status(reported_id, 1, 0))
                 .unwrap();
-            check.note_issued(TaskId(3));
+            check.record_issued_task(TaskId(3));
             assert!(
                 check
                     .accept_earlier_release(&status(reported_id, 2, 7))
@@ -214,7 +214,7 @@ mod tests {
     fn older_master_fails_after_new_project_restore_or_take_over() {
         let check = IdentityCheck::default();
         check.accept_earlier_release(&status(1, 5, 0)).unwrap();
-        check.note_issued(TaskId(3));
+        check.record_issued_task(TaskId(3));
         for new_status in [status(2, 1, 9), status(1, 6, 2), status(1, 1_002, 9)] {
             assert!(
                 check.accept_earlier_release(&new_status).is_err(),

@@ -31,7 +31,7 @@ pub enum Relocation {
 
 impl Relocation {
     /// Returns `Catalog` with these replicas, or `ThisHost` if the list is empty.
-    pub fn by(catalog: Vec<String>) -> Relocation {
+    pub fn from_catalog(catalog: Vec<String>) -> Relocation {
         if catalog.is_empty() {
             Relocation::ThisHost
         } else {
@@ -129,7 +129,7 @@ impl MasterAddress {
     }
 
     /// Records that the control connection has closed.
-    pub fn set_lost(&self) {
+    pub fn set_disconnected(&self) {
         self.lock().is_connected = false;
     }
 

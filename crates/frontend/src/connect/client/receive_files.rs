@@ -86,7 +86,7 @@ impl<'a> Download<'a> {
 
     /// Moves the next files into place if they are direct outputs. Returns false if the next file
     /// is not a direct output.
-    pub(super) async fn take_direct(&mut self) -> Result<bool, ClientError> {
+    pub(super) async fn move_direct_outputs(&mut self) -> Result<bool, ClientError> {
         let batch = next_batch(self.remaining).iter();
         let batch =
             Vec::from_iter(batch.map_while(|file| Some((file.clone(), file.direct_path.clone()?))));
@@ -202,7 +202,7 @@ impl<'a> Download<'a> {
     /// from the start.
     async fn resume(&mut self, link: &Link) -> Result<bool, TransferFailure> {
         let (root, next) = (Arc::clone(&self.root), &self.remaining[..1]);
-        if !link.has_current_bulk_protocol() {
+        if !link.supports_ranges_and_parallel() {
             self.discard_partial();
         } else if self.partial_file.is_none() && next[0].bytes() > PACK_BYTES {
             let (file, path) = (
@@ -360,7 +360,7 @@ fn write_batch(
     received_files: Vec<(ResultFile, ReceivedFile)>,
 ) -> Vec<io::Result<()>> {
     root.prefetch_names(received_files.iter().map(|(target, _)| target));
-    let written = parallel_files::consume(received_files, |(target, file)| {
+    let written = parallel_files::map_owned(received_files, |(target, file)| {
         let file = match file {
             ReceivedFile::InMemory(contents) => write(root.create_file(&target)?, &contents)?,
             ReceivedFile::Written(file) => *file,

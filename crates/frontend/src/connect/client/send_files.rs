@@ -307,7 +307,10 @@ async fn send_ranges(
     mut answer: impl Source,
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
-    let (file_ref, credit) = (source.file.file_ref(), link.window().send(source.remaining));
+    let (file_ref, credit) = (
+        source.file.file_ref(),
+        link.window().reserve_send(source.remaining),
+    );
     let send = async {
         while source.remaining > 0 {
             let (mut sending, bytes) =

@@ -193,7 +193,7 @@ impl Session {
                 end = serve => end?,
                 (address, new) = files.address.dial_moved_when_silent(&link) => ConnectionEnd::Moved(address, new),
             };
-            files.address.set_lost();
+            files.address.set_disconnected();
             first_try = match end {
                 ConnectionEnd::Closed => {
                     link.finish(CloseCode::Done).await;
@@ -375,7 +375,7 @@ impl Session {
 
     fn answer_submit(&mut self, sequence: u64, result: Result<Vec<TaskRange>, SubmitRefusal>) {
         if let Some(last) = result.iter().flatten().map(|(_, last)| *last).max() {
-            self.identity.note_issued(last);
+            self.identity.record_issued_task(last);
         }
         let is_submit = |reply: &ReplySender| matches!(reply, ReplySender::Submitted(number, _) if *number == sequence);
         if let Some(ReplySender::Submitted(_, sender)) = self.take_reply(is_submit) {
@@ -449,7 +449,7 @@ impl Session {
 
     fn answer_retry(&mut self, tasks: Vec<(TaskId, TaskId)>) {
         if let Some(last) = tasks.iter().map(|(_, new)| *new).max() {
-            self.identity.note_issued(last);
+            self.identity.record_issued_task(last);
         }
         let is_retry = |reply: &ReplySender| matches!(reply, ReplySender::Retried(_));
         if let Some(ReplySender::Retried(sender)) = self.take_reply(is_retry) {
@@ -633,7 +633,7 @@ impl Session {
             return Err(UnexpectedFrame);
         };
         if let Some(last) = outcomes.outcomes.iter().map(|outcome| outcome.task).max() {
-            self.identity.note_issued(last);
+            self.identity.record_issued_task(last);
         }
         let mut already_delivered = Vec::new();
         let was_empty = outcomes.outcomes.is_empty();

@@ -108,13 +108,13 @@ impl Client {
             let accepted = self.submit_frame(frame).await?;
             // A master that crashed may have recorded only the first groups, so keep the rest for
             // another submit.
-            let mut count: u64 = accepted
+            let mut accepted_count: u64 = accepted
                 .iter()
                 .map(|(first, last)| last.0 - first.0 + 1)
                 .sum();
             groups.retain(|group| {
-                let is_unsubmitted = count == 0;
-                count = count.saturating_sub(group.tasks.len() as u64);
+                let is_unsubmitted = accepted_count == 0;
+                accepted_count = accepted_count.saturating_sub(group.tasks.len() as u64);
                 is_unsubmitted
             });
             ranges.extend(accepted);
@@ -157,7 +157,7 @@ impl Client {
         }
         let mut total = Updated::default();
         for ranges in std::mem::take(&mut request.ranges).chunks(muster_proto::limits::RANGES_MAX) {
-            self.identity.note_named(ranges);
+            self.identity.record_used_tasks(ranges);
             let batch = UpdateTasks {
                 ranges: ranges.to_vec(),
                 ..request.clone()

@@ -62,7 +62,7 @@ impl Client {
     /// submitted and watched tasks.
     pub fn rely_on(&self, tasks: &TaskSet) {
         self.identity
-            .note_named(tasks.ranges().next_back().as_slice());
+            .record_used_tasks(tasks.ranges().next_back().as_slice());
     }
 
     /// Returns the states of issued `tasks` as recorded in the master's journal, in order. Returns

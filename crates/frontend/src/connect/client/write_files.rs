@@ -188,7 +188,7 @@ impl DownloadDir {
     /// parallel, because the command later reads the attributes one by one to record its results.
     pub(crate) fn close(&self, files: Vec<TempFile>) {
         if self.is_remote {
-            parallel_files::consume(files, |file| {
+            parallel_files::map_owned(files, |file| {
                 let path = file.path.clone();
                 drop(file);
                 path.symlink_metadata().is_ok()

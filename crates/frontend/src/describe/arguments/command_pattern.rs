@@ -62,7 +62,7 @@ impl CommandPattern {
 
     /// Appends the arguments if no word has a placeholder, as GNU parallel does.
     #[must_use]
-    pub fn or_appending(mut self, sources: &ArgumentSources) -> CommandPattern {
+    pub fn with_appended_arguments(mut self, sources: &ArgumentSources) -> CommandPattern {
         if sources.is_empty() || self.words.iter().any(|word| word.text.has_placeholders()) {
             return self;
         }
@@ -235,7 +235,7 @@ impl CommandPattern {
     }
 
     /// Returns the words that depend on the row, splitting scripts into their words.
-    pub fn own_words(&self, row: &Row) -> Vec<CommandWord> {
+    pub fn row_words(&self, row: &Row) -> Vec<CommandWord> {
         let mut words = Vec::new();
         for word in self
             .words

@@ -158,7 +158,7 @@ impl NotationChecker<'_> {
             )
         };
         let has_several_values = |index: &usize| matches!(&pieces[*index], Piece::Placeholder(placeholder) if placeholder.has_several_values());
-        let is_joined = (word.script.is_none() || self.sources.takes_several())
+        let is_joined = (word.script.is_none() || self.sources.has_several_combinations())
             && (0..pieces.len())
                 .filter(has_several_values)
                 .any(is_inside_word);

@@ -355,17 +355,17 @@ impl Parser<'_> {
         while self.peek(0).is_some_and(|next| next == ' ' || next == '\t') {
             self.position += 1;
         }
-        let (mut end, mut is_literal) = (String::new(), false);
+        let (mut delimiter, mut is_literal) = (String::new(), false);
         while let Some(next) = self.peek(0) {
             match next {
                 '\'' | '"' | '\\' => is_literal = true,
                 _ if next.is_whitespace() || ";&|()<>".contains(next) => break,
-                _ => end.push(next),
+                _ => delimiter.push(next),
             }
             self.position += 1;
         }
         self.pending_documents.push(HereDocument {
-            delimiter: end,
+            delimiter,
             is_literal,
             strips_tabs,
         });

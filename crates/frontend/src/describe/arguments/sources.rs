@@ -300,7 +300,7 @@ impl ArgumentSources {
     }
 
     /// Gives each task `count` combinations, as `-N` does. The last task may get fewer.
-    pub fn take_several(&mut self, count: u64) {
+    pub fn set_combinations_per_task(&mut self, count: u64) {
         self.combinations_per_task = Some(count).filter(|count| *count > 1);
     }
 
@@ -314,7 +314,7 @@ impl ArgumentSources {
         (self.derived_names, self.derived_rows) = (names, rows);
     }
 
-    pub(super) fn takes_several(&self) -> bool {
+    pub(super) fn has_several_combinations(&self) -> bool {
         self.combinations_per_task.is_some()
     }
 

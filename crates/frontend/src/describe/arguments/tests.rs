@@ -15,7 +15,7 @@ fn expand_line(line: &[&str]) -> Vec<Vec<String>> {
 }
 
 fn expand_command(command: &[String], sources: &ArgumentSources) -> Vec<Vec<String>> {
-    let pattern = CommandPattern::new(command, sources).or_appending(sources);
+    let pattern = CommandPattern::new(command, sources).with_appended_arguments(sources);
     (0..sources.len())
         .map(|index| pattern.fill(&sources.row(index).expect("the row index is in range")))
         .collect()
@@ -314,7 +314,7 @@ fn shell_line_is_split_into_words_as_in_bash() {
         let line = CommandPattern::shell_line(text, Shell::default(), &sources);
         let words = [
             line.shared_words(),
-            line.own_words(&sources.row(0).unwrap()),
+            line.row_words(&sources.row(0).unwrap()),
         ]
         .concat();
         // In the expected text, `|` separates words and a trailing `?` marks a glob.

@@ -49,7 +49,7 @@ impl DeclaredOutputs {
     }
 
     /// Returns whether `directory` may contain an output.
-    pub(crate) fn may_be_below(&self, directory: &str) -> bool {
+    pub(crate) fn may_have_output_in(&self, directory: &str) -> bool {
         self.directories.contains(directory) || self.has_pattern_directory
     }
 

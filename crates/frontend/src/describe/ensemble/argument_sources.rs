@@ -65,7 +65,7 @@ pub(super) fn parse_arguments(
         groups = vec![Group::link(groups)];
     }
     let mut sources = ArgumentSources::new(groups)?;
-    sources.take_several(options.arguments_per_task.unwrap_or(1));
+    sources.set_combinations_per_task(options.arguments_per_task.unwrap_or(1));
     if options.has_plus {
         sources.enable_plus();
     }

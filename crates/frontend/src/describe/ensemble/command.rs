@@ -36,32 +36,34 @@ impl ParsedCommand {
         entries: &LocalEntries,
     ) -> ParsedCommand {
         let shell = &spec.options.shell;
-        let line = match words {
-            [line] if !spec.is_verbatim => Some(line),
+        let shell_command = match words {
+            [shell_command] if !spec.is_verbatim => Some(shell_command),
             _ => None,
         };
-        let line = line.filter(|line| {
+        let shell_command = shell_command.filter(|shell_command| {
             if let Some(map) = &spec.map {
                 return map.is_line;
             }
             // A single argument runs in a shell in three cases: the user chose a shell; it looks
             // like shell code and names no file; or it is `{}` and the task arguments are commands.
             !shell.is_default()
-                || is_shell_line(line) && !entries.contains(line)
-                || *line == "{}" && has_command_lines(sources)
+                || is_shell_line(shell_command) && !entries.contains(shell_command)
+                || *shell_command == "{}" && has_command_lines(sources)
         });
-        let original = match line {
-            Some(line) => CommandPattern::shell_line(line, shell.clone(), sources),
+        let original = match shell_command {
+            Some(shell_command) => {
+                CommandPattern::shell_line(shell_command, shell.clone(), sources)
+            }
             None => CommandPattern::new(words, sources),
         };
         let original = if spec.map.is_some() {
             original
         } else {
-            original.or_appending(sources)
+            original.with_appended_arguments(sources)
         };
-        let has_unused_shell = line.is_none() && !shell.is_default();
+        let has_unused_shell = shell_command.is_none() && !shell.is_default();
         let mut command = ParsedCommand {
-            program: line.map_or_else(|| words[0].clone(), |_| original.first_word()),
+            program: shell_command.map_or_else(|| words[0].clone(), |_| original.first_word()),
             pattern: original.clone(),
             given: original,
             words: words.to_vec(),
@@ -73,13 +75,14 @@ impl ParsedCommand {
                     .to_owned()
             }),
         };
-        if line.is_none() && spec.map.is_none() {
+        if shell_command.is_none() && spec.map.is_none() {
             command.rename_files(sources, entries);
             if !spec.is_verbatim && is_exported_function(&words[0]) {
                 let call = ["bash", "--norc", "-c", r#""$@""#, "bash"];
                 command.words.splice(0..0, call.map(str::to_owned));
             }
-            command.pattern = CommandPattern::new(&command.words, sources).or_appending(sources);
+            command.pattern =
+                CommandPattern::new(&command.words, sources).with_appended_arguments(sources);
         }
         command
     }

@@ -60,7 +60,7 @@ impl Ensemble {
             1 => u64::MAX,
             _ => REPEATABLE_BYTES_MAX,
         };
-        let mut candidates = files.single_files();
+        let mut candidates = files.standalone_files();
         candidates.retain(|(name, _)| !shared.iter().any(|input| is_within(name, &input.name)));
         let inputs = candidates
             .iter()
@@ -85,11 +85,11 @@ pub(super) struct DirectInputs {
     /// The working directory of the command.
     working_dir: PathBuf,
     /// Hashes of the paths that earlier tasks have named.
-    seen: HashSet<u64>,
+    seen_paths: HashSet<u64>,
     hasher: RandomState,
     /// The `(number, bytes on disk)` of each copy that a worker may not have taken yet, oldest
     /// first. The number identifies the copy's file in `dir`.
-    waiting: VecDeque<(u64, u64)>,
+    waiting_copies: VecDeque<(u64, u64)>,
     waiting_bytes: u64,
     waiting_bytes_max: u64,
     next_number: u64,
@@ -108,9 +108,9 @@ impl DirectInputs {
         (!is_remote && free_bytes >= FREE_BYTES_MIN).then_some(DirectInputs {
             dir,
             working_dir: std::env::current_dir().ok()?,
-            seen: HashSet::new(),
+            seen_paths: HashSet::new(),
             hasher: RandomState::new(),
-            waiting: VecDeque::new(),
+            waiting_copies: VecDeque::new(),
             waiting_bytes: 0,
             waiting_bytes_max: (free_bytes / 4).min(WAITING_BYTES_MAX),
             next_number: 0,
@@ -120,10 +120,10 @@ impl DirectInputs {
     /// Stages a copy of `path`. Returns `None` if the file must be uploaded instead, for example
     /// because it exceeds `bytes_max` or an earlier task named it.
     fn add(&mut self, name: &RelPath, path: &Path, bytes_max: u64) -> Option<DirectInput> {
-        if self.seen.len() >= SEEN_MAX {
-            self.seen.clear();
+        if self.seen_paths.len() >= SEEN_MAX {
+            self.seen_paths.clear();
         }
-        let is_new = self.seen.insert(self.hasher.hash_one(path));
+        let is_new = self.seen_paths.insert(self.hasher.hash_one(path));
         let metadata = is_new.then(|| fs::metadata(path).ok())??;
         // Skip files that changed just now, because another write in the same clock tick would not
         // alter the change time.
@@ -149,7 +149,7 @@ impl DirectInputs {
             .inspect_err(|error| self.discard_copies_if_full(error))
             .ok()?;
         self.next_number += 1;
-        self.waiting
+        self.waiting_copies
             .push_back((input.number, disk_bytes(input.bytes)));
         self.waiting_bytes += disk_bytes(input.bytes);
         Some(input)
@@ -160,10 +160,10 @@ impl DirectInputs {
     fn has_space_for(&mut self, bytes: u64) -> bool {
         while self.waiting_bytes + disk_bytes(bytes) > self.waiting_bytes_max {
             let is_taken = |copy: &&(u64, u64)| !DirectInput::path(&self.dir, copy.0).exists();
-            let Some(&(_, freed_bytes)) = self.waiting.front().filter(is_taken) else {
+            let Some(&(_, freed_bytes)) = self.waiting_copies.front().filter(is_taken) else {
                 return false;
             };
-            self.waiting.pop_front();
+            self.waiting_copies.pop_front();
             self.waiting_bytes -= freed_bytes;
         }
         true
@@ -174,7 +174,7 @@ impl DirectInputs {
     fn discard_copies_if_full(&mut self, error: &io::Error) {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         if matches!(error.kind(), StorageFull | QuotaExceeded) {
-            for (number, _) in self.waiting.drain(..) {
+            for (number, _) in self.waiting_copies.drain(..) {
                 // Ignore errors, because a worker may already have taken the copy.
                 fs::remove_file(DirectInput::path(&self.dir, number)).ok();
             }
@@ -195,7 +195,7 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 const WAITING_BYTES_MAX: u64 = 8 << 30;
 /// Maximum size of a staged file if later tasks may name it too.
 const REPEATABLE_BYTES_MAX: u64 = 16 << 20;
-/// Maximum number of paths in `seen`. Forgetting a path costs one extra copy.
+/// Maximum number of paths in `seen_paths`. Forgetting a path costs one extra copy.
 const SEEN_MAX: usize = 1 << 20;
 /// How far file timestamps may lag behind the clock.
 const TICK_MS: i64 = 20;

@@ -67,10 +67,10 @@ impl ArchiveEntry {
 
 /// Extracts a file's permissions and modification time.
 pub(crate) fn attributes_of(metadata: &Metadata) -> FileAttributes {
-    let seconds = metadata.mtime().saturating_mul(1_000_000_000);
+    let whole_seconds_ns = metadata.mtime().saturating_mul(1_000_000_000);
     FileAttributes {
         mode: (metadata.mode() & 0o777) as u16,
-        modified_ns: seconds.saturating_add(metadata.mtime_nsec()),
+        modified_ns: whole_seconds_ns.saturating_add(metadata.mtime_nsec()),
     }
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
                 b"" => base.as_bytes().to_vec(),
                 prefix => [prefix, b"/", base.as_bytes()].concat(),
             };
-            if excluded.leaves_out(&root, &os_text::encode(&name)) {
+            if excluded.excludes_entry(&root, &os_text::encode(&name)) {
                 continue;
             }
             let metadata = fs::symlink_metadata(&path)?;

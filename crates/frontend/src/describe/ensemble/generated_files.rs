@@ -55,7 +55,7 @@ impl GeneratedFiles {
     ///
     /// # Errors
     /// Fails if the copied data has changed in the meantime.
-    pub fn copy_start(&mut self, path: &Path, bytes: u64) -> io::Result<PathBuf> {
+    pub fn copy_prefix(&mut self, path: &Path, bytes: u64) -> io::Result<PathBuf> {
         let (mut copy, copy_path) = self.create_file()?;
         let mut hasher = blake3::Hasher::new();
         let mut contents = File::open(path)?.take(bytes);

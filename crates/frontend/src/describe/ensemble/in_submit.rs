@@ -30,7 +30,7 @@ impl Ensemble {
 
     /// Adds the output directory `dir` to the tasks' settings, so that the master stores it. `dir`
     /// is relative to the working directory `base`. `signer` authenticates the path.
-    pub fn keep_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
+    pub fn store_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
         if dir.has_placeholders() {
             self.per_task_output_dirs = Some((dir.clone(), base, signer));
         } else {

@@ -19,7 +19,7 @@ use super::sandbox_files::SandboxFiles;
 use super::{EnsembleError, InputFiles, PlannedInput, escape_pattern};
 use crate::describe::arguments::{ArgumentSources, PlaceholderText, Row};
 use crate::describe::input_pattern::{is_input_pattern, matching_paths};
-use crate::describe::sandbox_name::{SandboxName, parse_name, relative_name};
+use crate::describe::sandbox_name::{SandboxName, outside_relative_name, parse_name};
 use crate::describe::sandbox_path::local_path;
 
 /// An input option. Its path and name may contain placeholders.
@@ -222,7 +222,7 @@ impl InputOption {
         let find_remote = || {
             paths.iter().skip(1).find(|(_, path)| {
                 FileRef::of_reference(path).is_some()
-                    || input_files.site_data(path).is_some_and(|lookup| {
+                    || input_files.find_at_site(path).is_some_and(|lookup| {
                         !lookup.is_err_and(|error| is_missing_at_site(&error))
                     })
             })
@@ -325,7 +325,7 @@ impl SplitInput {
             InputOptionKind::Path => {
                 let path = &local_path(&text);
                 let reference = FileRef::of_reference(&text).filter(|_| self.name.is_some());
-                let find_at_site = || input_files.site_data(&text).transpose();
+                let find_at_site = || input_files.find_at_site(&text).transpose();
                 if let Some((file, kind)) = reference
                     .map_or_else(find_at_site, |file| Ok(Some((file, InputKind::Data))))
                     .map_err(file_error)?
@@ -384,7 +384,7 @@ fn add_local(
         return sandbox_files.add_path(input_files, &parse_name(name)?, path);
     }
     sandbox_files.add_path(input_files, &SandboxName::of(text)?.name, path)?;
-    relative_name(text).map_or(Ok(()), |name| {
+    outside_relative_name(text).map_or(Ok(()), |name| {
         sandbox_files.add_path(input_files, &name, path)
     })
 }

@@ -31,7 +31,7 @@ pub struct InputFiles {
     /// Cache of packed directories, so that each is read once however many tasks name it.
     directories: BTreeMap<PathBuf, Arc<PackedDirectory>>,
     /// The number of files listed in `directories`.
-    listed_count: usize,
+    directory_file_count: usize,
     queued_digests: BTreeSet<Digest>,
     pending_uploads: Vec<(Digest, PathBuf)>,
     /// Files fetched from URLs, stored in a subdirectory of `generated`.
@@ -84,7 +84,7 @@ impl InputFiles {
 
     /// Looks up `SITE:NAME/PATH` in site storage. Returns `None` if `text` has another form or
     /// names a local file.
-    pub(super) fn site_data(&mut self, text: &str) -> Option<io::Result<(FileRef, InputKind)>> {
+    pub(super) fn find_at_site(&mut self, text: &str) -> Option<io::Result<(FileRef, InputKind)>> {
         let place = super::site_inputs::parse_site_path(text)?;
         if let Some(cached) = self.site_files.get(text) {
             return Some(Ok(*cached));
@@ -124,13 +124,13 @@ impl InputFiles {
 
     /// Copies a file that has changed since it was added, up to its current length. The copy is
     /// uploaded instead of the original.
-    pub(crate) fn copy_changed(&mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn snapshot_changed_file(&mut self, path: &Path) -> io::Result<()> {
         let bytes = fs::metadata(path)?.len();
         self.take_snapshot(path, bytes).map(drop)
     }
 
     fn take_snapshot(&mut self, path: &Path, bytes: u64) -> io::Result<PathBuf> {
-        let copy = self.generated.copy_start(path, bytes)?;
+        let copy = self.generated.copy_prefix(path, bytes)?;
         self.snapshots.insert(path.to_owned(), copy.clone());
         Ok(copy)
     }
@@ -179,11 +179,11 @@ impl InputFiles {
             separate: contents.separate,
             archive_paths,
         });
-        if self.listed_count >= HASHED_FILES_MAX {
+        if self.directory_file_count >= HASHED_FILES_MAX {
             self.directories.clear();
-            self.listed_count = 0;
+            self.directory_file_count = 0;
         }
-        self.listed_count += packed.separate.len() + packed.archives.len();
+        self.directory_file_count += packed.separate.len() + packed.archives.len();
         self.directories
             .insert(path.to_owned(), Arc::clone(&packed));
         Ok(packed)

@@ -56,7 +56,10 @@ impl Ensemble {
     /// # Errors
     /// Fails if `--after-each` names too few predecessors, or an `--in-place` task needs another
     /// task's output.
-    pub fn wait_for(&mut self, dependencies: Vec<TaskDependency>) -> Result<(), EnsembleError> {
+    pub fn set_dependencies(
+        &mut self,
+        dependencies: Vec<TaskDependency>,
+    ) -> Result<(), EnsembleError> {
         for dependency in &dependencies {
             match dependency {
                 TaskDependency::Each(ranges) => {
@@ -85,7 +88,7 @@ impl Ensemble {
     }
 
     /// Returns a warning if `--after-each` names more predecessors than there are tasks.
-    pub fn warn_of_spare_predecessors(&self) -> Option<String> {
+    pub fn surplus_predecessors_warning(&self) -> Option<String> {
         self.dependencies.iter().find_map(|dependency| {
             let TaskDependency::Each(ranges) = dependency else { return None };
             let (predecessor_count, tasks): (u64, u64) = (ranges.iter().map(|(first, last)| last.0 - first.0 + 1).sum(), self.task_count());

@@ -226,7 +226,7 @@ impl Ensemble {
         });
         let words = || -> Vec<CommandWord> {
             let values = sandbox_row.values.iter().cloned().map(CommandWord::literal);
-            let words = self.command_pattern.own_words(sandbox_row).into_iter();
+            let words = self.command_pattern.row_words(sandbox_row).into_iter();
             words
                 .chain(values)
                 .chain(self.inputs.iter().filter_map(|input| input.as_word(row)))
@@ -359,10 +359,10 @@ impl Ensemble {
         if local_path(path).exists() && !self.passed_files.is_earlier_result(path) {
             return None;
         }
-        let is_certain = tasks.len() == 1 && matching.all(|other| other.1 == tasks);
+        let has_single_writer = tasks.len() == 1 && matching.all(|other| other.1 == tasks);
         // Do not guess if several predecessors could write the file, if `path` is itself a pattern,
         // or if the new tasks declare `path` as their own output.
-        if !is_certain || is_pattern(path) || self.declared_outputs().covers(path) {
+        if !has_single_writer || is_pattern(path) || self.declared_outputs().covers(path) {
             self.file_finder.warn(format!(
                 "{} is not taken from {}, which declares only a pattern for it: name the file in \
                  that task's --output, or use --input-from",

@@ -29,7 +29,7 @@ pub struct PlannedInput {
 pub struct EnsembleTask<'a> {
     pub ensemble: &'a Ensemble,
     /// The task's position in the ensemble, counted from 0.
-    pub at: u64,
+    pub position: u64,
 }
 
 impl Ensemble {
@@ -107,7 +107,7 @@ impl Ensemble {
             return RelatedFiles::default();
         }
         let paths_of = |row: Row| {
-            let words = self.command_pattern.own_words(&row);
+            let words = self.command_pattern.row_words(&row);
             let inputs = self.row_plan(&row).into_iter().map(|input| input.source);
             Vec::from_iter(inputs.chain(relative_words(words)))
         };
@@ -151,7 +151,7 @@ impl Ensemble {
             outputs: &|| self.declared_outputs(),
             inputs: &|| self.declared_inputs(&first),
         };
-        self.file_finder.shared(command, &declarations)
+        self.file_finder.shared_files(command, &declarations)
     }
 
     /// Returns the files that the command names through placeholders, for one row.
@@ -161,7 +161,7 @@ impl Ensemble {
             inputs: &|| self.declared_inputs(row),
         };
         self.file_finder
-            .own(&self.command_pattern, row, sandbox_row, &declarations)
+            .files_of_row(&self.command_pattern, row, sandbox_row, &declarations)
     }
 
     /// Returns the inputs that all tasks share.
@@ -269,7 +269,7 @@ impl TaskFacts for EnsembleTask<'_> {
 
     fn program(&self) -> String {
         self.ensemble
-            .given_command_of(self.at)
+            .given_command_of(self.position)
             .into_iter()
             .next()
             .unwrap_or_default()
@@ -280,14 +280,14 @@ impl TaskFacts for EnsembleTask<'_> {
     }
 
     fn outside_inputs(&self) -> Vec<String> {
-        let inputs = self.ensemble.planned_inputs(self.at).into_iter();
+        let inputs = self.ensemble.planned_inputs(self.position).into_iter();
         SentFiles::from_iter(inputs.map(|input| input.source))
             .outside()
             .collect()
     }
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {
-        let inputs = self.ensemble.planned_inputs(self.at).into_iter();
+        let inputs = self.ensemble.planned_inputs(self.position).into_iter();
         let uploads: SentFiles = inputs
             .flat_map(|input| [input.name, input.source])
             .collect();

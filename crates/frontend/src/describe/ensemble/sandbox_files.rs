@@ -21,7 +21,7 @@ pub(super) struct SandboxFiles {
     pub excluded: Arc<ExcludedPaths>,
     files: BTreeMap<RelPath, SandboxFile>,
     /// The names of the inputs in the order of addition, without the files inside directories.
-    added: Vec<RelPath>,
+    added_names: Vec<RelPath>,
     /// The names that come from options rather than from the command's arguments.
     explicit: Vec<RelPath>,
     /// The `--software` package, which is not placed in the sandbox.
@@ -58,7 +58,7 @@ impl SandboxFiles {
             excluded: Arc::clone(excluded),
             task_number: number,
             files: BTreeMap::new(),
-            added: Vec::new(),
+            added_names: Vec::new(),
             explicit: Vec::new(),
             software: None,
         }
@@ -70,9 +70,9 @@ impl SandboxFiles {
         &mut self,
         add: impl FnOnce(&mut SandboxFiles) -> Result<(), EnsembleError>,
     ) -> Result<(), EnsembleError> {
-        self.added.clear();
+        self.added_names.clear();
         add(self)?;
-        self.explicit.append(&mut self.added);
+        self.explicit.append(&mut self.added_names);
         Ok(())
     }
 
@@ -94,7 +94,7 @@ impl SandboxFiles {
 
     /// Returns the names and paths of the local files that are not part of an input directory.
     /// Returns nothing if the task has so many files that they are archived.
-    pub(super) fn single_files(&self) -> Vec<(RelPath, PathBuf)> {
+    pub(super) fn standalone_files(&self) -> Vec<(RelPath, PathBuf)> {
         if self.files.len() > SEPARATE_FILES_MAX {
             return Vec::new();
         }
@@ -126,7 +126,7 @@ impl SandboxFiles {
     ) -> Result<(), EnsembleError> {
         let to_error = |source| EnsembleError::file(path, source);
         if !fs::metadata(path).map_err(to_error)?.is_dir() {
-            self.added.push(name.clone());
+            self.added_names.push(name.clone());
             return self.add_file(input_files, name.clone(), path);
         }
         let packed = input_files
@@ -185,14 +185,14 @@ impl SandboxFiles {
         }
         let path = path.to_owned();
         let contents = Contents::Stored(files, kind);
-        self.added.push(name.clone());
+        self.added_names.push(name.clone());
         self.files.insert(name, SandboxFile { path, contents });
         Ok(())
     }
 
     /// Adds an empty directory with the attributes of `path`, unless there is already an input at
     /// or below `name`.
-    pub(super) fn add_directory(
+    pub(super) fn add_empty_directory(
         &mut self,
         input_files: &mut InputFiles,
         name: &RelPath,

@@ -4,7 +4,7 @@
 //! A retry gets all of the saved files or none, because a checkpoint that does not match the
 //! outputs gives a wrong result.
 //!
-//! A `Delivery` records the download of one file. Its `together` field lists the path and digest of
+//! A `Delivery` records the download of one file. Its `sibling_files` field lists the path and digest of
 //! each saved file of the same task.
 
 use std::env;
@@ -18,7 +18,7 @@ use super::{Ensemble, EnsembleError, InputFiles};
 use crate::receive::notes::printable;
 use crate::records::deliveries::{Deliveries, Delivery};
 use crate::records::dirs;
-use crate::records::run_record::short_contents;
+use crate::records::run_record::truncate_digest;
 
 impl Ensemble {
     /// Loads the list of files that earlier runs downloaded to this directory, if the tasks use
@@ -48,15 +48,15 @@ impl Ensemble {
         let Some((current_dir, deliveries)) = &self.deliveries else {
             return Ok(());
         };
-        let mut completed_tasks = Vec::new();
+        let mut handled_tasks = Vec::new();
         for (name, path) in sandbox_files.local_files() {
             let path = PathBuf::from_iter(current_dir.join(path).components());
             let last_delivery = deliveries
                 .to(&path)
                 .last()
-                .filter(|delivery| delivery.together.len() > 1);
+                .filter(|delivery| delivery.sibling_files.len() > 1);
             let Some(saved) =
-                last_delivery.filter(|delivery| !completed_tasks.contains(&delivery.source))
+                last_delivery.filter(|delivery| !handled_tasks.contains(&delivery.source))
             else {
                 continue;
             };
@@ -64,7 +64,10 @@ impl Ensemble {
             if !is_intact(input_files, &path, saved.digest) {
                 continue;
             }
-            let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
+            let files = saved
+                .sibling_files
+                .iter()
+                .filter(|(_, digest)| *digest != 0);
             // A saved file is downloaded under another name, such as `out.t7`, if an older,
             // complete result already has its name. Such a renamed file makes the set unusable.
             let is_renamed =
@@ -76,7 +79,7 @@ impl Ensemble {
                 for (name, path) in sandbox_names_of(saved, &name, &path) {
                     sandbox_files.add_path(input_files, &name, path)?;
                 }
-                completed_tasks.push(saved.source);
+                handled_tasks.push(saved.source);
             } else if !sandbox_files
                 .explicit_names()
                 .iter()
@@ -99,7 +102,7 @@ impl Ensemble {
 fn is_intact(input_files: &mut InputFiles, path: &Path, digest: u64) -> bool {
     input_files
         .add_file(path)
-        .is_ok_and(|(file, _)| short_contents(file.digest) == digest)
+        .is_ok_and(|(file, _)| truncate_digest(file.digest) == digest)
 }
 
 /// Returns the sandbox name and local path of each saved file, given that `path` is called `name`
@@ -111,7 +114,10 @@ fn sandbox_names_of<'a>(
     path: &Path,
 ) -> Vec<(RelPath, &'a Path)> {
     let output_root = path.ancestors().nth(name.parts().count()).unwrap_or(path);
-    let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
+    let files = saved
+        .sibling_files
+        .iter()
+        .filter(|(_, digest)| *digest != 0);
     let entries = files.filter_map(|(path, _)| {
         let name = path
             .strip_prefix(output_root)

@@ -38,7 +38,7 @@ impl Ensemble {
         let mut files = InputFiles::default().with_site_data(finder);
         let mut first_error = None;
         for text in (0..self.task_count()).flat_map(|position| self.site_inputs_of(position)) {
-            if let Some(Err(error)) = files.site_data(&text) {
+            if let Some(Err(error)) = files.find_at_site(&text) {
                 let reason = error.get_ref().and_then(|cause| cause.downcast_ref());
                 if !matches!(
                     reason,

@@ -33,7 +33,7 @@ pub struct TaskIdentities {
 impl TaskIdentities {
     /// The highest task number whose identity survives a reordering of the arguments. The identity
     /// of a later task includes its number.
-    pub const MOVABLE_MAX: u64 = 1_000_000;
+    pub const REORDERABLE_TASKS_MAX: u64 = 1_000_000;
 
     /// Prepares to compute identities. `spec.filled_texts` holds the output directory, followed by
     /// any other result paths.
@@ -67,7 +67,7 @@ impl TaskIdentities {
 
     /// Returns the identity of the task with this number, counted from 1.
     pub fn of(&mut self, ensemble: &Ensemble, number: u64) -> u64 {
-        if number > TaskIdentities::MOVABLE_MAX {
+        if number > TaskIdentities::REORDERABLE_TASKS_MAX {
             return short_digest(&(self.digest_of_task(ensemble, number), number));
         }
         for next in self.identities.len() as u64 + 1..=number {

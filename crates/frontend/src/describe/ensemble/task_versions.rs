@@ -23,7 +23,7 @@ use crate::describe::sandbox_path::{is_pattern, local_path};
 use crate::parallel_files;
 use crate::receive::notes::Syntax;
 use crate::records::fingerprint::{self, Directories, FileSet, InputState, Listing};
-use crate::records::run_record::short_contents;
+use crate::records::run_record::truncate_digest;
 use crate::records::run_record::{RunStart, text_of};
 
 /// Fingerprints the inputs of a run's tasks, reading each file once.
@@ -99,7 +99,7 @@ impl TaskVersions {
         });
         for (path, hashed) in uncached_paths.into_iter().zip(hashed) {
             if let Some((stamp, digest)) = hashed {
-                self.cache.insert(path.clone(), short_contents(digest));
+                self.cache.insert(path.clone(), truncate_digest(digest));
                 digests.insert(local_path(path), (stamp, digest));
             }
         }
@@ -208,14 +208,14 @@ impl TaskVersions {
             (None, Some(row)) => as_uploaded(ensemble.row_plan(row)).collect(),
             (Some(_), None) => self
                 .files
-                .shared(pattern, &declarations)
+                .shared_files(pattern, &declarations)
                 .into_iter()
                 .map(|file| as_in_place(file.path))
                 .collect(),
             (Some(_), Some(row)) => {
                 let named_paths = self
                     .files
-                    .own(pattern, row, row, &declarations)
+                    .files_of_row(pattern, row, row, &declarations)
                     .into_iter()
                     .map(|file| file.path);
                 named_paths
@@ -279,7 +279,7 @@ impl TaskVersions {
             } else {
                 usize::MAX
             },
-            &|name| excluded.leaves_out(&input.path, name),
+            &|name| excluded.excludes_entry(&input.path, name),
         );
         if scan.is_cut {
             return fingerprint::UNCOMPARED;
@@ -314,7 +314,7 @@ impl Ensemble {
     }
 
     /// Returns whether a path is among the declared outputs, or matches one.
-    pub(crate) fn may_return(&self, path: &str) -> bool {
+    pub(crate) fn is_declared_output(&self, path: &str) -> bool {
         self.declared_outputs().covers(path)
     }
 
@@ -336,7 +336,7 @@ impl Ensemble {
 
     fn words_of(&self, row: Option<&Row>) -> Vec<CommandWord> {
         let pattern = &self.command_pattern;
-        row.map_or_else(|| pattern.shared_words(), |row| pattern.own_words(row))
+        row.map_or_else(|| pattern.shared_words(), |row| pattern.row_words(row))
     }
 
     /// Returns the absolute paths in the command, including those after `=`, but not the row's own

@@ -295,10 +295,18 @@ fn pieces_and_urls_become_input_files() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("data"), "0123456789").expect("a file");
-    let url = format!("get=file://{}/data", dir.path().display());
+    let url_option = format!("get=file://{}/data", dir.path().display());
     let line = |piece| {
         let line = [
-            "--piece", piece, "--url", &url, "--", "true", ":::", "2", "4",
+            "--piece",
+            piece,
+            "--url",
+            &url_option,
+            "--",
+            "true",
+            ":::",
+            "2",
+            "4",
         ];
         let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
         let mut input_files = InputFiles::default();

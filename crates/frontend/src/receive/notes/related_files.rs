@@ -71,10 +71,14 @@ impl RelatedFiles {
                 // A likely companion has an index extension, or extends the name of a shared input
                 // file, as `ref.fa.x` extends `ref.fa`.
                 let is_likely = is_index || adds_extension && stat.is_some() && is_shared;
-                let is_wanted = is_likely || adds_extension && stat.is_none() && is_prefix(word);
+                let is_companion = is_likely || adds_extension && stat.is_none() && is_prefix(word);
                 let is_irrelevant =
                     is_program && SOURCE_EXTENSIONS.contains(&suffix) || is_leftover(suffix);
-                if is_wanted && !is_irrelevant && !is_declared(&path) && seen.insert(path.clone()) {
+                if is_companion
+                    && !is_irrelevant
+                    && !is_declared(&path)
+                    && seen.insert(path.clone())
+                {
                     let files = if is_likely && is_shared {
                         &mut related.always_reported
                     } else {

@@ -92,7 +92,8 @@ impl SandboxNotice<'_> {
             match local_path(&path).metadata() {
                 Ok(metadata) if metadata.is_dir() => {
                     let (directory, len_before) = (format!("{path}/"), unsent.len());
-                    let should_descend = inputs.overlaps(&path) || outputs.may_be_below(&path);
+                    let should_descend =
+                        inputs.overlaps(&path) || outputs.may_have_output_in(&path);
                     // If the directory has only unsent entries, list it instead of its contents.
                     if should_descend
                         && (self.find_unsent(reader, &directory, unsent)

@@ -40,13 +40,13 @@ pub(crate) async fn find_open_tasks(
             .into_iter()
             .map(|(task, position)| (position, task)),
     );
-    let runs = client
+    let row_ranges = client
         .submit_by_key(key)
         .await?
         .map(|submit| submit.runs)
         .unwrap_or_default();
     let mut unmatched = client
-        .pending(&runs.iter().map(RowRun::range).collect())
+        .pending(&row_ranges.iter().map(RowRun::range).collect())
         .await?
         .unwrap_or_default();
     if unmatched.is_empty() {
@@ -59,10 +59,10 @@ pub(crate) async fn find_open_tasks(
     let compare = move || {
         let template = ensemble.template(&mut files)?.value;
         let shared_digests = TaskDigests::of(&template);
-        for run in runs {
+        for rows in row_ranges {
             let Some(position) = ensemble
-                .place_of(run.row + 1)
-                .filter(|_| unmatched.contains(run.first))
+                .place_of(rows.row + 1)
+                .filter(|_| unmatched.contains(rows.first))
             else {
                 continue;
             };
@@ -79,9 +79,9 @@ pub(crate) async fn find_open_tasks(
                     .as_ref()
                     .unwrap_or(&shared_digests)
                     .digest(task)
-                    == run.digest
+                    == rows.digest
             }) {
-                unmatched.remove(*matched.entry(position).or_insert(run.first));
+                unmatched.remove(*matched.entry(position).or_insert(rows.first));
             }
         }
         Ok((matched, unmatched))

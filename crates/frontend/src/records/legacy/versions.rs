@@ -94,7 +94,7 @@ fn digest_of(ensemble: &Ensemble, source: &str) -> u64 {
         }
     }
     let directory = source.trim_end_matches('/');
-    let entries = entries_below(directory, |path| !ensemble.may_return(path));
+    let entries = entries_below(directory, |path| !ensemble.is_declared_output(path));
     let files = entries.iter().filter(|(_, metadata)| !metadata.is_dir());
     let digests = files.filter_map(|(path, _)| {
         Some((

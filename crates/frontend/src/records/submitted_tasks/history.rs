@@ -99,11 +99,11 @@ impl<'a> SubmitHistory<'a> {
     }
 
     /// Records that the loss of these tasks has been reported to the user.
-    pub fn note_lost(&self, numbers: &TaskSet) {
+    pub fn mark_loss_reported(&self, task_ids: &TaskSet) {
         for tasks in self.former.iter().chain([&self.current]) {
             for part in tasks.parts.values() {
                 let lost = tasks.unreported_losses(part, self.numbering).into_iter();
-                let reported = lost.flat_map(|range| numbers.present_in(range));
+                let reported = lost.flat_map(|range| task_ids.present_in(range));
                 tasks.append_reported(part.incarnation, reported.collect());
             }
         }

@@ -67,7 +67,7 @@ impl Retry<'_> {
         let Some(mut plan) = self.command.plan(submit, tasks[0].task, reading)? else {
             return Ok(NewNumbers::new());
         };
-        let (table, ensemble) = (plan.start.table, plan.ensemble_mut());
+        let (arguments_digest, ensemble) = (plan.start.table, plan.ensemble_mut());
         let mut records = self.records.borrow_mut();
         if let Reading::Tasks { replaced, .. } = reading {
             let latest = redirect(
@@ -76,14 +76,14 @@ impl Retry<'_> {
                 replaced.clone(),
                 &self.superseded,
             );
-            ensemble.wait_for(self.runtime.block_on(latest)?)?;
+            ensemble.set_dependencies(self.runtime.block_on(latest)?)?;
             // Reload the index, because this retry may just have resubmitted predecessors.
             records.submitted = SubmittedTasks::read(self.client.master_id())?;
             ensemble.skip_predecessors(self.superseded.clone());
             ensemble.find_passed_files(self.client, &mut records)?;
             ensemble.find_saved_files()?;
         }
-        let selected_tasks = select_rows(ensemble, submit, tasks, table, self.command);
+        let selected_tasks = select_rows(ensemble, submit, tasks, arguments_digest, self.command);
         if selected_tasks.is_empty() {
             return Ok(NewNumbers::new());
         }
@@ -138,7 +138,7 @@ impl Retry<'_> {
         if is_amendment {
             return sent.map(|()| readable.read);
         }
-        let pair = |new: TaskId| {
+        let old_and_new_id = |new: TaskId| {
             Some((
                 *tasks.get(usize::try_from(run.rows()?.row(new)?).ok()?)?,
                 new,
@@ -148,7 +148,7 @@ impl Retry<'_> {
             run.open_tasks()
                 .into_iter()
                 .flat_map(tasks_of)
-                .filter_map(pair),
+                .filter_map(old_and_new_id),
         );
         // Report the error only if no task was submitted.
         sent.err()
@@ -214,14 +214,15 @@ fn select_rows(
     ensemble: &mut Ensemble,
     submit: &RememberedSubmit,
     tasks: &[&TaskRecord],
-    table: Option<u64>,
+    arguments_digest: Option<u64>,
     command: &dyn RetryCommand,
 ) -> Vec<TaskId> {
     // Add the new tasks to the original submit, so that they share its limits.
     if let Some(key) = submit.key {
         ensemble.join_submit(key);
     }
-    let has_other_table = (submit.is_run || submit.table.is_some()) && submit.table != table;
+    let arguments_changed =
+        (submit.is_run || submit.table.is_some()) && submit.table != arguments_digest;
     let values = ensemble.parse_placeholders("{}");
     let (mut selected_tasks, mut rows, mut has_reported_missing) = (Vec::new(), Vec::new(), false);
     let mut files = InputFiles::with_hash_cache();
@@ -230,13 +231,13 @@ fn select_rows(
             if record.is_partial {
                 // Require more than one row, to rule out arguments from a pipe. A pipe cannot be
                 // read again, so the rebuilt submit would have at most one row.
-                return ensemble.task_count() > 1 && submit.table == table;
+                return ensemble.task_count() > 1 && submit.table == arguments_digest;
             }
             // If the argument file has changed, accept the row only if every value in the row
             // appears in the task's recorded command.
             let is_in_command = |value| record.command.iter().any(|word| word.contains(value));
             record.has_command(&ensemble.command_of(*row))
-                && (!has_other_table
+                && (!arguments_changed
                     || ensemble
                         .fill(&values, *row)
                         .split_whitespace()

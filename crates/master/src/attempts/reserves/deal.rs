@@ -42,7 +42,7 @@ impl Attempts {
         }
         reserves
             .timer
-            .note_changes(reserves.ended.len(), sched.counts().ready);
+            .note_changes(reserves.entries_to_remove.len(), sched.counts().ready);
         self.leases.send_withdrawals(journal, out);
 
         // Do not plan while recovering from a restart. The queue is incomplete then, so the plan
@@ -62,7 +62,7 @@ impl Attempts {
         self.leases.send_withdrawals(journal, out);
         for (foreman, summary, added) in plan.sites {
             if let Some(site) = self.leases.reserves.sites.get_mut(&foreman) {
-                site.planned = summary;
+                site.last_plan = summary;
             }
             self.add_to_reserve(journal, &foreman, &added, out);
         }
@@ -128,7 +128,7 @@ impl Attempts {
 impl Leases {
     /// Journals the removed entries, and sends the sites their withdrawals and new failure counts.
     fn send_withdrawals(&mut self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
-        let mut ended = Vec::from_iter(std::mem::take(&mut self.reserves.ended));
+        let mut ended = Vec::from_iter(std::mem::take(&mut self.reserves.entries_to_remove));
         // Skip finished tasks, because recording an outcome already removes the entry.
         ended.retain(|task| journal.state().reserves.get(*task).is_some());
         for task in &ended {
@@ -199,7 +199,7 @@ impl Reserves {
                 && (site.has_reported_empty || self.suspended_until.is_none())
             {
                 site.is_withdrawing = false;
-                self.ended.extend(
+                self.entries_to_remove.extend(
                     journal
                         .state()
                         .reserves
@@ -233,7 +233,7 @@ impl Reserves {
                 (site.is_withdrawing, site.has_reported_empty) =
                     (self.suspended_until.is_some(), false);
                 if !is_enabled && !site.is_withdrawing {
-                    self.ended.extend(
+                    self.entries_to_remove.extend(
                         journal
                             .state()
                             .reserves

@@ -77,7 +77,7 @@ struct SitePlan<'a> {
 
 /// How a class of similar tasks would run at one site: its run time and the available slots.
 #[derive(Clone, Copy)]
-struct Fit {
+struct ClassAtSite {
     /// The index into `Planner::sites`.
     site: usize,
     /// The index into `SitePlan::planned_work`.
@@ -130,16 +130,18 @@ impl<'a> Planner<'a> {
             .iter()
             .filter(|(_, entry)| self.index_of(&entry.holder).is_none())
             .count();
-        let (mut plan, mut kept, mut added) = (Plan::default(), HashSet::new(), 0);
+        let (mut plan, mut kept, mut added_count) = (Plan::default(), HashSet::new(), 0);
         let mut fits_by_class = BTreeMap::new();
         let mut walk = QueueWalk::new(&self.leases.sched);
         while plan.examined_count < EXAMINED_MAX
-            && held_by_absent + kept.len() + added < RESERVED_TASKS_MAX
+            && held_by_absent + kept.len() + added_count < RESERVED_TASKS_MAX
             && let Some((key, class)) = walk.next()
         {
             // Limit the growth per plan, so that little effort is wasted if tasks finish as fast as
             // they are reserved.
-            if added >= ADDED_MIN.max(table.len()) && table.len() + added < RESERVED_TASKS_MAX {
+            if added_count >= ADDED_MIN.max(table.len())
+                && table.len() + added_count < RESERVED_TASKS_MAX
+            {
                 plan.is_partial = true;
                 break;
             }
@@ -153,13 +155,13 @@ impl<'a> Planner<'a> {
                 Some(None) => continue,
                 holder => holder.flatten(),
             };
-            let fits: &Vec<Fit> = fits_by_class
+            let fits: &Vec<ClassAtSite> = fits_by_class
                 .entry(class)
                 .or_insert_with(|| self.fits_of(class));
             match self.choose_site(key.task, holder, fits) {
                 Some(site) if Some(site) == holder => drop(kept.insert(key.task)),
                 Some(site) => {
-                    added += 1;
+                    added_count += 1;
                     plan.withdrawn.extend(holder.map(|_| key.task));
                     self.sites[site].added.push(key.task);
                 }
@@ -190,7 +192,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the sites that may run a class without the master.
-    fn fits_of(&self, class: ClassId) -> Vec<Fit> {
+    fn fits_of(&self, class: ClassId) -> Vec<ClassAtSite> {
         let Leases {
             sched, children, ..
         } = self.leases;
@@ -216,25 +218,32 @@ impl<'a> Planner<'a> {
                 },
             );
             let (measured, span) = (sched.reserve_run_time(class, site.child), site.offer.span);
-            (slots > 0 && site.offer.people.allow_person(tasks.submitter.as_deref())).then(|| Fit {
-                site: index,
-                lane: (tasks.resources.gpus > 0).into(),
-                // Cap the run time at the reserve's duration, so that each slot gets one task even
-                // if the task runs longer.
-                run_time: measured.map_or(
-                    Span(span.0.div_ceil(RESERVED_PER_SLOT_UNMEASURED)),
-                    |time| time.min(span),
-                ),
-                is_measured: measured.is_some(),
-                slots,
+            (slots > 0 && site.offer.people.allow_person(tasks.submitter.as_deref())).then(|| {
+                ClassAtSite {
+                    site: index,
+                    lane: (tasks.resources.gpus > 0).into(),
+                    // Cap the run time at the reserve's duration, so that each slot gets one task even
+                    // if the task runs longer.
+                    run_time: measured.map_or(
+                        Span(span.0.div_ceil(RESERVED_PER_SLOT_UNMEASURED)),
+                        |time| time.min(span),
+                    ),
+                    is_measured: measured.is_some(),
+                    slots,
+                }
             })
         };
         self.sites.iter().enumerate().filter_map(fit).collect()
     }
 
     /// Chooses a site for a task and adds the task to that site's plan. Returns the site's index.
-    fn choose_site(&mut self, task: TaskId, holder: Option<usize>, fits: &[Fit]) -> Option<usize> {
-        let (template, open_task) = self.state.described(task)?;
+    fn choose_site(
+        &mut self,
+        task: TaskId,
+        holder: Option<usize>,
+        fits: &[ClassAtSite],
+    ) -> Option<usize> {
+        let (template, open_task) = self.state.task_with_template(task)?;
         let weight = *self
             .template_weights
             .entry(open_task.template)
@@ -266,21 +275,21 @@ impl<'a> Planner<'a> {
                 candidates.push((site.planned_work[fit.lane], fit));
             }
         }
-        let min_filled = candidates.iter().map(|(filled, _)| filled.0).min()?;
+        let least_work = candidates.iter().map(|(work, _)| work.0).min()?;
         // Drop the sites with more than 1.5 times the least work, plus one task's run time.
-        candidates.retain(|(filled, fit)| filled.0 <= min_filled + min_filled / 2 + fit.run_time.0);
+        candidates.retain(|(work, fit)| work.0 <= least_work + least_work / 2 + fit.run_time.0);
         // Prefer the holder, then the site that lacks the fewest input bytes, then a site with
         // nearly the least work.
-        let (_, fit) = candidates.into_iter().min_by_key(|(filled, fit)| {
+        let (_, fit) = candidates.into_iter().min_by_key(|(work, fit)| {
             let site = &self.sites[fit.site];
             (
                 Some(fit.site) != holder,
                 site.missing_bytes(task_inputs(open_task)),
-                filled.0 > min_filled + fit.run_time.0,
+                work.0 > least_work + fit.run_time.0,
                 // Spread each submitter's tasks, because every site shares its slots among all
                 // submitters.
                 site.by_person.get(&template.submitter.as_deref()),
-                *filled,
+                *work,
             )
         })?;
         self.sites[fit.site].add(fit, template, open_task);
@@ -292,12 +301,16 @@ impl<'a> Planner<'a> {
     fn needs_master(&self, task: TaskId, open_task: &OpenTask) -> bool {
         self.leases.tasks.variant_of(task).is_some()
             || !self.state.recomputed.is_empty()
-                && !self.state.recomputed.updates(&open_task.body).is_empty()
+                && !self
+                    .state
+                    .recomputed
+                    .new_input_versions(&open_task.body)
+                    .is_empty()
     }
 }
 
 impl<'a> SitePlan<'a> {
-    fn is_full(&self, fit: &Fit) -> bool {
+    fn is_full(&self, fit: &ClassAtSite) -> bool {
         self.planned_work[fit.lane] >= self.offer.span
             || self.description_bytes >= RESERVE_BYTES_MAX
     }
@@ -325,7 +338,7 @@ impl<'a> SitePlan<'a> {
             .fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 
-    fn add(&mut self, fit: &Fit, template: &'a Template, open_task: &OpenTask) {
+    fn add(&mut self, fit: &ClassAtSite, template: &'a Template, open_task: &OpenTask) {
         let new_template = self
             .templates
             .insert(open_task.template)

@@ -98,7 +98,7 @@ impl Leases {
         let is_reserved = state.reserves.get(task).is_some_and(|entry| {
             entry.attempt_no == attempt.attempt_no
                 && self.children.peer_of(child) == Some(&entry.holder)
-                && !self.reserves.ended.contains(&task)
+                && !self.reserves.entries_to_remove.contains(&task)
                 && self.tasks.may_exist(state, attempt)
         });
         if is_reserved {

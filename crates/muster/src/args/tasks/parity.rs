@@ -101,6 +101,10 @@ fn options() -> Vec<String> {
 }
 
 fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
-    let (_, rest) = text.split_once(start).expect("the source contains the start marker");
-    rest.split_once(end).expect("the source contains the end marker").0
+    let (_, rest) = text
+        .split_once(start)
+        .expect("the source contains the start marker");
+    rest.split_once(end)
+        .expect("the source contains the end marker")
+        .0
 }

@@ -9,7 +9,7 @@ pub enum RowValue<T> {
     /// The same value for every task.
     Fixed(T),
     /// Text whose placeholders are expanded for each row.
-    Filled(String),
+    Template(String),
 }
 
 impl<T: Copy> RowValue<T> {
@@ -19,7 +19,7 @@ impl<T: Copy> RowValue<T> {
     ) -> impl Fn(&str) -> Result<RowValue<T>, String> + Clone {
         move |text| {
             if text.contains('{') {
-                return Ok(RowValue::Filled(text.to_owned()));
+                return Ok(RowValue::Template(text.to_owned()));
             }
             parse(text)
                 .map(RowValue::Fixed)
@@ -31,7 +31,7 @@ impl<T: Copy> RowValue<T> {
     pub fn fixed(&self) -> Option<T> {
         match self {
             RowValue::Fixed(value) => Some(*value),
-            RowValue::Filled(_) => None,
+            RowValue::Template(_) => None,
         }
     }
 
@@ -39,7 +39,7 @@ impl<T: Copy> RowValue<T> {
     pub fn text(&self) -> Option<&str> {
         match self {
             RowValue::Fixed(_) => None,
-            RowValue::Filled(text) => Some(text),
+            RowValue::Template(text) => Some(text),
         }
     }
 }

@@ -51,8 +51,8 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
 /// returns that file's path.
 fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
     let lock_dir = match place.purpose {
-        DiskPurpose::WorkerCache => place.owner.clone(),
-        DiskPurpose::SiteFiles => place.owner.join("journal"),
+        DiskPurpose::WorkerCache => place.parent_dir.clone(),
+        DiskPurpose::SiteFiles => place.parent_dir.join("journal"),
         DiskPurpose::Jobs | DiskPurpose::Runs => {
             remove_abandoned(&place.path);
             return Ok(None);
@@ -71,11 +71,11 @@ fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
     };
     match DirLock::acquire(&lock_dir) {
         Ok(_lock) if place.purpose == DiskPurpose::WorkerCache => {
-            clean_stopped_worker(&place.owner)?
+            clean_stopped_worker(&place.parent_dir)?
         }
         Ok(lock) => {
             drop(lock);
-            clean_stopped_foreman(&place.owner).map_err(io::Error::other)?;
+            clean_stopped_foreman(&place.parent_dir).map_err(io::Error::other)?;
         }
 
         Err(LockError::Held { .. }) => {

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_deploy::defaults::KEPT_SANDBOXES;
-use muster_deploy::task_protection::jobs_below;
+use muster_deploy::task_protection::batch_job_state_dir;
 use muster_frontend::records::dirs;
 use muster_node::daemon::{OWNER_LINK, STORE_DIR, STORES_DIR};
 use muster_node::host;
@@ -22,7 +22,7 @@ pub struct DiskPlace {
     pub path: PathBuf,
     /// The parent directory, determined before symbolic links are resolved. For a daemon's file
     /// store, this is the daemon's state directory.
-    pub owner: PathBuf,
+    pub parent_dir: PathBuf,
 }
 
 /// What a directory is used for.
@@ -74,7 +74,7 @@ pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
     // then searched like any other scratch directory.
     let is_scratch = |dir: &&PathBuf| {
         dir.parent()
-            .is_some_and(|base| dirs::own_below(base) == **dir)
+            .is_some_and(|base| dirs::user_subdirectory(base) == **dir)
     };
     let mut scratch_dirs = Vec::from_iter(
         custom_dirs
@@ -82,18 +82,18 @@ pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
             .filter(is_scratch)
             .filter_map(|dir| Some(dir.parent()?.to_owned())),
     );
-    scratch_dirs.extend(dirs::named_scratch());
+    scratch_dirs.extend(dirs::scratch_from_env());
     custom_dirs.iter().for_each(|dir| places.add_daemon(dir));
     places.add_root(&state_dir);
     scratch_dirs
         .iter()
-        .for_each(|base| places.add_root(&dirs::own_below(base)));
+        .for_each(|base| places.add_root(&dirs::user_subdirectory(base)));
     for base in scratch_dirs
         .into_iter()
         .chain(host::temporary_dirs())
         .chain([state_dir])
     {
-        let jobs = jobs_below(&base);
+        let jobs = batch_job_state_dir(&base);
         // Check that the directory is private to this user, because other users may be able to
         // write to `base`.
         if jobs.is_dir() && muster_store::claim_private(&jobs).is_ok() {
@@ -159,7 +159,7 @@ impl Places {
             self.0.entry(path.clone()).or_insert(DiskPlace {
                 purpose,
                 path,
-                owner,
+                parent_dir: owner,
             });
         }
     }

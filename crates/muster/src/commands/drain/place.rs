@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_deploy::cluster::reserves::warn_of_unreached;
+use muster_deploy::cluster::reserves::warn_of_unreachable_sites;
 use muster_deploy::foreman_dir::foreman_dir;
 use muster_deploy::pool_link::connect;
 use muster_frontend::connect::joined;
@@ -41,7 +41,7 @@ pub struct ChangedDrains {
     /// The names of all workers, hosts and sites, or `None` if they could not be fetched.
     pub known_names: Option<BTreeSet<String>>,
     /// A message that tells the user which projects the drain applies to.
-    pub reach: String,
+    pub scope_message: String,
     /// The hosts and workers that a foreman has drained for all projects, as pairs of the drained
     /// name and the foreman's site.
     pub drained_by_sites: Vec<(String, String)>,
@@ -74,12 +74,12 @@ impl PlaceArgs {
 let Some(windows) = client.drain(change, windows).await? else {
                 return Ok(None);
             };
-if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&status, "tasks"); }
+if adds_drain && let Ok(status) = client.status().await { warn_of_unreachable_sites(&status, "tasks"); }
             Ok(Some(ChangedDrains {
                 windows,
                 known_names: known_names(client).await,
                 drained_by_sites: drained_by_sites(client).await,
-                reach: format!(
+                scope_message: format!(
                     "This covers the project {project} only. For all projects, run `muster drain --site SITE` on the host of the site's foreman."
                 ),
             }))
@@ -134,7 +134,7 @@ if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&sta
             windows,
             known_names,
             drained_by_sites: Vec::new(),
-            reach: "This covers all projects at this site.".to_owned(),
+            scope_message: "This covers all projects at this site.".to_owned(),
         })
     }
 }

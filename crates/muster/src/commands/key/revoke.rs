@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use clap::Args;
-use muster_deploy::key_spread::{Spread, location_at};
+use muster_deploy::key_spread::{KeyDistribution, location_at};
 use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::TaskId;
@@ -89,10 +89,10 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
         .filter_map(|member| person_of(&member.peer))
         .collect();
     runtime()?.block_on(async {
-        let propagation = Spread::run(&authority, &args.master.location()).await?;
+        let propagation = KeyDistribution::run(&authority, &args.master.location()).await?;
         let mut exit_code = exit_code;
         for host in propagation
-            .unknown_masters
+            .unreached_master_hosts
             .iter()
             .filter(|_| !people.is_empty())
         {

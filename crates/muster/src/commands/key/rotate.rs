@@ -1,7 +1,7 @@
 //! `muster key rotate`: replaces the key that signs all certificates.
 
 use clap::Args;
-use muster_deploy::key_spread::Spread;
+use muster_deploy::key_spread::KeyDistribution;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::identity::Authority;
 
@@ -42,7 +42,7 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
         );
         return Ok(ExitCode::Failed);
     }
-    runtime()?.block_on(Spread::run(&authority, &args.master.location()))?;
+    runtime()?.block_on(KeyDistribution::run(&authority, &args.master.location()))?;
     print(if args.finish {
         "Only certificates of the new key are trusted.\n"
     } else {

@@ -55,7 +55,7 @@ pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
     for rule in &makeflow.rules {
         let inputs = rule.inputs.iter();
         // The workflow's inputs are the files that no rule creates.
-        let inputs = inputs.filter(|input| graph.maker_of(&makeflow, input.file).is_none());
+        let inputs = inputs.filter(|input| graph.producer_of(&makeflow, input.file).is_none());
         let inputs = inputs.filter(|_| args.show_input || args.bundle_dir.is_some());
         let outputs = rule.outputs.iter().filter(|_| args.show_output);
         for file in inputs.chain(outputs) {

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_frontend::user_credentials;
 use muster_node::catalog::CatalogClient;
-use muster_node::copy_request::ask;
+use muster_node::copy_request::send_request;
 use muster_proto::Role;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Pattern, Value};
 use muster_proto::certificates::life_cycle::WARNING_MS;
@@ -230,16 +230,16 @@ async fn check_allowed_standbys(
     credentials: &Credentials,
     steps: &mut Steps,
 ) {
-    let mut is_expected = false;
-    if let Ok(accepted) = ask(master, credentials, &CopyRequest::ListStandbyHosts).await {
+    let mut is_standby_expected = false;
+    if let Ok(accepted) = send_request(master, credentials, &CopyRequest::ListStandbyHosts).await {
         // Ignore the primary's own key, which is on the list after a takeover.
         let primary_key = accepted.link.member_key();
         accepted.link.finish(CloseCode::Done).await;
         if let Reply::StandbyHosts(keys) = accepted.reply {
-            is_expected = keys.into_iter().any(|key| Some(key) != primary_key);
+            is_standby_expected = keys.into_iter().any(|key| Some(key) != primary_key);
         }
     }
-    if is_expected {
+    if is_standby_expected {
         let text = format!(
             "{project} allows a host as its standby, but no standby is connected: start its other master, or use `muster master deny-standby`"
         );

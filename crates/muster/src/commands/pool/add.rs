@@ -3,8 +3,8 @@
 use clap::Args;
 use muster_deploy::cluster::daemon::Daemon;
 use muster_deploy::cluster::project_rule;
-use muster_deploy::cluster::site_plan::{SiteKind, has_own_options};
-use muster_deploy::pool_site::{PoolError, Site, check_with_batch_system, note_loopback};
+use muster_deploy::cluster::site_plan::{SiteKind, has_custom_options};
+use muster_deploy::pool_site::{PoolError, Site, check_with_batch_system, warn_if_loopback};
 use muster_node::pools::PoolDir;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -62,7 +62,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let foreman = Daemon::foreman(&site)?;
     if project_rule::has_batch_options(&definition)
         && foreman.installed.is_some()
-        && !has_own_options(&foreman, SiteKind::OfProject)
+        && !has_custom_options(&foreman, SiteKind::OfProject)
     {
         // Restrict the site to its own project. Otherwise, a foreman started by `muster up` would
         // spend the pool's batch allocation on any project.
@@ -70,9 +70,9 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         eprint!("{}", describe_steps(project_rule::describe(&site)?));
     }
     dir.define(&definition)?;
-    dir.mark_tried();
+    dir.mark_trial_passed();
     note_missing_foreman(&site);
-    note_loopback(&site, &definition)?;
+    warn_if_loopback(&site, &definition)?;
     print(&format!(
         "pool {name} starts up to {workers} when tasks wait: muster pool show {name}\n",
         workers = counted(max_workers, "worker")

@@ -132,7 +132,7 @@ fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
     let tag = text
         .split_once('=')
         .filter(|(key, _)| !key.is_empty() && !key.starts_with("muster-"));
-    tag.map(|(key, parameter)| (key.to_owned(), parameter.to_owned()))
+    tag.map(|(key, value)| (key.to_owned(), value.to_owned()))
         .ok_or("expected KEY=VALUE with a key that does not begin with muster-")
 }
 

@@ -183,7 +183,7 @@ fn pool_note(pool: &Pool) -> String {
     let notes = [
         (
             "",
-            if pool.hold.is_on(wall_ms()) {
+            if pool.hold.is_blocking(wall_ms()) {
                 pool.hold.reason.as_str()
             } else {
                 ""
@@ -207,7 +207,7 @@ fn pool_note(pool: &Pool) -> String {
 fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
     let jobs = || pool.jobs.values();
     // A pool on hold submits no jobs. A final hold does not expire, so it is shown as a pause.
-    let is_held = pool.hold.is_on(wall_ms());
+    let is_held = pool.hold.is_blocking(wall_ms());
     let state = match definition.desired {
         Desired::Removed | Desired::RemovedWithoutJobs => "leaving",
         Desired::Paused => "paused",

@@ -100,7 +100,7 @@ impl RetryCommand for RecordedCommands<'_> {
         }
         let predecessors = context.predecessors.iter().cloned();
         plan.ensemble_mut()
-            .wait_for(predecessors.chain(args.after.outputs()).collect())?;
+            .set_dependencies(predecessors.chain(args.after.outputs()).collect())?;
         plan.start.words = [vec!["submit".to_owned()], submit.arguments.clone()].concat();
         plan.start.context = Some(context);
         // `filled_texts[0]` is the output directory. For `muster run`, `.` is only the default.

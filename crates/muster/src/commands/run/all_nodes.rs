@@ -19,7 +19,7 @@ use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan, site_
 use muster_frontend::local::scratch::{Cleanup, Scratch};
 use muster_frontend::records::dirs;
 use muster_frontend::{Client, FileError};
-use muster_node::catalog::addresses::{addresses_for_nodes, any_address};
+use muster_node::catalog::addresses::{addresses_for_nodes, wildcard_address};
 use muster_node::daemon::DaemonError;
 use muster_node::host::Pinning;
 use muster_proto::Span;
@@ -50,7 +50,7 @@ impl NodeWorkers {
         dir: PathBuf,
         pinning: Pinning,
     ) -> Result<(EmbeddedFederation, NodeWorkers), CommandError> {
-        let (log, ip) = (dir.join("nodes.log"), any_address(0).ip());
+        let (log, ip) = (dir.join("nodes.log"), wildcard_address(0).ip());
         let plan = FederationPlan {
             sites: 1,
             workers: 0,
@@ -166,7 +166,7 @@ impl NodeWorkers {
     }
 
     /// Waits until all workers have exited, and returns the error to report. Cancel safe.
-    pub async fn lost(&self) -> CommandError {
+    pub async fn wait_until_all_lost(&self) -> CommandError {
         self.wait_for_end().await;
         // Wait for outcomes that may still be in transit.
         sleep(OUTCOME_GRACE_PERIOD).await;

@@ -34,28 +34,28 @@ impl RunArgs {
     /// Starts the embedded federation, or connects to the running master.
     pub(super) async fn start_backend(
         &self,
-        tasks: &mut RunPlan,
+        run_plan: &mut RunPlan,
         scratch: &Scratch,
     ) -> Result<Backend, CommandError> {
         if self.on.is_some() || self.master.is_some() {
             let master = self.running_master();
             let client = master.connect(RECONNECT_TIMEOUT).await?;
-            crate::output::warn_of_excluded(&client, tasks.ensemble.excluded()).await;
+            crate::output::warn_of_excluded(&client, run_plan.ensemble.excluded()).await;
             return Ok(Backend::RunningMaster(client));
         }
         if let Some(allocation) = self.allocation() {
-            tasks.start.own_slots = u32::MAX;
-            super::own_federation::share_limits(tasks.ensemble_mut())?;
+            run_plan.start.own_slots = u32::MAX;
+            super::own_federation::share_limits(run_plan.ensemble_mut())?;
             return self
-                .start_on_nodes(&allocation, &tasks.ensemble, scratch)
+                .start_on_nodes(&allocation, &run_plan.ensemble, scratch)
                 .await;
         }
-        let plan = self.plan_federation(tasks.ensemble_mut())?;
+        let plan = self.plan_federation(run_plan.ensemble_mut())?;
         let slots = (plan.workers * plan.cores_per_worker).saturating_mul(1_000)
-            / tasks.ensemble.resources().cores_milli.max(1);
+            / run_plan.ensemble.resources().cores_milli.max(1);
         // Record how many tasks may be in progress at once. Double the count for several workers,
         // because prefetched tasks then do not start exactly in order.
-        tasks.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
+        run_plan.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
         let plan = FederationPlan {
             is_pinned: self.pin,
             dir: scratch.path().join("federation"),
@@ -162,7 +162,7 @@ impl Backend {
     /// backends.
     pub async fn failure(&self) -> CommandError {
         match self {
-            Backend::AllNodes(_, workers) => workers.lost().await,
+            Backend::AllNodes(_, workers) => workers.wait_until_all_lost().await,
             Backend::Embedded(_) | Backend::RunningMaster(_) => std::future::pending().await,
         }
     }

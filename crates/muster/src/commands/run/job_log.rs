@@ -122,9 +122,9 @@ impl JobLog {
         let _ = writeln!(
             self.lines,
             "{}\t{worker}\t{:.3}\t{seconds:10.3}\t0\t{stdout_bytes}\t{code}\t{signal}\t{}",
-            row.ensemble.number_of(row.at),
+            row.ensemble.number_of(row.position),
             wall_ms() as f64 / 1e3 - seconds,
-            quote_command(&row.ensemble.given_command_of(row.at)),
+            quote_command(&row.ensemble.given_command_of(row.position)),
         );
     }
 

@@ -47,7 +47,7 @@ impl RunArgs {
         // If the command uses the slot number `{%}`, plan as if `--jobs` were the number of tasks
         // that fit on this host.
         let slots = ensemble
-            .has_slot()
+            .uses_slot_number()
             .then_some(plan.workers * plan.cores_per_worker / cores_per_task);
         let plan = match jobs.or(slots) {
             // Use one worker per site, and divide the concurrent tasks among them.

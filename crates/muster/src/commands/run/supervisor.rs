@@ -46,7 +46,7 @@ impl RunObserver for RunOutput {
             && let Some(row) = &task.row
         {
             if let Some(files) = self.result_files.as_ref().filter(|_| !task.was_printed) {
-                files.write(row.ensemble, row.at, streams, self.durability)?;
+                files.write(row.ensemble, row.position, streams, self.durability)?;
             }
             self.job_log.iter_mut().for_each(|log| log.add(task, row));
         }
@@ -290,7 +290,7 @@ impl<'a> Supervisor<'a> {
                 && let Ok(blocked) = timeout(STATUS_TIMEOUT, find_blocked(self.client)).await
                 && let Some((_, reason)) = blocked.into_iter().next()
             {
-                self.output.printer.tally.set_obstacle(reason);
+                self.output.printer.tally.set_blocked_reason(reason);
             }
         }
     }

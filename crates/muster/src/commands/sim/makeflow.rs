@@ -49,7 +49,7 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let times = rule_run_times(args, &makeflow)?;
     let forecast = Forecast::new(&makeflow, &graph, &times);
     let jobs = args.jobs.unwrap_or(host::cores() as usize).max(1);
-    let makespan = forecast.end(jobs);
+    let makespan = forecast.duration_us(jobs);
     let (path, critical_path_time) = forecast.critical_path();
     let best_jobs = forecast.best_jobs();
     let simulate = || {
@@ -76,7 +76,7 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         let json = json!({
             "schema": "muster.makeflow-forecast/1", "rules": times.len(), "jobs": jobs, "seconds": seconds(makespan),
             "critical_path": path, "critical_path_seconds": seconds(critical_path_time), "best_jobs": best_jobs,
-            "best_jobs_seconds": seconds(forecast.end(best_jobs)), "simulated_seconds": simulated_s,
+            "best_jobs_seconds": seconds(forecast.duration_us(best_jobs)), "simulated_seconds": simulated_s,
         });
         return print(&format!("{json}\n"));
     }
@@ -95,7 +95,7 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         Span(makespan),
         Span(critical_path_time),
         shown.join(", "),
-        Span(forecast.end(best_jobs)),
+        Span(forecast.duration_us(best_jobs)),
         simulated_s.map_or_else(
             || format!("only for 1 to {SIMULATED_RULES_MAX} rules"),
             amounts::seconds

@@ -92,7 +92,7 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     let is_chosen =
         |name: &str| args.workload.is_empty() || args.workload.iter().any(|chosen| chosen == name);
     let mut report = |result: ValidationResult| {
-        all_within_tolerance &= result.is_near();
+        all_within_tolerance &= result.is_within_tolerance();
         print(&if args.json {
             json_line(&result, &host)?
         } else {
@@ -259,7 +259,7 @@ fn json_line(result: &ValidationResult, host: &HostParameters) -> Result<String,
         "simulated": check_json(serde_json::to_value(&result.simulated))?,
         "ratio": result.ratio(),
         "error_max": result.error_max(),
-        "is_near": result.is_near(),
+        "is_near": result.is_within_tolerance(),
     });
     Ok(format!("{line}\n"))
 }

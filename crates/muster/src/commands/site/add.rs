@@ -111,7 +111,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let mut session = Session::open(&ssh, site)?;
     refuse_unreachable(
         &host,
-        &session.ask::<Vec<Listening>>(&Request::Check(site_spec.clone()))?,
+        &session.send_request::<Vec<Listening>>(&Request::Check(site_spec.clone()))?,
     )?;
     if args.replica || args.standby {
         start_first_replica(&master)?;
@@ -125,7 +125,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         // Save the site record first, because the tunnel reads addresses from it.
         private_file::write(&SiteRecord::path(site)?, &record)?;
         print_steps([tunnel::open(
-            Manager::lasting(),
+            Manager::find_persistent(),
             &tunnel::to_site(site, &host, &master.location())?,
         )?])?;
     }
@@ -199,7 +199,7 @@ fn start_first_replica(master: &MasterAddressArgs) -> Result<(), CommandError> {
         )
         .into());
     }
-    let started = describe_steps(start_catalog(Manager::lasting())?);
+    let started = describe_steps(start_catalog(Manager::find_persistent())?);
     print(&format!(
         "started the first replica of the catalog on this host\n{started}"
     ))
@@ -238,7 +238,7 @@ fn set_up(
         ));
         tokens.push(token);
     }
-    let answer = session.ask(&Request::SetUp(site_spec, by_role));
+    let answer = session.send_request(&Request::SetUp(site_spec, by_role));
     // Withdraw all tokens, because the site leaves a token unused if it already has that role.
     tokens
         .iter()

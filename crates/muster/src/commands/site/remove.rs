@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use muster_deploy::cluster::account::belongs_to_site;
 use muster_deploy::cluster::primary;
-use muster_deploy::key_spread::Spread;
+use muster_deploy::key_spread::KeyDistribution;
 use muster_deploy::remote_site::protocol::{Request, Standby};
 use muster_deploy::remote_site::redundancy::{Replicas, standby_keys};
 use muster_deploy::remote_site::session::Session;
@@ -87,7 +87,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     if let Some(session) = &mut session {
         move_primaries(args, session)?;
         if !args.force {
-            session.ask::<()>(&Request::Drain)?;
+            session.send_request::<()>(&Request::Drain)?;
             // Check again, because the drain can take days and a standby may have taken over
             // meanwhile.
             move_primaries(args, session)?;
@@ -111,7 +111,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     }
     if !members.is_empty() {
         authority.revoke(&members, "the site was removed")?;
-        runtime()?.block_on(Spread::run(&authority, &master.location()))?;
+        runtime()?.block_on(KeyDistribution::run(&authority, &master.location()))?;
     }
     forget(site, &projects);
     private_file::remove(&SiteRecord::path(site)?)?;
@@ -139,7 +139,7 @@ fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandErro
 
 fn run_at_site(session: Option<&mut Session>, request: &Request) -> Result<(), CommandError> {
     session.map_or(Ok(()), |session| {
-        print_steps(session.ask::<Vec<Step>>(request)?).map(drop)
+        print_steps(session.send_request::<Vec<Step>>(request)?).map(drop)
     })
 }
 
@@ -152,7 +152,7 @@ fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), Comman
             args.site
         ))
     };
-    for Standby { project, .. } in session.ask::<Vec<Standby>>(&Request::ListStandbys)? {
+    for Standby { project, .. } in session.send_request::<Vec<Standby>>(&Request::ListStandbys)? {
         let location = args_for_project(&args.master, &project).location();
         wait_for(&format!("the master of {project}"), Span::secs(15), || {
             primary::status(&location)
@@ -164,7 +164,7 @@ fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), Comman
     for Standby {
         project,
         is_primary,
-    } in session.ask::<Vec<Standby>>(&Request::ListStandbys)?
+    } in session.send_request::<Vec<Standby>>(&Request::ListStandbys)?
     {
         let location = args_for_project(&args.master, &project).location();
         if is_primary {

@@ -14,7 +14,7 @@ use muster_engine::OPTIONS_RESOURCE;
 use muster_frontend::FileError;
 use muster_frontend::local::scratch::{Cleanup, Scratch};
 use muster_frontend::records::dirs;
-use muster_node::catalog::addresses::{advertised_addresses, any_address};
+use muster_node::catalog::addresses::{advertised_addresses, wildcard_address};
 use muster_node::pools::{PoolDir, PoolParent, keep_pools};
 use muster_node::runtime::SystemError;
 use muster_pool::{BatchSystem, Definition, Desired};
@@ -277,7 +277,7 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
 /// Returns the address at which compute nodes reach the manager. A loopback address is replaced
 /// with this host's external address, provided that the manager answers at the external address.
 async fn address_for_nodes(address: SocketAddr, keys: &Path) -> SocketAddr {
-    let wildcard = any_address(address.port());
+    let wildcard = wildcard_address(address.port());
     let advertised = advertised_addresses(wildcard, &[]).into_iter().next();
     let Some(external) = advertised.and_then(|advertised| advertised.parse().ok()) else {
         return address;

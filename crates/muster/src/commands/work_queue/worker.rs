@@ -226,13 +226,13 @@ fn detect_work_queue_catalog(address: &str) -> bool {
         .into_iter()
         .flatten()
         .flat_map(probe);
-    let is_foreign = answers.any(|head| head.contains("Server: catalog_server"));
-    if is_foreign {
+    let is_work_queue = answers.any(|head| head.contains("Server: catalog_server"));
+    if is_work_queue {
         eprintln!(
             "muster: warning: {address} is a Work Queue catalog, which does not list Muster's managers; looking for the manager in this home directory instead. For other hosts, run `muster catalog`"
         );
     }
-    is_foreign
+    is_work_queue
 }
 
 fn open_log(path: &Path) -> Result<File, CommandError> {

@@ -105,12 +105,13 @@ impl Index {
     /// Clears `run_ended_ms` if it implies that the task started before it was submitted, which
     /// means that the worker's clock is wrong.
     pub(super) fn without_impossible_end_time(&self, mut record: TaskRecord) -> TaskRecord {
-        let earliest = |submitted_ms: u64| submitted_ms.saturating_add(record.wall.0 / 1_000);
+        let earliest_end_ms =
+            |submitted_ms: u64| submitted_ms.saturating_add(record.wall.0 / 1_000);
         let is_possible = |ended_ms: &u64| {
             let submitted_ms = self.submitted_ms(record.task);
             submitted_ms.is_some_and(|submitted_ms| {
                 // Allow for the imprecise times of merged submissions.
-                earliest(submitted_ms) <= ended_ms.saturating_add(MERGE_WINDOW_MS)
+                earliest_end_ms(submitted_ms) <= ended_ms.saturating_add(MERGE_WINDOW_MS)
             })
         };
         record.run_ended_ms = record.run_ended_ms.filter(is_possible);

@@ -24,7 +24,7 @@ use serde::Serialize;
 use super::items::{ItemReader, malformed};
 use super::pipe;
 use super::state_writer::StateWriter;
-use crate::copy_request::{CopyRequestError, ask};
+use crate::copy_request::{CopyRequestError, send_request};
 
 /// A summary of a backup's contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -114,7 +114,7 @@ pub async fn write(
         .prefix(".muster-backup-")
         .tempfile_in(dir)
         .map_err(file_error(path))?;
-    let mut accepted = ask(address, credentials, &CopyRequest::Backup).await?;
+    let mut accepted = send_request(address, credentials, &CopyRequest::Backup).await?;
     let (mut input, receive) = pipe::from_stream(&mut accepted.receiving);
     let written = blocking(move || {
         file.write_all(MAGIC)?;

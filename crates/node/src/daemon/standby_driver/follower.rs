@@ -25,7 +25,9 @@ use crate::catalog::CatalogClient;
 use crate::catalog::addresses::resolve;
 use crate::catalog::find_project::find_project;
 use crate::catalog::own_addresses::OwnAddresses;
-use crate::copy_request::{Accepted, CopyRequestError, ask, read_message, write_message};
+use crate::copy_request::{
+    AcceptedRequest, CopyRequestError, read_message, send_request, write_message,
+};
 use crate::daemon::state::host_name;
 
 /// What a follower reports to the standby's state machine.
@@ -130,12 +132,12 @@ impl Follower {
             master,
             position,
         };
-        let Accepted {
+        let AcceptedRequest {
             reply,
             link,
             sending: mut send_stream,
             receiving: mut recv_stream,
-        } = ask(address, &self.credentials, &request).await?;
+        } = send_request(address, &self.credentials, &request).await?;
         let (Reply::Mirror(start), true) = (reply, link.peer().name == self.project) else {
             return Err(MirrorError::NoPrimary);
         };
@@ -162,7 +164,7 @@ impl Follower {
             host: host_name(),
             addresses: self.own_addresses.current(),
         };
-        match ask(primary, &self.credentials, &request).await {
+        match send_request(primary, &self.credentials, &request).await {
             Ok(accepted) => {
                 accepted.link.close(CloseCode::Done);
                 self.is_reachable.store(true, Ordering::Relaxed);

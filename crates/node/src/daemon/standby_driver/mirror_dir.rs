@@ -133,21 +133,21 @@ impl MirrorDir {
                 false
             });
         };
-        let mut committed_at = 0;
+        let mut committed_items = 0;
         loop {
             let (item, payload) = items.next()?;
-            let is_snapshot = matches!(item, CopyItem::SnapshotEnd(_));
+            let is_snapshot_end = matches!(item, CopyItem::SnapshotEnd(_));
             let is_large = matches!(item, CopyItem::File { bytes, .. } if bytes > LARGE_FILE_BYTES);
-            if is_snapshot {
+            if is_snapshot_end {
                 self.role.begin_snapshot()?;
             } else if matches!(item, CopyItem::Record(_)) && !self.is_mirror(start) {
                 return Err(malformed("a record has come before the snapshot"));
             } else if is_large {
-                self.confirm(start, progress)?;
+                self.commit_and_report(start, progress)?;
             }
             self.writer.apply(item, payload, &mut items, &count_item)?;
             count_item();
-            if is_snapshot {
+            if is_snapshot_end {
                 self.journal_identity = Some((start.master, start.epoch));
                 self.role.set(CopyRole::Mirror(Some(start.mirror)))?;
                 self.copy().into_iter().for_each(&on_snapshot);
@@ -155,9 +155,12 @@ impl MirrorDir {
             let count = progress.borrow().items;
             // Commit in batches: after a snapshot, when no input is waiting, or when a batch is
             // full.
-            if is_snapshot || items.input.is_empty() || count - committed_at >= BATCH_ITEMS_MAX {
-                self.confirm(start, progress)?;
-                committed_at = count;
+            if is_snapshot_end
+                || items.input.is_empty()
+                || count - committed_items >= BATCH_ITEMS_MAX
+            {
+                self.commit_and_report(start, progress)?;
+                committed_items = count;
             }
         }
     }
@@ -167,7 +170,7 @@ impl MirrorDir {
     }
 
     /// Makes the records durable, and tells the primary.
-    fn confirm(
+    fn commit_and_report(
         &mut self,
         start: MirrorStart,
         progress: &watch::Sender<Progress>,

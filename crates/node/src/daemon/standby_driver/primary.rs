@@ -96,7 +96,7 @@ pub(super) enum Event {
         link: LinkId,
         host: String,
         position: Option<MirrorPosition>,
-        orders: mpsc::Sender<LinkCommand>,
+        commands: mpsc::Sender<LinkCommand>,
     },
     /// The project's owner asks for a hand-over to the standby. On failure the reason is sent back;
     /// on success the sender is dropped.
@@ -340,9 +340,9 @@ struct PrimaryDriver {
     /// For each standby link, its host and the channel to its task.
     links: BTreeMap<LinkId, (String, mpsc::Sender<LinkCommand>)>,
     /// The reply channels of pending hand-over requests.
-    hand_overs: Vec<oneshot::Sender<CopyRefusal>>,
+    hand_over_replies: Vec<oneshot::Sender<CopyRefusal>>,
     /// The reply channels of pending `PrepareStop` requests.
-    stops: Vec<oneshot::Sender<()>>,
+    stop_replies: Vec<oneshot::Sender<()>>,
     /// The standby may not take over before this time, because the owner is stopping the project.
     stopping_until: Time,
     /// When to redirect users to the catalog next, if an unresponsive standby is still blocking
@@ -362,8 +362,8 @@ impl PrimaryDriver {
             context,
             jobs,
             links: BTreeMap::new(),
-            hand_overs: Vec::new(),
-            stops: Vec::new(),
+            hand_over_replies: Vec::new(),
+            stop_replies: Vec::new(),
             stopping_until: Time(0),
             next_redirect: Time(0),
         }
@@ -371,13 +371,13 @@ impl PrimaryDriver {
 
     async fn run(mut self, mut events: mpsc::Receiver<Event>, is_stopping: watch::Receiver<bool>) {
         let (clock, feed) = (self.context.clock, Arc::clone(&self.context.feed));
-        let mut last_at_tick = Lsn(0);
+        let mut lsn_at_last_tick = Lsn(0);
         loop {
             // To save wake-ups, a master with no standby and no new records sleeps until the next
             // process-wide timer tick, unless its deadline is less than a second away.
             let is_idle = self.links.is_empty()
                 && !self.machine.may_be_taken_over()
-                && feed.lock().last == last_at_tick;
+                && feed.lock().last == lsn_at_last_tick;
             let pause = self
                 .machine
                 .deadline()
@@ -387,7 +387,7 @@ impl PrimaryDriver {
                 event = events.recv() => event,
                 () = sleep(pause), if !is_idle || pause < Duration::from_secs(1) => None,
                 () = next_tick() => {
-                    last_at_tick = feed.lock().last;
+                    lsn_at_last_tick = feed.lock().last;
                     None
                 }
             };
@@ -398,18 +398,18 @@ impl PrimaryDriver {
                     link,
                     host,
                     position,
-                    orders,
+                    commands: orders,
                 }) => {
                     self.links.insert(link, (host, orders));
                     PrimaryInput::Connected { link, position }
                 }
                 Some(Event::PrepareStop(reply)) => {
-                    self.stops.push(reply);
+                    self.stop_replies.push(reply);
                     self.stopping_until = clock.now() + STOP_TIMEOUT;
                     PrimaryInput::Tick
                 }
                 Some(Event::HandOver(reply)) => {
-                    self.hand_overs.push(reply);
+                    self.hand_over_replies.push(reply);
                     PrimaryInput::HandOver
                 }
             };
@@ -429,7 +429,7 @@ impl PrimaryDriver {
         if let PrimaryInput::Disconnected(link) = input {
             self.links.remove(&link);
         }
-        let is_dropped = self.machine.standby_state().is_some() && state.backlog.is_none();
+        let is_backlog_dropped = self.machine.standby_state().is_some() && state.backlog.is_none();
         let is_reachable = state
             .standby
             .as_ref()
@@ -439,7 +439,7 @@ impl PrimaryDriver {
             Some(PrimaryInput::AllowTakeOver(
                 is_reachable && now >= self.stopping_until,
             )),
-            is_dropped.then_some(PrimaryInput::BacklogDropped),
+            is_backlog_dropped.then_some(PrimaryInput::BacklogDropped),
             Some(input),
         ];
         let mut outputs = Vec::new();
@@ -450,9 +450,9 @@ impl PrimaryDriver {
             .into_iter()
             .for_each(|output| self.perform(output, state));
         if !self.machine.may_be_taken_over() {
-            self.stops.clear();
+            self.stop_replies.clear();
         }
-        state.limit = self.machine.limit();
+        state.limit = self.machine.ack_limit();
         if let Some((backlog, confirmed)) = state.backlog.as_mut().zip(self.machine.confirmed()) {
             backlog.release(confirmed);
         }
@@ -463,7 +463,7 @@ impl PrimaryDriver {
         match output {
             PrimaryOutput::Catalog(call) => drop(self.jobs.try_send(Job::Call(call))),
             PrimaryOutput::Alone => drop(self.jobs.try_send(Job::MarkAlone)),
-            PrimaryOutput::Begin(link, mirror) => {
+            PrimaryOutput::BeginMirror(link, mirror) => {
                 state.is_standby_denied = false;
                 state.backlog = Some(Backlog::after(state.last));
                 state.standby = self
@@ -480,14 +480,14 @@ impl PrimaryDriver {
                 self.send_link_command(link, LinkCommand::Refuse(refusal))
             }
             PrimaryOutput::Close(link) => drop(self.links.remove(&link)),
-            PrimaryOutput::End => state.backlog = None,
+            PrimaryOutput::EndMirror => state.backlog = None,
             PrimaryOutput::AskToTakeOver(link) => {
                 self.context.is_handing_over.store(true, Ordering::Relaxed);
                 self.send_link_command(link, LinkCommand::AskToTakeOver);
             }
             PrimaryOutput::HandOverFailed(refusal) => {
                 self.context.is_handing_over.store(false, Ordering::Relaxed);
-                self.hand_overs
+                self.hand_over_replies
                     .drain(..)
                     .for_each(|reply| reply.send(refusal).unwrap_or_default());
             }
@@ -497,10 +497,10 @@ impl PrimaryDriver {
         }
     }
 
-    fn send_link_command(&self, link: LinkId, order: LinkCommand) {
-        if let Some((_, orders)) = self.links.get(&link) {
+    fn send_link_command(&self, link: LinkId, command: LinkCommand) {
+        if let Some((_, commands)) = self.links.get(&link) {
             // Ignore errors, because a closed link sends its own `Disconnected` event.
-            orders.try_send(order).ok();
+            commands.try_send(command).ok();
         }
     }
 

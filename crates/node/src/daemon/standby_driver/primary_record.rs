@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_proto::MasterId;
 use muster_proto::catalog::{CatalogCommand, CommandReply};
-use muster_standby::{CatalogAnswer, CatalogCall, Recorded};
+use muster_standby::{CatalogAnswer, CatalogCall, VersionedRecord};
 
 use crate::catalog::CatalogClient;
 use crate::catalog::find_project::find_primary;
@@ -28,7 +28,7 @@ pub(super) async fn call(
             };
             match client.command(command, CALL_TIMEOUT).await {
                 Ok(CommandReply::Done { version, .. }) => {
-                    CatalogAnswer::Found(Some(Recorded { version, record }))
+                    CatalogAnswer::Found(Some(VersionedRecord { version, record }))
                 }
                 Ok(_) | Err(_) => CatalogAnswer::Failed,
             }

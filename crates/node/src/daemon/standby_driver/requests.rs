@@ -379,18 +379,18 @@ impl Connection {
         recv_stream: &mut RecvStream,
     ) -> Result<(), Failure> {
         let (context, link) = (&self.context, self.id);
-        let (orders, mut order_receiver) = mpsc::channel(super::primary::EVENTS_MAX);
+        let (orders, mut command_receiver) = mpsc::channel(super::primary::EVENTS_MAX);
         context
             .events
             .send(Event::Connected {
                 link,
                 host,
                 position,
-                orders,
+                commands: orders,
             })
             .await
             .ok();
-        let (mirror, resume_after) = match order_receiver.recv().await {
+        let (mirror, resume_after) = match command_receiver.recv().await {
             Some(LinkCommand::Send(mirror, resume_after)) => (mirror, resume_after),
             Some(LinkCommand::Refuse(refusal)) => return Err(Failure::Refused(refusal)),
             Some(LinkCommand::AskToTakeOver) | None => {
@@ -415,7 +415,7 @@ impl Connection {
         };
         tokio::select! {
             () = read_progress => {}
-            _ = self.send_signals(send_stream, order_receiver) => {}
+            _ = self.send_signals(send_stream, command_receiver) => {}
             _ = self.send_items(resume_after) => {}
         }
         Err(Failure::Interrupted)
@@ -426,14 +426,14 @@ impl Connection {
     async fn send_signals(
         &self,
         send_stream: &mut SendStream,
-        mut orders: mpsc::Receiver<LinkCommand>,
+        mut commands: mpsc::Receiver<LinkCommand>,
     ) -> Result<(), TransferError> {
         // Raise the priority, so that signals do not queue behind a large file.
         send_stream.set_priority(1).ok();
         let was_allowed = self.is_allowed_standby();
         // A host that was admitted by the authority key is not on the list, so cannot be removed.
         while self.is_allowed_standby() || !was_allowed {
-            let signal = match timeout(HEARTBEAT_INTERVAL, orders.recv()).await {
+            let signal = match timeout(HEARTBEAT_INTERVAL, commands.recv()).await {
                 Ok(None) => break,
                 Ok(Some(LinkCommand::AskToTakeOver)) => Signal::TakeOver,
                 Ok(Some(LinkCommand::Send(..) | LinkCommand::Refuse(_))) | Err(_) => {

@@ -26,9 +26,9 @@ use crate::daemon::{DaemonError, discovery, open_acceptor, report_ready, state};
 /// Runs the standby until it is promoted to primary, and then returns the random number that
 /// identifies this process in the catalog. Returns `None` on shutdown.
 pub(in crate::daemon) async fn run_standby(
-    process: &mut RoleContext<'_>,
+    context: &mut RoleContext<'_>,
 ) -> Result<Option<u64>, DaemonError> {
-    let (options, common) = (process.options, &process.options.common);
+    let (options, common) = (context.options, &context.options.common);
     let discovery = options
         .discovery
         .as_ref()
@@ -42,7 +42,7 @@ pub(in crate::daemon) async fn run_standby(
         open_acceptor(common, &credentials, &RELATIONS, None)?.map(|acceptor| acceptor.listener);
     let address = listener.as_ref().map(Listener::local_address);
     let (catalog, own_addresses) = discovery::open(discovery, &credentials, address).await;
-    process.mark_ready(
+    context.mark_ready(
         report_ready(common, &credentials, listener.as_ref())?,
         address,
     );
@@ -71,7 +71,7 @@ pub(in crate::daemon) async fn run_standby(
     let is_promoted = tokio::select! {
         () = drive(machine, clock, &catalog, copy.map(|(master, _)| master), event_receiver) => true,
         () = refuse_links(listener.as_mut()) => false,
-        () = process.shutdown() => false,
+        () = context.shutdown() => false,
     };
     tasks.stop().await;
     // Wait for the follower's writer thread to release the directory. The thread exits because
@@ -108,7 +108,7 @@ async fn drive(
             // If this process was paused, handle queued heartbeats before the timer.
             biased;
             Some(event) = events.recv() => match event {
-                FollowerEvent::Signal(Signal::Heartbeat) => StandbyInput::Heard,
+                FollowerEvent::Signal(Signal::Heartbeat) => StandbyInput::HeartbeatReceived,
                 FollowerEvent::Signal(Signal::TakeOver) => StandbyInput::AskedToTakeOver,
                 FollowerEvent::Installed(id, copy) => {
                     master = Some(id);

@@ -31,7 +31,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     }
     for (row, project) in federation.projects.iter().enumerate().take(BOXES_MAX) {
         let (phases, standby) = (project.phases(), &project.overview.status.standby);
-        let state = project.trouble.as_ref().map_or_else(
+        let state = project.last_error.as_ref().map_or_else(
             || {
                 format!(
                     "{} running, {} queued",

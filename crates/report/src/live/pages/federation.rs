@@ -59,7 +59,7 @@ fn projects(federation: &Federation<'_>) -> Table {
         .chain(phases.map(Phase::label));
     let mut table = Table::new("Tasks of each project", columns.chain(["standby"]));
     for (row, project) in federation.projects.iter().enumerate() {
-        let (status, is_reachable) = (&project.overview.status, project.trouble.is_none());
+        let (status, is_reachable) = (&project.overview.status, project.last_error.is_none());
         let counts = phases.map(|phase| {
             if is_reachable {
                 count(project.phases().get(phase))

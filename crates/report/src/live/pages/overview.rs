@@ -5,7 +5,7 @@ use muster_proto::text::explanation_text::describe_named_loss;
 
 use super::sites::{links, site_table};
 use super::submits::submits;
-use super::{address, alert, link, nav_link, value_of};
+use super::{address, alert, link, nav_link, query_value};
 use crate::amounts::{about, count, number};
 use crate::history::tables::truncate_cell;
 use crate::live::{LiveProject, UNKNOWN_OUTCOME_LABEL, stream, tables};
@@ -28,7 +28,7 @@ pub fn overview(project: &LiveProject, query: &str) -> Markup {
         tag("div").holding(project.warnings().map(|note| alert(&note.with_remedy()))),
         submits(project),
         all(tables::people(&project.overview.status).map(|table| section("People", [table.html()]))),
-        history_section(project, &value_of(query, "window").unwrap_or_default()),
+        history_section(project, &query_value(query, "window").unwrap_or_default()),
         failures(project),
         wait_reasons_section(project),
         section("Sites", sites.chain([links(project, LINKS_SHOWN_MAX)])),
@@ -74,7 +74,7 @@ fn key_numbers(project: &LiveProject) -> Markup {
     }
     let or_dash = |value: Option<String>| text(value.unwrap_or_else(|| "\u{2013}".to_owned()));
     let end = project
-        .expected_s()
+        .remaining_s()
         .map(|remaining_s| format!("in {}", about(remaining_s)));
     let cores = format!("{} of {}", tables::cores(used), tables::cores(cores));
     let site_headlines = [

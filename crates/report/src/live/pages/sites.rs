@@ -11,7 +11,7 @@ use crate::amounts::{bytes, count};
 use crate::live::LiveProject;
 use crate::live::tables::{self, hit_rate, site};
 use crate::markup::{Markup, all, tag};
-use crate::page::{beside, section};
+use crate::page::{section, side_by_side};
 use crate::table::Table;
 
 /// Renders the sites page, with each site's tasks, pools, cache and connections.
@@ -35,7 +35,7 @@ pub fn sites(project: &LiveProject) -> Markup {
                 share_list(project.share_notes()),
             ],
         ),
-        beside(details),
+        side_by_side(details),
     ])
 }
 

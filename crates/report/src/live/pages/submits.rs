@@ -8,7 +8,7 @@ use super::{address, link};
 use crate::amounts::{count, percent, seconds, share};
 use crate::history::tables::truncate_cell;
 use crate::live::LiveProject;
-use crate::live::tables::{describe_end, tasks_of};
+use crate::live::tables::{describe_end, task_count_of};
 use crate::markup::{Markup, tag};
 use crate::page::section;
 
@@ -17,7 +17,7 @@ use crate::page::section;
 pub(super) fn submits(project: &LiveProject) -> Markup {
     let mut submits: Vec<&SubmitProgress> = project.overview.submits.iter().rev().collect();
     // Sort by total size, so that the order is stable as tasks end.
-    submits.sort_by_key(|submit| Reverse((submit.open > 0).then(|| tasks_of(submit))));
+    submits.sort_by_key(|submit| Reverse((submit.open > 0).then(|| task_count_of(submit))));
     let listed_open = submits
         .iter()
         .map(|submit| submit.open)
@@ -75,7 +75,7 @@ fn item(project: &LiveProject, submit: &SubmitProgress) -> Option<Markup> {
 
 /// Draws the share of each outcome. A resubmitted task counts once.
 fn progress_bar(submit: &SubmitProgress) -> Markup {
-    let total = tasks_of(submit) as f64;
+    let total = task_count_of(submit) as f64;
     let failed = submit.failed.saturating_sub(submit.retried);
     let parts = [
         ("done", submit.done),

@@ -5,7 +5,7 @@ use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
 use muster_proto::text::quantity::counted;
 
-use super::{address, alert, link, nav_link, search_form, value_of};
+use super::{address, alert, link, nav_link, query_value, search_form};
 use crate::history::{History, tables};
 use crate::live::tables::{place_of, run_time_of};
 use crate::markup::{Markup, all, tag, text};
@@ -13,8 +13,8 @@ use crate::table::Table;
 
 /// The filter of the task list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TaskChoice {
-    pub kind: TaskKind,
+pub struct TaskListFilter {
+    pub kind: PhaseFilter,
     /// The task ID at which the page starts.
     pub from: u64,
     /// Selects tasks with all of these words in their site, host, category, command or standard
@@ -34,7 +34,7 @@ pub struct TaskChoice {
 
 /// A filter on the phase of tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TaskKind {
+pub enum PhaseFilter {
     All,
     /// Tasks without an outcome.
     Open,
@@ -42,31 +42,31 @@ pub enum TaskKind {
     In(Phase),
 }
 
-impl TaskKind {
+impl PhaseFilter {
     fn name(self) -> &'static str {
         match self {
-            TaskKind::All => "all",
-            TaskKind::Open => "open",
-            TaskKind::In(phase) => phase.as_str(),
+            PhaseFilter::All => "all",
+            PhaseFilter::Open => "open",
+            PhaseFilter::In(phase) => phase.as_str(),
         }
     }
 
-    fn all() -> impl Iterator<Item = TaskKind> {
-        [TaskKind::All, TaskKind::Open]
+    fn all() -> impl Iterator<Item = PhaseFilter> {
+        [PhaseFilter::All, PhaseFilter::Open]
             .into_iter()
-            .chain(Phase::ALL.map(TaskKind::In))
+            .chain(Phase::ALL.map(PhaseFilter::In))
     }
 }
 
-impl TaskChoice {
+impl TaskListFilter {
     /// Parses a URL query string.
-    pub fn of_query(query: &str) -> TaskChoice {
-        let value = |name| value_of(query, name).unwrap_or_default();
+    pub fn of_query(query: &str) -> TaskListFilter {
+        let value = |name| query_value(query, name).unwrap_or_default();
         let task = |name| value(name).parse().ok().map(TaskId);
-        TaskChoice {
-            kind: TaskKind::all()
+        TaskListFilter {
+            kind: PhaseFilter::all()
                 .find(|kind| kind.name() == value("state"))
-                .unwrap_or(TaskKind::All),
+                .unwrap_or(PhaseFilter::All),
             from: task("from").map_or(1, |task| task.0),
             words: value("words"),
             site: value("site"),
@@ -84,9 +84,9 @@ impl TaskChoice {
             texts.into_iter().chain(&record.command)
         };
         let kind_matches = match self.kind {
-            TaskKind::All => true,
-            TaskKind::Open => [TaskState::Waiting, TaskState::Running].contains(&record.state),
-            TaskKind::In(phase) => record.phase() == phase,
+            PhaseFilter::All => true,
+            PhaseFilter::Open => [TaskState::Waiting, TaskState::Running].contains(&record.state),
+            PhaseFilter::In(phase) => record.phase() == phase,
         };
         let locations = [(&self.site, &record.site), (&self.worker, &record.host)];
         kind_matches
@@ -122,14 +122,14 @@ impl TaskChoice {
 
     /// Renders the links and the search form that change the filter.
     fn controls(&self) -> Markup {
-        let kinds = TaskKind::all().map(|kind| {
-            let other = TaskChoice {
+        let kinds = PhaseFilter::all().map(|kind| {
+            let other = TaskListFilter {
                 kind,
                 like: None,
                 queue: None,
                 ..self.clone()
             };
-            let label = if let TaskKind::In(phase) = kind {
+            let label = if let PhaseFilter::In(phase) = kind {
                 phase.label()
             } else {
                 kind.name()
@@ -176,7 +176,7 @@ impl TaskChoice {
 
 /// Renders one page of tasks. `next` is the first task of the next page, if any.
 pub fn tasks(
-    choice: &TaskChoice,
+    filter: &TaskListFilter,
     records: &[TaskRecord],
     next: Option<u64>,
     notes: &[String],
@@ -184,7 +184,7 @@ pub fn tasks(
     let caption = format!(
         "{}, starting at task {}",
         counted(records.len(), "task"),
-        choice.from.max(1)
+        filter.from.max(1)
     );
     let mut table = Table::new(
         caption,
@@ -202,19 +202,19 @@ pub fn tasks(
             tables::truncate_cell(&record.shown_command().join(" ")),
         ]);
     }
-    let next_link = next.map(|next| tag("p").holding([link(&choice.address(next), "next tasks")]));
+    let next_link = next.map(|next| tag("p").holding([link(&filter.address(next), "next tasks")]));
     all([
-        choice.controls(),
+        filter.controls(),
         all(notes.iter().map(|note| alert(note))),
-        failure_summary(choice, records),
+        failure_summary(filter, records),
         table.html(),
         next_link.unwrap_or_default(),
     ])
 }
 
 /// Groups the failures on this page by message.
-fn failure_summary(choice: &TaskChoice, records: &[TaskRecord]) -> Markup {
-    if choice.kind != TaskKind::In(Phase::Failed) || records.is_empty() {
+fn failure_summary(filter: &TaskListFilter, records: &[TaskRecord]) -> Markup {
+    if filter.kind != PhaseFilter::In(Phase::Failed) || records.is_empty() {
         return Markup::default();
     }
     let mut history = History::default();

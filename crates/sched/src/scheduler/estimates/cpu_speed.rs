@@ -41,16 +41,16 @@ impl CpuSpeed {
     /// `other_mean` is the mean of that site's own `run_time_ratio`.
     pub(super) fn add(&mut self, wall: Span, reference: LogMean, other_mean: i64) {
         self.run_time_ratio.add(log_of(wall.0) - reference.mean);
-        let relative = self.run_time_ratio;
+        let ratio = self.run_time_ratio;
         // Subtract the other site's apparent slowdown, because every site seems slow while tasks
         // are getting longer.
-        let slowdown = relative.mean - other_mean.max(0);
-        let standard_error = (relative.variance.max(reference.variance).max(0)
-            / relative.count.min(reference.count))
+        let slowdown = ratio.mean - other_mean.max(0);
+        let standard_error = (ratio.variance.max(reference.variance).max(0)
+            / ratio.count.min(reference.count))
         .isqrt();
         // The site must be about a third slower (`DOUBLING / 3` in log space), plus three standard
         // errors.
-        let is_significant = relative.count > 1 && slowdown > DOUBLING / 3 + 3 * standard_error;
+        let is_significant = ratio.count > 1 && slowdown > DOUBLING / 3 + 3 * standard_error;
         self.slowdown = if is_significant { slowdown } else { 0 };
         self.skipped_for.0 = Span::ZERO;
     }

@@ -9,15 +9,15 @@ use crate::catalog::conditions::CatalogMutant;
 fn c1_chaos_runs_are_linearizable_and_heal() {
     let totals = run_seeds(0..20);
     assert!(
-        totals.crashes > 50 && totals.cuts > 50 && totals.pauses > 25,
+        totals.crashes > 50 && totals.partitions > 50 && totals.pauses > 25,
         "too few faults were injected: {totals:?}"
     );
     assert!(
-        totals.wipes > 3 && totals.changes > 50,
+        totals.wipes > 3 && totals.membership_changes > 50,
         "too few disk wipes or membership changes: {totals:?}"
     );
     assert!(
-        totals.calls > 5_000 && totals.watched > 1_000 && totals.gaps > 5,
+        totals.calls > 5_000 && totals.watched_changes > 1_000 && totals.watcher_relists > 5,
         "too little client activity: {totals:?}"
     );
 }

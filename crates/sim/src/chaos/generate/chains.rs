@@ -29,21 +29,21 @@ impl TopologyBuilder {
         context: &mut SubmitContext,
     ) -> Vec<UserAction> {
         let typical_run_us = *rng.pick(&[20_000, 500_000, 4_000_000, 20_000_000, 60_000_000]);
-        let (chains, steps) = (rng.between(1, 4), *rng.pick(&[2, 3, 5, 8]));
-        let steps = if typical_run_us < 1_000_000 {
-            5 * steps
+        let (chain_count, step_count) = (rng.between(1, 4), *rng.pick(&[2, 3, 5, 8]));
+        let step_count = if typical_run_us < 1_000_000 {
+            5 * step_count
         } else {
-            steps
+            step_count
         };
         let failure_permille = *rng.pick(&[0, 0, 0, 50]);
         let mut template = self.draw_steered_step(rng, context, typical_run_us);
         let mut submits = Vec::new();
-        for step in 0..steps {
+        for step in 0..step_count {
             if rng.permille(200) {
                 template = self.draw_steered_step(rng, context, typical_run_us);
             }
             let mut tasks = Vec::new();
-            for chain in 0..chains {
+            for chain in 0..chain_count {
                 self.tasks_generated += 1;
                 let run_time_us =
                     rng.between(typical_run_us / 10, typical_run_us - typical_run_us / 10);
@@ -64,7 +64,7 @@ impl TopologyBuilder {
                     dependencies.unwrap_or_default(),
                 ));
             }
-            context.add_submit(&template, chains);
+            context.add_submit(&template, chain_count);
             submits.push(UserAction::Submit(Arc::new(template.clone()), tasks));
             // Don't reuse a template with concurrency or rate limits. The checkers track these
             // limits by category, so each such submit needs its own category.
@@ -116,10 +116,10 @@ fn draw_step_dependencies(
     let extra_predecessor = rng
         .permille(150)
         .then(|| rng.between(previous_step.first, previous_step.last));
-    let to_dependency = |(n, task)| {
-        let kind = draw_dependency_kind(rng, template, previous_step, n);
+    let to_dependency = |(dependency_index, task)| {
+        let kind = draw_dependency_kind(rng, template, previous_step, dependency_index);
         // An extra dependency without a drawn kind covers the rest of the previous step's tasks.
-        let last = if kind.is_none() && n > 0 {
+        let last = if kind.is_none() && dependency_index > 0 {
             previous_step.last
         } else {
             task

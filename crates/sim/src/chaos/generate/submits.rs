@@ -35,7 +35,7 @@ use crate::user::UserAction;
 /// What a user's next submit may refer to.
 pub(super) struct SubmitContext {
     /// The resources of a worker that can run every task.
-    pub largest: Resources,
+    pub worker_resources: Resources,
     /// The name of a site or host that a submit may exclude. The worker that can run every task is
     /// elsewhere, so the submit can still finish.
     pub excludable: Option<String>,
@@ -205,7 +205,7 @@ pub(super) fn draw_template(
             OutputLocation::Master,
         ));
     }
-    let resources = draw_request(rng, context.largest);
+    let resources = draw_request(rng, context.worker_resources);
     let counted = draw_counted(rng);
     Template {
         command: draw_command(rng, is_in_place),
@@ -385,9 +385,9 @@ pub(super) fn draw_program(
 /// Returns an upper bound on a task's total run time without faults, allowing for two `retry`
 /// requests by the user.
 pub(super) fn work_max(template: &Template, task: &ChaosTask) -> Span {
-    let tries = 3 * (2 + u64::from(template.policy.retries));
+    let attempts_max = 3 * (2 + u64::from(template.policy.retries));
     let pause = template.start_interval.unwrap_or_default() + Span::secs(2);
-    Span(tries * (2 * task.run_time_us + task.steps * pause.0))
+    Span(attempts_max * (2 * task.run_time_us + task.steps * pause.0))
 }
 
 fn draw_dependencies(

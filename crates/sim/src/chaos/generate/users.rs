@@ -102,7 +102,7 @@ impl TopologyBuilder {
         });
         let mut context = SubmitContext {
             excludable,
-            largest: worker.map(|worker| worker.shape).unwrap_or_default(),
+            worker_resources: worker.map(|worker| worker.shape).unwrap_or_default(),
             tasks_max: profile.tasks_max,
             site_data: None,
             sites: sites.clone(),

@@ -66,7 +66,7 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
         let runs = &world.observer.0;
         assert_eq!(runs.len() as u64, TASKS, "seed {seed}");
         assert!(
-            runs.iter().all(|run| run.is_done),
+            runs.iter().all(|run| run.has_succeeded),
             "seed {seed}: a run kept its old time limit"
         );
         for run in runs.iter().filter(|run| run.spec.started > at(hold_s + 1)) {
@@ -122,7 +122,12 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
             (recorded / actual - 1.0).abs() < 0.01,
             "seed {seed}: {recorded} s recorded, {actual} s used"
         );
-        lost_runs += world.observer.0.iter().filter(|run| !run.is_done).count();
+        lost_runs += world
+            .observer
+            .0
+            .iter()
+            .filter(|run| !run.has_succeeded)
+            .count();
     }
     assert!(lost_runs > 100, "only {lost_runs} runs were evicted");
 }
@@ -131,7 +136,7 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
 fn budget_holds_during_master_outage_and_after_foreman_restart() {
     for seed in 0..SEEDS {
         let mut generated = generate_workload(seed, |_| {});
-        let (roles, limit) = (generated.actors_by_role.clone(), 150 + 5 * seed);
+        let (roles, budget_core_s) = (generated.actors_by_role.clone(), 150 + 5 * seed);
         let foreman = *roles.foremen.last().unwrap();
         let RoleConfig::Foreman { rules, .. } = &mut generated.actors[foreman.0].config else {
             panic!("the actor is not a foreman")
@@ -140,7 +145,7 @@ fn budget_holds_during_master_outage_and_after_foreman_restart() {
             project: None,
             person: (seed % 2 == 0).then(|| "owner".to_owned()),
             since_ms: 0,
-            core_time: Span::secs(limit),
+            core_time: Span::secs(budget_core_s),
         }];
         let mut world = start(seed, &generated);
         world.run_until(at(50));
@@ -157,11 +162,11 @@ fn budget_holds_during_master_outage_and_after_foreman_restart() {
         // The site must use up its budget, but start no run after that (within one percent).
         let last_start = runs.clone().map(|run| run.spec.started).max().unwrap();
         assert!(
-            core_seconds(runs.clone(), last_start) < limit as f64 * 1.01,
+            core_seconds(runs.clone(), last_start) < budget_core_s as f64 * 1.01,
             "seed {seed}"
         );
         assert!(
-            core_seconds(runs, world.now()) >= limit as f64,
+            core_seconds(runs, world.now()) >= budget_core_s as f64,
             "seed {seed}: the site stopped early"
         );
     }
@@ -169,7 +174,7 @@ fn budget_holds_during_master_outage_and_after_foreman_restart() {
 
 #[test]
 fn sites_apply_the_failure_limit_while_the_master_is_away() {
-    let mut later_starts = 0;
+    let mut starts_without_master = 0;
     for seed in 0..SEEDS {
         let generated = generate_workload(seed, |template| {
             // Every task needs at least 40 s, so every run fails at this time limit.
@@ -200,7 +205,7 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
                 run.spec.attempt
             );
         }
-        later_starts += runs.iter().filter(|run| run.spec.started > at(60)).count();
+        starts_without_master += runs.iter().filter(|run| run.spec.started > at(60)).count();
         run_to_completion(&mut world);
         assert!(
             BTreeSet::from_iter(world.observer.0.iter().map(|run| run.spec.attempt.key)).len()
@@ -209,7 +214,7 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
         );
     }
     assert!(
-        later_starts > 0,
+        starts_without_master > 0,
         "no site started a task while the master was down"
     );
 }
@@ -223,7 +228,7 @@ struct Run {
     worker: ActorId,
     spec: SimulatedRun,
     end: Option<Time>,
-    is_done: bool,
+    has_succeeded: bool,
 }
 
 #[derive(Debug, Default)]
@@ -236,7 +241,7 @@ impl Observer for Runs {
                 worker: *actor,
                 spec: SimulatedRun::clone(run),
                 end: None,
-                is_done: false,
+                has_succeeded: false,
             });
         } else if let Observation::RunEnded { actor, attempt, .. }
         | Observation::RunKilled { actor, attempt, .. } = observation
@@ -246,7 +251,7 @@ impl Observer for Runs {
                 .rfind(|run| (run.worker, run.spec.attempt) == (*actor, *attempt))
         {
             run.end = Some(now);
-            run.is_done = matches!(observation, Observation::RunEnded { result, .. } if result.result.is_ok());
+            run.has_succeeded = matches!(observation, Observation::RunEnded { result, .. } if result.result.is_ok());
         }
     }
 }

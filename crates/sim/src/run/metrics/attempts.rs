@@ -378,8 +378,9 @@ impl AttemptMetrics {
             };
             self.reserved.remove(&key);
             let tasks = self.open.get_mut(&master);
-            let is_prevented = matches!(outcome.kind, OutcomeKind::GivenUp(Failure::Dependency(_)))
-                && self.failed_by_dependency.insert(key);
+            let is_new_dependency_failure =
+                matches!(outcome.kind, OutcomeKind::GivenUp(Failure::Dependency(_)))
+                    && self.failed_by_dependency.insert(key);
             // Count each outcome once. A redelivered outcome has no open attempt.
             if let Some(open) = tasks.and_then(|tasks| tasks.remove(&outcome.task)) {
                 self.latest_outcome = now;
@@ -387,7 +388,7 @@ impl AttemptMetrics {
                 self.completion_times.add(now.since(began));
                 self.list_task(now, master, Some(&open), outcome);
                 self.count_outcome(now, &open, outcome);
-            } else if is_prevented {
+            } else if is_new_dependency_failure {
                 self.list_task(now, master, None, outcome);
                 self.failed += 1;
             }

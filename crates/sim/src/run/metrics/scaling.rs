@@ -25,15 +25,15 @@ pub(in crate::run) struct WatchedResources {
 /// Computes the throughput, loads and bottleneck of a finished simulation.
 pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics>) -> Scaling {
     let (metrics, attempts) = (&world.observer, &world.observer.attempts);
-    let seconds = world
+    let makespan_s = world
         .now()
         .since(attempts.first_submit.unwrap_or_default())
         .max(Span(1))
         .as_secs_f64();
     let available_core_us =
-        (metrics.present_core_us(world.now()) - metrics.early_core_us).max(1) as f64;
-    let share = |busy_s: f64| (busy_s / seconds).clamp(0.0, 1.0);
-    let load_of = |role: Role| {
+        (metrics.present_core_us(world.now()) - metrics.core_us_before_submit).max(1) as f64;
+    let share = |busy_s: f64| (busy_s / makespan_s).clamp(0.0, 1.0);
+    let max_cpu_load = |role: Role| {
         let hosts = metrics
             .watched
             .processors
@@ -73,14 +73,14 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
     let most_loaded = loads
         .first()
         .filter(|resource| is_limiting(resource))
-        .map_or(WAITS, |resource| &resource.name);
+        .map_or(NO_BOTTLENECK, |resource| &resource.name);
     Scaling {
         has_costs: scenario.costs.is_some(),
-        throughput_per_s: attempts.received as f64 / seconds,
-        speedup: attempts.busy_core_us as f64 / 1e6 / seconds,
+        throughput_per_s: attempts.received as f64 / makespan_s,
+        speedup: attempts.busy_core_us as f64 / 1e6 / makespan_s,
         efficiency: attempts.busy_core_us as f64 / available_core_us,
-        master_load: load_of(Role::Master),
-        foreman_load: load_of(Role::Foreman),
+        master_load: max_cpu_load(Role::Master),
+        foreman_load: max_cpu_load(Role::Foreman),
         worker_load,
         // If the workers are nearly always busy, they are the bottleneck, even if a master or
         // foreman has a higher load.
@@ -109,13 +109,13 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
     for work in &scenario.work {
         let mean_s = |category: &str| attempts.groups.mean_run_time_s(category).unwrap_or(0.0);
         last_submit = last_submit.max(work.last_submit().0);
-        let before_s = work
+        let predecessor_end_s = work
             .after
             .as_ref()
             .and_then(|name| category_end_s.get(name).copied());
         category_end_s.insert(
             &work.category,
-            before_s.unwrap_or(0.0) + mean_s(&work.category),
+            predecessor_end_s.unwrap_or(0.0) + mean_s(&work.category),
         );
         let generated = work.tasks - work.listed().len() as u64;
         let (mut total_s, kinds) = (generated as f64 * mean_s(&work.category), work.kinds());
@@ -136,19 +136,20 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
     }
     // Find the critical path by visiting the listed jobs in topological order.
     graph_jobs.sort_by_key(|(_, links, _)| links.order);
-    let mut ends = BTreeMap::new();
+    let mut earliest_end_s = BTreeMap::new();
     for (table, links, run_s) in graph_jobs {
         let start_s = links
             .after
             .iter()
-            .map(|predecessor| ends[&(table, *predecessor)])
+            .map(|predecessor| earliest_end_s[&(table, *predecessor)])
             .fold(0.0, f64::max);
-        ends.insert((table, links.number), start_s + run_s);
+        earliest_end_s.insert((table, links.number), start_s + run_s);
     }
     [
         (
             CHAIN,
-            ends.into_values()
+            earliest_end_s
+                .into_values()
                 .chain(category_end_s.into_values())
                 .fold(attempts.longest_run.as_secs_f64(), f64::max),
         ),
@@ -164,7 +165,7 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
 
 const SLOTS: &str = "slots of the workers";
 const CHAIN: &str = "longest task or chain";
-const WAITS: &str = "none: slots wait for round trips, syncs or other tasks";
+const NO_BOTTLENECK: &str = "none: slots wait for round trips, syncs or other tasks";
 /// The utilization above which the workers count as the bottleneck.
 const FULL_LOAD: f64 = 0.9;
 /// The minimum load at which a resource can be the bottleneck.

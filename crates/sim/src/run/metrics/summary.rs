@@ -41,7 +41,7 @@ pub(in crate::run) fn make_report(
     let core_days = core_days(&metrics, now);
 
     let (sum, squares) = attempts.run_time_sums;
-    let spread = mean_and_sd(sum, squares, attempts.received);
+    let execution_minutes = mean_and_sd(sum, squares, attempts.received);
     let first_submit = attempts.first_submit.unwrap_or_default();
     let is_complete = attempts.tasks_ended() == submitted;
     let pool_names = scenario.pools.iter().map(|pool| pool.name.clone());
@@ -56,7 +56,7 @@ pub(in crate::run) fn make_report(
         assigned: attempts.assigned,
         received: attempts.received,
         failed: attempts.failed,
-        execution_minutes: spread,
+        execution_minutes,
         workers: metrics.workers(),
         machines: metrics.machines_used.len() as u64,
         losses: losses(&metrics),
@@ -106,24 +106,24 @@ fn masters_cost(world: &World<RoleMachine, RunMetrics>) -> (u64, u64) {
         .actors()
         .filter(|actor| world.observer.level_of(*actor) == ActorLevel::Master);
     masters
-        .map(|actor| world.machine_cost(actor))
+        .map(|actor| world.state_machine_cost(actor))
         .fold((0, 0), |sum, cost| (sum.0 + cost.0, sum.1 + cost.1))
 }
 
 fn total_inputs_handled(world: &World<RoleMachine, RunMetrics>) -> u64 {
     world
         .actors()
-        .map(|actor| world.machine_cost(actor).0)
+        .map(|actor| world.state_machine_cost(actor).0)
         .sum()
 }
 
 fn core_days(metrics: &RunMetrics, now: Time) -> CoreDays {
     let attempts = &metrics.attempts;
-    let present = metrics.present_core_us(now) - metrics.early_core_us;
+    let available_core_us = metrics.present_core_us(now) - metrics.core_us_before_submit;
     CoreDays {
         busy: core_days_from(attempts.busy_core_us),
         lost: core_days_from(attempts.run_core_us.saturating_sub(attempts.busy_core_us)),
-        idle: core_days_from(present.saturating_sub(attempts.run_core_us)),
+        idle: core_days_from(available_core_us.saturating_sub(attempts.run_core_us)),
     }
 }
 

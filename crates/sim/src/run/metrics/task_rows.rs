@@ -47,7 +47,7 @@ impl TaskRows {
         self.unanswered.insert((user, submit.sequence), rows);
     }
 
-    pub fn add_answer(&mut self, user: ActorId, master: MasterId, reply: &Submitted) {
+    pub fn add_submit_reply(&mut self, user: ActorId, master: MasterId, reply: &Submitted) {
         if let Ok((task, _)) = reply.result
             && let Some(rows) = self.unanswered.remove(&(user, reply.sequence))
         {

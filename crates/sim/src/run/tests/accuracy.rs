@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::simulate_with_overrides;
-use crate::validation::mean_ends_s;
+use crate::validation::mean_completion_times_s;
 
 macro_rules! recorded {
     ($($name:literal),*) => {
@@ -61,7 +61,7 @@ fn prediction_errors(name: &str, overrides: &str) -> Vec<String> {
     let real: Value = serde_json::from_str(results).unwrap();
     let report = simulate_with_overrides(scenario, overrides);
     assert_eq!(real["results"], report.received, "{name}");
-    let ends = mean_ends_s(
+    let ends = mean_completion_times_s(
         report
             .tasks
             .iter()

@@ -41,8 +41,8 @@ fn a_shared_file_crosses_to_each_site_once() {
     let campus = link_report(&report, "m", "campus");
     // Each of the 80 tasks has its own 1 MB input. Allow a few extra transfers: some of the last
     // tasks move to the other site, which then fetches their inputs again.
-    let inputs = (campus.files_down - 2 * 100_000_000) / 1_000_000;
-    assert!((80..=84).contains(&inputs), "{inputs}");
+    let input_transfers = (campus.files_down - 2 * 100_000_000) / 1_000_000;
+    assert!((80..=84).contains(&input_transfers), "{input_transfers}");
     assert_eq!(campus.files_up, output_bytes);
     let workers = link_report(&report, "campus", "p");
     // Two workers of each site fetch the shared file from the foreman, and the others from their
@@ -54,7 +54,7 @@ fn a_shared_file_crosses_to_each_site_once() {
     let files: Vec<_> = report.files.iter().map(copy_counts).collect();
     assert_eq!(
         files,
-        [(0, 2, 8), (80, 80, 0), (0, inputs, 80)],
+        [(0, 2, 8), (80, 80, 0), (0, input_transfers, 80)],
         "shared, results, own inputs"
     );
     let bytes_by_file = report
@@ -69,7 +69,7 @@ fn a_shared_file_crosses_to_each_site_once() {
     assert_eq!(bytes_by_file, bytes_by_link.sum::<u64>());
     let foreman = report.caches.iter().find(|cache| cache.level == "foreman");
     let foreman = foreman.expect("foremen have caches");
-    assert_eq!(foreman.misses, 2 + inputs);
+    assert_eq!(foreman.misses, 2 + input_transfers);
     // Transferring 100 MB at 10 MB/s delays the first start, and 10 rounds of 30 s follow.
     assert!(
         (310.0..335.0).contains(&report.makespan_s),

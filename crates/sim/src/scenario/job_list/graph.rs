@@ -58,7 +58,7 @@ pub struct LinkedFile {
     pub readers: usize,
     /// Whether the file stays at the site that produced it, instead of being returned to the
     /// master.
-    pub stays: bool,
+    pub stays_at_site: bool,
 }
 
 /// Resolves each job's dependencies, and ensures that no job is submitted before its predecessors.
@@ -165,7 +165,7 @@ fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, Inva
         for (index, output) in task.outputs.iter().chain(&task.site_outputs).enumerate() {
             let file = register_file(&mut files, output);
             // The site outputs come after the ordinary outputs in this loop.
-            file.stays = index >= task.outputs.len();
+            file.stays_at_site = index >= task.outputs.len();
             if file
                 .writer
                 .replace(number)
@@ -190,7 +190,7 @@ fn register_file<'a, 'f>(
         bytes: None,
         writer: None,
         readers: 0,
-        stays: false,
+        stays_at_site: false,
     });
     file.bytes = named.bytes.or(file.bytes);
     file

@@ -48,11 +48,13 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<FoundJob> {
         let (Some(Ok(task)), Some(state)) = (fields.next().map(str::parse), fields.next()) else {
             continue;
         };
-        let rest = line.split_once(state).map_or("", |(_, rest)| rest.trim());
+        let details = line
+            .split_once(state)
+            .map_or("", |(_, details)| details.trim());
         tasks
             .entry(task)
             .or_default()
-            .apply_state_change(time, state, rest);
+            .apply_state_change(time, state, details);
     }
     let jobs = tasks.into_iter().filter(|(_, task)| task.is_done);
     jobs.filter_map(|(number, task)| task.job(number, defaults))
@@ -60,30 +62,30 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<FoundJob> {
 }
 
 impl LoggedTask {
-    fn apply_state_change(&mut self, time: u64, state: &str, rest: &str) {
+    fn apply_state_change(&mut self, time: u64, state: &str, details: &str) {
         match state {
             "WAITING" => {
                 self.submitted.get_or_insert(time);
-                let category = rest.split_ascii_whitespace().next().unwrap_or_default();
+                let category = details.split_ascii_whitespace().next().unwrap_or_default();
                 self.category = category_name(category);
-                self.read_resources(rest);
+                self.read_resources(details);
             }
             "RUNNING" => {
                 (self.started, self.ended) = (Some(time), None);
-                self.read_resources(rest);
+                self.read_resources(details);
             }
             "WAITING_RETRIEVAL" => self.ended = Some(time),
             "RETRIEVED" | "DONE" => {
                 self.is_done = true;
                 self.ended.get_or_insert(time);
-                self.read_files(rest);
+                self.read_files(details);
             }
             _ => {}
         }
     }
 
-    fn read_resources(&mut self, rest: &str) {
-        for resources in json_objects(rest) {
+    fn read_resources(&mut self, details: &str) {
+        for resources in json_objects(details) {
             let cores = amount(&resources, "cores").filter(|cores| *cores > 0.0);
             self.cores = cores.map(|cores| cores.ceil() as u32).or(self.cores);
             let memory = amount(&resources, "memory").filter(|memory| *memory > 0.0);
@@ -91,8 +93,8 @@ impl LoggedTask {
         }
     }
 
-    fn read_files(&mut self, rest: &str) {
-        for measured in json_objects(rest) {
+    fn read_files(&mut self, details: &str) {
+        for measured in json_objects(details) {
             for (bytes, key) in self
                 .files
                 .iter_mut()
@@ -128,8 +130,8 @@ impl LoggedTask {
 }
 
 /// Parses the JSON objects at the end of a line.
-fn json_objects(rest: &str) -> impl Iterator<Item = Value> {
-    let json = rest.find('{').map_or("", |at| &rest[at..]);
+fn json_objects(details: &str) -> impl Iterator<Item = Value> {
+    let json = details.find('{').map_or("", |at| &details[at..]);
     let values = serde_json::Deserializer::from_str(json).into_iter::<Value>();
     values.map_while(Result::ok)
 }

@@ -4,7 +4,7 @@
 use toml::de::DeValue;
 
 use super::{
-    DISTRIBUTIONS, FoundValue, OverrideReach, TableReader, describe_value, join_path,
+    DISTRIBUTIONS, FoundValue, OverrideForms, TableReader, describe_value, join_path,
     parse_quantity,
 };
 use crate::scenario::parse::{InvalidScenario, SourceLocation};
@@ -14,7 +14,7 @@ use crate::scenario::{Dist, MeasuredTimes, SHAPE_MAX, SHAPE_MIN, SPREAD_MAX};
 impl<'d> TableReader<'_, 'd> {
     /// Reads a distribution. A plain duration gives a constant one.
     pub fn dist(&mut self, key: &'static str) -> Result<Option<Dist>, InvalidScenario> {
-        let Some(found) = self.find_value(key, self.reach) else {
+        let Some(found) = self.find_value(key, self.override_forms) else {
             return Ok(None);
         };
         let DeValue::Table(table) = found.value else {
@@ -76,7 +76,7 @@ impl<'d> TableReader<'_, 'd> {
             context: self.context,
             table: Some(table),
             location: found.location,
-            reach: OverrideReach::Dotted,
+            override_forms: OverrideForms::Dotted,
             known_keys: Vec::new(),
         })
     }

@@ -162,7 +162,12 @@ impl<'s> Month<'s> {
     }
 
     fn request_pilot(&mut self) {
-        let lifetime = self.pool.returns_for.as_ref().unwrap().draw(&mut self.rng);
+        let lifetime = self
+            .pool
+            .restart_period
+            .as_ref()
+            .unwrap()
+            .draw(&mut self.rng);
         self.pilots.push(Pilot {
             restarts_until: self.now + lifetime,
             generation: 0,

@@ -27,7 +27,7 @@ fn ends(bandwidth: &mut Bandwidth, planned: &[PlannedTransfer]) -> Vec<u64> {
             bandwidth.start_transfer(now, path.clone(), started as u64, *bytes);
             started += 1;
         }
-        bandwidth.share(now);
+        bandwidth.recompute_rates(now);
         let start = planned.get(started).map(|(at, _, _)| Time(*at));
         let next = bandwidth.next_completion().into_iter().chain(start).min();
         now = next.expect("a transfer is still to start or complete");
@@ -80,13 +80,13 @@ fn unused_bandwidth_goes_to_other_transfers() {
     let mut bandwidth = Bandwidth::default();
     let master = bandwidth.add_channel(1_000);
     let slow = bandwidth.add_channel(100);
-    let lossy = Path {
+    let rate_limited = Path {
         transfer_bytes_per_s_max: Some(200),
         ..path(&[master])
     };
     let planned = [
         (0, 1_000, path(&[master, slow])),
-        (0, 2_000, lossy),
+        (0, 2_000, rate_limited),
         (0, 7_000, path(&[master])),
     ];
     // The rates are 100, 200 and the remaining 700 bytes/s, so each transfer takes 10 s.
@@ -99,11 +99,11 @@ fn cancelled_transfer_frees_bandwidth() {
     let path = path(&[bandwidth.add_channel(1_000)]);
     let first = bandwidth.start_transfer(Time(0), path.clone(), 1, 1_000);
     bandwidth.start_transfer(Time(0), path, 2, 1_000);
-    bandwidth.share(Time(0));
+    bandwidth.recompute_rates(Time(0));
     assert_eq!(bandwidth.next_completion(), Some(Time(2_000_000)));
     bandwidth.cancel_transfer(Time(1_000_000), first, 1);
     assert!(bandwidth.has_changed());
-    bandwidth.share(Time(1_000_000));
+    bandwidth.recompute_rates(Time(1_000_000));
     assert_eq!(bandwidth.next_completion(), Some(Time(1_500_000)));
     assert_eq!(bandwidth.complete_transfers(Time(1_500_000)), [2]);
     assert_eq!(bandwidth.next_completion(), None);
@@ -138,14 +138,14 @@ fn rates_are_max_min_fair() {
             ));
             if rng.below(3) == 0 {
                 // Recompute only sometimes, so that some computations handle several changes.
-                bandwidth.share(Time(0));
+                bandwidth.recompute_rates(Time(0));
             }
             if rng.below(4) == 0 {
                 let cancelled = started.swap_remove(rng.below(started.len() as u64) as usize);
                 bandwidth.cancel_transfer(Time(0), cancelled.1, cancelled.0);
             }
         }
-        bandwidth.share(Time(0));
+        bandwidth.recompute_rates(Time(0));
         check_fairness(&bandwidth);
     }
 }

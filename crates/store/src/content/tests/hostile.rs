@@ -159,7 +159,7 @@ fn partial_file_cases() -> Vec<Case> {
             assert_partial_is_replaced(world, create_device)
         }),
         ("store/partial-is-a-directory", |world, protected| {
-            let tree = large_file_tree();
+            let tree = large_file_hash_tree();
             let path = world.store.partial_dir().join(tree.digest.to_string());
             fs::create_dir(&path).unwrap();
             symlink(protected, path.join("link")).unwrap();
@@ -198,13 +198,13 @@ fn partial_file_cases() -> Vec<Case> {
             for bytes in [1 << 62, 1 << 63, u64::MAX] {
                 let refused = world.store.open_partial(HashTree {
                     bytes,
-                    ..large_file_tree()
+                    ..large_file_hash_tree()
                 });
                 assert!(
                     matches!(refused, Err(ContentError::Disk(_))),
                     "{bytes}: {refused:?}"
                 );
-                assert_eq!(world.store.contains(large_file_tree().digest), None);
+                assert_eq!(world.store.contains(large_file_hash_tree().digest), None);
             }
         }),
     ]
@@ -286,13 +286,13 @@ fn directory_cases() -> Vec<Case> {
         ("store/partials-become-a-link", |world, protected| {
             replace_by_link(&world.store.partial_dir(), &protected.join("partial"));
             assert!(matches!(
-                world.store.open_partial(large_file_tree()),
+                world.store.open_partial(large_file_hash_tree()),
                 Err(ContentError::Disk(_))
             ));
             assert!(
                 world
                     .store
-                    .remove_partial(large_file_tree().digest)
+                    .remove_partial(large_file_hash_tree().digest)
                     .is_err()
             );
             assert!(world.store.remove_old_partials(Duration::ZERO).is_err());
@@ -475,7 +475,7 @@ fn store_large_file(fixture: &TestStore) -> HashTree {
     HashTree { digest, bytes }
 }
 
-fn large_file_tree() -> HashTree {
+fn large_file_hash_tree() -> HashTree {
     HashTree {
         digest: digest_of(&[7; 100_000]),
         bytes: 100_000,

@@ -281,8 +281,8 @@ impl TestStore {
     /// Counts the files in all subdirectories of the store.
     fn count_files(&self) -> usize {
         let root = fs::read_dir(&self.store.root).unwrap();
-        let parts = root.map(|entry| entry.unwrap().path());
-        let mut dirs: Vec<PathBuf> = parts.filter(|part| part.is_dir()).collect();
+        let paths = root.map(|entry| entry.unwrap().path());
+        let mut dirs: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
         let mut files = 0;
         while let Some(dir) = dirs.pop() {
             for entry in fs::read_dir(dir).unwrap() {

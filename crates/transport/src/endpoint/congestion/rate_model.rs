@@ -114,11 +114,11 @@ impl RateModel {
         self.round.app_limited_bytes += ack.bytes * u64::from(ack.is_app_limited);
         self.excess_loss = self.excess_loss.saturating_sub(ack.bytes / LOSS_DIVISOR);
         if let Phase::Startup { .. } = self.phase {
-            let delivered = bytes_in(self.rate(), self.rtt_min);
+            let bytes_per_rtt = bytes_in(self.max_recent_rate(), self.rtt_min);
             // Grow only while over a quarter of the window is used and the queue is still short.
-            let is_window_used = self.window < 4 * delivered.max(self.round.acked_bytes);
+            let is_window_used = self.window < 4 * bytes_per_rtt.max(self.round.acked_bytes);
             let is_queue_short = rtt < self.rtt_min + 3 * self.queue_time();
-            self.window = delivered
+            self.window = bytes_per_rtt
                 .max(self.window + ack.bytes * u64::from(is_window_used && is_queue_short));
         }
         // The round ends when a packet sent during the round is acknowledged.
@@ -163,7 +163,7 @@ impl RateModel {
         let rate = (round.acked_bytes as f64 / (now - round.begins).as_secs_f64()) as u64;
         let is_network_limited = !round.is_app_limited() && !self.last_round.is_app_limited();
         // A sender that ran out of data underestimates the path, so only a new maximum counts then.
-        if is_network_limited || rate > self.rate() {
+        if is_network_limited || rate > self.max_recent_rate() {
             self.rates.rotate_right(1);
             self.rates[0] = rate;
         }
@@ -203,13 +203,13 @@ impl RateModel {
 
     fn enter_cruise(&mut self, rounds_left: u8) {
         self.phase = Phase::Cruise { rounds_left };
-        self.window = bytes_in(self.rate(), self.target_rtt()) + self.window_min();
+        self.window = bytes_in(self.max_recent_rate(), self.target_rtt()) + self.window_min();
     }
 
     /// Starts probing for a higher rate. The window also covers the queueing delay that other
     /// senders cause, because they could otherwise starve this connection.
     fn enter_probe(&mut self) {
-        let (former_rate, is_second) = (self.rate(), false);
+        let (former_rate, is_second) = (self.max_recent_rate(), false);
         self.phase = Phase::Probe {
             former_rate,
             is_second,
@@ -224,7 +224,7 @@ impl RateModel {
         }
     }
 
-    fn rate(&self) -> u64 {
+    fn max_recent_rate(&self) -> u64 {
         self.rates.into_iter().max().unwrap_or(0)
     }
 

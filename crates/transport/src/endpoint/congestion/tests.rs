@@ -13,7 +13,7 @@ fn a_link_is_filled_with_few_drops_and_a_short_queue() {
         let mut rng = Rng::new(seed);
         let mut pick = |values: &[u64]| values[rng.below(values.len() as u64) as usize];
         let link = Bottleneck {
-            mbit: pick(&[2, 20, 100]),
+            mbit_per_s: pick(&[2, 20, 100]),
             rtt_ms: pick(&[10, 40, 100, 200]),
             queue_ms: pick(&[20, 40, 100, 1_000]),
             lost_permille: pick(&[0, 0, 1, 10]),
@@ -22,8 +22,8 @@ fn a_link_is_filled_with_few_drops_and_a_short_queue() {
         let stats = link.run(1);
         assert!(stats.shares[0] > 0.9, "{link:?} {stats:?}");
         // Allow more drops on the slowest link, where a single packet is a tenth of the window.
-        let dropped_max = if link.mbit == 2 { 0.04 } else { 0.02 };
-        assert!(stats.dropped < dropped_max, "{link:?} {stats:?}");
+        let dropped_max = if link.mbit_per_s == 2 { 0.04 } else { 0.02 };
+        assert!(stats.dropped_fraction < dropped_max, "{link:?} {stats:?}");
         assert!(stats.queue_ms < 60 + link.rtt_ms / 2, "{link:?} {stats:?}");
     }
 }
@@ -32,7 +32,7 @@ fn a_link_is_filled_with_few_drops_and_a_short_queue() {
 fn later_senders_get_a_share() {
     for queue_ms in [20, 40, 1_000] {
         let link = Bottleneck {
-            mbit: 20,
+            mbit_per_s: 20,
             rtt_ms: 40,
             queue_ms,
             lost_permille: 0,
@@ -44,7 +44,7 @@ fn later_senders_get_a_share() {
             "{link:?} {stats:?}"
         );
         assert!(
-            stats.dropped < 0.03 && stats.queue_ms < 100,
+            stats.dropped_fraction < 0.03 && stats.queue_ms < 100,
             "{link:?} {stats:?}"
         );
     }
@@ -54,7 +54,7 @@ fn later_senders_get_a_share() {
 fn a_busy_receiver_does_not_shrink_the_window() {
     for pause_ms in [20, 50, 100] {
         let link = Bottleneck {
-            mbit: 100,
+            mbit_per_s: 100,
             rtt_ms: 20,
             queue_ms: 100,
             lost_permille: 5,
@@ -67,7 +67,7 @@ fn a_busy_receiver_does_not_shrink_the_window() {
 
 #[derive(Debug)]
 struct Bottleneck {
-    mbit: u64,
+    mbit_per_s: u64,
     rtt_ms: u64,
     queue_ms: u64,
     lost_permille: u64,
@@ -80,7 +80,7 @@ struct RunStats {
     /// Each sender's share of the link capacity in the second half of the run.
     shares: Vec<f64>,
     /// The fraction of packets dropped because the queue was full.
-    dropped: f64,
+    dropped_fraction: f64,
     /// The mean queueing delay.
     queue_ms: u64,
 }
@@ -105,7 +105,7 @@ struct Packet {
 impl Bottleneck {
     /// Simulates `senders` senders that start three seconds apart.
     fn run(&self, senders: u64) -> RunStats {
-        let (rtt_us, packet_us) = (self.rtt_ms * 1_000, PACKET_BYTES * 8 / self.mbit);
+        let (rtt_us, packet_us) = (self.rtt_ms * 1_000, PACKET_BYTES * 8 / self.mbit_per_s);
         let mut senders = Vec::from_iter((0..senders).map(|number| Sender {
             model: RateModel::new(PACKET_BYTES as u16, 0),
             in_flight: VecDeque::new(),
@@ -142,7 +142,7 @@ impl Bottleneck {
         let share = |sender: &Sender| (2 * sender.delivered * packet_us) as f64 / RUN_US as f64;
         RunStats {
             shares: senders.iter().map(share).collect(),
-            dropped: dropped as f64 / sent as f64,
+            dropped_fraction: dropped as f64 / sent as f64,
             queue_ms: waited_us / sent / 1_000,
         }
     }

@@ -31,7 +31,7 @@ impl Evaluator<'_> {
         for value in &values {
             // Charge for reading each argument. `len` of a list or object reads no items.
             if name != "len" || value.as_str().is_some() {
-                self.usage.count_copy(value.shallow_bytes());
+                self.usage.charge_copy(value.shallow_bytes());
             }
         }
         let result = match (name, &values[..]) {
@@ -50,7 +50,7 @@ impl Evaluator<'_> {
                 .or_else(|| call_collection_function(name, &values, self.decimals))
                 .unwrap_or_else(|| Err(describe_invalid_call(name, &values).into())),
         };
-        let result = self.count_result(offset, result)?;
+        let result = self.charge_result(offset, result)?;
         // Count the deep size, because the result's items may be newly allocated too.
         self.usage.held_bytes += result.bytes();
         if let Value::Array(items) = &result {

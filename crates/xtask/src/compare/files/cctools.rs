@@ -107,10 +107,10 @@ pub fn measure(load: &FileLoad, folder: &Path, topology: Topology) -> Result<Mea
         Topology::Foremen => start_foremen(&namespace, load, folder, &port)?,
     };
     let mut workers: Vec<ObservedProcess> = Vec::new();
-    for number in 0..load.sites * load.workers {
+    for number in 0..load.sites * load.workers_per_site {
         let home = folder.join(format!("worker.{number}"));
         fs::create_dir(&home)?;
-        let port = &ports[(number / load.workers) as usize % ports.len()];
+        let port = &ports[(number / load.workers_per_site) as usize % ports.len()];
         workers.push(namespace.start(&home, &as_strs(&worker_command(topology, port)?))?);
     }
     let mut pending_workers = workers.iter_mut();

@@ -44,7 +44,7 @@ struct Hierarchy<'a> {
 /// Runs the workload with one concurrent copy per core.
 pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Measurement> {
     let hierarchy = Hierarchy { load, folder, tool };
-    let workers = load.sites * load.workers;
+    let workers = load.sites * load.workers_per_site;
     for worker in 0..workers {
         recreate_dir(&hierarchy.worker_dir(worker))?;
     }
@@ -59,7 +59,7 @@ pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Measurement
         tool.copy(&work.join(shared), &hierarchy.site_dir(site).join(shared))
     })?;
     in_parallel(cores(), workers, |worker| {
-        let site = hierarchy.site_dir(worker / load.workers);
+        let site = hierarchy.site_dir(worker / load.workers_per_site);
         tool.copy(
             &site.join(shared),
             &hierarchy.worker_dir(worker).join(shared),
@@ -78,7 +78,7 @@ impl Hierarchy<'_> {
     /// Copies a task's input to `worker`, runs the task, and copies its output back.
     fn run_task(&self, worker: u64, task: u64) -> Result<()> {
         let worker_folder = self.worker_dir(worker);
-        let site = self.site_dir(worker / self.load.workers);
+        let site = self.site_dir(worker / self.load.workers_per_site);
         let sandbox = worker_folder.join(format!("box.{task}"));
         let work = self.folder.join("work");
         fs::create_dir(&sandbox)?;

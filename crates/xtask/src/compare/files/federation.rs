@@ -29,11 +29,11 @@ pub fn measure(load: &FileLoad, folder: &Path) -> Result<Measurement> {
     let federation = Federation::start(load, folder)?;
     let before = federation.sent()?;
     let stopwatch = Stopwatch::start();
-    let sites = federation.run()?;
+    let tasks_by_site = federation.run()?;
     let seconds = stopwatch.elapsed().as_secs_f64();
     let after = federation.sent()?;
     let sent_ratio = |(site, sent): (String, u64)| {
-        let tasks = sites.get(&site).copied().unwrap_or(0);
+        let tasks = tasks_by_site.get(&site).copied().unwrap_or(0);
         let sent = sent - before.get(&site).copied().unwrap_or(0);
         sent as f64 / (load.shared_bytes + tasks * load.own_bytes) as f64
     };
@@ -59,14 +59,14 @@ impl<'a> Federation<'a> {
             let site = format!("site.{site}");
             let args = ["foreman", "--site", &site, "--parent", &master];
             let foreman = federation.start_listener(&site, &args)?;
-            for worker in 0..load.workers {
+            for worker in 0..load.workers_per_site {
                 let args = ["worker", &foreman, "--site", &site, "--cores", "1"];
                 let mut command =
                     federation.daemon_command(&format!("{site}.worker.{worker}"), &args)?;
                 federation.processes.push(Process::start(&mut command)?);
             }
         }
-        let workers = load.sites * load.workers;
+        let workers = load.sites * load.workers_per_site;
         wait_until("all workers come", READY_TIMEOUT, || {
             federation.check_alive()?;
             let status = federation.status()?;
@@ -133,15 +133,15 @@ impl<'a> Federation<'a> {
             .args(["--input", "in.{}", "--output", "out.{}"])
             .args(["--", "sh", "-c", &script]);
         let stdout = capture_stdout(&mut command)?;
-        let mut sites = BTreeMap::new();
+        let mut tasks_by_site = BTreeMap::new();
         for site in stdout.lines() {
-            *sites.entry(site.to_owned()).or_default() += 1;
+            *tasks_by_site.entry(site.to_owned()).or_default() += 1;
         }
         ensure!(
-            sites.values().sum::<u64>() == self.load.tasks,
+            tasks_by_site.values().sum::<u64>() == self.load.tasks,
             "not every task said where it ran"
         );
-        Ok(sites)
+        Ok(tasks_by_site)
     }
 
     /// Returns the bytes that the master has sent to each site so far, including protocol overhead.

@@ -15,7 +15,7 @@ pub struct FileLoad {
     pub own_bytes: u64,
     pub sites: u64,
     /// The number of single-core workers per site.
-    pub workers: u64,
+    pub workers_per_site: u64,
     /// The systems' scratch directory, under the target directory.
     pub scratch: PathBuf,
     pub muster: PathBuf,
@@ -116,7 +116,7 @@ pub mod tests {
             shared_bytes: 4096,
             own_bytes: 1024,
             sites: 2,
-            workers: 1,
+            workers_per_site: 1,
             scratch,
             muster: PathBuf::new(),
         }

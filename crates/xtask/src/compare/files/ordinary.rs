@@ -17,7 +17,7 @@ use crate::runner::unprivileged::NOBODY;
 const BINARY_VARIABLE: &str = "MUSTER_COMPARED_BINARY";
 
 /// Returns the `muster` binary's path if this process was started by [`rerun_unprivileged`].
-pub fn binary() -> Option<PathBuf> {
+pub fn inherited_binary_path() -> Option<PathBuf> {
     env::var_os(BINARY_VARIABLE).map(PathBuf::from)
 }
 

@@ -17,7 +17,7 @@ pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
         load.own_bytes >> 10,
         load.own_bytes >> 10,
         load.sites,
-        load.workers
+        load.workers_per_site
     );
     let _ = writeln!(
         text,

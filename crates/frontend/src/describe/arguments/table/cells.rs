@@ -86,15 +86,15 @@ pub(super) fn convert_decimal_commas(
     const REMEDY: &str = "--decimal-comma converts such numbers, and --verbatim keeps them";
     let separator = layout.separator.text().to_owned();
     let is_requested = cells == Cells::DecimalComma;
-    let is_certain = is_requested || separator == ";";
-    if !is_certain && !["\t", "|"].contains(&separator.as_str()) {
+    let comma_is_decimal = is_requested || separator == ";";
+    if !comma_is_decimal && !["\t", "|"].contains(&separator.as_str()) {
         return Ok(None);
     }
     let mut ambiguity = None;
     for column in 0..layout.width {
         let values = || layout.rows.iter().map(|row| (row.line, row.text(column)));
         let is_decimal = |text: &str| text.contains(',') && with_decimal_point(text).is_some();
-        let first = values().find(|(_, text)| is_decimal(text));
+        let first_decimal = values().find(|(_, text)| is_decimal(text));
         // Leave a column alone if it contains a list such as `1,2,3`, because then `1,2` is a list
         // too.
         let is_list = |text: &str| {
@@ -102,19 +102,21 @@ pub(super) fn convert_decimal_commas(
                 && !is_decimal(text)
                 && text.split(',').all(|part| parse_number(part).is_some())
         };
-        if !is_requested && (first.is_none() || values().any(|(_, text)| is_list(text))) {
+        if !is_requested && (first_decimal.is_none() || values().any(|(_, text)| is_list(text))) {
             continue;
         }
         let may_have_thousands = |(_, text): &(u64, &str)| {
             let (integer_part, _) = text.split_once(',').unwrap_or((text, ""));
             has_thousands_separators(integer_part, &THOUSANDS_MARKS)
-                || !is_certain && has_thousands_separators(text, &[','])
+                || !comma_is_decimal && has_thousands_separators(text, &[','])
         };
         if let Some((line, text)) = values().find(may_have_thousands).filter(|_| !is_requested) {
             let cause = format!("a comma or point in {text:?} may separate thousands");
             return Err(TableAmbiguity::new(line, cause, REMEDY));
         }
-        if let Some((line, text)) = first.filter(|_| !is_certain && ambiguity.is_none()) {
+        if let Some((line, text)) =
+            first_decimal.filter(|_| !comma_is_decimal && ambiguity.is_none())
+        {
             let cause = format!("{text:?} is taken as {}", text.replace(',', "."));
             ambiguity = Some(TableAmbiguity::new(line, cause, REMEDY));
         }

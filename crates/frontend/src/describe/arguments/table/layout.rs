@@ -230,7 +230,7 @@ struct HeaderVotes {
     for_header: usize,
     for_data: usize,
     /// Whether the row has a number, or a substitute such as `NA`, above a numeric column.
-    has_value: bool,
+    has_numeric_value: bool,
 }
 
 impl HeaderVotes {
@@ -241,10 +241,11 @@ impl HeaderVotes {
             // Ignore an empty first cell, because the index column of an exported data frame has no
             // name.
             let is_index = index == 0 && row.text(index).is_empty();
-            let is_setting = ["auto", "inf", "all", "default", "off"].contains(&row.text(index));
-            votes.has_value |= column == ValueKind::Number
+            let is_number_substitute =
+                ["auto", "inf", "all", "default", "off"].contains(&row.text(index));
+            votes.has_numeric_value |= column == ValueKind::Number
                 && !is_index
-                && (cell_kind == ValueKind::Missing || is_setting);
+                && (cell_kind == ValueKind::Missing || is_number_substitute);
             if cell_kind == ValueKind::Missing || column <= ValueKind::Word {
                 continue;
             }
@@ -252,13 +253,13 @@ impl HeaderVotes {
             // cell that is more name-like than the values below it suggests a header.
             votes.for_header += usize::from(cell_kind < column);
             votes.for_data += usize::from(cell_kind == column && cell_kind > ValueKind::Code);
-            votes.has_value |= cell_kind == ValueKind::Number;
+            votes.has_numeric_value |= cell_kind == ValueKind::Number;
         }
         votes
     }
 
     fn is_header(&self) -> bool {
-        self.for_header > 0 && !self.has_value
+        self.for_header > 0 && !self.has_numeric_value
     }
 }
 

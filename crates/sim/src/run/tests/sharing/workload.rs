@@ -182,7 +182,7 @@ impl Submit {
         } else {
             (24 + rng.below(200)) / size[0]
         };
-        let steps = if is_large || rng.below(3) > 0 { 1 } else { 3 };
+        let stages = if is_large || rng.below(3) > 0 { 1 } else { 3 };
         Submit {
             project: rng.below(projects as u64) as usize,
             person: rng.below(PEOPLE as u64) as usize,
@@ -192,7 +192,7 @@ impl Submit {
             run_s: (0..count)
                 .map(|_| rng.between(RUN_MAX_S / 2, RUN_MAX_S))
                 .collect(),
-            step_width: count.div_ceil(steps) as usize,
+            step_width: count.div_ceil(stages) as usize,
             has_time_limit: rng.below(2) == 0,
             per_task_requests: Vec::new(),
             output_mb: 0,
