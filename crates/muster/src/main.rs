@@ -317,10 +317,10 @@ fn main() -> process::ExitCode {
     });
     // Limit the allocator's arenas, except in simulations, which allocate on all cores.
     if !matches!(muster.command, Command::Sim(_)) {
-        // Give a master only one arena. It runs for weeks, and each arena retains some of the
-        // memory that journal compaction frees.
+        // A master needs a spare arena for the thread that compacts its journal. In a shared arena,
+        // the thread's temporary copy of the state leaves gaps between long-lived allocations.
         let is_master = matches!(muster.command, Command::Master(_));
-        muster_transport::memory::limit_arenas(if is_master { 1 } else { 8 });
+        muster_transport::memory::limit_arenas(if is_master { 32 } else { 8 });
     }
     logging::init(muster.command.log_format());
     muster_deploy::notice::set_listener(output::print_notice);

@@ -205,6 +205,7 @@ fn compact<S: RecordedState>(
     // Free this second copy of the state before waiting for the disk.
     let records = state.to_encoded_records();
     drop(state);
+    muster_transport::memory::release_freed();
     if let Some(file) = history_file {
         // The history file will soon be the only trace of these records, so sync it before they are
         // dropped. Their entries were written to that file while this thread read the journal.
