@@ -178,6 +178,7 @@ impl Outbox {
             && self.speculated.is_empty()
             && self.retired.is_empty()
             && self.retentions.is_empty()
+            && self.revised.is_empty()
     }
 
     /// Sends the cancellations early, so that they precede this turn's assignments.
