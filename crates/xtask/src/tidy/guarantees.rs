@@ -51,7 +51,7 @@ pub fn check(files: &[File]) -> Vec<Finding> {
 
 /// Returns whether a word is a guarantee ID, such as `M1` or `C10`.
 fn is_id(word: &str) -> bool {
-    let digits = word.strip_prefix(|letter: char| "CDFMPQTUVWX".contains(letter));
+    let digits = word.strip_prefix(|letter: char| "BCDFMPQSTUVWX".contains(letter));
     digits.is_some_and(|digits| {
         (1..=2).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit())
     })

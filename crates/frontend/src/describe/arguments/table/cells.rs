@@ -10,7 +10,7 @@ pub(super) enum ValueKind {
     /// An empty cell, or a marker such as `NA`.
     Missing,
     Word,
-    /// A word with digits, such as `S12`.
+    /// A word with digits, such as `run12`.
     Code,
     /// A word with a dot or a slash.
     Path,
