@@ -400,13 +400,9 @@ fn is_host_error(errno: i32) -> bool {
         Errno::STALE,
         Errno::TIMEDOUT,
     ];
-    let mut host_errors = host_errors.iter();
-    let is_host_problem = host_errors.any(|error| error.raw_os_error() == errno);
-    if is_host_problem {
-        let error = std::io::Error::from_raw_os_error(errno);
-        tracing::warn!(%error, "cannot start a task's program because of a problem on this host");
-    }
-    is_host_problem
+    host_errors
+        .iter()
+        .any(|error| error.raw_os_error() == errno)
 }
 
 /// Converts `name` to a `RelPath`, using a placeholder if it is not valid.
