@@ -11,30 +11,10 @@ fn hostile_name_is_rejected_or_stays_in_sandbox() {
     let rejected = rejected_names();
     for (case, name, reason) in &rejected {
         assert_eq!(RelPath::new(name), Err(*reason), "{case}");
-        let output = postcard::to_stdvec(&(name, OutputNeed::Required)).expect("bytes");
-        assert!(
-            postcard::from_bytes::<OutputFile>(&output).is_err(),
-            "{case}"
-        );
-        let input = postcard::to_stdvec(&(
-            name,
-            FileRef {
-                digest: Digest([7; 32]),
-                bytes: 1,
-            },
-            false,
-        ));
-        assert!(
-            postcard::from_bytes::<InputFile>(&input.expect("bytes")).is_err(),
-            "{case}"
-        );
+        assert_eq!(decodes(name.as_bytes()), [false; 2], "{case}");
     }
-    let non_utf8_output =
-        postcard::to_stdvec(&(&b"a\xff\xfe"[..], OutputNeed::Required)).expect("bytes");
-    assert!(
-        postcard::from_bytes::<OutputFile>(&non_utf8_output).is_err(),
-        "{NON_UTF8_CASE}"
-    );
+    assert_eq!(decodes(b"a\xff\xfe"), [false; 2], "{NON_UTF8_CASE}");
+    assert_eq!(decodes(b"plain"), [true; 2], "a valid name");
     let long_part = "x".repeat(PART_BYTES_MAX);
     let accepted = accepted_names(&long_part);
     for &(case, name) in &accepted {
@@ -126,5 +106,16 @@ fn accepted_names(long_part: &str) -> [(&'static str, &str); 12] {
         ("name/pattern-characters", "[*?]"),
         ("name/right-to-left", "\u{202e}txt.sh"),
         ("name/longest-component", long_part),
+    ]
+}
+
+/// Returns whether a peer's input file and output file with this name can be decoded.
+fn decodes(name: &[u8]) -> [bool; 2] {
+    // The name is the first field of both types, and zeros are valid for all other fields.
+    let mut bytes = postcard::to_stdvec(name).expect("bytes can be encoded");
+    bytes.extend([0; 64]);
+    [
+        postcard::from_bytes::<InputFile>(&bytes).is_ok(),
+        postcard::from_bytes::<OutputFile>(&bytes).is_ok(),
     ]
 }
