@@ -345,7 +345,7 @@ const SERVER_EXIT_TIMEOUT: Timespec = Timespec {
 const PATH_BYTES_MAX: usize = 4_096;
 
 const _: () = assert!(
-    3 * PATH_BYTES_MAX + 48 < super::fork_server_main::REQUEST_BYTES_MAX,
+    5 * PATH_BYTES_MAX + 48 < super::fork_server_main::REQUEST_BYTES_MAX,
     "a request always fits"
 );
 

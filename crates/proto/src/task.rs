@@ -505,7 +505,7 @@ const SITE_REFERENCE_PREFIX: &str = "site:";
 /// A file, directory or pattern that is returned when the task ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputFile {
-    /// The path in the sandbox; the last component may contain `*`, `?` and `[...]`.
+    /// The path in the sandbox; it may contain the wildcards `*`, `?` and `[...]`.
     pub name: RelPath,
     pub need: OutputNeed,
     pub when: ReturnWhen,

@@ -220,19 +220,13 @@ impl Client {
         }
         // A client's timeout is fixed, so probe with a temporary client that has the short timeout.
         let probe_options = ClientOptions {
-            durability: muster_store::Durability::Synced,
             reconnect_timeout: timeout,
             ..options.clone()
         };
         let client = Client::connect(probe_options).await?;
         let address = client.address();
         client.close().await;
-        Client::connect(ClientOptions {
-            durability: muster_store::Durability::Synced,
-            address,
-            ..options
-        })
-        .await
+        Client::connect(ClientOptions { address, ..options }).await
     }
 
     /// Returns a warning if, since the last call, a task's outcome has arrived again with different

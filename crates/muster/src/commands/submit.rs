@@ -163,9 +163,9 @@ async fn submit_on_done_task(
     command: &str,
     ranges: &[TaskRange],
 ) -> Result<(), CommandError> {
-    let dependencies = ranges.iter().map(|&(first, on_done_task)| Dependency {
+    let dependencies = ranges.iter().map(|&(first, last)| Dependency {
         first,
-        last: on_done_task,
+        last,
         kind: DependencyKind::Ended,
     });
     let command = os_text::encode(command.as_bytes()).into_owned();
