@@ -330,12 +330,13 @@ struct CStrings {
 impl CStrings {
     /// Appends one string, concatenated from `parts`.
     fn push(&mut self, parts: &[&[u8]]) -> Result<(), ExitReason> {
-        self.starts.push(self.bytes.len());
+        let start = self.bytes.len();
+        self.starts.push(start);
         for part in parts {
-            if part.contains(&0) {
-                return Err(ExitReason::CannotStart(libc::EINVAL));
-            }
             self.bytes.extend_from_slice(part);
+        }
+        if self.bytes[start..].contains(&0) {
+            return Err(ExitReason::CannotStart(libc::EINVAL));
         }
         self.bytes.push(0);
         Ok(())

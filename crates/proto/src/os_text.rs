@@ -51,7 +51,7 @@ pub fn has_escapes(text: &str) -> bool {
 pub fn decode(text: &str) -> Cow<'_, [u8]> {
     // Fast path: in UTF-8 every escape character begins with 0xEE, so text without that byte needs
     // no decoding.
-    if !text.as_bytes().contains(&0xee) {
+    if text.is_ascii() || !text.as_bytes().contains(&0xee) {
         return Cow::Borrowed(text.as_bytes());
     }
     let mut bytes = Vec::with_capacity(text.len());

@@ -26,9 +26,12 @@ use muster_proto::{Time, space::DiskSpace};
 /// name.
 pub fn inputs<'a>(template: &'a Template, body: &'a TaskBody) -> BTreeMap<Digest, &'a InputFile> {
     let mut files = BTreeMap::new();
-    for input in template.files().chain(body.files()) {
+    let mut add = |input: &'a InputFile| {
         files.entry(input.file.digest).or_insert(input);
-    }
+    };
+    // Two loops are faster than one chained iterator, and this runs several times for each task.
+    template.files().for_each(&mut add);
+    body.files().for_each(add);
     files
 }
 

@@ -30,7 +30,10 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
 
     /// The position of a key, or the position at which it would be inserted.
     fn find(&self, key: K) -> Result<usize, usize> {
-        self.entries.binary_search_by_key(&key, |(key, _)| *key)
+        match &*self.entries {
+            [(first, _), ..] if *first == key => Ok(0),
+            entries => entries.binary_search_by_key(&key, |(key, _)| *key),
+        }
     }
 
     pub fn get(&self, key: K) -> Option<&V> {

@@ -519,9 +519,12 @@ impl Worker {
             run_result
                 .files()
                 .for_each(|file| self.cache.insert_pinned(file));
-            // Drop any earlier result first, because a foreman may assign the same attempt twice.
-            self.drop_result(attempt);
-            self.results.insert(attempt, run_result.clone());
+            // There can be an earlier result, because a foreman may assign the same attempt twice.
+            if let Some(earlier) = self.results.insert(attempt, run_result.clone()) {
+                earlier
+                    .files()
+                    .for_each(|file| self.cache.unpin(file.digest));
+            }
         }
         if let Some(link) = self.link() {
             let AttemptId { key, attempt_no } = attempt;

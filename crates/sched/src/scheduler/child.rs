@@ -86,6 +86,11 @@ pub(super) struct ClassLeases {
 }
 
 impl ClassLeases {
+    /// Returns whether a lease is prefetched although the class has a free slot.
+    fn can_start_prefetched(&self) -> bool {
+        self.prefetched > 0 && self.running < self.slots
+    }
+
     /// Starts measuring the overhead with a lease that can start immediately, unless a measurement
     /// is already in progress.
     pub fn begin_probe(&mut self, task: u32, now: Time) {
@@ -425,9 +430,19 @@ impl Child {
         }
         // Assume that the lease was running. If it was prefetched, `start_prefetched` refills the
         // slot, which corrects the counts.
-        leases.running -= 1;
+        let has_successor = leases.prefetched > 0 && leases.running <= leases.slots;
         self.used.subtract(request);
-        classes.change_running(class, 0, 1);
+        if has_successor && self.next_classes.front() == Some(&class) && self.has_room_for(request)
+        {
+            // The common case: the next lease has the same class, so the running totals do not change.
+            self.next_classes.pop_front();
+            self.remove_prefetched(class);
+            self.used.add(request);
+            classes.change_waiting(class, 0, 1);
+        } else {
+            self.class_leases(class, request).running -= 1;
+            classes.change_running(class, 0, 1);
+        }
         self.start_prefetched(classes);
     }
 
@@ -566,10 +581,9 @@ impl Child {
 
     /// Counts a prefetched lease as running. Returns whether there was one that fits.
     fn start_one(&mut self, class: u32, classes: &mut ClassTable) -> bool {
-        let request = &classes.get(class).spec.request.clone();
-        let leases = *self.class_leases(class, request);
-        let fits = self.has_room_for(request);
-        if leases.prefetched == 0 || leases.running >= leases.slots || !fits {
+        let request = &classes.get(class).spec.request;
+        if !self.class_leases(class, request).can_start_prefetched() || !self.has_room_for(request)
+        {
             return false;
         }
         self.remove_prefetched(class);
@@ -601,7 +615,7 @@ impl Child {
         let with_prefetched: Vec<u32> = self
             .by_class
             .iter()
-            .filter(|(_, leases)| leases.prefetched > 0)
+            .filter(|(_, leases)| leases.can_start_prefetched())
             .map(|(class, _)| class)
             .collect();
         // Try every class, because later leases may fit even if the next lease does not.

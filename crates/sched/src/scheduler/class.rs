@@ -361,8 +361,12 @@ impl ClassTable {
 }
 
 fn change_sum(sum: &mut ResourceSum, request: &Request, added: u32, removed: u32) {
-    sum.add(request, added);
-    let mut removed_sum = ResourceSum::default();
-    removed_sum.add(request, removed);
-    sum.subtract_sum(&removed_sum);
+    if added > 0 {
+        sum.add(request, added);
+    }
+    if removed > 0 {
+        let mut removed_sum = ResourceSum::default();
+        removed_sum.add(request, removed);
+        sum.subtract_sum(&removed_sum);
+    }
 }

@@ -19,7 +19,7 @@ use muster_proto::{MasterId, TaskKey};
 use crate::describe::task_options::identity_of;
 
 use super::session::ReplySender;
-use super::task_limits::check_limits;
+use super::task_limits::check_weighed;
 use super::{Client, ClientError, TaskRange};
 
 /// Tasks that share a template, with the metadata that the master stores about their submit.
@@ -316,7 +316,7 @@ fn split_into_frames(
     let (mut rows, mut amends) = (tasks.rows.into_iter(), tasks.amends.into_iter());
     for task in tasks.bodies {
         let weight = task.weight();
-        check_limits(template, &task)?;
+        check_weighed(template, &task, template_bytes + weight)?;
         bytes += weight + ROWS_BYTES;
         if frames
             .last()

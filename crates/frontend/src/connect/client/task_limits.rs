@@ -21,6 +21,15 @@ pub struct ExceededLimit {
 /// # Errors
 /// Returns the first limit that the task exceeds.
 pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), ExceededLimit> {
+    check_weighed(template, body, template.weight() + body.weight())
+}
+
+/// Like [`check_limits`], for a caller that has already added up the weights of `template` and `body`.
+pub(super) fn check_weighed(
+    template: &Template,
+    body: &TaskBody,
+    weight: usize,
+) -> Result<(), ExceededLimit> {
     if let Some((name, value)) = template
         .environment
         .iter()
@@ -76,7 +85,7 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
     // predecessor) is later replaced by that task's output, which takes more bytes in a frame.
     let dependency_inputs = body.dependencies.iter().filter_map(Dependency::input_name);
     let growth: usize = dependency_inputs.map(|name| name.as_str().len() + 32).sum();
-    let bytes = template.weight() + body.weight() + growth;
+    let bytes = weight + growth;
     let advice = "Pass long arguments in a file, or merge in several steps";
     check(
         "bytes of command, variables and file names",
