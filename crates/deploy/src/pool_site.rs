@@ -101,6 +101,7 @@ pub fn dry_run_job(
         dir,
         definition,
         excluded: Vec::new(),
+        unfinished: Vec::new(),
     };
     let hosts = definition.system.hosts().unwrap_or_default().into_iter();
     let hosts: Vec<Option<String>> = hosts.map(|host| Some(host.to_owned())).collect();

@@ -90,6 +90,8 @@ pub struct JobSubmission<'a> {
     pub identity: &'a str,
     /// Hosts on which the job must not start.
     pub excluded: &'a [String],
+    /// The numbers of the pool's unfinished jobs, whose files must not be removed.
+    pub unfinished: &'a [u64],
     /// The architecture of the `muster` executable, as `uname -m` prints it.
     pub machine: &'a str,
 }

@@ -174,6 +174,7 @@ fn submit_line(system: BatchSystem, options: &str, task_cores: u32) -> String {
         script: "",
         identity: "",
         excluded: &[],
+        unfinished: &[],
         machine: "",
     };
     definition.system.submit(&submission, "")[0].words.join(" ")

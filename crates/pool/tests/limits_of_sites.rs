@@ -336,6 +336,7 @@ fn whole_node_pbs_job_requests_the_smallest_node_size() {
         script: "",
         identity: "",
         excluded: &[],
+        unfinished: &[],
         machine: "",
     };
     let command = definition.system.submit(&submission, "")[0].words.join(" ");

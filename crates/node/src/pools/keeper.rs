@@ -289,6 +289,7 @@ fn execute_plan(
             dir,
             definition,
             excluded: nodes.clone(),
+            unfinished: pool.jobs.keys().copied().collect(),
         };
         submit(&submitter, pool, *number);
         dir.store(definition, pool)?;

@@ -29,6 +29,8 @@ pub struct Submitter<'a> {
     pub definition: &'a Definition,
     /// Hosts that the job must avoid, under the batch system's names for them.
     pub excluded: Vec<String>,
+    /// The numbers of the pool's unfinished jobs.
+    pub unfinished: Vec<u64>,
 }
 
 /// The files of a job that is ready to be submitted.
@@ -87,6 +89,7 @@ impl Submitter<'_> {
             script: &prepared.script,
             identity: &prepared.identity,
             excluded: &self.excluded,
+            unfinished: &self.unfinished,
             machine: &prepared.machine,
         }
     }

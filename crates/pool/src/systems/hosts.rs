@@ -204,17 +204,65 @@ fn check_machine(submission: &JobSubmission<'_>) -> String {
 const SYSTEMD_SCOPE_SETUP: &str = "r='systemd-run --user --scope --quiet --collect --property=Delegate=yes'\n\
                          test -n \"${INVOCATION_ID-}\" && $r true < /dev/null > /dev/null 2>&1 || r=\n";
 
-/// Returns shell code that writes a job's files on its host and removes the files of old jobs.
+/// Returns shell code that writes a job's files on its host and removes the files of all but the
+/// latest finished jobs. Hosts that share a home directory also share these files.
 fn write_files_script(submission: &JobSubmission<'_>) -> String {
     let name = &submission.files.name;
     let prefix = submission.definition.job_prefix();
+    let to_name = |number: &u64| submission.definition.job_name(*number);
+    let unfinished = Vec::from_iter(submission.unfinished.iter().map(to_name)).join(" -e ");
     format!(
         "umask 077\nd=\"{REMOTE_DIR}/{name}\"\nmkdir -p \"$d\" && cd \"$d\" || exit 1\n\
-         (cd .. && ls -dt \"{prefix}\"* | tail -n +{} | xargs rm -rf)\n\
+         (cd .. && ls -dt \"{prefix}\"* | grep -vxF -e {unfinished} | tail -n +{} | xargs rm -rf)\n\
          cat > identity <<'END-{name}'\n{}\nEND-{name}\n\
          cat > script <<'END-{name}'\n{}\nEND-{name}\n",
         ENDED_MAX + 1,
         submission.identity.trim_end(),
         submission.script.trim_end(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::{JobFiles, JobRequest};
+
+    #[test]
+    fn cleanup_keeps_the_files_of_running_jobs() {
+        let cache = tempfile::tempdir().expect("the directory is created");
+        let definition = Definition::new("p", "0a", BatchSystem::Local);
+        let pools = cache.path().join("muster/pools");
+        // Jobs 1 to 25 keep running, and each later job finishes before the next job starts.
+        for number in 1..=50 {
+            let submission = JobSubmission {
+                definition: &definition,
+                job: &Job::new(0, JobRequest::default(), None),
+                files: &JobFiles {
+                    name: definition.job_name(number),
+                    ..JobFiles::default()
+                },
+                script: "",
+                identity: "",
+                excluded: &[],
+                unfinished: &Vec::from_iter((1..=25).chain([number])),
+                machine: "",
+            };
+            let status = Command::new("sh")
+                .args(["-c", &write_files_script(&submission)])
+                .env("XDG_CACHE_HOME", cache.path())
+                .status();
+            assert!(status.expect("the shell starts").success());
+        }
+
+        let exists = |number: &u64| {
+            pools
+                .join(definition.job_name(*number))
+                .join("identity")
+                .exists()
+        };
+        assert_eq!((1..=25).filter(exists).count(), 25);
+        assert_eq!((26..50).filter(exists).count(), ENDED_MAX);
+    }
 }
