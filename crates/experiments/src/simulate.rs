@@ -11,7 +11,7 @@ use muster_sim::scenario::{Override, Scenario};
 use muster_sim_report::simulation;
 use muster_transport::clock::Clock;
 
-/// A scenario with the overrides that it was read with.
+/// A scenario, and the `key=value` overrides that were applied when its file was read.
 #[derive(Debug)]
 pub struct Simulation {
     /// The name shown in reports.
@@ -65,6 +65,8 @@ pub fn simulate_all(
         for sender in vec![sender; threads as usize] {
             scope.spawn(move || {
                 loop {
+                    // With 3 seeds, runs 0 to 2 belong to the first simulation, 3 to 5 to the
+                    // second, and so on.
                     let run_index = next.fetch_add(1, Ordering::Relaxed);
                     let Some(simulation) = simulations.get(run_index / seeds) else {
                         return;
@@ -104,7 +106,8 @@ pub fn simulate_all(
     })
 }
 
-/// Estimates a simulation's memory use, extrapolating from the `million` scenario.
+/// Estimates a simulation's memory use: 8,000 bytes per worker plus a fixed amount per task. The
+/// numbers are extrapolated from the `million` scenario.
 fn expected_bytes(scenario: &Scenario, repeats: Repeats) -> u64 {
     let task_bytes = if repeats.lists_tasks { 1_200 } else { 300 };
     8_000 * scenario.initial_workers()

@@ -34,13 +34,15 @@ struct Spending {
 }
 
 impl Foreman {
-    /// Finds exhausted budgets and gives back the unstarted leases that they cover. Schedules the
-    /// next check for when another budget could run out.
+    /// Finds the budgets that are spent, and returns the unstarted tasks that they cover to the
+    /// parents. Schedules the next check for when another budget could be spent.
     pub(crate) fn check_budgets(&mut self, now: Time) {
         if self.policy.rules.budgets.is_empty() && self.policy.spent.is_empty() {
             return;
         }
         if now < self.budget_timer.next_check_allowed {
+            // It is too soon to check again. If a check is needed, schedule it for the earliest
+            // allowed time.
             if !self.leases.by_task.is_empty() || self.budget_timer.due.is_some() {
                 self.budget_timer.due = Some(self.budget_timer.next_check_allowed);
             }
@@ -58,7 +60,8 @@ impl Foreman {
             if used >= budget.core_time {
                 exhausted.push(budget.clone());
             } else {
-                // The remaining core time divided by the cores in use, or `None` if nothing runs.
+                // For example, 8 remaining core hours last 2 hours at 4,000 millicores. If nothing
+                // runs, the division yields `None`.
                 times_until_spent.extend(
                     (budget.core_time - used)
                         .0
@@ -77,6 +80,8 @@ impl Foreman {
         };
         if exhausted != self.policy.spent {
             self.policy.spent = exhausted;
+            // The set of tasks that may run here has changed. Tell the parents, let them retry the
+            // tasks that this site refused, and recheck the tasks that the site already has.
             self.links.parents.request_update();
             self.links.parents.withdraw_refusals();
             self.apply_reserve_rule();
@@ -90,8 +95,8 @@ impl Foreman {
         }
     }
 
-    /// Returns a warning for each budget that is at least 90% spent. A parent is not shown other
-    /// projects' budgets (guarantee F6).
+    /// Returns a warning for each budget that is at least 90% spent, for the peer at `link`. A
+    /// parent is not shown other projects' budgets (guarantee F6).
     pub(crate) fn budget_notes(&self, now: Time, link: LinkId) -> impl Iterator<Item = NoteKind> {
         let SiteRules {
             budgets, contact, ..

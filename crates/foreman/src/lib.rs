@@ -24,9 +24,10 @@
 //! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a
 //! master.
 //!
-//! [`Foreman`] consists of components that each own their state. It routes each input to them
-//! (`routing`), and runs their steps in order on the tick that ends a batch of inputs (`turn`).
-//! Other functions take the components that they need as parameters.
+//! [`Foreman`] consists of components that each own their state. It works in *turns*: a batch of
+//! inputs followed by one `Input::Tick`. `routing` passes each input to a component, and `turn`
+//! runs the components' steps in order at the tick. Other functions take the components that they
+//! need as parameters.
 //!
 //! # Where to change what
 //!
@@ -115,7 +116,7 @@ pub struct Foreman {
     offers: ChildOffers,
     /// After a restart, tracks the workers that may still run tasks and have not sent an inventory.
     awaited: Option<AwaitedInventories>,
-    /// When the startup period ends, in which masters and workers are expected to reconnect.
+    /// The end of the startup period. Masters and workers are expected to have reconnected by then.
     settled_at: Time,
     reserves: reserves::SiteReserves,
     pools: PoolTracker,

@@ -11,8 +11,8 @@
 //!
 //! This module keeps the entries, which are journalled in `durable::reserves`. `inputs` downloads
 //! their files in the background. `activation` turns the entries into ordinary leases when the link
-//! is lost, so the scheduler, the shares and the pools need not know about reserves. `restarts`
-//! handles lost and interrupted runs, and `hand_over` tells a returning master what has happened.
+//! is lost, so the rest of the foreman need not know about reserves. `restarts` handles lost and
+//! interrupted runs, and `hand_over` tells a returning master what has happened.
 
 mod activation;
 mod failure_limits;
@@ -41,7 +41,8 @@ pub(crate) struct SiteReserves {
     by_master: BTreeMap<MasterId, LiveReserve>,
     /// Whether the site had no space for more results at the last tick.
     lacks_space: bool,
-    /// Whether the site's rules forbid reserves. This is false until the rules are read after a start.
+    /// Whether the site's rules forbid reserves. At startup, this is false until the rules have
+    /// been read.
     are_forbidden: bool,
     next_check: Option<Time>,
 }
@@ -97,8 +98,9 @@ impl Foreman {
     /// Returns the size and limits of the reserve that the site requests from its masters.
     pub(crate) fn reserve_offer(&self) -> Option<ReserveOffer> {
         let (rules, bytes) = (&self.policy.rules, self.cache.reserve_bytes_max());
-        // Round the byte limit down to four significant bits. The limit tracks the free disk space,
-        // so every stored file would otherwise trigger a new offer to the masters.
+        // Round the byte limit down to four significant bits, so that for example anything from 960
+        // to 1,023 MiB becomes 960 MiB. The limit tracks the free disk space, so every stored file
+        // would otherwise trigger a new offer to the masters.
         let unit = 1 << bytes.max(1).ilog2().saturating_sub(3);
         self.allows_reserves().then(|| ReserveOffer {
             span: rules.reserve.min(RESERVE_LIFETIME),
@@ -160,8 +162,8 @@ impl Foreman {
         self.add_entries(master, added, out);
     }
 
-    /// Journals the drain windows of a master that has a reserve, so that they still apply after a
-    /// restart.
+    /// Journals a master's drain windows, the periods in which a host or site must not get its
+    /// tasks. The reserve must respect them even after a restart.
     pub(crate) fn record_drains(&mut self, link: LinkId, drains: &Drains, out: &mut Vec<Effect>) {
         let reserve = self.stored_reserves().by_master.get(&drains.master);
         if self.links.parents.is_route_to(link, drains.master)

@@ -3,6 +3,9 @@
 //! The longer handlers are in `links::parents`, `links::children`, `attempts::results` and
 //! `files::fetches`. Work that can be batched across inputs is deferred to the next tick (see
 //! `turn`).
+//!
+//! A *pool* starts workers, as batch jobs or over ssh. It decides how many from the *demand*, a
+//! summary of the waiting tasks. The `meter_*` calls record core time for usage accounting.
 
 use muster_proto::machine::{Input, Output, Relation, StoreEvent};
 use muster_proto::wire::{
@@ -323,8 +326,8 @@ impl Foreman {
         )
     }
 
-    /// Answers the pools (which start workers) that run inside the foreman's process. They are
-    /// handled like external pools, using the pseudo link `OWN_POOLS`.
+    /// Sends the demand to the pools that run inside the foreman's process. They are handled like
+    /// pools in other processes, using the pseudo link `OWN_POOLS`.
     fn answer_own_pools(&mut self, pools: Pools, capacity: u32, out: &mut Vec<Effect>) {
         self.pools.add_operator(OWN_POOLS);
         self.accept_pools(OWN_POOLS, pools);

@@ -17,9 +17,10 @@ impl Foreman {
     /// they depend on. A step that creates work for an earlier step sets `needs_turn`.
     pub(crate) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.leases.needs_turn = false;
-        // Step 7 sends two timed reports: activity (what is running) and backlog (what is queued).
-        // A tick caused only by the backlog timer must not restart the activity timer. Otherwise
-        // the two timers would keep restarting each other.
+        // Step 7 sends two delayed reports: activity (what is running) and backlog (what is
+        // queued). A tick normally starts both timers, and each timer causes another tick when it
+        // expires, so the two would wake each other forever. To break the cycle, a tick caused only
+        // by the backlog timer does not start the activity timer.
         let is_backlog_tick =
             !self.needs_tick && self.backlog.deadline().is_some_and(|due| due.at <= now);
 
@@ -34,15 +35,16 @@ impl Foreman {
         self.use_free_space(out);
         self.writes.poll_fetches(&mut self.cache, out);
 
-        // 3. Queue the tasks that disconnected masters left in reserve, and assign ready leases to
-        //    slots.
+        // 3. Queue the reserves of disconnected masters (tasks that the site may start without
+        //    them), and assign ready leases to slots.
         self.restart_lost(out);
         self.update_reserves(now, out);
         if self.policy.is_open() && !self.offers.is_stalled() {
             self.fill_slots(now, out);
         }
 
-        // 4. End leases. A parent's recall takes only the tasks that got no slot in step 3.
+        // 4. End leases. This follows step 3, so that a parent that asks for tasks back gets only
+        //    the tasks that found no slot.
         self.end_leases(now, out);
 
         // 5. Send frames, which are held until the records from the earlier steps are durable.
@@ -50,7 +52,7 @@ impl Foreman {
 
         // 6. Evict files, now that the steps above have pinned what they need. Then send the site's
         //    offer of resources, which says whether the disk is still full. The offer must also
-        //    follow any refusals sent in step 5.
+        //    follow step 5, because a parent whose task was refused there waits for a later offer.
         self.disk.evict_files(&mut self.cache, &self.journal, out);
         self.stage_reserves(now, out);
         self.send_offer(out);
@@ -80,7 +82,8 @@ impl Foreman {
         }
     }
 
-    /// Begins and ends drains and quarantines, and gives back the leases that no child can run.
+    /// Updates which children get no tasks, because of a drain or a quarantine after repeated
+    /// failures. Then gives back the leases that no child can run.
     fn update_children(&mut self, now: Time) {
         self.advance_time(now);
         let Self { leases, links, .. } = self;
@@ -124,7 +127,7 @@ impl Foreman {
         }
         projects::evict_replaced_projects(now, leases, cache, links, journal, awaited, out);
         placement::place_tasks(now, leases, links, journal, out);
-        // Slots that are still free can be used for speculative runs.
+        // Slots that are still free can run second copies of slow attempts.
         stragglers::handle_stragglers(now, leases, cache, links, journal, &self.policy, out);
         self.recalls
             .recall_tasks(now, leases, &links.children, journal, out);

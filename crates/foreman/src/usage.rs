@@ -30,7 +30,8 @@ impl Foreman {
         // The imported usage, by account and hour.
         let mut sums: BTreeMap<(UsageAccount, u64), Usage> = BTreeMap::new();
         if self.spool().usage.rows().next().is_none() {
-            // Entries from earlier releases have neither a master nor paid time.
+            // Import only the log entries that earlier releases wrote. They can be recognised
+            // because they have neither the `master` nor the `paid` field.
             for mut entry in log.filter(|entry| entry.master.is_none() && entry.paid.is_none()) {
                 entry.site = self.site_name().to_owned();
                 let sum = sums
@@ -173,8 +174,8 @@ impl Foreman {
                 .filter(|(_, route)| *route == link)
                 .map(|(master, _)| master),
         );
-        // A row without a master is either a pool's row or an imported row. Match an imported row
-        // by its project name.
+        // A row has no master if it belongs to a pool, or if it was imported from an earlier
+        // release's task log. Match an imported row by its project name.
         let is_visible = |UsageRow { account, .. }: &UsageRow| match account.master {
             Some(master) => masters.contains(&master),
             None => {
@@ -206,6 +207,8 @@ impl Foreman {
         }
     }
 
+    /// Adds the usage of these attempts to the ledger, and writes them to the task log if it is
+    /// enabled.
     fn charge(&mut self, now: Time, entries: Vec<SiteTask>, out: &mut Vec<Effect>) {
         for mut entry in entries {
             let key = TaskKey {

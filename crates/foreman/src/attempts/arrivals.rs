@@ -99,8 +99,9 @@ impl SiteArrivals {
     /// batching delay if it is not running.
     ///
     /// While tasks are queued at the site, delaying results leaves no slot idle. The delay is then
-    /// extended to an eighth of the first result's run time, but only if another result is expected
-    /// within that time.
+    /// extended to an eighth of the first result's run time, up to `SITE_LINGER_MAX`. This only
+    /// helps if another result is expected during the delay, which takes more than eight running
+    /// tasks.
     pub fn is_batch_due(&mut self, now: Time, counts: Counts) -> bool {
         let first = self
             .complete
@@ -140,10 +141,11 @@ impl SiteArrivals {
             .inspect(|result| self.fetches.cancel(attempt, result))
     }
 
-    /// Postpones the downloads of all results but one, to free disk space.
+    /// Defers the downloads of all results but one, to free disk space.
     ///
-    /// Returns the files that were already downloaded for the postponed results. The caller must
-    /// unpin them. A file that several results share is listed once for each result.
+    /// Returns the files that were already downloaded for the deferred results. The caller must
+    /// unpin them, so that the cache can evict them. A file that several results share is listed
+    /// once for each result.
     pub fn defer(&mut self) -> Vec<Digest> {
         let mut dropped = Vec::new();
         for attempt in self.fetches.defer() {
@@ -157,7 +159,7 @@ impl SiteArrivals {
         dropped
     }
 
-    /// Restarts the postponed downloads that may now resume. Skips disconnected children, because
+    /// Restarts the deferred downloads that may now resume. Skips disconnected children, because
     /// they report their results again after reconnecting.
     pub fn resume(&mut self, is_linked: impl Fn(LinkId) -> bool, out: &mut Vec<Effect>) {
         while let resumed @ [_, ..] = &self.fetches.take_resumed()[..] {

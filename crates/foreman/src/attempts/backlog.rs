@@ -49,9 +49,11 @@ impl BacklogReports {
         }
     }
 
-    /// Forces a new report to a parent that has just assigned tasks. The parent has subtracted
-    /// those tasks from its copy of the free shapes. That copy must be refreshed even if the shapes
-    /// at this site are unchanged.
+    /// Forces a new report to a parent that has just assigned tasks.
+    ///
+    /// For example, the site reports 4 free cores. The parent assigns 4 tasks, and now assumes that
+    /// no core is free. If those tasks finish quickly, the next report says "4 free cores" again.
+    /// It must be sent even though it equals the previous report.
     pub fn note_assignment(&mut self, master: MasterId, link: LinkId) {
         if self
             .sent
@@ -72,8 +74,9 @@ impl BacklogReports {
     }
 
     fn report(&mut self, leases: &mut SiteLeases, parents: &ParentLinks, out: &mut Vec<Effect>) {
-        // A class is the scheduler's ID for a task template. An unfit class cannot use the free
-        // shapes.
+        // A template holds the options that many tasks share, and a class is the scheduler's ID for
+        // a template. A class is unfit if its tasks are small enough for a free shape but cannot
+        // start there, for example because the worker lacks a required feature.
         let (mut free, unfit_classes) = leases.sched.free_shapes(leases.classes.values().copied());
         subtract_staging(leases, &mut free);
         let shapes = free.largest();
@@ -124,7 +127,7 @@ impl SiteLeases {
     }
 }
 
-/// Returns the tasks whose leases are waiting for disk space, sorted.
+/// Returns the parked tasks, which are waiting for disk space, sorted.
 fn parked_tasks(leases: &SiteLeases) -> Vec<TaskKey> {
     if leases.admission.first().is_none() {
         return Vec::new();
@@ -139,7 +142,8 @@ fn parked_tasks(leases: &SiteLeases) -> Vec<TaskKey> {
 /// they are about to take a slot.
 fn subtract_staging(leases: &SiteLeases, free: &mut FreeShapes) {
     let counts = leases.sched.counts();
-    // If the scheduler knows every lease, then no task is waiting for inputs.
+    // A task enters the scheduler only after its inputs have arrived. So if the scheduler has as
+    // many tasks as there are leases, no task is waiting for inputs.
     if free.is_empty() || leases.by_task.len() as u64 == counts.ready + counts.leased {
         return;
     }

@@ -11,6 +11,7 @@
 //! - A *template* holds the options that many tasks share. A *class* is the scheduler's group for
 //!   tasks with the same requirements.
 //! - The *spool* is the foreman's durable store of results.
+//! - A *pinned* file cannot be evicted from the site's cache.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,16 +50,17 @@ pub(crate) struct SiteLeases {
     pub arrivals: SiteArrivals,
     /// The scheduler's class of each template that a lease has used.
     pub(super) classes: BTreeMap<(MasterId, TemplateId), ClassId>,
-    /// Tasks that did not fit on a child's disk, with a lower bound on the bytes that they need.
+    /// For each task that did not fit on a child's disk, a lower bound on the bytes that it needs.
     pub too_large: BTreeMap<TaskKey, u64>,
     pub counts: AttemptCounts,
-    /// Attempts that were lost or interrupted. They are remembered because the report may not have
-    /// reached the master: a link can be dead for several seconds before the foreman notices.
+    /// Lost or interrupted attempts that the master may not know about. Their ends were reported,
+    /// but a link can be dead for several seconds before the foreman notices.
     pub unconfirmed_ends: Vec<(TaskKey, Lease, EarlyEnd)>,
     /// Whether to look for stranded leases, which no child can run. Set when a lease becomes ready
     /// or may have lost its last suitable child.
     pub may_have_stranded: bool,
-    /// Whether to look for leases of a project that its owner has since recreated.
+    /// Whether to look for leases of a project that its owner has since replaced with a new project
+    /// of the same name.
     pub may_have_recreated_project: bool,
     /// Whether work is left over, so that the foreman needs another tick immediately.
     pub needs_turn: bool,
@@ -262,7 +264,7 @@ impl SiteLeases {
             unconfirmed_ends: Vec::new(),
             may_have_stranded: false,
             // Check once at startup, because children may still be running attempts of a project
-            // that has been recreated.
+            // that has been replaced.
             may_have_recreated_project: true,
             needs_turn: false,
         }
@@ -276,8 +278,8 @@ impl SiteLeases {
         };
         let Some(task) = lease.assigned() else { return };
         if !lease.pins_inputs {
-            // The inputs were unpinned because the disk was full, so the lease must be admitted
-            // again.
+            // The inputs were unpinned because the disk was full, so the lease must wait for disk
+            // space again.
             self.needs_turn = true;
             return self.park(cache, key);
         }
@@ -317,7 +319,8 @@ impl SiteLeases {
         }
     }
 
-    /// Ends a lease as evicted, and cancels the attempt at the child that runs it.
+    /// Ends a lease, reports its attempt to the parent as evicted, and cancels the attempt at the
+    /// child that runs it.
     pub fn evict(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey) {
         if let Some(&LeaseStage::Leased { child }) =
             self.by_task.get(&key).map(|lease| &lease.stage)
@@ -382,8 +385,8 @@ impl SiteLeases {
     }
 
     /// Discards the task definitions that use a template, so that they are never sent to a child
-    /// again. Leases that a child holds become adopted leases, and the others go back to the
-    /// parent.
+    /// again. Attempts that a child runs continue as adopted leases, which need no definition.
+    /// Leases that are still waiting go back to the parent.
     pub fn forget_tasks_of(
         &mut self,
         now: Time,
@@ -550,8 +553,8 @@ impl SiteLeases {
         self.has_lease(attempt) && self.by_task[&attempt.key].stage == stage
     }
 
-    /// Asserts that each lease is in the queue for its stage, and that each master is routed over
-    /// its parent's link.
+    /// Asserts that each lease is in the queue for its stage. Also asserts that messages for a
+    /// master go to the parent from which that master's tasks came.
     pub fn check(&self, parents: &ParentLinks, spool: &Spool) {
         self.by_task
             .iter()

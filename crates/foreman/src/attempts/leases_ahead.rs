@@ -6,9 +6,8 @@
 //! result is in the spool, the foreman's durable store. A's outputs then become inputs of B, called
 //! *made inputs*. If A was assigned to a child foreman, B may be *forwarded* to wait there.
 //!
-//! If a predecessor does not succeed here, the lease ahead goes back to the parent. The site
-//! therefore always holds a lease for each unfinished predecessor. The master decides whether to
-//! accept the result of a lease ahead.
+//! If A does not succeed here, B is *orphaned* and goes back to the parent, so B never waits for a
+//! task that has left the site. If B runs, the master decides whether to accept B's result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +29,9 @@ use crate::{Effect, Spool};
 pub(crate) struct Successors {
     /// `(predecessor, successor)` pairs. Both tasks belong to the same master.
     waiting: BTreeSet<(TaskKey, TaskId)>,
-    /// The successors that have used each spooled result. If a parent recalls a task that has
-    /// already finished, the foreman recalls these successors instead.
+    /// For each predecessor whose result is spooled, the successors that have used the result. If a
+    /// parent recalls (asks back) a task that has already finished, the foreman recalls these
+    /// successors instead.
     successors_by_result: BTreeMap<TaskKey, Vec<AttemptId>>,
     /// Attempts that still wait for a predecessor whose lease has ended.
     orphaned: Vec<AttemptId>,
@@ -163,7 +163,8 @@ pub(crate) fn await_predecessors(
                 source: None,
             };
             apply_predecessor_result(now, leases, cache, links, key, result, out);
-            // Hold assignments until the journal syncs, because the result may not be durable yet.
+            // Assign no tasks to children until the journal has synced, because the predecessor's
+            // result may not be durable yet.
             journal.hold_assignments();
         }
     }
@@ -186,8 +187,8 @@ pub(crate) fn pass_result_to_successors(
     }
 }
 
-/// Applies a successful predecessor's result to the lease `key`: removes the dependency and adds
-/// the outputs as inputs.
+/// Applies a predecessor's successful result to the lease of one successor: removes the dependency
+/// and adds the predecessor's outputs as inputs.
 fn apply_predecessor_result(
     now: Time,
     leases: &mut SiteLeases,
@@ -209,8 +210,9 @@ fn apply_predecessor_result(
     let LeasedTask::Assigned(task) = &mut lease.task else {
         return;
     };
-    // Give a forwarded lease back if the result came from elsewhere, because a child foreman can
-    // only use results from its own site.
+    // Give the lease back if the outputs cannot be used as inputs. Also give it back if it was
+    // forwarded to one child but the result came from elsewhere, because a child foreman can only
+    // use results from its own site.
     let new_inputs = made_inputs(task, predecessor.key.task, run_result);
     let Some(new_inputs) = new_inputs.filter(|_| holder.is_none() || holder == source) else {
         return leases.end_as_lost(cache, links, key, Loss::Returned);
@@ -323,7 +325,8 @@ fn holder_of(leases: &SiteLeases, key: TaskKey) -> Option<ChildId> {
     lease.holder().or(arriving.map(|result| result.child))
 }
 
-/// Accounts for the slot of a forwarded lease ahead, which the child foreman may now start.
+/// Marks a forwarded lease as running and occupying a slot. Its last predecessor has succeeded, so
+/// the child foreman starts the task without a further assignment.
 fn start_forwarded(
     now: Time,
     leases: &mut SiteLeases,
@@ -343,7 +346,8 @@ fn start_forwarded(
     }
 }
 
-/// Returns the tasks that the lease `key` waits for.
+/// Returns the tasks that the lease `key` waits for. A `Dependency` is a range of tasks, but this
+/// module only looks at the `last` task of each range.
 fn predecessors(by_task: &LeaseMap, key: TaskKey) -> BTreeSet<TaskKey> {
     let lease = by_task.get(&key).into_iter();
     let tasks = lease

@@ -47,8 +47,8 @@ pub(crate) fn vacate_attempts(
     }
 }
 
-/// Returns a lease to its parent. If the task can save a checkpoint, the lease ends only when the
-/// child reports the attempt.
+/// Returns a lease to its parent. If the task can save a checkpoint, the child is asked to save
+/// one, and the lease ends only when the child reports the attempt.
 pub(crate) fn vacate(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -82,8 +82,9 @@ pub(crate) fn vacate(
     leases.end_as_lost(cache, links, key, loss);
 }
 
-/// Returns whether an attempt without a lease is worth adopting: it must have run for at least
-/// `ADOPTION_RUN_TIME_MIN`, and for longer than the task's currently leased attempt.
+/// Returns whether to adopt `held`, an attempt that a child is running without a lease. It must
+/// have run for at least `ADOPTION_RUN_TIME_MIN`, and for longer than any leased attempt of the
+/// same task.
 pub(crate) fn is_worth_adopting(
     now: Time,
     leases: &SiteLeases,
@@ -111,10 +112,12 @@ pub(crate) fn is_worth_adopting(
 }
 
 /// Decides whether the newly assigned attempt `new` replaces the attempt that is already leased.
-/// `saved` is the run time in the new attempt's checkpoint.
+/// For example, attempt 1 has run here for an hour, but the master considered it lost and now
+/// assigns attempt 2. Attempt 1 continues, unless attempt 2 starts from a checkpoint that covers
+/// almost the whole hour. `saved` is the run time that this checkpoint covers.
 ///
-/// Whichever attempt does not continue is reported as evicted. This includes the earlier attempt,
-/// because the parent may be adopting it at this moment.
+/// The attempt that does not continue is reported as evicted. Even attempt 1 is reported, although
+/// the parent had given it up, because the parent may be adopting it again at this moment.
 pub(crate) fn resolve_precedence(
     now: Time,
     leases: &mut SiteLeases,
@@ -146,8 +149,8 @@ pub(crate) fn resolve_precedence(
     }
 }
 
-/// Returns whether the lease's template allows an earlier attempt to replace a later one. Returns
-/// `true` for an adopted lease, which has no template; the master then applies the rule.
+/// Returns whether the task's options allow an earlier attempt to replace a later one. The options
+/// of an adopted lease are unknown here, so this returns `true` and leaves the check to the master.
 fn may_prefer_earlier(lease: &Lease) -> bool {
     lease
         .assigned()
@@ -177,6 +180,6 @@ pub(crate) fn report_running_attempt(
     }
 }
 
-/// The minimum run time at which an abandoned attempt is adopted again. A shorter attempt is cheap
-/// to repeat, and may have been cancelled deliberately.
+/// The run time that an attempt needs to be adopted after it was given up. A shorter attempt is
+/// cheap to repeat, and may have been cancelled deliberately.
 const ADOPTION_RUN_TIME_MIN: Span = Span::secs(10);

@@ -16,8 +16,9 @@ use crate::reserves::is_kept_at_site;
 
 /// Corrects the cause of loss that a child reported, using what only the foreman knows.
 pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Loss {
-    // If the foreman dropped the inputs because its disk was full, count the loss as an eviction,
-    // so that neither the task nor the child is blamed.
+    // `NotStaged` means that the child could not get the task's files. If the foreman itself
+    // dropped the inputs because its disk was full, count the loss as an eviction, so that neither
+    // the task nor the child is blamed.
     let has_dropped_inputs = leases
         .by_task
         .get(&key)
@@ -27,7 +28,8 @@ pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Lo
     } else {
         loss
     };
-    // The child reports an eviction when this foreman aborts an attempt for being too slow.
+    // When this foreman aborts an attempt for being too slow, the child reports an eviction. The
+    // real cause is `FastAbort`.
     let is_aborted = loss == Loss::Evicted && leases.sched.is_aborted(key);
     if is_aborted { Loss::FastAbort } else { loss }
 }
@@ -82,7 +84,8 @@ pub(crate) fn retry_or_return(
     }
 }
 
-/// Abandons the lease or arriving result of a task that `child` turns out not to hold.
+/// Gives up the lease of a task that `child` turns out not to hold, and any result of the task that
+/// was still being downloaded over an earlier connection.
 pub(crate) fn give_up_held(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -127,7 +130,7 @@ pub(crate) fn give_up_held(
     }
 }
 
-/// Abandons a result because one of its files cannot be fetched. The child may drop the result, and
+/// Gives up a result because one of its files cannot be fetched. The child may drop the result, and
 /// the master retries the task.
 pub(crate) fn give_up_result(
     leases: &mut SiteLeases,
@@ -149,8 +152,8 @@ pub(crate) fn give_up_result(
     }
 }
 
-/// Gives leases that no child can run back to their parents, because another site may be able to
-/// run them.
+/// Gives stranded leases, which no child can run, back to their parents, because another site may
+/// be able to run them.
 pub(crate) fn return_stranded(
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -115,7 +115,8 @@ pub(crate) fn assign(
         let lease = by_task.get(&TaskKey { master, task })?;
         Some(Arc::clone(&lease.assigned()?.template))
     };
-    // The assignment is sent only when this journal record is durable.
+    // The assignment is held back until the journal is durable up to this log sequence number
+    // (LSN).
     let gate_lsn = journal.assign_after();
     links
         .children
@@ -123,6 +124,8 @@ pub(crate) fn assign(
 }
 
 /// Journals the child as a lessee (a child that may hold leases) before its first task is sent.
+/// Leases are kept only in memory, so this is how a restarted foreman knows which children may
+/// still be running tasks.
 fn record_lessee(
     children: &ChildRegistry,
     journal: &mut SpoolJournal,
@@ -137,7 +140,7 @@ fn record_lessee(
     }
 }
 
-/// Creates a lease for an attempt that `child` is already running, according to its inventory.
+/// Creates a lease for an attempt that `child` reported as running when it reconnected.
 pub(crate) fn adopt_run(
     now: Time,
     leases: &mut SiteLeases,
@@ -147,7 +150,8 @@ pub(crate) fn adopt_run(
     held: &HeldAttempt,
     out: &mut Vec<Effect>,
 ) {
-    // Record the child again, because a long disconnection may have removed it from the lessees.
+    // Journal again that the child holds leases, because that record may have been removed during a
+    // long disconnection.
     record_lessee(&links.children, journal, child, out);
     links.children.mark_held(child, held.attempt.key);
     leases.adopt(child, held, RunClock::start(now, held.run_time));

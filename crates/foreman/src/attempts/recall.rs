@@ -58,14 +58,15 @@ impl PendingRecalls {
 
     /// Gives recalled attempts back to their parents, unless they have started.
     ///
-    /// This must run after tasks are placed on children. A task's assignment and its recall may
-    /// arrive together, and two idle sites would otherwise pass the task back and forth forever.
+    /// This must run after tasks are placed on children, because a task's assignment and its recall
+    /// may arrive together. If the recall were handled first, an idle site would return the task
+    /// instead of starting it. The next idle site could do the same, and the task would never run.
     ///
     /// If a child holds the attempt, the recall is forwarded to that child. When a worker then
     /// returns the task, the task stays queued at this site until the parent recalls it again.
     ///
-    /// If an attempt has already ended, the tasks that depend on it and have used its result are
-    /// recalled instead.
+    /// If the recalled task A has already ended here, and its result was passed to a dependent task
+    /// B, then B is recalled instead.
     pub fn return_recalled(
         &mut self,
         leases: &mut SiteLeases,
@@ -102,6 +103,7 @@ impl PendingRecalls {
                     let attempts = forwarded.entry((child, key.master)).or_default();
                     attempts.push((key.task, attempt_no));
                 }
+                // The task is still waiting at this foreman, so give it back at once.
                 None if awaits_predecessors
                     || matches!(
                         lease.stage,
@@ -110,7 +112,8 @@ impl PendingRecalls {
                 {
                     leases.end_as_lost(cache, links, key, Loss::Evicted);
                 }
-                // A worker holds the task. Recall the similar tasks that have not started.
+                // A worker holds the task. Recall all unstarted tasks of the same class, that is,
+                // with the same requirements.
                 Some(child) if !worker_placements.contains(&Placement { key, child }) => {
                     worker_placements.extend(leases.sched.recall_unstarted_of_class(key));
                 }
@@ -134,8 +137,8 @@ impl PendingRecalls {
         key: TaskKey,
         loss: Loss,
     ) -> bool {
-        // Do not requeue a task that has a start interval, because only the master may schedule its
-        // start.
+        // Do not requeue a paced task (submitted with `--delay`), because only the master may
+        // schedule its start.
         let may_place = leases.may_place_again(policy, key) && !leases.by_task[&key].is_paced();
 
         let is_returned = may_place && self.timer.is_returned(child, key, loss, &leases.sched);
@@ -172,7 +175,8 @@ fn send_recalls(
         let Some(link) = children.link_of(child) else {
             continue;
         };
-        // Split the list into frames by count alone: each entry is given a weight of zero.
+        // `cut` splits the list into frames. Each entry counts as 0 bytes, so only the number of
+        // entries limits a frame.
         for attempts in cut(attempts, |_| 0) {
             let gate_lsn = journal.assign_after();
             out.push(send_after(gate_lsn, link, Recall { master, attempts }));

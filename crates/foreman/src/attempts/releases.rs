@@ -147,13 +147,15 @@ pub(crate) fn return_unstarted(
             .is_some_and(|task| is_barred(key.master, &task.template))
     });
     for key in BTreeSet::from_iter(barred.map(|(key, _)| *key)) {
-        // The `Revise` frame sent to the child can only extend a time limit, so a limit of zero
-        // leaves running attempts unchanged.
+        // Pass a time limit of zero to leave running attempts unchanged: a child only applies a new
+        // limit if it is longer than the current one.
         return_unless_started(leases, cache, links, key, Some(Span::ZERO));
     }
 }
 
-/// Revokes a lease. If a child holds it, the child decides whether the attempt has started.
+/// Gives a lease back to the parent unless its attempt has started. If a child holds the lease,
+/// only the child knows that, so it is sent a `Revise` frame. If the attempt is running, the child
+/// extends its limit to `time_limit` instead of returning it.
 fn return_unless_started(
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -119,8 +119,9 @@ impl Foreman {
         self.spool_results(results, out);
     }
 
-    /// Acknowledges a result immediately. The same attempt may be assigned to the child again, and
-    /// the acknowledgement must arrive first.
+    /// Acknowledges a result without waiting for a batch. The same attempt may be assigned to the
+    /// child again, and the child must get the acknowledgement of the old run before that
+    /// assignment.
     fn acknowledge_at_once(&mut self, link: LinkId, attempt: AttemptId, out: &mut Vec<Effect>) {
         self.journal.hold_assignments();
         let (master, attempts) = (
@@ -226,8 +227,10 @@ impl Foreman {
             }
             losses::retry_or_return(leases, cache, links, policy, child, attempt.key, loss);
         } else if leases.is_forwarded(attempt, child) {
+            // The task was waiting at a child foreman for the tasks that it depends on.
             leases.end_as_lost(cache, links, attempt.key, loss);
         } else if leases.sched.speculative_child_of(attempt.key) == Some(child) {
+            // Only the second copy of a slow attempt was lost. The original keeps running.
             leases.end_speculative_run(links, attempt.key);
             placement::report_paced_start(&leases.by_task, links, attempt.key);
         }
@@ -340,8 +343,9 @@ impl Foreman {
             }
             let run_result = result.ran;
             let files: BTreeSet<FileRef> = run_result.files().collect();
-            // Hand the cache pins over to the spool. The download pinned each distinct file once,
-            // whereas the spool pins a file each time the result lists it.
+            // Move the cache pins, which prevent eviction, from the download to the spool. They
+            // count differently: if two outputs have the same content, the download holds one pin
+            // on that file, and the spool needs two.
             run_result
                 .files()
                 .for_each(|file| cache.insert_pinned(file));
@@ -361,7 +365,8 @@ impl Foreman {
         self.spool_results(results, out);
     }
 
-    /// Spools results, except for interrupted runs that the site resumes without the master.
+    /// Spools results. An interrupted run is left out if the site runs the task again itself
+    /// instead of reporting the interruption to the master.
     fn spool_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
         let count = results.len();
         let results = self.resume_interrupted_runs(results, out);
@@ -369,8 +374,8 @@ impl Foreman {
         self.remove_finished_entries(&results, out);
         self.record_results(results, out);
         if self.leases.successors.take_has_used_result() {
-            // Hold assignments until the journal syncs, because a successor may start only when its
-            // predecessors' results are durable.
+            // A task that depends on one of these results may start only when the result is
+            // durable. So send no assignments until the journal has synced.
             self.journal.hold_assignments();
             self.leases.needs_turn = true;
         }
@@ -416,8 +421,9 @@ impl Foreman {
         if !self.leases.has_lease(attempt) {
             return None;
         }
-        // Avoid logging twice. If there is a usage ledger, it has already logged the attempts of
-        // this site's own workers. `run_result.site` is set only for results from a nested site.
+        // Avoid logging twice. If the site keeps a usage ledger, the accounting code has already
+        // logged the attempts of this site's own workers. That leaves results from a nested site,
+        // which are the only ones with `run_result.site` set.
         if self.config.has_task_log && (self.ledger.is_none() || run_result.site.is_some()) {
             task_log::log_task(
                 &self.leases.by_task,
@@ -432,7 +438,8 @@ impl Foreman {
     }
 }
 
-/// Passes a result to the scheduler, which may quarantine the child or end its quarantine.
+/// Passes a result to the scheduler, which may quarantine a child whose tasks keep failing, or end
+/// its quarantine.
 fn note_run(
     now: Time,
     sched: &mut Scheduler,

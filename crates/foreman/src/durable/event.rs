@@ -1,7 +1,8 @@
 //! The events in a foreman's journal. Replaying them rebuilds the spool, the foreman's durable
 //! state.
 //!
-//! A record is `kind u8 | schema u8 | payload in postcard`, as in a master's journal.
+//! A record is `kind u8 | schema u8 | payload in postcard`, as in a master's journal. `kind`
+//! identifies the variant of `SpoolEvent`, and `schema` is the version of the payload's format.
 
 use std::sync::Arc;
 
@@ -33,8 +34,8 @@ pub enum SpoolEvent {
     Kept(MasterId, Vec<FileRef>),
     /// Files are not retained for this master any more.
     Freed(MasterId, Vec<Digest>),
-    /// A master has connected. Records its epoch, and the random number that identifies its
-    /// process.
+    /// A master has connected. Records its epoch, which increases each time the master restarts,
+    /// and the random number that identifies its process.
     Process(MasterId, Epoch, u64),
     /// Records which project a master belongs to.
     Project(ProjectInfo),
@@ -101,6 +102,8 @@ impl Record for SpoolEvent {
         let [kind, schema, payload @ ..] = bytes else {
             return Err(InvalidRecord::Malformed);
         };
+        // Schema 1 is `PLAIN`, the format of the first release. `TAGGED` records can be extended
+        // with optional fields.
         match (*kind, *schema) {
             (1, 1) => read(payload).map(|(master, parent)| SpoolEvent::Met(master, parent)),
             (2, TAGGED) => read(payload).map(SpoolEvent::Spooled),

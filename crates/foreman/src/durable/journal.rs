@@ -11,9 +11,9 @@ use crate::{Effect, Spool, SpoolEvent};
 #[derive(Debug)]
 pub(crate) struct SpoolJournal {
     spool: Spool,
-    /// The sequence numbers of the last record, and of the record that assignments wait for. Before
-    /// a task is sent to a child, the journal must durably name both that child and the parent that
-    /// assigned the task.
+    /// Two log sequence numbers (LSNs): that of the last record, and that of the record which must
+    /// be durable before tasks are assigned to children. Assignments wait because a restarted
+    /// foreman must know which children may hold tasks, and which parents those tasks came from.
     position: JournalPosition,
 }
 

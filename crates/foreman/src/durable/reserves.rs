@@ -1,9 +1,9 @@
 //! The durable state of reserves. A *reserve* is a set of waiting tasks that the site may start
 //! while their master is unreachable.
 //!
-//! Only the master numbers attempts. If a worker is lost while the master is unreachable, the site
-//! therefore starts the same attempt again. Each such start is a *run*. Besides the reserves, this
-//! file stores the lost and interrupted runs until the master has been told of them.
+//! Only the master can create a new attempt. So if a worker is lost while the master is
+//! unreachable, the site starts the same attempt again. Each such start is a *run*. This file also
+//! stores the lost and interrupted runs until the master has been told of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub enum ReserveEvent {
     LossesReported,
     /// An interrupted run has saved a checkpoint, from which the site continues the attempt.
     Saved(TaskId, AttemptNo, SavedRun),
-    /// Replaces the failure count for each failure limit.
+    /// Replaces the counts of failed tasks in `StoredReserve::failures`.
     Failures(Vec<(FailureLimit, u64)>),
 }
 
@@ -67,7 +67,8 @@ pub(crate) struct StoredReserve {
     /// When the master was last connected, in Unix milliseconds.
     pub contact_ms: u64,
     pub drains: Vec<DrainWindow>,
-    /// The number of failures counted against each limit.
+    /// How many tasks have failed, for each command that was submitted with `--max-fails`. A
+    /// `FailureLimit` contains the command's ID as well as its limit.
     pub failures: BTreeMap<FailureLimit, u64>,
     pub entries: BTreeMap<TaskId, ReserveEntry>,
 }

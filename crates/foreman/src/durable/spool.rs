@@ -24,7 +24,8 @@ pub struct Spool {
     pub results: BTreeMap<AttemptId, Arc<RunResult>>,
     /// The parent through which each master's tasks arrive.
     pub masters: BTreeMap<MasterId, Peer>,
-    /// The epoch and the random process number of each master's latest process.
+    /// Identifies each master's latest process as `(epoch, process number)`. The epoch increases at
+    /// each restart, and the process number is random.
     pub processes: BTreeMap<MasterId, (Epoch, u64)>,
     /// The project of each master, if known.
     pub projects: BTreeMap<MasterId, ProjectInfo>,
@@ -51,8 +52,8 @@ impl Spool {
             .collect()
     }
 
-    /// Returns the names of the projects that have results or files here, except for projects that
-    /// their owners have recreated.
+    /// Returns the names of the projects that have results or files here. Leftovers of an old
+    /// project do not count if its owner has since created a new project with the same name.
     pub fn projects_with_files(&self) -> BTreeSet<&str> {
         let masters = self
             .results

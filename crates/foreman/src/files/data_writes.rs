@@ -167,8 +167,8 @@ impl SiteWrites {
         }
     }
 
-    /// Detects a stale cache entry. Returns the request's pinned file if `answer` says that the
-    /// file is missing from the store.
+    /// Returns the request's file if the cache lists it but `answer` says that it is missing from
+    /// the store. The cache entry is then stale.
     pub fn missed_file(&self, answer: &DataWritten) -> Option<Digest> {
         let pinned = self.pending.get(&answer.ask)?.pinned;
         pinned.filter(|_| answer.result == Err(WriteFailure::NoContents))
@@ -199,8 +199,8 @@ impl SiteWrites {
         }
     }
 
-    /// Aborts the requests that were received or forwarded over a lost link, because their master
-    /// may decide to write a different result.
+    /// Aborts the requests that were received or forwarded over a lost link. The master will not
+    /// get their answers, and may decide to write a different result to the same place.
     pub fn disconnect(&mut self, cache: &mut Cache, link: LinkId, out: &mut Vec<Effect>) {
         let links = Vec::from_iter(
             self.pending

@@ -87,9 +87,10 @@ impl Foreman {
             }
             FetchCompletion::Failed(tasks) => {
                 for key in tasks {
-                    // "File not found" fails the task only if the answer comes from the task's
-                    // master. The exception is a checkpoint that this site saved while the master
-                    // was disconnected, because the master cannot have that file.
+                    // "File not found" fails the task, so accept that answer only from the task's
+                    // master, and only for a file that the master should have. It cannot have a
+                    // checkpoint that this site saved while disconnected. Anything else counts as a
+                    // failed transfer.
                     let is_conclusive = inputs::is_authoritative(&links.parents, link, key)
                         && !self
                             .journal
@@ -143,8 +144,9 @@ impl Foreman {
                         cache.insert_pinned(file);
                     }
                 }
-                // Pin the file only while answering data requests, so that the cache can evict it
-                // afterwards if nothing needs it.
+                // A parent may also have asked for this file from a child site's storage. Pin the
+                // file (protect it from eviction) only while answering such requests, so that the
+                // cache can evict it afterwards if nothing needs it.
                 cache.insert_pinned(file);
                 self.data_requests
                     .finish_fetch(cache, journal, link, digest, Ok(file), out);
@@ -152,8 +154,9 @@ impl Foreman {
             }
 
             ResultFetchEnd::Failed(waiting) => {
-                // Answer `NoSite` instead of "not found", because the child site does have the file
-                // and a retry may succeed.
+                // Tell a parent that asked for the file that the site is unreachable (`NoSite`)
+                // instead of "not found", because the child site does have the file and a retry may
+                // succeed.
                 self.data_requests.finish_fetch(
                     cache,
                     journal,

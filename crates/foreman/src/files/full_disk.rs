@@ -4,10 +4,12 @@
 //! The foreman frees space in steps, each more costly than the one before:
 //!
 //! 1. When a fetch finds the disk full, unused files and the inputs of finished tasks are evicted.
-//!    Leases that wait for predecessors go back to their parents, and new leases are parked until
-//!    there is space. Masters move outputs kept at the site to their own stores.
-//! 2. If results still cannot be downloaded and no parent is fetching any, all leases release their
-//!    inputs, which the parents still have. Results are then downloaded one at a time.
+//!    Leases that wait for other tasks go back to their parents. New leases are *parked*: their
+//!    inputs are not fetched until there is space. Masters move outputs kept at the site to their
+//!    own stores.
+//! 2. If results still cannot be downloaded from children, and no upload to a parent is about to
+//!    free space, all leases unpin their inputs so that the cache can evict them. The parents still
+//!    have these inputs. Results are then downloaded one at a time.
 //! 3. If nothing could be stored for [`STALL_TIME`], the leases that wait for space go back to
 //!    their parents. A lease whose inputs exceed the whole disk is reported as too large.
 
@@ -63,8 +65,8 @@ impl DiskPressure {
         self.stalled_since = None;
     }
 
-    /// Records a refused fetch. Returns whether nothing was stored for [`STALL_TIME`], and restarts
-    /// that timer if so.
+    /// Records a fetch that found the disk full. Returns whether nothing was stored for
+    /// [`STALL_TIME`], and restarts that timer if so.
     pub fn check_stall_timeout(&mut self, now: Time) -> bool {
         let is_stalled = now.since(*self.stalled_since.get_or_insert(now)) >= STALL_TIME;
         if is_stalled {
@@ -186,7 +188,8 @@ pub(crate) fn return_too_large(leases: &mut SiteLeases, cache: &mut Cache, links
     }
 }
 
-/// Returns whether a connected parent is fetching results, which will free their space.
+/// Returns whether result files are being uploaded to a connected parent, which will free their
+/// space.
 fn is_uploading_results(parents: &ParentLinks, spool: &Spool) -> bool {
     let mut results = spool.results.iter();
     results.any(|(attempt, run_result)| {

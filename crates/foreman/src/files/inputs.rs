@@ -28,8 +28,8 @@ pub(crate) fn start_streaming(leases: &mut SiteLeases, cache: &mut Cache, digest
     }
 }
 
-/// Makes tasks wait again for a file whose download was interrupted, unless they are already
-/// assigned to a child.
+/// Handles an interrupted download. The tasks in `streamed_to` were unblocked when the file began
+/// to arrive. They now wait for it again, unless they are already assigned to a child.
 pub(crate) fn stage_again(leases: &mut SiteLeases, streamed_to: Vec<TaskKey>) {
     for key in streamed_to {
         match leases.by_task.get_mut(&key).map(|lease| &mut lease.stage) {

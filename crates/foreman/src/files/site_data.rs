@@ -29,8 +29,8 @@ pub enum ForemanInput {
     Found(DataRequest, Result<FileRef, DataUnavailable>),
     /// The answer to a [`WriteRequest`](crate::WriteRequest).
     Written(muster_proto::wire::DataWritten),
-    /// A report from the pools in the foreman's process, which expect a
-    /// [`SiteAnswer`](crate::SiteAnswer).
+    /// A report from the worker pools (batch jobs or ssh hosts) that this process manages. The
+    /// foreman replies with a [`SiteAnswer`](crate::SiteAnswer).
     OwnPools {
         /// The current state of each pool.
         pools: muster_proto::wire::Pools,
@@ -84,7 +84,8 @@ pub(crate) fn answer_data(
             cache.begin_retention(file);
             journal.record(SpoolEvent::Kept(request.master, vec![file]), out);
         } else if cache.bytes_of(file.digest).is_none() {
-            // The cache had lost this retained file, so add it again.
+            // The file should be retained already, but the cache had lost it. Add it again, and
+            // drop the pin that inserting adds.
             cache.insert_pinned(file);
             cache.unpin(file.digest);
         }

@@ -106,10 +106,12 @@ impl Foreman {
             } else if leases.is_forwarded(attempt, child) {
                 links.children.mark_held(child, attempt.key);
             } else if self.awaited.is_some() && is_unknown(leases, journal.spool(), attempt) {
-                // The foreman has just restarted and may have leased this attempt before, so adopt
-                // it.
+                // The foreman has just restarted and lost its leases. It may have assigned this
+                // attempt before the restart, so adopt it.
                 placement::adopt_run(now, leases, links, journal, child, held, out);
             } else if long_runs::is_worth_adopting(now, leases, journal.spool(), policy, held) {
+                // The foreman had given this attempt up, but it has made enough progress to keep.
+                // It replaces any other attempt of the task.
                 if leases.by_task.contains_key(&attempt.key) {
                     leases.evict(cache, links, attempt.key);
                 }
@@ -134,8 +136,8 @@ impl Foreman {
         for key in missing {
             losses::give_up_held(leases, cache, links, key, child, Loss::Forgotten);
         }
-        // An inventory is `settled` unless the child is still waiting for its own children's
-        // inventories.
+        // Stop waiting for this child once its inventory is `settled`, that is, final. A child
+        // foreman sends an unsettled inventory while it still waits for its own children.
         if inventory.settled
             && let (Some(awaited), Some(peer)) =
                 (self.awaited.as_mut(), links.children.peer_of(child))
@@ -212,6 +214,7 @@ impl Foreman {
         self.note_activity(|table| table.set_offer(link, &offer));
         self.job_ends
             .note_offer(now, link, &offer, &self.links.children);
+        // An empty offer announces that the child is leaving.
         if offer.shapes.is_empty() {
             self.note_departure(now, link, Departure::Announced);
         }

@@ -1,6 +1,7 @@
 //! Decides which master process to serve when several run from copies of the same state, for
-//! example after a restore from a backup. A new process replaces the known process only if it has a
-//! higher epoch (the master's fencing number).
+//! example after a restore from a backup. Each process has an *epoch*, a number that a master
+//! increases when it restarts. A new process replaces the known process only if it has a higher
+//! epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,8 @@ use crate::{Effect, Spool, SpoolEvent};
 pub(crate) struct MasterCopies {
     /// The foreman's start time.
     started: Time,
-    /// When the latest process of each master became known. Without an entry, `started` applies.
+    /// When this foreman first saw the latest process of each master. A process that was seen
+    /// before the foreman restarted has no entry, and counts as known since `started`.
     known_since: BTreeMap<MasterId, Time>,
     /// Links whose master was told to raise its epoch. The master closes the link after doing so.
     raising_epoch: BTreeSet<LinkId>,
@@ -81,10 +83,10 @@ impl MasterCopies {
             SpoolEvent::Process(announced.master, announced.epoch, announced.process),
             out,
         );
-        // If the site may start this master's tasks on its own (it has a reserve), hold assignments
-        // until the new epoch is durable. Otherwise a worker could see the new epoch just before a
-        // crash reverts this foreman to the old one. The worker would then reject the reserve's
-        // tasks as stale.
+        // A reserve is a set of tasks that the site may start without the master. If there is one,
+        // send no assignments until the new epoch is durable. Otherwise a worker could get a task
+        // with epoch 5, the foreman could crash and recover with epoch 4, and the worker would
+        // reject the reserve's tasks as stale.
         if journal
             .spool()
             .reserves

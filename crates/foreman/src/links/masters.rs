@@ -1,5 +1,8 @@
-//! Per-master state at the site: the epoch, the templates (settings that many tasks share), and the
-//! drains (periods in which a host or site must not get the master's tasks).
+//! What the site knows about each master:
+//!
+//! - its *epoch*, a number that increases when the master restarts;
+//! - its *templates*, the settings that many tasks share;
+//! - its *drains*, the periods in which a host or site must not get the master's tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +31,8 @@ pub(crate) struct KnownMaster {
 }
 
 /// Adds a template. If its id already names a different template, drops all references to the old
-/// one. This happens because a master that speaks wire version 8 reuses ids after a restart.
+/// template. Ids can repeat because an older master (protocol version 8) reuses them after a
+/// restart.
 pub(crate) fn add_template(
     now: Time,
     leases: &mut SiteLeases,

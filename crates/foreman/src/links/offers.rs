@@ -30,6 +30,7 @@ pub(crate) struct ChildOffers {
     has_changed: bool,
     /// Whether the last offer to parents reported a full disk.
     is_disk_full: bool,
+    /// The site's request for a reserve: tasks that it may start while a master is unreachable.
     reserve: Option<ReserveOffer>,
     /// The connected children whose disks have stalled.
     stalled_children: BTreeSet<ChildId>,
@@ -72,8 +73,6 @@ impl ChildOffers {
         self.untrimmed.insert(child, (link, offer));
     }
 
-    /// Sets the site's request for a reserve: tasks that it may start while a master is
-    /// unreachable.
     pub fn set_reserve(&mut self, reserve: Option<ReserveOffer>) {
         self.has_changed |= self.reserve != reserve;
         self.reserve = reserve;
@@ -92,9 +91,10 @@ impl ChildOffers {
 
     /// Leaves stalled children out of the sum.
     ///
-    /// A stalled child that still holds leases stays in the sum, because parents subtract those
-    /// leases from the site's offer. Without that child's resources, the healthy children would
-    /// appear to be occupied.
+    /// A stalled child stays in the sum while it holds leases, because parents subtract all leases
+    /// from the site's offer. For example, a stalled worker holds 4 one-core leases, and a healthy
+    /// worker has 4 idle cores. If the site offered only those 4 cores, the parent would subtract
+    /// the 4 leases and conclude that nothing is free.
     pub fn withhold_stalled(&mut self, sched: &Scheduler) {
         for child in self.stalled_children.clone() {
             let is_withheld = sched.lease_count(child) == 0;
@@ -172,7 +172,8 @@ impl ChildOffers {
         cores_per_shape.fold(0, u64::saturating_add)
     }
 
-    /// Returns the capabilities that both this release and at least one connected child have.
+    /// Returns the optional protocol features that both this foreman and at least one connected
+    /// child support.
     fn capabilities(&self) -> Capabilities {
         let offering = self
             .children
@@ -180,9 +181,9 @@ impl ChildOffers {
             .filter(|child| child.is_connected && !child.shapes.is_empty());
         let mut child_capabilities = offering.map(|child| child.capabilities);
         let supported = Capabilities::ALL.within(child_capabilities.clone().collect());
-        // Advertise `LEASES_AHEAD` (leasing a task before its predecessors finish) only if every
-        // child supports it. Any child may get such a task, and running it on an older release
-        // would be wasted.
+        // `LEASES_AHEAD` lets a parent lease a task before its predecessors finish. Advertise it
+        // only if every child supports it, because any child may get such a task, and a run on a
+        // child without that support would be wasted.
         let ahead = Capabilities::LEASES_AHEAD;
         if child_capabilities.all(|capabilities| capabilities.contains(ahead)) {
             supported
@@ -223,9 +224,9 @@ impl ChildOffers {
     fn to_offer(&self) -> Vec<(Resources, u32)> {
         let mut shapes = self.sum.clone();
         while shapes.len() > SHAPES_MAX {
-            // Merge two shapes: report the workers of the next larger shape as if they had the
-            // smallest shape. This is safe, because a task that fits the smaller shape also fits
-            // the larger.
+            // Merge the smallest shape with the next larger shape. For example, 3 workers with 2
+            // cores and 5 workers with 4 cores become 8 workers with 2 cores. This is safe, because
+            // a task that fits the smaller shape also fits the larger.
             let Some((smallest, count)) = shapes.pop_first() else {
                 break;
             };

@@ -23,11 +23,13 @@ pub(crate) struct ParentLinks {
     link_by_master: BTreeMap<MasterId, LinkId>,
     /// Whether a parent may not have the site's current offer.
     needs_update: bool,
-    /// Whether a parent may not have the current state of the site's pools.
+    /// Whether a parent may not have the current state of the site's pools, the batch jobs or ssh
+    /// hosts that run its workers.
     needs_pool_update: bool,
-    /// The journal record that must be durable before the latest refusal is sent. Offers wait for
-    /// the same record. If an offer overtook the refusal, the parent would keep waiting for another
-    /// offer.
+    /// The journal record that must be durable before the latest refusal is sent. Later offers wait
+    /// for the same record, so that they arrive after the refusal. If an offer arrived first, the
+    /// parent would wait for one more offer before sending similar tasks, and that offer might
+    /// never come.
     refusal_gate: Lsn,
     /// Whether the next batch of reports includes a refusal.
     has_unsent_refusal: bool,
@@ -40,7 +42,8 @@ struct Parent {
     link: LinkId,
     /// The last offer that was sent to this parent.
     offered: Option<Offer>,
-    /// The parent's last reported waiting tasks, for which this site may start workers.
+    /// The tasks that are waiting at the parent, as last reported. This site may start workers for
+    /// them.
     demand: Vec<WaitingTasks>,
 }
 
@@ -165,8 +168,9 @@ impl ParentLinks {
         self.has_unsent_refusal |= self.link_to(master).is_some();
     }
 
-    /// Call this after flushing reports, with the journal record that they wait for. If one of the
-    /// reports is a refusal, later offers wait for that record too.
+    /// Call this after sending a batch of reports. `reports_gate` is the journal record that must
+    /// be durable before they leave. If one of the reports is a refusal, later offers wait for that
+    /// record too.
     pub fn end_turn(&mut self, reports_gate: Lsn) {
         if std::mem::take(&mut self.has_unsent_refusal) {
             self.refusal_gate = reports_gate;

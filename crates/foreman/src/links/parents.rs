@@ -3,7 +3,8 @@
 //!
 //! Terms used in this file:
 //!
-//! - A *lease* is the right to run one attempt of a task.
+//! - A *template* holds the settings that many tasks share.
+//! - A master's *epoch* is a number that increases when the master restarts.
 //! - The *spool* is the foreman's durable state, which includes the unacknowledged results.
 //! - A master's *reserve* is a set of tasks that the site may start while that master is
 //!   unreachable.
@@ -77,8 +78,8 @@ impl Foreman {
         }
     }
 
-    /// Sends the inventory, which lists every lease of the masters that are reached through `peer`.
-    /// The inventory follows the results, and waits for the same journal record.
+    /// Sends `peer` the inventory: the list of all leases whose masters are reached through `peer`.
+    /// Like the results, it is held back until the journal is durable, so it cannot overtake them.
     pub(crate) fn send_inventory(
         &self,
         now: Time,
@@ -139,8 +140,8 @@ impl Foreman {
             .set_usage_elsewhere(master, usage_elsewhere);
         self.backlog.note_assignment(master, link);
         for task in tasks {
-            // Skip an attempt that has already run from the reserve. Its result and this assignment
-            // crossed in transit.
+            // Skip an attempt that the site has already run from the reserve. The master sent this
+            // assignment before it received the result.
             if !self.reserves.is_empty()
                 && self.has_result(AttemptId::new(master, task.task, task.attempt_no))
             {

@@ -55,8 +55,8 @@ pub(crate) fn send_projects(spool: &Spool, link: LinkId, out: &mut Vec<Effect>) 
     );
 }
 
-/// Returns the name of a master's project. Returns `None` if the parent is a foreman that speaks
-/// wire version 8, which does not relay the name.
+/// Returns the name of a master's project. Returns `None` if the parent is an older foreman
+/// (protocol version 8), which does not relay the name.
 pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
     let announced_name = spool.projects.get(&master).map(|project| &project.name);
     let parent = spool
@@ -129,8 +129,8 @@ pub(crate) fn evict_replaced_projects(
     // The pairs are `(is_waiting, task)`. Sort them so that the reverse loop below drops waiting
     // leases first, and then the newest tasks.
     replaced.sort_unstable();
-    // Keep checking while children's inventories are outstanding after a restart, because they may
-    // list more leases of replaced projects.
+    // Check again later if there were such leases. Also check again while a restarted foreman waits
+    // for its children to list their running attempts, which may belong to replaced projects.
     leases.may_have_recreated_project = !replaced.is_empty() || awaited.is_some();
     for (is_waiting, key) in replaced.into_iter().rev() {
         // Fill the slots freed so far. Evict this running task only if tasks are still queued.

@@ -31,8 +31,8 @@ pub struct SiteRules {
     pub cores_milli_max: Option<u64>,
     /// The maximum number of connected workers and foremen.
     pub links_max: Option<u32>,
-    /// How much of each master's work the site holds in reserve, to run while that master is
-    /// unreachable. Zero disables reserves.
+    /// How much work the site takes from each master in advance, to run while that master is
+    /// unreachable, for example enough for two hours. Zero disables this.
     pub reserve: muster_proto::Span,
     /// The people whose tasks may run.
     pub people: ServedPeople,
@@ -149,7 +149,8 @@ impl SitePolicy {
         }
     }
 
-    /// Returns whether the site runs tasks of this master and template.
+    /// Returns whether the rules allow this master's project and the submitter named in `template`,
+    /// the options that a group of tasks shares.
     pub fn serves(&self, spool: &Spool, master: MasterId, template: &Template) -> bool {
         self.permits(spool, master, Access::Run(template.submitter.as_deref()))
     }
@@ -273,8 +274,9 @@ pub(crate) fn limit_offers(
     let mut millicores_left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
     for (child, link, mut offer) in offers.untrimmed_offers() {
         offer.shapes = trim_shapes(&offer.shapes, &mut millicores_left);
-        // Workers with user-defined (counted) resources are listed separately. Cap their cores at
-        // those of the largest remaining worker, or drop them if no worker remains.
+        // `offer.counted` lists the workers with user-defined resources a second time, so it must
+        // be trimmed too. Cap their cores at those of the largest worker in the trimmed offer, or
+        // drop them if that offer is empty.
         let largest_cores_milli = offer
             .shapes
             .iter()
@@ -346,6 +348,8 @@ mod tests {
             memory_bytes: 1 << 30,
             disk_bytes: 1 << 30,
         };
+        // Of 10 cores, the first offer (one 4-core worker) takes 4. The second (three such workers)
+        // is cut to the other 6, and the third gets nothing.
         let mut millicores_left = 10_000;
         assert_eq!(
             trim_shapes(&[(shape(4), 1)], &mut millicores_left),

@@ -73,6 +73,7 @@ impl Foreman {
         // and workers may still be running these tasks.
         self.reserves.schedule_check(now, self.settled_at);
         let now_ms = self.config.wall.ms_at(now);
+        // A drain is a period in which the master's tasks must not start on the named host or site.
         let mut drains = self
             .stored_reserves()
             .by_master
@@ -95,8 +96,9 @@ impl Foreman {
         let stored = &self.journal.spool().reserves.by_master[&master];
         let reserve = self.reserves.by_master.entry(master).or_default();
         if !std::mem::replace(&mut reserve.is_active, true) {
-            // Workers ignore assignments with an old epoch. Take the master's epoch from the
-            // journal, because a restarted foreman has no other source for it.
+            // Assignments carry the master's epoch, which increases when the master restarts, and
+            // workers ignore an old epoch. Take the epoch from the journal, because a restarted
+            // foreman has no other source for it.
             if let Some((epoch, _)) = self.journal.spool().processes.get(&master) {
                 let master_state = self.links.masters.entry(master).or_default();
                 master_state.epoch = master_state.epoch.max(*epoch);
@@ -104,8 +106,8 @@ impl Foreman {
             self.leases
                 .sched
                 .set_drains(master, &stored.drains, self.config.wall);
-            // Clear the fair-share usage from other sites, which cannot be updated without the
-            // master.
+            // Fair sharing normally counts what each submitter uses at other sites. Clear those
+            // numbers, because they cannot be updated without the master.
             self.leases.sched.set_usage_elsewhere(master, Vec::new());
             // Within each priority, order the tasks round-robin by submitter: everyone's first
             // task, then everyone's second, and so on. The order matters because the first leases
@@ -218,8 +220,9 @@ impl Foreman {
                 leases.cancel(cache, links, attempt.key);
             }
         }
-        // Release the scheduler's state for these tasks' templates here. The master only tells the
-        // site to drop the templates of tasks that it assigned in the ordinary way.
+        // The scheduler keeps a class (a queue) for each kind of task. The master says when a kind
+        // is no longer used, but only for tasks that it assigned itself, so release the reserve's
+        // classes here.
         leases.release_classes(master);
         leases.may_have_stranded = true;
     }

@@ -10,7 +10,8 @@ use crate::attempts::releases::return_unstarted;
 use crate::{Effect, Foreman, ReserveEvent};
 
 impl Foreman {
-    /// Replaces the stored failure counts for `master`, if they have changed.
+    /// Replaces the stored failure counts for `master`, if they have changed. There is one count
+    /// per submitting command, and the `FailureLimit` contains that command's ID and its limit.
     pub(super) fn set_failures(
         &mut self,
         master: MasterId,
@@ -26,8 +27,9 @@ impl Foreman {
     /// Counts the result of a leased attempt if it is a failure.
     ///
     /// While the master is connected, a failure is counted only if the task has no retries left.
-    /// While the master is disconnected, nothing is retried and every failure is counted. Otherwise
-    /// a broken program would use up the whole reserve.
+    /// While the master is disconnected, failed tasks are not retried, so they never use up their
+    /// retries. Every failure is then counted, or a broken program would run through the whole
+    /// reserve without reaching the limit.
     pub(crate) fn count_failure(
         &mut self,
         key: TaskKey,
@@ -68,7 +70,8 @@ impl Foreman {
         }
     }
 
-    /// Returns whether the template's failure limit has been exceeded.
+    /// Returns whether more tasks have failed than `template` (the options that these tasks share)
+    /// allows.
     pub(super) fn exceeds_failure_limit(&self, master: MasterId, template: &Template) -> bool {
         let reserve = self.stored_reserves().by_master.get(&master);
         template

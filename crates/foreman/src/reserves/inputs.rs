@@ -1,6 +1,7 @@
 //! Prefetches the inputs of a reserve: the tasks, called entries, that the site may start while
 //! their master is disconnected. The files are downloaded while the link is otherwise idle, and are
-//! released first when the cache is full.
+//! pinned so that the cache does not evict them. When the cache is full, they are the first files
+//! to be unpinned.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +32,7 @@ pub(super) struct ReserveInputs {
     last_number: u64,
     /// No download starts before this time, because one has failed or the cache was full.
     paused_until: Time,
-    /// While the master is disconnected, no more files are released before this time.
+    /// While the master is disconnected, no more files are unpinned before this time.
     kept_until: Time,
 }
 
@@ -47,8 +48,8 @@ struct QueuedFile {
 }
 
 impl Foreman {
-    /// Releases reserve inputs if space is short, and otherwise downloads the next inputs. The
-    /// caller must evict unused files first.
+    /// Unpins reserve inputs if space is short, and otherwise downloads the next inputs. The caller
+    /// must evict unused files first.
     pub(crate) fn stage_reserves(&mut self, now: Time, out: &mut Vec<Effect>) {
         if self.reserves.is_empty() {
             return;
@@ -64,8 +65,9 @@ impl Foreman {
         for (master, reserve) in &mut reserves.by_master {
             let (inputs, link) = (&mut reserve.inputs, self.links.parents.link_to(*master));
             inputs.note_finished_fetches(now, cache);
-            // While the master is disconnected, released files could not be fetched again. In that
-            // case, ignore the cache limit and release files only if the disk is short of space.
+            // While the master is disconnected, an evicted file could not be fetched again. In that
+            // case, ignore the cache limit, and unpin files only if the disk is short of space and
+            // the site is not starting tasks from this reserve.
             let must_shrink = match link {
                 Some(_) => is_disk_short || cache.is_overfull(),
                 None => is_disk_short && !reserve.is_active && now >= inputs.kept_until,
@@ -248,6 +250,6 @@ const FETCHING_BYTES_MAX: u64 = 8 << 20;
 const FETCHING_FILES_MAX: usize = 64;
 /// How long downloads pause after a repeated failure, or after the cache was full.
 const DOWNLOAD_PAUSE: Span = Span::secs(60);
-/// The delay between releases of files, long enough for a download that found the disk full to be
-/// retried.
+/// The delay before more files are unpinned. It gives a download that found the disk full time to
+/// retry with the space freed so far.
 const FULL_DISK_RETRY: Span = Span::secs(3);

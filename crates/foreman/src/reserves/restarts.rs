@@ -25,6 +25,11 @@ use crate::links::parent_links::ParentLinks;
 use crate::{Effect, Foreman, Spool, SpooledResult};
 
 /// Returns whether the site must find a worker for a lease itself, instead of giving it back.
+///
+/// The master must be disconnected and have a reserve here, and the task must be safe to run
+/// without the master. That rules out a task that uses a project-wide resource (`is_counted`),
+/// which only the master tracks, and a task that was leased before its predecessors finished
+/// (`is_ahead`).
 pub(crate) fn is_kept_at_site(
     spool: &Spool,
     parents: &ParentLinks,
@@ -49,8 +54,8 @@ pub(crate) fn is_kept_at_site(
 }
 
 impl Foreman {
-    /// Requeues the tasks whose runs were lost or interrupted, if their master disconnected before
-    /// confirming that it knows.
+    /// Requeues the tasks whose runs were lost or interrupted, if the master disconnected before it
+    /// confirmed the report. The master may never have received that report.
     pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
         for (key, lease, end) in std::mem::take(&mut self.leases.unconfirmed_ends) {
             let attempt = AttemptId {
@@ -141,9 +146,12 @@ impl Foreman {
         }
     }
 
-    /// Returns whether a child's report of an interrupted run is obsolete. That is so if the site
-    /// has already resumed from the reported checkpoint. It is also so if the site has restarted
-    /// the attempt from a state with at least as much progress.
+    /// Returns whether a child's report of an interrupted run is outdated. There are two cases:
+    ///
+    /// - The child holds the lease, and repeats a report whose checkpoint the site has already
+    ///   saved.
+    /// - The child no longer holds the lease, because the site restarts the attempt itself, and the
+    ///   reported checkpoint has no more progress than the site already has.
     pub(crate) fn is_outdated_interruption(
         &self,
         attempt: AttemptId,
@@ -169,7 +177,8 @@ impl Foreman {
     }
 
     /// Returns the checkpoints that the site will no longer resume from, as results for their
-    /// masters.
+    /// masters. Returns none while a restarted foreman waits for its workers, which may still be
+    /// running these attempts.
     pub(crate) fn abandoned_checkpoints(&self) -> Vec<SpooledResult> {
         let saved = self.stored_reserves().saved.iter().filter(|(attempt, _)| {
             self.awaited.is_none()
@@ -230,8 +239,10 @@ impl Foreman {
         // Keep the checkpoint with more progress, and unpin the files of the other one.
         let mut superseded_run = Some(Arc::clone(run_result));
         let earlier = self.stored_reserves().saved.get(&attempt);
-        // The entry and the `Saved` record are journaled separately, so a crash may have lost only
-        // the `Saved` record. Therefore compare with that record, not with the entry.
+        // Compare with the `SavedRun`, not with the entry's checkpoint. They are journaled
+        // separately, so after a crash the entry may have this checkpoint while the `SavedRun` does
+        // not. Comparing with the entry would then show no progress, and the run would never be
+        // saved.
         if saved_time(run_result) > earlier.map_or(Span::ZERO, |earlier| saved_time(&earlier.ran)) {
             let unreported_time =
                 earlier.map_or(gained_time, |earlier| earlier.unreported_time + gained_time);
@@ -254,9 +265,11 @@ impl Foreman {
         true
     }
 
-    /// Merges the earlier runs of an attempt at this site into the result of its last run. A
-    /// finished result gains their run time. An interrupted result is replaced by the saved run if
-    /// that run had made more progress.
+    /// Merges the earlier runs of an attempt at this site into the result of its last run.
+    ///
+    /// For example, the first run saved a checkpoint after 50 minutes. If the second run finishes
+    /// in 10 minutes, the result says 60. If the second run is interrupted too, the run whose
+    /// checkpoint has more progress becomes the result.
     fn merge_saved(&mut self, result: &mut SpooledResult) {
         let Some(mut saved) = self.stored_reserves().saved.get(&result.attempt).cloned() else {
             return;
@@ -302,6 +315,8 @@ impl Foreman {
             .filter(|entry| entry.assigned.attempt_no == attempt.attempt_no)
     }
 
+    /// Puts a task back in the reserve, so that the next tick queues it. `loss` says why its last
+    /// run ended, and is `None` for a planned stop.
     fn restart(
         &mut self,
         master: MasterId,
