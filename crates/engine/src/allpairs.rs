@@ -79,11 +79,14 @@ pub fn compute_block(
 pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     let (sets, comparison) = read_sets(options)?;
     let format = options.output.as_deref().and_then(MatrixFormat::of);
+    // Results are appended as lines of text. If the output is a matrix, the lines go to a separate
+    // file and are converted at the end.
     let lines_path = match (&options.output, format) {
         (Some(output), Some(_)) => Some(partial_results_path(output)),
         (output, _) => output.clone(),
     };
     let (mut results, mut previous_results) = ResultWriter::open(lines_path.as_deref())?;
+    // Every comparison uses these files.
     let shared_files = options
         .input_files
         .iter()
@@ -95,6 +98,7 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
             .chain(shared_files.clone()),
     );
     let members = sets.members.iter().flatten().map(|member| &*member.path);
+    // Discard the previous results if a file from which they were computed has changed.
     results.restart_if_outdated(
         &mut previous_results,
         &used_members,
@@ -176,7 +180,8 @@ fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
         let result = String::from_utf8_lossy(result).replace(char::from(NEWLINE_PLACEHOLDER), "\n");
         cells[first * width + second] = Some(result);
     }
-    // In a symmetric comparison, fill each missing cell (a, b) from its mirror (b, a).
+    // In a symmetric comparison, fill each missing cell (a, b) from its mirror (b, a). That needs
+    // the index of file b in the first set, and the index of file a in the second set.
     let [in_second, in_first] = sets.indices_in_other_set();
     for index in (0..cells.len()).filter(|_| is_symmetric) {
         if let (None, Some(first), Some(second)) = (
@@ -256,8 +261,8 @@ impl AllPairsRun<'_> {
         Ok(ExitCode::Failed)
     }
 
-    /// Returns the width and height of the next block, aiming for a quarter of a second locally or
-    /// a minute on a worker.
+    /// Returns the width and height of the next block. A local block should take a quarter of a
+    /// second. A block on a worker should take a minute, and at least one second.
     fn block_size(&self) -> (usize, usize) {
         let (target_seconds, min_seconds) = if self.options.place.is_local() {
             (0.25, 0.0)
@@ -296,7 +301,8 @@ impl AllPairsRun<'_> {
     /// Builds the job that computes a block on a worker with a copy of this executable.
     fn build_job(&self, program: &Path, block: &PairBlock) -> WorkflowJob {
         let mut inputs = vec![JobFile::path(program, "muster")];
-        // Only the block's members are uploaded, so they are renumbered from 0.
+        // Only the block's members are uploaded, so they are renumbered from 0. For example,
+        // columns 40 to 42 become columns 0 to 2 on the worker.
         let used_members = members_of(block);
         for set in [0, 1] {
             let mut list = String::new();

@@ -104,8 +104,8 @@ pub enum JobSource {
     Path(PathBuf),
     /// In memory. Only for inputs.
     Bytes(Arc<[u8]>),
-    /// An output of the job with this number. The output and the input have the same sandbox name.
-    /// Only inputs of jobs that run on workers can have this source.
+    /// An output of another job, which has this number. Both jobs use the same sandbox name for the
+    /// file. This source is only for inputs, and only if the job runs on a worker.
     Made(u64),
 }
 
@@ -124,7 +124,7 @@ pub enum WorkflowJobEvent {
 pub enum Skipped {
     /// A job that produces one of the inputs failed.
     Dependency,
-    /// The job ran, but its outcome was already delivered to an earlier run of the workflow.
+    /// The job ran, but the master already delivered its outcome to an earlier run of the workflow.
     Delivered,
 }
 
@@ -133,7 +133,8 @@ pub enum Skipped {
 pub struct JobEnd {
     /// The `number` of the `WorkflowJob`.
     pub number: u64,
-    /// The job's task ID at the master, which keeps the result until the caller acknowledges it.
+    /// The job's task ID, if it was submitted to a master. The master keeps the result until the
+    /// caller acknowledges this ID.
     pub task: Option<TaskId>,
     /// Why the job failed, or `None` if it succeeded.
     pub failure: Option<String>,

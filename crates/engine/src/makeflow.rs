@@ -136,7 +136,8 @@ fn describe_missing(files: &[(String, String)]) -> String {
 /// Fails if the workflow is invalid, a source file is missing, or the master cannot be reached.
 pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     let (mut makeflow, graph) = read_workflow(&options.file, &options.language, &options.log)?;
-    // Changing a wrapper, or the rule that started this nested workflow, makes the rules outdated.
+    // Record what the rules' results depend on outside the workflow file, so that they rerun if it
+    // changes: the wrappers and, if a rule of another workflow started this run, that rule.
     makeflow.context = RuleContext {
         texts: Vec::from_iter(
             options
@@ -172,7 +173,8 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
 }
 
 /// Makes one pass over the workflow, running the rules that are not logged as complete. Returns
-/// `None` if another pass is needed, because completed rules became outdated during this pass.
+/// `None` if another pass is needed because a completed rule must run again, for example to
+/// recreate an output that was kept at a site and then lost.
 fn run_pass(
     options: &MakeflowOptions,
     makeflow: &Makeflow,
@@ -195,7 +197,8 @@ fn run_pass(
     }
     let (events, event_receiver) = mpsc::channel();
     send_interrupts(events.clone())?;
-    // A workflow nested inside itself runs one rule at a time, so that processes do not multiply.
+    // If the workflow is recursive (one of its own rules started this run), run one rule at a time.
+    // Otherwise the number of processes would multiply at each level.
     let slots = if nesting.is_recursive() {
         1
     } else {

@@ -73,6 +73,7 @@ impl Matrix {
         let [rows, columns] = self.names.each_ref().map(Vec::len);
         let mut header =
             format!("{{'descr': '<f8', 'fortran_order': False, 'shape': ({rows}, {columns}), }}");
+        // The header is preceded by its length (2 bytes) and ends with a newline (1 byte).
         let padding = 64 - (NPY_MAGIC.len() + 2 + header.len() + 1) % 64;
         header.extend(std::iter::repeat_n(' ', padding));
         header.push('\n');
@@ -117,12 +118,14 @@ mod tests {
     #[test]
     fn csv_escapes_formulas() {
         let text = matrix(["-1.5", "=2", "", "x"]).csv();
+        // A leading apostrophe keeps spreadsheets from evaluating the name `=a` and the cell `=2`.
         assert_eq!(text, ",'=a,b\r\n'=a,-1.5,'=2\r\nb,,x\r\n");
     }
 
     #[test]
     fn npy_data_is_aligned_and_must_be_numeric() {
         let bytes = matrix(["1", "2.5", "", "-3e2"]).to_npy().unwrap();
+        // Four 8-byte numbers follow the padded header.
         assert_eq!(bytes.len() % 64, 32);
         assert_eq!(bytes[bytes.len() - 8..], (-300.0_f64).to_le_bytes());
         let error = matrix(["1", "x", "", ""]).to_npy().unwrap_err();

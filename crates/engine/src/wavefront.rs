@@ -111,6 +111,7 @@ struct Run<'a> {
     function: Arc<CellFunction>,
     /// The number of cells that were known at the start.
     initially_known: usize,
+    /// Tracks which cells are known and which block can be computed next.
     wavefront: Wavefront,
     blocks: Blocks,
     table: WavefrontTable,
@@ -206,7 +207,8 @@ impl Run<'_> {
         }
         let seconds = self.seconds_per_cell.unwrap_or(BLOCK_SECONDS);
         let side = (BLOCK_SECONDS / seconds.max(1e-6)).sqrt() as usize;
-        // Cap the size, because a few large blocks would mostly wait for each other.
+        // Keep at least 8 blocks along each side of the table. A block waits for its left and lower
+        // neighbours, so a few large blocks would hardly run in parallel.
         let max = self.options.width.min(self.options.height) / 8;
         self.options
             .block_size

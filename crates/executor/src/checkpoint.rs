@@ -20,14 +20,16 @@ use crate::message::{FinishedRun, RunSpec};
 pub(crate) use layout::Layout;
 pub(crate) use named_state::{CheckpointHashes, checkpoint_outputs};
 
-/// The parts of a snapshot that the attempt's ordinary outputs do not cover.
+/// What a snapshot contains in addition to the outputs that an interrupted attempt returns to the
+/// user.
 #[derive(Debug, Default)]
 pub(crate) struct SavedFiles {
-    /// Outputs that the user receives only if the task succeeds, and undeclared files that the next
-    /// attempt needs.
+    /// The files that were collected only for the snapshot: the outputs that the user receives only
+    /// on success, and the files in `undeclared`.
     pub outputs: Vec<ReturnedFile>,
     pub layout: Layout,
-    /// The paths of files that are not declared as outputs but must be collected for the snapshot.
+    /// The paths of files that the next attempt needs although they are not declared as outputs,
+    /// such as an input that the task has modified.
     pub undeclared: Vec<RelPath>,
 }
 
@@ -55,7 +57,8 @@ pub(crate) fn build_snapshot(
     let layout = postcard::to_stdvec(&saved.layout).map_err(io::Error::other)?;
     Ok(Checkpoint {
         files: outputs.map(ReturnedFile::to_input).collect(),
-        // The last entries of `files`, which the user does not receive yet.
+        // The number of entries at the end of `files` that are only for the next attempt, and are
+        // not delivered to the user.
         withheld: saved.outputs.len() as u32,
         layout: store_bytes(store, &layout)?.map(|file| to_snapshot_input("layout", file)),
         stdout: store_stream(store, &finished.stdout)?

@@ -49,17 +49,16 @@ pub(super) struct OutputSources<'a> {
     pub work: BorrowedFd<'a>,
     /// Whether the working directory is known to be empty.
     pub is_empty: bool,
-    /// The slot's directory, in which the pack is written.
+    /// The directory of the worker slot that ran the task. The pack is written there.
     pub slot: BorrowedFd<'a>,
-    /// The sandbox's files as they were when the program started.
+    /// The files that were put into the sandbox before the program started, such as its inputs.
     pub staged: &'a StagedFiles,
     pub umask: Mode,
 }
 
 /// The outputs that were found in a run's sandbox.
 pub(super) struct CollectedOutputs {
-    /// The outputs in declaration order, sorted by name within a declaration. An archive of the
-    /// packed entries comes last.
+    /// The outputs in declaration order, sorted by name within a declaration. The pack comes last.
     pub outputs: Vec<ReturnedFile>,
     /// Files that exist but are not returned, such as pipes and undeclared files.
     pub dropped: Vec<DroppedFile>,
@@ -78,8 +77,9 @@ pub(super) fn collect(
     let has_succeeded = *reason == ExitReason::Exited(0);
     let mut collector = Collector {
         sources,
-        // Bypass the store only if no other attempt can follow, because the client picks up only
-        // the final attempt's outputs.
+        // A client on this host can pick outputs up from `direct_dir` instead of the store. It does
+        // so only for the task's final attempt, so use the directory only if no other attempt can
+        // follow.
         direct_dir: (run.direct_dir()).filter(|_| has_succeeded && run.checkpoint.is_none()),
         excluded: ExcludedPaths::new(&run.excluded_paths),
         bytes_left: run.output_bytes_max,
@@ -112,6 +112,7 @@ pub(super) fn collect(
     if let Some(saved) = saved {
         saved.outputs = collector.collect_snapshot_files(run, &saved.undeclared)?;
     } else if has_succeeded {
+        // Dependent tasks need whole output directories, including any unmodified inputs in them.
         collector.collect_unchanged(run)?;
     }
     if has_succeeded && !sources.is_empty {
@@ -191,7 +192,8 @@ struct Collector<'a> {
     links: Vec<FoundLink>,
     /// Symbolic links that a pattern did not follow, and that may hide matches.
     unsearched_links: Vec<RelPath>,
-    /// Unmodified inputs below output directories, each with the location of its output.
+    /// Unmodified inputs inside output directories. The `OutputLocation` says where that output
+    /// directory is to be stored.
     unchanged_inputs: Vec<(RelPath, OutputLocation)>,
     pack: OutputPack<'a>,
 }
@@ -231,8 +233,10 @@ impl Collector<'_> {
         // reported as missing.
         let mut had_inputs = false;
         let entry = match self.open_subdirectory(split_name(name.as_str()).0) {
-            // A parent directory in the name has a wildcard, so search by pattern. A literal lookup
-            // could find a directory that is really called `*`, and miss the other matches.
+            // For a name such as `out/*/a.txt`, `name_to_prepare` is shorter because it stops at
+            // the wildcard. Report such a name as absent, so that it is searched as a pattern
+            // below. A literal lookup could find a directory that is really called `*`, and miss
+            // the other matches.
             _ if glob::name_to_prepare(output).parts().count() < name.parts().count() => {
                 Err(MissingReason::Absent)
             }
@@ -483,6 +487,8 @@ impl Collector<'_> {
             }
             FileType::Unknown => return Ok(Err(MissingReason::SpecialFile)),
         }
+        // A `Present` output only has to exist, so it is collected even if the task did not write
+        // it.
         if output.need != OutputNeed::Present && self.is_unchanged(name, &stat) {
             return Ok(Ok(EntryKind::Unchanged));
         }

@@ -254,8 +254,7 @@ pub fn limits_memory() -> bool {
     })
 }
 
-/// Finds the parent of the slots' cgroups in a controller's hierarchy. `unified` is the parent in
-/// cgroup v2.
+/// Finds the parent of the slots' cgroups in a controller's hierarchy.
 fn find_parent(controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Version)> {
     if let Some(current_group) = current_group_directory(controller) {
         return Some((current_group, Version::First));
@@ -414,6 +413,7 @@ mod tests {
             };
             assert!(slot.limit_memory(Some(200 << 20)));
             let written_limit = fs::read_to_string(group.path().join(limit)).expect("read");
+            // The task's 200 MiB, plus 8 MiB for the supervisor.
             assert_eq!(written_limit, (208_u64 << 20).to_string());
             assert_eq!(
                 slot.exceeded_memory(),

@@ -33,9 +33,9 @@ use crate::services::Manager;
 use crate::services::definition::ServiceDefinition;
 use crate::{private_file, services};
 
-/// Runs `join` through a tunnel to `host`, or directly if `host` is `None`. On success, later
-/// commands with these keys connect the same way. `invitation` holds the addresses from the join
-/// token.
+/// Runs `join` through a tunnel to `host`, or directly if `host` is `None`. On success, that choice
+/// (the "route") is saved in the key directory `keys` for later commands. `invitation` holds the
+/// addresses from the join token.
 pub fn join_through(
     keys: &Path,
     host: Option<&str>,
@@ -68,11 +68,12 @@ pub fn join_through(
         }
         let port: Option<u16> = private_file::read(&route::port_file(keys))?;
         let joined = join()?;
-        // Write the port and settings again, because joining may have moved the key directory's
-        // contents aside.
+        // Write the tunnel's port and settings again. They are stored in the key directory, whose
+        // old contents `join` may have moved to a backup.
         port.map(|port| private_file::write(&route::port_file(keys), &port))
             .transpose()?;
-        // Save twice: first without projects, then with the projects that the new keys can list.
+        // `joined::projects` needs the saved route to reach the tunnel. So save the route first,
+        // and then save it again with the list of projects.
         save_route(keys, settings(&[], Vec::new()))?;
         save_route(keys, settings(&[], joined::projects(Some(keys))))?;
         Ok(joined)
@@ -184,7 +185,8 @@ fn service_name(keys: &Path) -> String {
     )
 }
 
-/// Serves the person's commands until the session ends.
+/// Forwards the connections that the user's commands make to `entrance` through the ssh session's
+/// `pipes`, until the session ends.
 pub(super) async fn serve(pipes: Pipes, entrance: &Entrance, keys: &Path) -> io::Result<()> {
     let (opener, requests) = Opener::new();
     *lock_session() = Some((opener, Tasks::new()));

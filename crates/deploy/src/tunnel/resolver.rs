@@ -1,9 +1,10 @@
 //! Connects a tunnelled connection to the daemon that it asks for, such as a project's master or
 //! the catalog.
 //!
-//! Addresses come from the catalog, from the daemons on this host, and from options or invitations,
-//! in that order. The catalog is watched in the background, so connections do not wait for it. An
-//! address is used only after a probe has confirmed that the expected daemon listens there.
+//! Addresses come from the catalog, from the daemons on this host (`local`), and from command-line
+//! options or a join token (`given`), in that order. The catalog is watched in the background, so
+//! connections do not wait for it. Before an address is used, a test connection (a "probe")
+//! confirms that the expected daemon listens there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,8 +34,9 @@ use super::mux::splice;
 
 pub struct Resolver {
     source: Arc<Source>,
+    /// The addresses and credentials that were last read from this host's files.
     known: watch::Sender<Arc<KnownDaemons>>,
-    /// Held while `read_files` refreshes the snapshot, so that only one read runs at a time.
+    /// Held while `read_files` refreshes `known`, so that only one read runs at a time.
     read_lock: Arc<tokio::sync::Mutex<()>>,
     clock: Clock,
     state: Mutex<ResolverState>,
@@ -171,6 +173,7 @@ impl Resolver {
                     .map(|(name, _)| name.clone()),
             );
         }
+        // Also probe daemons directly. `Destination::Authority` matches every daemon.
         let mut addresses = self.known().local(&Destination::Authority);
         if names.is_empty() {
             addresses.extend(self.known().given(&Destination::Authority));
@@ -293,8 +296,7 @@ impl Resolver {
         socket
     }
 
-    /// Refreshes the `KnownDaemons` snapshot. If the disk is slow, the previous snapshot stays in
-    /// use.
+    /// Reads `known` from disk again. If the disk is slow, the previous value stays in use.
     async fn read_files(&self) {
         let (source, known) = (Arc::clone(&self.source), self.known.clone());
         let read = async {
@@ -305,7 +307,7 @@ impl Resolver {
             })
             .await
         };
-        // Without credentials there is no usable snapshot to fall back on, so wait for the read.
+        // The previous value is useless without credentials, so in that case wait for the read.
         let time_limit = if self.known().credentials.is_some() {
             FILES_TIMEOUT
         } else {

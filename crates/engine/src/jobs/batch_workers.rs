@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use muster_proto::counted::Counted;
 use muster_proto::text::shell::quote;
 
-/// Name prefix of the custom resources that tie jobs to the workers of one factory.
+/// The start of the name of each `job_resource`, as in `options-1`.
 pub const OPTIONS_RESOURCE: &str = "options-";
 
 /// The factories of a workflow. Dropping this value waits until the factories have cancelled their
@@ -27,6 +27,7 @@ pub struct BatchWorkers {
     master_keys: PathBuf,
     /// Keyed by the batch options that are added to `common_options`.
     factories: BTreeMap<Option<String>, Factory>,
+    /// Factories that were told to stop and may still be cancelling their batch jobs.
     stopping_processes: Vec<Child>,
     started_count: u64,
 }
@@ -34,8 +35,10 @@ pub struct BatchWorkers {
 #[derive(Debug)]
 struct Factory {
     process: Child,
-    /// A custom resource that ties jobs to this factory. Each of the factory's workers has one
-    /// unit, and each job requests one unit, so a worker runs one job at a time.
+    /// A made-up resource, such as `options-1`, that only this factory's workers have. A job that
+    /// needs this factory's batch options requests it, and so cannot run elsewhere. Each worker has
+    /// one unit and each job requests one unit, so a worker runs one job at a time. Empty for the
+    /// factory that uses only `common_options`.
     job_resource: Counted,
     unfinished_jobs: usize,
 }

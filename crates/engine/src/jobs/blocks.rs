@@ -1,4 +1,4 @@
-//! Computes a large result in blocks, either on local threads or as jobs on workers.
+//! Computes a large result in parts ("blocks"), either on local threads or as jobs on workers.
 
 use std::fmt;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};

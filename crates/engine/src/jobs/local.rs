@@ -41,7 +41,6 @@ struct Slot {
 struct RunningJob {
     child: Child,
     job: WorkflowJob,
-    /// The job's sandbox, if any.
     directory: Option<TempDir>,
     started_at: Time,
 }
@@ -224,7 +223,7 @@ fn wait(mut running: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobE
 }
 
 /// Returns a failure message if the current directory's disk is full. A job must not count as
-/// successful then, because its outputs may be truncated (guarantee W4).
+/// successful then, because its outputs may be truncated.
 fn describe_full_disk() -> Option<String> {
     let dir = File::open(".").ok()?;
     muster_store::FileSystem::of(&dir)
@@ -309,7 +308,8 @@ pub fn describe_exit(status: ExitStatus) -> String {
     }
 }
 
-/// Reads a capture file, and truncates it for the next job.
+/// Reads the file that captured a job's standard output or error, and truncates it for the slot's
+/// next job.
 fn read_and_truncate(file: &mut File) -> io::Result<Vec<u8>> {
     // Fast path: most jobs print nothing.
     if file.stream_position()? == 0 && file.metadata()?.len() == 0 {

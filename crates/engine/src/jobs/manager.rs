@@ -1,5 +1,8 @@
 //! Runs a workflow's jobs on workers, by submitting each job as a task to a master. The master is
 //! either embedded in this process or remote.
+//!
+//! A job has three identifiers. The caller chooses its job number. The client-side queue counts
+//! from 1, so it knows job 0 by the queue number 1. The master later assigns a `TaskId`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -59,13 +62,14 @@ pub struct JobManager {
     batch: Option<BatchWorkers>,
     queue: Arc<QueueHandle>,
     keys: PathBuf,
-    /// The scheduling policy and excluded hosts that apply to all jobs.
+    /// The task settings that all jobs share. Only the scheduling policy and the hosts to avoid
+    /// (`excluded`) are used.
     settings: Template,
 }
 
 impl JobManager {
-    /// Opens a queue that sends job completions to `events`. The jobs get the policy and the
-    /// excluded hosts of `settings`.
+    /// Opens a queue that sends job completions to `events`. `settings` gives the scheduling policy
+    /// and the hosts to avoid for all jobs.
     ///
     /// # Errors
     /// Fails if the master cannot start, or cannot be reached.
@@ -238,7 +242,8 @@ impl JobManager {
         }
     }
 
-    /// Starts recording the task IDs that `wait_for_task_ids` reports.
+    /// Starts recording the task IDs that `wait_for_task_ids` reports. The queue records none until
+    /// `take_new_ids` is first called.
     pub fn start_recording_ids(&self) {
         self.queue.state().take_new_ids();
     }
@@ -381,7 +386,8 @@ fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
     let mut dependencies = Vec::new();
     for input in &job.inputs {
         if let JobSource::Made(producer) = input.source {
-            // The queue translates this number to the master's task ID.
+            // A dependency names a range of tasks, here just the producer. The queue later replaces
+            // the queue number with the master's task ID.
             let (first, last) = (
                 TaskId(to_queue_number(producer)),
                 TaskId(to_queue_number(producer)),
@@ -419,7 +425,8 @@ fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
         // Download destinations must be absolute.
         let path = std::path::absolute(local_path).map_err(SystemError)?;
         let mut declared = NewOutput::required(name, path);
-        // Keep the output at the worker's site on success, and download it only on failure.
+        // Declare such an output twice: to be kept at the worker's site if the job succeeds, and to
+        // be downloaded if it fails.
         if job.outputs_kept_at_site.contains(&output.sandbox_name) {
             outputs.push(NewOutput {
                 name: declared.name.clone(),
@@ -443,8 +450,9 @@ fn site_checksum(ended: &EndedTask) -> Option<String> {
     for (name, reference) in site_outputs {
         hasher.update(format!("{name}\0{reference}\0").as_bytes());
     }
-    // Hash the directory layout rather than its archive. A directory with symbolic links is
-    // archived with timestamps, which differ from run to run.
+    // Hash `site_layout`, which covers executable bits, symbolic links and empty directories. An
+    // archive of the whole directory would not do: with symbolic links it contains timestamps,
+    // which differ from run to run.
     let layout = &ended.downloaded.site_layout;
     hasher.update(layout.join("\0").as_bytes());
     (!site_outputs.is_empty() || !layout.is_empty())

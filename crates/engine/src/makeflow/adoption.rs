@@ -1,12 +1,14 @@
 //! Reuses ("adopts") the tasks of an interrupted workflow run. A separately running master keeps
 //! such tasks, so their rules need not be submitted again.
 //!
-//! Each task has a key: a hash of its command, variables and input files. A task is adopted only if
-//! its key is unchanged. All other tasks are removed from the workflow's log before any rule
-//! starts, so a logged task never depends on a result that has since been replaced.
+//! The workflow's log lists each submitted task with its key: a hash of its command, variables and
+//! source files (inputs that no rule produces). A task is adopted only if its key is unchanged and
+//! none of the rules that produce its other inputs must run again.
 //!
-//! In maps, a `u32` is a rule's number. A `u64` is a rule's fingerprint, the hash of its definition
-//! by which the log identifies it. A source is an input that no rule produces.
+//! Tasks that are not adopted are removed from the log before any rule starts. To see why, suppose
+//! that B reads A's output, and this run redoes A and is then interrupted. If B's old task were
+//! still in the log, the next run would find A complete and B's key unchanged. It would adopt a
+//! result that was computed from A's old output.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -147,6 +149,9 @@ impl Engine<'_> {
 
     /// Chooses the tasks to adopt and discards the others at the master. Returns the adopted tasks
     /// by rule number.
+    ///
+    /// `logged` holds the tasks in the log, keyed by the rule's fingerprint (a hash of its
+    /// definition).
     async fn reconcile(
         &mut self,
         client: &Client,
@@ -178,8 +183,8 @@ impl Engine<'_> {
         client
             .check_room(QueueSize::of(new_count as u64, 0))
             .await?;
-        // Keep intermediate files at sites only with a recent master, because older masters do not
-        // report which outputs they have recomputed.
+        // `stores_submits` serves as a version check. Older masters do not report which outputs
+        // they have recomputed, so with them no intermediate files are kept at sites.
         self.site_files.is_supported = client.stores_submits();
         Ok(adopted)
     }
@@ -202,9 +207,10 @@ impl Engine<'_> {
             else {
                 continue;
             };
-            // A master that was restored from a backup may rerun a task whose outputs were already
-            // downloaded. A task from that backup is therefore adopted only if the tasks that
-            // produce its inputs are adopted too.
+            // Suppose that B reads A's output, which was already downloaded. A master that was
+            // restored from a backup may run A again, and B would then read a different file than
+            // the user has. So if B's task comes from the backup, adopt it only together with A's
+            // task.
             let is_restored = Some(task.task) <= last_restored_task;
             let is_producer_unchanged = |producer: &u32| {
                 let has_run = self.statuses[*producer as usize] != RuleStatus::Outdated;
@@ -293,8 +299,11 @@ pub fn logged_task(task: TaskIdentity, key: String) -> RuleTask {
     }
 }
 
-/// Returns a logged task's identity, or `None` if its ID now refers to a different task because the
-/// master's state was replaced.
+/// Returns a logged task's identity, or `None` if its ID now refers to a different task.
+///
+/// A master reuses IDs after its state is deleted or restored from a backup. So the log also
+/// records the "incarnation", which identifies the run of the master that assigned the ID.
+/// `numbering` gives the incarnation that each ID belongs to now.
 pub fn identify(logged: &RuleTask, numbering: &Numbering) -> Option<TaskIdentity> {
     let identity = numbering.identify(TaskId(logged.task))?;
     (logged_task(identity, String::new()).incarnation == logged.incarnation).then_some(identity)

@@ -45,7 +45,8 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
     let log = &options.log;
     let (makeflow, graph) = &read_workflow(&options.file, &options.language, log)?;
     let nesting = Nesting::of_this_process(&options.file, log, makeflow);
-    // The log belongs to an enclosing workflow.
+    // If a rule of an outer workflow started this run and both use the same log, leave the cleaning
+    // to the outer workflow.
     if nesting.shares_log() {
         return Ok(0);
     }
@@ -118,9 +119,10 @@ fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandErr
     Ok(())
 }
 
-/// Removes the log, except for the entries of unfinished tasks, which a master may still hold. Each
-/// such entry gets an invalid key (normally a hash of the task's inputs), so that the next run
-/// cancels the task instead of reusing it.
+/// Removes the log, except for the entries of unfinished tasks, which a master may still hold.
+///
+/// The next run must cancel those tasks. It reuses a task only if the entry's key matches a hash of
+/// the task's inputs, so each key is replaced by "cleaned", which matches no hash.
 fn remove_log(path: &Path) -> Result<(), FileError> {
     let logged = log::read(&String::from_utf8_lossy(
         &fs::read(path).unwrap_or_default(),

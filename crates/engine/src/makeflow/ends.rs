@@ -1,4 +1,8 @@
 //! Handles the end of a Makeflow rule's job: logs a success, or retries or fails the rule.
+//!
+//! A job can also be skipped, which does not count as a failure. With `Skipped::Delivered`, its
+//! rule is started again. With `Skipped::Dependency`, its rule waits, if necessary until the next
+//! pass over the workflow.
 
 use std::fs;
 
@@ -21,8 +25,8 @@ impl Engine<'_> {
         let number = u32::try_from(end.number).unwrap_or(u32::MAX);
         let running = self.running.remove(&number).unwrap_or_default();
         self.release_resources(number);
-        // Muster cancels waiting jobs if a worker cannot see the user's directory. Treat such a job
-        // like `Skipped::Delivered`, so that the rule is started again, now in a sandbox.
+        // If a worker cannot see the user's directory, Muster cancels the waiting jobs that were to
+        // run there ("in place"). Start such a rule again, now in a sandbox.
         let was_withdrawn = end.is_cancelled && running.is_in_place && !self.has_project();
         if let Some(skipped) = end.skipped.or(was_withdrawn.then_some(Skipped::Delivered)) {
             self.skip(number, skipped);
@@ -75,7 +79,8 @@ impl Engine<'_> {
         let files = files.map(|file| self.makeflow.name(file)).collect();
         let pattern = FailurePattern::new(cause, &end.stderr, &files);
         let tries = &mut self.failure_counts[number as usize];
-        // A project's master, which runs as a separate process, has already done the retries.
+        // If the user named a project, its master runs as a separate process and has already done
+        // the retries.
         let is_retried = *tries < self.options.retries && self.options.place.project().is_none();
         let is_reported = if is_retried {
             *tries += 1;
@@ -170,13 +175,14 @@ impl Engine<'_> {
             remove(&failed_directory(number as usize))?;
         }
         self.close_outputs(number, true)?;
+        // Log the state of the rule's files, so that a later run can tell whether they changed.
         let stamp = RuleStamp {
             inputs: running.inputs,
             directories: running.directories,
             outputs: stamp_of_outputs(self.makeflow, rule, &self.outputs.owned, &mut self.files),
-            // `read_us` is the time at which the rule is considered to have read its inputs. A rule
-            // that runs in the user's directory may write into an input directory. Use its end
-            // time, so that those writes do not make the rule look outdated.
+            // The rule counts as outdated if an input directory changes after `read_us`. A rule
+            // that runs in the user's directory may itself write into an input directory, so use
+            // its end time.
             read_us: if self.is_local(number) || running.is_in_place {
                 now_us()
             } else {

@@ -34,6 +34,7 @@ pub struct Engine<'a> {
     pub options: &'a MakeflowOptions,
     pub makeflow: &'a Makeflow,
     pub graph: &'a Graph,
+    /// The outer workflows, if a rule of another workflow started this run.
     pub nesting: Nesting,
     pub schedule: Schedule,
     pub log: FileLog,
@@ -41,6 +42,7 @@ pub struct Engine<'a> {
     /// The status of each rule at the start of the pass.
     pub statuses: Vec<RuleStatus>,
     pub files: HostFiles<'a>,
+    /// The cores and memory that local rules are using.
     pub load: LocalLoad,
     /// Set if workers run rules directly in the user's directory instead of in sandboxes.
     pub shared_directory: Option<SharedDirectory>,
@@ -59,8 +61,8 @@ pub struct Engine<'a> {
     pub remote_job_count: usize,
     /// For each rule, whether the rule was submitted to a master that runs as a separate process.
     pub is_submitted_to_project: Vec<bool>,
-    /// The key (a hash of the command and inputs) of each submitted rule. A key is held here until
-    /// the rule's task ID is logged.
+    /// A hash of the command and inputs of each submitted rule, by rule number. It is written to
+    /// the log once the master has assigned the task's ID.
     pub task_keys: BTreeMap<u32, String>,
     /// The running rules, by rule number.
     pub running: BTreeMap<u32, RunningRule<'a>>,
@@ -93,6 +95,7 @@ impl Engine<'_> {
                 "resuming: {done} of {total} rules are already complete"
             ));
         }
+        // Reuse the tasks that an interrupted run left at the master.
         self.adopt_rules()?;
         loop {
             self.start_ready()?;
@@ -229,7 +232,8 @@ impl Engine<'_> {
     fn interrupt(mut self) -> Result<ExitCode, CommandError> {
         self.stop_local_jobs();
         if !self.has_project() {
-            // Dropping the manager kills the rules on workers.
+            // The master runs inside this process, so dropping its queue kills the rules on
+            // workers.
             self.manager = None;
         }
         let local = self

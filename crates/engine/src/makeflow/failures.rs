@@ -101,6 +101,8 @@ mod tests {
         let (typo, other) = (pattern("x", "", "a"), pattern("y", "", "a"));
         let mut failures = Failures::default();
 
+        // Rules 4 and 5 have the same typo, and rule 6 fails differently. Each call returns whether
+        // to report the failure.
         let retries = [4, 5, 4].map(|rule| failures.add_retry(typo, rule));
         let ends = [(typo, 4), (other, 6), (typo, 5)];
         let ends = ends.map(|(pattern, rule)| failures.add(pattern, rule, "x"));
@@ -114,6 +116,7 @@ mod tests {
         assert_eq!(groups, [(4, vec![5]), (6, vec![])]);
     }
 
+    /// Returns the pattern for a rule whose files are `{stem}.in` and `{stem}.out`.
     fn pattern(cause: &str, stderr: &str, stem: &str) -> FailurePattern {
         let (input, output) = (format!("{stem}.in"), format!("{stem}.out"));
         FailurePattern::new(cause, stderr.as_bytes(), &[&*input, &*output].into())

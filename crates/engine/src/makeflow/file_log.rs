@@ -27,6 +27,7 @@ use super::nesting::Nesting;
 pub struct FileLog {
     path: PathBuf,
     file: File,
+    /// The tasks that earlier runs submitted, by rule fingerprint.
     tasks: BTreeMap<u64, RuleTask>,
     site_tasks: BTreeMap<u64, RuleAtSite>,
 }
@@ -80,8 +81,8 @@ impl FileLog {
             return Err(super::invalid(path, &reason).into());
         }
         let mut logged = log::read(&text);
-        // If a parent workflow shares the log, the logged jobs are not orphans: this process is one
-        // of them.
+        // If a rule of an outer workflow started this run and both use the same log, the jobs that
+        // are logged as running include this process. Do not kill them.
         if !nesting.shares_log() {
             kill_orphaned_jobs(makeflow, &logged, nesting);
         }
@@ -159,8 +160,9 @@ fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
     for (rule, job) in &logged.running {
         let read_proc_file =
             |name: &str| fs::read(format!("/proc/{job}/{name}")).unwrap_or_default();
-        // The PID may have been reused, so check the process's environment for this workflow's
-        // marker. Earlier releases set no marker, so also accept a matching command line.
+        // The PID may have been reused, so check that the process has the environment variable that
+        // this workflow sets for its rules. Earlier releases did not set it, so also accept a
+        // matching command line.
         let expected_cmdline = makeflow
             .rules
             .get(*rule as usize)

@@ -162,13 +162,14 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
         // output into it.
         if children.is_empty() && !generated.has_file_under(&name) {
             let hashes = state_of(stat).hashes(&name);
-            // Each entry has two hashes. Sum each separately, so that the scan order does not
-            // matter.
+            // One hash uses the exact modification time, and the other only whole seconds. Add each
+            // to its own sum, so that the scan order does not matter.
             state.hashes = [0, 1].map(|index| state.hashes[index].wrapping_add(hashes[index]));
         }
         pending.extend(children);
     }
-    // Report the latest ctime only if the workflow's own writes cannot have affected it.
+    // The ctime (inode change time) of a directory also advances when the workflow writes a file
+    // there. So report it only if the tree has no generated files.
     state.changed_us = (!has_generated_files).then_some(last_change_us);
     state
 }

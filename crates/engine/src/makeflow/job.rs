@@ -49,8 +49,8 @@ impl Engine<'_> {
             batch_options: self.batch_options(rule),
             resources: self.resources(requested),
             wall_max: wall_time.map(Span::secs),
-            // A separately running master does the retries itself, so that dependent tasks see only
-            // the final failure.
+            // If the user named a project, its master does the retries, so that dependent tasks see
+            // only the final failure. Otherwise this process does them.
             retries: if self.has_project() {
                 self.options.retries
             } else {
@@ -179,7 +179,8 @@ impl Engine<'_> {
         let rule = &self.makeflow.rules[number as usize];
         let mut variables = Vec::new();
         if inherits_environment {
-            // If the rule requests no cores, default each variable to 1 unless it is already set.
+            // If the rule requests no cores, set `OMP_NUM_THREADS` and `CORES` to 1, unless they
+            // are already set.
             let threads = requested
                 .cores
                 .or(process_variable(THREADS_VARIABLE).is_none().then_some(1));
@@ -195,6 +196,8 @@ impl Engine<'_> {
         }
         variables.extend(rule.environment.iter().cloned());
         if inherits_environment || matches!(rule.action, Action::Workflow { .. }) {
+            // Tell a nested workflow which workflows enclose it. Also pass it a hash for this rule:
+            // if that hash changes, the nested workflow reruns its rules.
             variables.push(self.nesting.variable());
             let mut files = HostFiles::new(self.makeflow, &self.options.log);
             let context = nested_context_hash(self.makeflow, self.graph, number, &mut files);
@@ -220,7 +223,7 @@ impl Engine<'_> {
     ///
     /// The setup deletes outputs that a lost attempt left behind. It also removes the sandbox
     /// directories that the rule expects to create itself. The checks verify afterwards that the
-    /// outputs outside a sandbox exist.
+    /// outputs outside a sandbox exist. In a check, `! echo` prints a message and fails.
     pub fn guarded_command(&self, number: u32, command: &str, running: &RunningRule<'_>) -> String {
         let (mut prefix, mut suffix) = (String::new(), String::new());
         for output in &self.makeflow.rules[number as usize].outputs {
@@ -245,6 +248,7 @@ impl Engine<'_> {
                 );
             }
             if self.options.refuses_empty_outputs {
+                // Fail if the output is empty.
                 suffix += &format!(" && {{ [ -s {quoted} ] || ! echo left {quoted} empty >&2; }}");
             }
             let rule_dirs = directories_above(name)

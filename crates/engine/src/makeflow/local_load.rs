@@ -63,6 +63,8 @@ mod tests {
             memory,
             ..RuleResources::default()
         };
+        // On a host with 4 cores and 1,000 MB, starts one rule with `request` and then up to nine
+        // with `later_request`. Returns how many rules started.
         let count_concurrent = |request: RuleResources, later_request: RuleResources| {
             let mut load = LocalLoad::new(4, 1_000);
             assert!(load.has_room(&request));
@@ -81,6 +83,7 @@ mod tests {
             count_concurrent(rule(Some(2), None), rule(Some(2), None)),
             2
         );
+        // Once a rule requests cores, each other rule counts as one core: 2 + 1 + 1 fill the host.
         assert_eq!(count_concurrent(rule(Some(2), None), plain), 3);
         assert_eq!(
             count_concurrent(rule(None, Some(300)), rule(None, Some(300))),

@@ -1,10 +1,11 @@
 //! Tracks the files that each Makeflow rule created, and deletes them before the rule runs again. A
 //! rule is said to own those files. Ownership is recorded in the workflow's log.
 //!
-//! Each output has an `Owned` record, whose `names` holds hashes of paths. While the rule runs,
-//! `names` lists the files that existed beforehand, and the rule owns all others. Once the rule has
-//! ended, `owns_only_names` is set and `names` lists the owned files. In both states, `Owned::has` says
-//! whether the rule owns a path.
+//! Each output has an `Owned` record with a set of hashed paths, `names`. Suppose that the output
+//! directory `out` already contains `out/old`, and the rule writes `out/new`. While the rule runs,
+//! `names` lists what was there before (`out/old`), and the rule owns everything else. When the
+//! rule ends, `names` is replaced by what it owns (`out/new`), and `owns_only_names` is set. In
+//! both states, `Owned::has` says whether the rule owns a path.
 //!
 //! A rule may also own parent directories of an output, which `levels` counts. For example, if the
 //! rule for `a/b/out` creates `a/b`, then `levels` is 1 and `a/b` is called the output's root.
@@ -64,8 +65,8 @@ impl<'a> Outputs<'a> {
     }
 
     /// Infers which files a rule owns if the log does not say, as in logs from Makeflow or an
-    /// earlier release. Within a directory, the rule owns the files written between the two times
-    /// in `period_us`. Returns lines for the log.
+    /// earlier release. Within a directory, the rule owns the files written during `period_us`,
+    /// which is `[start, end]`. Returns lines for the log.
     pub fn infer_ownership(&mut self, rule: u32, period_us: [u64; 2]) -> String {
         let is_written_in_period = |metadata: &Metadata| {
             let created = metadata
@@ -240,9 +241,10 @@ impl<'a> Outputs<'a> {
     /// Given an output, `rule_created_parent` returns the parent directory that the rule's own
     /// command will create, if any.
     ///
-    /// An output with a default `Owned` record normally needs no line, because the log's `# BEGIN`
-    /// line implies that record. If `is_recreating` is set, the rule only recreates
-    /// garbage-collected files and has no `# BEGIN` line, so every output gets a line.
+    /// To keep the log short, an output gets no line if its record is `Owned::default()`, as for a
+    /// new file. The rule's `# BEGIN` line in the log implies that record. A rule that only
+    /// recreates garbage-collected files (`is_recreating`) has no `# BEGIN` line, so all of its
+    /// outputs get a line.
     pub fn begin(
         &mut self,
         rule: u32,
@@ -254,8 +256,8 @@ impl<'a> Outputs<'a> {
             let mut owned = Owned::default();
             match fs::symlink_metadata(local_path(name)) {
                 Ok(metadata) if metadata.is_file() => {
-                    // Record a hash of the existing file's state, to detect whether the rule
-                    // rewrites it.
+                    // For an existing file, store a hash of its size and exact modification time.
+                    // `is_untouched` uses it to tell whether the rule rewrote the file.
                     owned.names.insert(state_of(&metadata).hashes(name)[0]);
                 }
                 // The rule owns nothing in an output such as `.` or `..`.

@@ -1,8 +1,9 @@
 //! Submits Makeflow rules to a project, whose master runs separately from this command.
 //!
-//! A rule is submitted as soon as the rules that produce its inputs have been submitted. The master
-//! then has the whole graph and continues even if this command exits. The log maps rules to tasks,
-//! so that a later run of the workflow can reuse the tasks.
+//! A rule is submitted "early": as soon as the rules that produce its inputs have been submitted,
+//! without waiting for them to finish. The master then has the whole graph and continues even if
+//! this command exits. The log maps rules to tasks, so that a later run of the workflow can reuse
+//! the tasks.
 
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
@@ -132,8 +133,8 @@ impl Engine<'_> {
         Some(JobSource::Made(u64::from(producer)))
     }
 
-    /// Handles a rule whose job ended without a result, by either retrying the rule or holding it
-    /// back.
+    /// Handles a rule whose job ended without a result. The rule is either retried at once, or goes
+    /// back to waiting for its inputs.
     pub fn skip(&mut self, number: u32, skipped: Skipped) {
         self.is_submitted_to_project[number as usize] = false;
         let mut producers = self.graph.predecessors[number as usize].iter();
@@ -159,9 +160,9 @@ impl Engine<'_> {
     }
 }
 
-/// When a rule starts, a dependent rule is submitted with it only if the dependent rule has at most
-/// this many inputs. All inputs are checked each time that one producer starts, which takes
-/// quadratic time.
+/// The most inputs that a dependent rule may have for `start_with_dependents` to submit it. The
+/// limit avoids quadratic time: with 1,000 inputs from 1,000 rules, the start of each of those
+/// rules would check all 1,000 inputs.
 const DEPENDENT_INPUTS_MAX: usize = 64;
 /// The maximum number of inputs of a rule that is submitted before its inputs exist. The master
 /// adds each input's name and digest to the task, and the task must fit in one network frame.

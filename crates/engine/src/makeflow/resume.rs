@@ -69,8 +69,9 @@ fn convert_legacy_entries(
         let has_recorded_outputs = outputs
             .names(number)
             .any(|name| outputs.owned.contains_key(&name_hash(name)));
-        // Prefer the legacy log's file entries as evidence that the rule ran. Without any, use its
-        // rule numbers.
+        // Decide whether the rule ran under the old format. If the log names the files that were
+        // created, look for the rule's outputs. Otherwise look for the rule's number, unless a `#
+        // MUSTER` line shows that the entries are already in the current format.
         let has_run = if legacy.files.is_empty() {
             legacy.rules.contains(&number) && !legacy.has_muster_line
         } else {

@@ -28,7 +28,7 @@ use super::engine::Engine;
 use super::file_log::FileLog;
 use crate::jobs::JobEnd;
 
-/// The state of a run's site files.
+/// The state of a run's site files. Each `u32` is a rule's number.
 #[derive(Debug, Default)]
 pub struct SiteFiles {
     /// Whether the rules are submitted to a master that supports site files.
@@ -43,9 +43,12 @@ pub struct SiteFiles {
     pub lost: BTreeSet<u32>,
     /// Rules whose garbage-collected files were recomputed with different contents, in any pass.
     nondeterministic: BTreeSet<u32>,
-    /// Whether a rule in `nondeterministic` has produced different contents a second time. This happens when
-    /// such rules share a consumer. They must then all run in one pass, or they would keep
-    /// invalidating each other.
+    /// Whether a rule in `nondeterministic` has produced different contents a second time. All of
+    /// those rules are then rerun in the same pass.
+    ///
+    /// This breaks a cycle. Suppose that C reads the random outputs of A and B. Rerunning A and C
+    /// requires recreating B's file, which differs. So B and C are rerun, which requires recreating
+    /// A's file, and so on.
     has_varied_again: bool,
     /// Rules whose tasks were submitted by an earlier run and are reused.
     pub adopted: BTreeSet<u32>,
@@ -203,8 +206,9 @@ impl Engine<'_> {
                 outputs.any(|output| !self.schedule.is_collectable(output.file));
             // If the only consumer was recomputed too, it has already used the new contents.
             let is_consumer_recomputed = matches!(self.graph.successors[*number as usize][..], [only] if recomputed.contains_key(&only));
-            // Rerun the rule if its old results survive, in a downloaded file or through a
-            // consumer.
+            // Rerun the rule if something still reflects its old contents: an output that was
+            // downloaded, or the result of a consumer that read the old file
+            // (`ChangedOutputs::Read`).
             if has_downloaded_output || *change == ChangedOutputs::Read && !is_consumer_recomputed {
                 self.site_files
                     .invalid_rules
@@ -238,8 +242,9 @@ impl Engine<'_> {
             let mut lines = begin_line(self.makeflow, rule) + &self.outputs.lines(number);
             let rule_hash = fingerprint(self.makeflow, rule);
             if let Some(previous) = self.site_files.tasks.remove(&rule_hash) {
-                // Prevent reuse of the task. The logged line has the output checksum where the
-                // input hash belongs, so the task never appears unchanged.
+                // Keep the next pass from reusing this task. A task is reused only if its logged
+                // key equals the hash of its inputs. This line logs the checksum of its outputs as
+                // the key, which does not match.
                 lines += &previous.task.line(rule_hash);
             }
             self.log.write(&lines)?;

@@ -18,11 +18,12 @@ use super::file_log::now_us;
 /// The state recorded when a rule starts.
 #[derive(Debug, Default)]
 pub struct RunningRule<'a> {
-    /// Hashes of the state of the rule's inputs at the time `read_us`. A later run compares them to
-    /// detect changes.
+    /// Hashes of the sizes and modification times of the rule's inputs, by which a later run
+    /// detects changes. One hash uses exact times, and the other whole seconds.
     pub inputs: [u64; 2],
     /// The corresponding hashes for the rule's input directories.
     pub directories: [u64; 2],
+    /// When the hashes were taken, in microseconds since 1970.
     pub read_us: u64,
     /// Whether a worker runs the rule in the user's directory.
     pub is_in_place: bool,
@@ -69,6 +70,8 @@ impl<'a> Engine<'a> {
         let mut job = self.build_job(number, rule, &running)?;
         let command = self.guarded_command(number, &job.command, &running);
         let unwrapped_command = std::mem::replace(&mut job.command, command);
+        // The job's ID in the log: the PID of a local job, or else the rule's number counted from
+        // 1.
         let job_id = if is_local {
             self.load.add(&self.makeflow.resources(rule));
             u64::from(self.local.start(job).map_err(SystemError)?)
@@ -150,7 +153,9 @@ impl<'a> Engine<'a> {
             running.has_sandbox && !directory.starts_with('/') || !local_path(directory).exists()
         };
         let names = Vec::from_iter(self.outputs.names(number));
-        // Guess which parent directory the rule creates itself, from its last run or its command.
+        // For an output such as `out/a.txt`, some commands run `mkdir out` and fail if it exists,
+        // while others expect it to exist. Guess which directory the command creates itself, from
+        // the rule's last run or from the command's text.
         let guess_rule_dir = |name: &'a str| {
             self.outputs
                 .made_directory(name)

@@ -137,8 +137,8 @@ impl BlockSource for PairLists<'_> {
         ))))
     }
 
-    /// Strips the brackets around a block's overlaps. Alignments and scores from the built-in
-    /// aligner are returned unchanged.
+    /// Converts the aligner's output for one block. A list of overlaps is printed as `[ ... ]`, and
+    /// the brackets are stripped. The built-in aligner's other formats are returned unchanged.
     fn result(&self, stdout: Vec<u8>) -> Result<Vec<u8>, String> {
         if matches!(
             self.options.kernel.format,
@@ -198,6 +198,7 @@ impl PairLists<'_> {
                         .to_owned(),
                 ));
             }
+            // A line holds the names of two reads, followed by details of their match.
             let mut fields = text.splitn(3, u8::is_ascii_whitespace);
             let mut read = || -> Result<&Read, FileError> {
                 let name = fields.next().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! The filter step of `muster sand`, which finds pairs of reads (short DNA sequences) that may
 //! overlap. Two reads are a candidate pair if they share a k-mer, which is a sequence of k bases.
-//! The code calls k-mers "pieces".
+//! In identifiers, `pieces` means the settings that select these k-mers.
 //!
 //! The reads are split into groups, and each pair of groups is compared as one block of work.
 
@@ -163,7 +163,8 @@ struct GroupPairs<'a> {
     groups: Vec<Arc<[Read]>>,
     /// The groups in the packed format, for upload to workers.
     packed: Vec<Arc<[u8]>>,
-    /// The indices of the next two groups to compare. The second is at most the first.
+    /// The indices of the next two groups to compare. With three groups, the order is (0, 0), (1,
+    /// 0), (2, 0), (1, 1), (2, 1), (2, 2).
     next: (usize, usize),
     program: PathBuf,
 }

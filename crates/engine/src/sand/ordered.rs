@@ -41,7 +41,7 @@ pub struct OrderedOutput<'a> {
     pub progress: Option<&'a Path>,
     /// Identifies the inputs and options. A run resumes only if this string is unchanged.
     pub inputs: String,
-    /// A trailer that is written after the last block.
+    /// Written after the last block.
     pub end: &'a [u8],
 }
 

@@ -18,8 +18,8 @@ use crate::matrix::Matrix;
 #[derive(Debug)]
 pub struct WavefrontTable {
     size: [usize; 2],
-    /// The user's coordinates for the table's cell (1, 1). Input and result lines use the user's
-    /// coordinates.
+    /// The user's coordinates for the table's cell (1, 1). For example, with `[10, 20]`, cell (2,
+    /// 1) appears as `11 20` in input and result lines.
     start: [usize; 2],
     pub values: Values,
 }
@@ -49,7 +49,7 @@ impl WavefrontTable {
         })
     }
 
-    /// Reads the borders from `input` and adds the `known` results.
+    /// Reads the borders from `input`, and adds the result lines of an earlier run.
     pub fn read(
         input: &Path,
         known: &[u8],
@@ -191,6 +191,7 @@ impl CellFunction {
         let to_message = |error: std::io::Error| error.to_string();
         let directory = tempfile::tempdir().map_err(to_message)?;
         let mut arguments = vec![x.to_string().into(), y.to_string().into()];
+        // The program gets one file each for the left, lower and diagonal neighbour.
         for (name, value) in ["xfile", "yfile", "dfile"].iter().zip(neighbours) {
             let file = directory.path().join(name);
             fs::write(&file, [value, &b"\n"[..]].concat()).map_err(to_message)?;

@@ -48,10 +48,12 @@ enum Entry {
     },
 }
 
-/// Reads the layout of a sandbox.
+/// Reads the layout of a sandbox. `staged` lists the files that were put there before the task
+/// started: its inputs, and the files restored from the previous snapshot.
 struct Reader<'a> {
     run: &'a RunSpec,
     staged: &'a StagedFiles,
+    /// The names of the declared outputs, which may contain wildcards.
     patterns: Vec<PathPattern>,
     /// Whether to also save new files that are not declared as outputs.
     saves_undeclared: bool,
@@ -73,7 +75,8 @@ impl Layout {
     ///
     /// Also returns the files that the snapshot needs although they are not declared as outputs:
     /// changed inputs and the targets of symbolic links. If the task has deleted an input, all new
-    /// files are returned too, because the next attempt cannot recreate them without that input.
+    /// files are returned too. For example, after `gunzip data.gz` the next attempt has no
+    /// `data.gz`, so it needs `data`.
     pub fn read(
         work: BorrowedFd<'_>,
         path: &str,

@@ -21,8 +21,8 @@ use crate::glob::PathPattern;
 use crate::message::{ExitReason, RunSpec};
 
 impl Collector<'_> {
-    /// Collects the snapshot files that are not in the result. These are the outputs that the user
-    /// receives only on success, and the files named in `undeclared`.
+    /// Collects the files that only the snapshot needs: the outputs that the user receives only on
+    /// success, and the files in `undeclared`, such as inputs that the task has modified.
     pub(super) fn collect_snapshot_files(
         &mut self,
         run: &RunSpec,
@@ -42,7 +42,7 @@ impl Collector<'_> {
         {
             self.collect_declared(&optional_output(&output.name))?;
         }
-        // Skip the symbolic links, because the snapshot's layout already records them.
+        // Skip the symbolic links, because the snapshot records them separately, in its `Layout`.
         self.links.clear();
         for name in undeclared {
             if let Ok(dir) = self.open_subdirectory(split_name(name.as_str()).0) {
@@ -51,13 +51,15 @@ impl Collector<'_> {
             }
         }
         self.finish_pack()?;
-        // Files dropped only from the snapshot are not reported in the result.
+        // The calls above appended to the lists that the user receives. Remove those additions, and
+        // return the collected files.
         self.dropped.truncate(dropped_count);
         Ok(self.outputs.split_off(output_count))
     }
 
-    /// Records an unchanged input if its directory, `parent`, is part of `output`. The catch-all
-    /// `--output .` (`is_whole_directory`) is not matched against subdirectories.
+    /// Records an unchanged input if its whole directory, `parent`, is part of `output`. For
+    /// example, `data/a.txt` is recorded for `--output data`, but not for `--output 'data/*.txt'`.
+    /// Nor is it recorded for `--output .` (`is_whole_directory`).
     pub(super) fn record_unchanged_input(
         &mut self,
         name: RelPath,

@@ -1,5 +1,5 @@
-//! Finds files that a task has written but not declared as outputs. These files are discarded, so
-//! the user gets a warning about them.
+//! Finds files that a task has written but not declared as outputs. These files are dropped
+//! (deleted with the sandbox), so the user gets a warning about them.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -22,8 +22,9 @@ impl Collector<'_> {
         let mut files = Vec::new();
         let mut pending = vec![String::new()];
         let mut scanned_count = 0;
-        // Scan more entries if paths are excluded. Otherwise a large input directory could use up
-        // the limit before a new file in an excluded path is found.
+        // `excluded_paths` are the paths that the user left out of `--output .`, so new files there
+        // count as undeclared. Scan more entries in that case, because a large input directory
+        // could use up the usual limit before the scan reaches those paths.
         let scanned_max = if run.excluded_paths.is_empty() {
             UNDECLARED_SCANNED_MAX
         } else {
@@ -58,6 +59,7 @@ impl Collector<'_> {
                     && !self.is_unchanged(&name, &stat)
                 {
                     let bytes = stat.st_size as u64;
+                    // `Unnamed` means that no output declaration names the file.
                     let reason = DropReason::Unnamed;
                     files.push(DroppedFile {
                         name,
@@ -77,8 +79,9 @@ impl Collector<'_> {
     }
 }
 
-/// Returns whether a declaration covers a file by name, by directory or by pattern. `--output .`
-/// (`is_whole_directory`) does not cover the `excluded` paths.
+/// Returns whether `output` includes the file `name`: by naming it, by naming a directory above it,
+/// or through a wildcard. `--output .` (`is_whole_directory`) includes everything except the
+/// `excluded` paths.
 fn covers_file(output: &OutputFile, name: &RelPath, excluded: &ExcludedPaths) -> bool {
     !(output.is_whole_directory() && excluded.covers(name.as_str()))
         && PathPattern::new(output.name.as_str()).covers(name.as_str())
