@@ -4,11 +4,16 @@
 //! clock, and emits no effects, so replaying the journal always gives the same state. Other modules
 //! change it only through `MasterJournal::record`.
 //!
-//! The `Submitted` event (see `event`) adds a task to `state`. `progress` adds the task's
-//! checkpoints and the inputs that other tasks produced. `Accounted` moves the task to the
-//! `undelivered` outcomes, and `Delivered` removes it. Afterwards, `failed_tasks`, `key_table` and
-//! `lineage` keep the data that a retry, a key or a recomputation needs. `snapshot` writes the
-//! whole state during compaction.
+//! A task passes through three events, defined in `event`:
+//!
+//! 1. `Submitted` adds the task to `state`. While it is unfinished, `progress` stores its
+//!    checkpoints and the inputs that it receives from other tasks.
+//! 2. `Accounted` records its outcome, which waits for the user in `undelivered`.
+//! 3. `Delivered` removes the outcome.
+//!
+//! Some data outlives the task: `failed_tasks` keeps what a retry needs, `key_table` recognizes a
+//! repeated submission, and `lineage` knows how to recompute a lost output. `snapshot` writes the
+//! whole state when the journal is compacted.
 
 pub(crate) mod event;
 pub(crate) mod failed_tasks;

@@ -3,13 +3,19 @@
 //!
 //! This module tracks disk space and the file references that are not in the journal. It reads the
 //! reference counts in the durable state, records where site outputs are, and asks the driver and
-//! foremen to fetch or delete files. Its only access to `attempts` is through [`Sites`], so it
-//! cannot change a task's stage.
+//! foremen to fetch or delete files. It reaches the `attempts` module only through [`Sites`], so it
+//! cannot start or end a task.
 //!
-//! `file_collector` protects an upload until its submit refers to it. An output is downloaded to
-//! the store, or stays at its site (`site_outputs`). After delivery, `output_cache` and
-//! `intermediate_outputs` keep it for later tasks, and then `deletion` removes it. `full_disk`
-//! shortens these times, and `full_sites` moves outputs from full sites to the master.
+//! The life of a file:
+//!
+//! 1. A user uploads an input. `file_collector` protects it until submitted tasks refer to it.
+//! 2. A task's output is downloaded to the store, or stays at its site (`site_outputs`).
+//! 3. After the user has the task's outcome, `output_cache` and `intermediate_outputs` keep the
+//!    output for a while, in case later tasks read it.
+//! 4. `deletion` removes the file once nothing refers to it.
+//!
+//! `full_disk` deletes files sooner when the master runs out of space. `full_sites` moves outputs
+//! to the master when a site runs out of space.
 
 pub(crate) mod deletion;
 pub(crate) mod file_collector;
@@ -83,8 +89,8 @@ impl Files {
         self.eviction.evict(now, journal, &self.disk, arrivals, out);
     }
 
-    /// Fetches a batch of outputs from each site that reports a full disk. Returns whether messages
-    /// were queued for a site, which needs another tick.
+    /// Fetches a batch of outputs from each site that reports a full disk. Returns whether a site
+    /// was also allowed to delete files, in which case another tick must send that message.
     pub fn move_outputs_to_master(
         &mut self,
         now: Time,

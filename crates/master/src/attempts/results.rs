@@ -1,7 +1,13 @@
 //! Handles results from children (workers and foremen): decides whether to accept them, downloads
-//! their files, and creates outcomes. A reported result is called a *run* here. A run is *late* if
-//! its attempt is not the task's current lease, and *arriving* while it waits for its files or
-//! predecessors.
+//! their files, and creates outcomes.
+//!
+//! - A *run* is a reported result.
+//! - A run is *late* if its attempt no longer holds the task's lease.
+//! - A task's *predecessors* are the tasks that it depends on. A run's *basis* identifies which of
+//!   their results it used.
+//! - A run is *arriving* while it waits for its files, or for its predecessors' outcomes.
+//!
+//! An accepted run passes through these functions:
 //!
 //! ```text
 //!              counts             files written, predecessors ended           last attempt
@@ -66,8 +72,9 @@ impl Leases {
     /// Decides whether to accept a run.
     pub fn judge_run(&mut self, now: Time, state: &DurableState, run: &ReportedRun) -> Verdict {
         let (attempt, task) = (run.attempt, run.task());
-        // End any duplicate run first, so that a winning speculative run is judged as the current
-        // lease.
+        // A slow task may be running twice: under its lease, and as a speculative copy. End the
+        // other of the two first. If the copy has won, it then holds the lease and is not judged as
+        // late.
         self.end_other_run(state, run);
         let is_late = !self.tasks.is_leased(attempt, run.child);
         judge(RunFacts {
@@ -345,7 +352,8 @@ impl Attempts {
             let Attempts { leases, queues } = self;
             let continued = continue_task(now, journal, leases, queues, run, out);
             leases.tasks.close_attempt(journal.state(), attempt);
-            // Return `None` if the task continues. Otherwise the error becomes the run's result.
+            // If the task continues in a new attempt (`Ok`), the `?` returns `None`. Otherwise the
+            // reason why it cannot continue becomes the run's result.
             Arc::make_mut(&mut run.ran).result = Err(continued.err()?);
         }
         if run.ran.result.is_err() && self.repeat_failed(now, journal, run, out) {
@@ -392,7 +400,8 @@ impl Attempts {
         // possibly after later failures.
         let is_already_counted =
             progress.is_some_and(|progress| progress.last_failure >= Some(attempt_no));
-        // Prefer a second try, because it does not use up a retry.
+        // Prefer the reruns that do not use up one of the task's retries: after hitting a limit
+        // that the user has since changed, or with more resources.
         let second_try = if leases.has_hit_old_limit(journal.state(), run) {
             keep_for_retry(journal, task, &run.ran, out);
             Some(TaskEvent::Retried(attempt_no))

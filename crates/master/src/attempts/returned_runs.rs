@@ -1,6 +1,7 @@
-//! Chooses between two attempts at a task when a lost child (worker or foreman) reconnects. The
-//! attempt that has run longer continues. The other is cancelled, and remembered so that it is
-//! never leased again.
+//! Chooses between two attempts at a task. When a child (worker or foreman) is lost, the master
+//! leases its task elsewhere, but the child may reconnect with the old attempt still running. The
+//! attempt that has run longer continues. The other is *refused*: cancelled, and never leased
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
 use crate::attempts::results::ReportedRun;
 
-/// The cancelled attempts of each unfinished task, with the link on which each was cancelled.
+/// The refused attempts of each unfinished task, each with the link on which its cancellation was
+/// sent.
 ///
 /// A foreman may list an attempt as running before it reads the cancellation. The master must not
 /// lease that attempt again, because the foreman will never report its end.

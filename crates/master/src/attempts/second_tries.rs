@@ -1,9 +1,10 @@
 //! Second tries: reruns a task with more memory or disk if it exceeded its limit, or on a newer CPU
 //! if it hit an unsupported instruction. A second try does not use up a retry.
 //!
-//! The new request is stored in a *variant*, a modified copy of the task's template. It is capped
-//! at what the eligible workers have, and is adjusted when those workers change. A second try
-//! therefore never waits for a worker that does not exist.
+//! The new request is stored in a *variant*, a modified copy of the task's template (the settings
+//! that it was submitted with). The request is capped at what the eligible workers have, and is
+//! adjusted when those workers change. A second try therefore never waits for a worker that does
+//! not exist.
 
 use std::collections::BTreeMap;
 
@@ -130,9 +131,11 @@ impl SecondTries {
     }
 }
 
-/// Returns the amount that the attempt's variant requested. The next request grows from this
-/// amount, not just from the limit that the worker reported. Otherwise a worker that enforces a
-/// lower limit would cause endless reruns.
+/// Returns the amount that the attempt's variant requested.
+///
+/// The next request must grow from this amount. Suppose that the master asks for 4 GB, but a worker
+/// enforces and reports a limit of 2 GB. Doubling only the reported limit would ask for 4 GB again,
+/// forever.
 fn granted_amount(
     state: &DurableState,
     variants: &Variants,
@@ -147,8 +150,11 @@ fn granted_amount(
     growable_amount(&mut resources, resource).copied()
 }
 
-/// Returns the amount for a second try: double `previous`, or the category's peak usage if higher.
-/// Only one try may exceed the submitted request.
+/// Returns the amount for a second try: double `previous`, or the peak usage among the tasks of the
+/// same category if that is higher.
+///
+/// Only one try may exceed what the user requested. For example, with a request of 4 GB, a task
+/// that had 3 GB gets 4 GB, then 8 GB, and then no further try (`None`).
 fn wanted_amount(
     variants: &Variants,
     submitted: &Template,
@@ -169,7 +175,8 @@ fn wanted_amount(
     })
 }
 
-/// Gives a task a variant that requires a CPU level above `level`, if any worker can run it.
+/// Gives a task a variant that requires a CPU level above `level`, if any worker can run it. A
+/// higher level means a newer instruction set.
 fn require_newer_cpu(
     state: &DurableState,
     workers: KnownWorkers<'_>,

@@ -1,6 +1,9 @@
-//! Master startup: chooses the epoch and the next task and template numbers, and announces the
-//! process to children (workers and foremen). The *epoch* is a number that increases with each
-//! start.
+//! Master startup: chooses the identifiers for this start, and announces the process to children
+//! (workers and foremen). The identifiers are:
+//!
+//! - the *epoch*, a number that increases with each start;
+//! - the *incarnation*, a random id for this start;
+//! - the next numbers for tasks and for templates (the settings that tasks share).
 //!
 //! In a *take-over*, the master starts from a copy of another master's state. It skips the numbers
 //! that the original may have used since the copy was made.
@@ -24,7 +27,7 @@ use crate::{DurableState, Effect, MasterConfig, MasterEvent, NewIncarnation, Ope
 pub(crate) struct Start {
     /// The master's id and its new epoch.
     pub opened: Opened,
-    /// A random id for this start, the state's location, and the numbers that were skipped.
+    /// The incarnation, where the state is stored, and which numbers were skipped.
     pub incarnation: NewIncarnation,
     /// Whether `opened` and `incarnation` have been written to the journal.
     is_recorded: bool,
@@ -55,6 +58,7 @@ impl Start {
         let (skipped_tasks, skipped_templates) = if is_new {
             (0, 0)
         } else if has_moved || config.take_over.is_some() {
+            // Skip between about 17 million and 2 billion template numbers.
             let templates = rng.between(1 << 24, 1 << 31);
             (
                 draw_skipped_tasks(state.numbering.last_used.0, &mut rng),

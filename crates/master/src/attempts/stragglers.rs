@@ -1,11 +1,11 @@
-//! Speculative execution: starts a copy of an unusually slow attempt on a second child (worker or
-//! foreman). The code calls this copy the *speculative run*.
+//! Speculative execution: runs an unusually slow attempt a second time, on another child (worker or
+//! foreman). The two executions are the *original run* and the *speculative run*.
 //!
-//! Both copies have the same attempt number, and the first result is accepted. If a task asks for
-//! fast abort instead, `losses` aborts the slow attempt.
+//! Both runs have the same attempt number, and the first result is accepted. A task may instead ask
+//! that slow attempts be aborted, which the `losses` module handles.
 //!
-//! An attempt whose result is being uploaded slowly gets a copy too. The upload continues until the
-//! copy has succeeded.
+//! An attempt whose result is being uploaded slowly gets a speculative run too. The upload
+//! continues until the speculative run has succeeded.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;
@@ -21,8 +21,8 @@ use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect};
 
 impl Leases {
-    /// Grants a foreman's requests for speculative copies, as far as the limits of their submits
-    /// allow.
+    /// Allows a foreman to start the speculative runs that it asks for, up to each submit's limit
+    /// on speculation.
     pub fn permit_speculation(&mut self, state: &DurableState, link: LinkId, frame: &Speculate) {
         let child = self
             .children
@@ -38,7 +38,7 @@ impl Leases {
         }
     }
 
-    /// Assigns a copy of a task's current attempt to a second child.
+    /// Assigns a speculative run of a task's current attempt to a second child.
     pub fn assign_speculative_run(
         &mut self,
         now: Time,
@@ -50,7 +50,8 @@ impl Leases {
         let (state, task, child) = (journal.state(), placement.key.task, placement.child);
         let open_task = state.open.get(&task);
         let is_ahead = open_task.is_some_and(|open_task| open_task.body.lease_ahead().is_some());
-        // Do not copy a task with unfinished predecessors, because only their site has its inputs.
+        // Do not speculate on a task whose predecessors (the tasks that it depends on) are
+        // unfinished, because only their site has its inputs.
         //
         // A task that was leased before its predecessors finished (`is_ahead`) needs a child that
         // reports which predecessor results the task used. Children of older releases do not report
@@ -74,16 +75,16 @@ impl Leases {
         }
     }
 
-    /// Returns whether the task has a result that is still being uploaded and that a copy must not
-    /// replace. This applies to a failure, and to a result that successors at its site may already
-    /// be using.
+    /// Returns whether the original run is uploading a result that a speculative run must not
+    /// replace. This applies to a failure, and to a result that dependent tasks at the same site
+    /// may already be using.
     fn is_result_in_use(&self, state: &DurableState, key: TaskKey) -> bool {
         matches!(self.tasks.stage_of(key.task), Some(TaskStage::Arriving { result, .. })
             if result.ran.result.is_err() || state.successors_of(key.task).next().is_some())
     }
 
-    /// Ends the losing copy when either copy of an attempt reports a result. The reporting child
-    /// normally holds the lease afterwards.
+    /// Ends the losing run when either the original or the speculative run reports a result. The
+    /// reporting child normally holds the lease afterwards.
     pub(super) fn end_other_run(&mut self, state: &DurableState, run: &ReportedRun) {
         let (attempt, key) = (run.attempt, run.attempt.key);
         let Some(speculative_child) = self.sched.speculative_child_of(key) else {
@@ -95,8 +96,9 @@ impl Leases {
             self.tasks.stage_of(key.task).and_then(TaskStage::attempt)
             && (attempt_no, speculative_child) == (attempt.attempt_no, run.child)
         {
-            // The copy has reported. If the original holds no slot, it has already succeeded and is
-            // uploading. Keep the original if the copy failed or the original's result is in use.
+            // The speculative run has reported. If the original run holds no slot, it has already
+            // succeeded and is uploading. That result stays if the speculative run failed, or if
+            // other tasks may be using it.
             let original_succeeded = self.sched.child_of(key).is_none();
             if original_succeeded && (run.ran.result.is_err() || self.is_result_in_use(state, key))
             {

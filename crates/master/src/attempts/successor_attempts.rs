@@ -1,6 +1,7 @@
-//! Tracks attempts that were *leased ahead*: sent to a site before the task's predecessors finished
-//! there. Such an attempt gets a slot when its site may start it, and is withdrawn if a
-//! predecessor's result is not accepted.
+//! Tracks attempts that were *leased ahead*. Suppose that task B (the *successor*) depends on task
+//! A (its *predecessor*). The master may lease B to A's site while A still runs, so that the site
+//! can start B as soon as A succeeds. B takes up a slot only from then on. If the master does not
+//! accept A's result, it withdraws B's attempt.
 //!
 //! This module does not decide whether a result is accepted. It only avoids spending time on
 //! attempts whose results would be rejected.
@@ -97,9 +98,9 @@ impl Leases {
 }
 
 impl Attempts {
-    /// Counts a slot for each task that was leased ahead and whose predecessors have now succeeded.
-    /// If a site then has more leases than slots, recalls these tasks. The site returns the tasks
-    /// that it has not started.
+    /// Gives an ordinary lease, which takes up a slot, to each task that was leased ahead and whose
+    /// predecessors have now succeeded. If a site then has more leases than slots, sends it a
+    /// *recall*: a request to return these tasks unless they have started.
     pub fn start_successors(&mut self, now: Time, journal: &MasterJournal, out: &mut Vec<Effect>) {
         let state = journal.state();
         let mut surplus: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();

@@ -8,9 +8,10 @@
 //! most of the recent deaths. Two cases do not count as a death: the worker reconnects with the
 //! task, or the worker was told to exit and returned its tasks.
 //!
-//! A task that runs alone at the end of a workload is present at every death, whatever the cause. A
-//! suspect therefore fails only if another task has succeeded since it became a suspect. The more
-//! workers died before the suspect was involved, the more deaths it takes to fail it.
+//! The last task of a workload is present at every death, even if it is harmless. A suspect
+//! therefore fails only if another task has succeeded since it became a suspect, which shows that
+//! workers can survive. If workers were already dying before the suspect first ran, more deaths are
+//! needed to fail it (see `is_to_blame`).
 
 use std::collections::VecDeque;
 
@@ -25,7 +26,8 @@ use crate::attempts::live_tasks::LiveTasks;
 pub(crate) struct Suspects {
     /// The suspect that may run.
     current: Option<TaskId>,
-    /// The suspects that wait for their turn, each with a child to avoid.
+    /// The suspects that wait for their turn, each with the worker or foreman that its next attempt
+    /// should avoid.
     waiting: VecDeque<(TaskId, Option<ChildId>)>,
     /// The number of workers that have died while holding tasks.
     total_deaths: u32,
@@ -63,8 +65,8 @@ impl WorkerDeaths {
     }
 
     /// Returns whether the task is a suspect. It must have been present at `SUSPECT_DEATHS_MIN` or
-    /// more deaths. These must be at least three quarters of all deaths since the first one that
-    /// involved the task.
+    /// more deaths, and at three quarters of all deaths, counting from its first. For example, 3 of
+    /// the last 4 deaths make it a suspect, but 3 of the last 5 do not.
     fn is_suspect(self, total_deaths: u32) -> bool {
         let recent_deaths = total_deaths.saturating_sub(self.before);
         self.count >= SUSPECT_DEATHS_MIN && u32::from(self.count) * 4 >= recent_deaths * 3

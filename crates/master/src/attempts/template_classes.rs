@@ -26,8 +26,9 @@ impl TemplateClasses {
         self.by_template.get(&template).copied()
     }
 
-    /// Returns the class for `template`, creating the class if necessary. If the template has a
-    /// variant for first attempts, returns that variant's class.
+    /// Returns the class for `template`, creating the class if necessary. If the master sizes the
+    /// tasks' resources automatically, new tasks may start with a variant of the template. In that
+    /// case, returns the variant's class.
     pub fn acquire(
         &mut self,
         state: &DurableState,

@@ -1,5 +1,5 @@
 //! Allocates the numbers of templates (settings that many tasks share). The counter is durable, so
-//! that a number is not reused after a restart (guarantee M11).
+//! that a number is not reused after a restart (M11 in `docs/reference/guarantees.md`).
 //!
 //! Foremen and workers cache templates by number, even while the master restarts. A reused number
 //! would make them run another submit's command.
@@ -31,6 +31,6 @@ impl TemplateNumbers {
 /// A reserved number. The scheduler uses it to group all tasks that have no concurrency or rate
 /// limit.
 const NO_TEMPLATE: TemplateId = TemplateId(0);
-/// The counter wraps at this value. It stays below the range that masters with wire version 8 used
-/// for derived templates.
+/// The counter wraps at this value. It avoids the highest 2^24 numbers, because older masters (wire
+/// version 8) gave them to the templates that they derived from submitted templates.
 const NUMBER_LIMIT: u64 = (1 << 32) - (1 << 24);

@@ -1,8 +1,9 @@
-//! Updates queues, leases and reserves after a user has changed, held or released tasks. (A reserve
-//! holds tasks that a site may start while the master is unreachable.)
+//! Updates queues, leases and reserves after a user has changed the options of tasks, put tasks on
+//! hold, or released them. (A reserve is a set of tasks that a site may start while the master is
+//! unreachable.)
 //!
-//! A queued task moves to the queue for its new options. An attempt that a child (worker or
-//! foreman) already holds becomes *outdated*. The child returns an outdated attempt that has not
+//! A queued task moves to the queue for its new options. An attempt that is already leased to a
+//! child (worker or foreman) becomes *outdated*. The child returns an outdated attempt that has not
 //! started. A running attempt continues with its old resources.
 
 use muster_proto::outcome::{Failure, Resource};
@@ -17,8 +18,9 @@ use super::results::ReportedRun;
 use crate::DurableState;
 
 impl Attempts {
-    /// Marks a task's attempts as outdated, and drops the adjustments that were based on
-    /// `old_template`.
+    /// Marks all attempts so far as outdated, by storing the latest attempt number in
+    /// `outdated_attempts`. `old_template` has the task's options before the change. The master's
+    /// own adjustments to those options, such as extra memory, are dropped.
     pub fn mark_outdated(&mut self, state: &DurableState, task: TaskId, old_template: &Template) {
         let Some(live) = self.leases.tasks.get_mut(task) else {
             return;
@@ -51,8 +53,8 @@ impl Attempts {
                 .is_none()
                 .then(|| leases.children.site_of(child).to_string());
         }
-        // If the task is in a disconnected site's reserve, leave it there. That site may be running
-        // it, and the reserve entry keeps it at the end of the queue.
+        // If the task is in a disconnected site's reserve, leave it there, because that site may be
+        // running it. The placement hint then makes the scheduler lease other tasks first.
         let absent_site = leases.reserves.absent_holder(state, task);
         leases.sched.set_reserve_hint(key, None);
         if queues.held.remove(task) || leases.sched.is_queued(key) {
@@ -85,8 +87,8 @@ impl Leases {
         }
     }
 
-    /// Withdraws from a reconnected site's reserve the tasks that were changed or held in its
-    /// absence.
+    /// Withdraws tasks from a reconnected site's reserve if they were changed or put on hold while
+    /// the site was disconnected.
     pub fn withdraw_outdated(&mut self, state: &DurableState, child: ChildId) {
         let Some(foreman) = self
             .children
@@ -147,8 +149,9 @@ impl Leases {
             }
     }
 
-    /// Returns whether an attempt may predate its task's last update. If the task was ever updated,
-    /// all attempts from before the master's last restart count as outdated.
+    /// Returns whether an attempt may predate its task's last update. If the task was ever updated
+    /// (`submitted_options` is set), all attempts from before the master's last restart count as
+    /// outdated, because they have a lower epoch.
     fn is_outdated(&self, state: &DurableState, task: TaskId, attempt_no: AttemptNo) -> bool {
         let last_outdated = AttemptNo {
             epoch: state.epoch,

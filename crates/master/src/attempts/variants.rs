@@ -1,9 +1,11 @@
 //! Variants: copies of a template (settings that many tasks share) that differ in resources,
 //! required time or CPU level. A variant's *origin* is the template as the user submitted it.
 //!
-//! A task that ran out of a resource is rerun with a larger variant (see `second_tries`). A task
-//! with automatic allocation starts with a variant based on what other tasks of its *category*, a
-//! named group of similar tasks, have used.
+//! A task that ran out of a resource is rerun with a larger variant (see `second_tries`).
+//!
+//! With *automatic allocation*, the master chooses a task's resources from the measured usage of
+//! its *category*, a named group of similar tasks. Even the task's first attempt then uses a
+//! variant.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,10 +50,10 @@ pub(crate) struct VariantSettings {
     pub resources: Resources,
     /// The minimum CPU level, or 0 for any CPU.
     pub processor_level: u8,
-    /// The time that a worker must have left.
+    /// How much time a worker must have left before its batch job ends.
     pub time_need: Option<TimeNeed>,
-    /// The protocol capabilities that a child needs to handle the inputs that the task gets from
-    /// other tasks.
+    /// The protocol capabilities that a worker or foreman must have. They depend on the inputs that
+    /// the task has received from other tasks.
     needs: Capabilities,
     /// Whether the variant is for first attempts.
     is_first: bool,
@@ -136,8 +138,9 @@ impl Variants {
             return Some(task_variant.unwrap_or(origin));
         }
         let submitted = &state.templates.get(&origin)?.template;
-        // A task that has grown, or received archives or overlays from other tasks, may need
-        // protocol capabilities that older workers and foremen lack.
+        // Older workers and foremen cannot handle every input that a task receives from other
+        // tasks. They need a capability for a very large task description (`weight` is its size in
+        // bytes), for archives, and for overlays.
         let mut needs = Capabilities::of_weight(submitted.weight() + open_task.body.weight());
         if has_pack {
             needs = needs | Capabilities::PACKED_INPUTS;
@@ -306,8 +309,9 @@ impl<'a> KnownWorkers<'a> {
             .shapes(&template.excluded)
             .filter(move |(_, capabilities)| !can_check_features(*capabilities))
             .map(|(shape, _)| shape);
-        // A worker must also have the template's counted resources, except the project-wide ones.
-        // `a.times_in(b)` is how many times `a` fits in `b`.
+        // A worker must also have the template's counted resources (named quantities, such as
+        // licences), unless they are counted for the whole project. `a.times_in(b)` is how many
+        // times `a` fits in `b`.
         let (_, counted) = template.counted.split_by(self.sched.project_resources());
         let needed = counted.clone();
         let workers_with_features =

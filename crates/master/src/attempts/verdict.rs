@@ -1,8 +1,10 @@
-//! Decides whether a reported result is accepted. Each task must get exactly one outcome (guarantee
-//! M2), computed from the accepted outputs of its predecessors (guarantee M10).
+//! Decides whether a reported result is accepted. Each task must get exactly one outcome, computed
+//! from the accepted outputs of its predecessors (the tasks that it depends on). See M2 and M10 in
+//! `docs/reference/guarantees.md`.
 //!
-//! Reports can arrive late, twice, or from children that were considered lost. `results` collects
-//! the facts and acts on the verdict. The decision itself is a pure function.
+//! Reports can arrive late, twice, or from children (workers and foremen) that were considered
+//! lost. `results` collects the facts and acts on the verdict. The decision itself is a pure
+//! function.
 
 use muster_proto::task::FileRef;
 
@@ -94,8 +96,8 @@ pub(crate) fn judge(facts: RunFacts) -> Verdict {
             RunEnd::Success | RunEnd::Failure | RunEnd::LacksInput => Verdict::Accept,
         };
     };
-    // Ignore the run of a dependent task that another site holds, because that site has the current
-    // runs of the predecessors.
+    // A task that still waits for predecessors is leased only to the site that runs them. If that
+    // is now another site, the predecessors' current runs are there too, so ignore this run.
     if !late.may_exist || facts.is_dependent && late.is_held_elsewhere {
         return Verdict::Ignore;
     }

@@ -20,7 +20,7 @@ pub(crate) struct AwaitedOutputs {
     tasks: BTreeMap<Digest, BTreeSet<TaskId>>,
     /// For each output at a disconnected site, when to stop waiting and recompute it.
     timeouts: FileTimers,
-    /// When each disconnected foreman was first found to be absent.
+    /// When each foreman was first found to be disconnected.
     absent: BTreeMap<Peer, Time>,
 }
 
@@ -64,7 +64,8 @@ impl AwaitedOutputs {
             // Measure from when the site was first found to be disconnected. In a chain of tasks,
             // missing outputs are discovered one by one, and their timeouts should not add up.
             let since = self.absent_since(output.holder.clone(), now);
-            // Wait as long as recomputing would take, but at least a foreman's grace period.
+            // Wait as long as recomputing would take (the producer's run time), but at least as
+            // long as a foreman is given to reconnect.
             let due = since + producer.wall.max(FOREMAN_GRACE);
             self.start_timeout(due.max(now), digest);
         }

@@ -50,7 +50,8 @@ pub(crate) struct Released {
     pub ready: Vec<TaskId>,
     /// Tasks with a dependency that can never be met.
     pub failed: BTreeMap<TaskId, Failure>,
-    /// The newly met dependencies on outputs, by the task that receives the outputs.
+    /// For each waiting task, its dependencies that have just been met and that supply an input
+    /// file.
     pub met_outputs: BTreeMap<TaskId, Vec<Dependency>>,
 }
 
@@ -98,13 +99,13 @@ impl Dependents {
         self.unmet.contains_key(&task)
     }
 
-    /// Returns whether `task` is the first open task of some dependency.
+    /// Returns whether some dependency watches `task`.
     pub fn is_awaited(&self, task: TaskId) -> bool {
         self.watched.contains_key(&task)
     }
 
-    /// Returns the tasks with a dependency whose first open task is `task`. The result may include
-    /// tasks that have already ended.
+    /// Returns the tasks that have a dependency that watches `task`. The result may include tasks
+    /// that have already ended.
     pub fn waiting_for(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
         let watched = self.watched.get(&task).into_iter().flatten();
         let waiting = watched.filter_map(|dependency| self.waiting.get(dependency));
@@ -128,8 +129,13 @@ impl Dependents {
         !self.to_check.is_empty()
     }
 
-    /// Returns a task's unmet dependencies, split into one per open predecessor. They are meant for
-    /// a site that starts the task by itself. Returns `None` if only the master can evaluate them.
+    /// Returns a task's unmet dependencies, split into one per open predecessor. For example, a
+    /// dependency on tasks 1 to 3, of which task 1 is done, becomes one on task 2 and one on task
+    /// 3.
+    ///
+    /// The master sends this list along with the task to the site that runs the predecessors, so
+    /// that the site can start the task as soon as they succeed. Returns `None` if only the master
+    /// can evaluate the dependencies.
     pub fn open_dependencies(&self, state: &DurableState, task: TaskId) -> Option<Vec<Dependency>> {
         if *self.unmet.get(&task)? > PREDECESSORS_AHEAD_MAX {
             return None;
@@ -143,8 +149,8 @@ impl Dependents {
                 Some(name) => names.insert(name) && dependency.first == dependency.last,
                 None => dependency.kind == DependencyKind::Succeeded,
             };
-            // Also return `None` if the dependency is due for a check, because it may already be
-            // met or impossible.
+            // Also return `None` if the dependency is waiting to be checked, because it may already
+            // be met or impossible.
             if !site_can_evaluate || self.to_check.contains(dependency) {
                 return None;
             }
@@ -164,7 +170,7 @@ impl Dependents {
         Some(split.into_iter().collect())
     }
 
-    /// Checks the dependencies that are due. Also marks the tasks that may now be leased ahead,
+    /// Checks the dependencies in `to_check`. Also marks the tasks that may now be leased ahead,
     /// that is, sent early to the site that runs their remaining predecessors.
     pub fn take_released(&mut self, state: &DurableState, leases: &mut Leases) -> Released {
         let mut released = Released::default();
@@ -362,6 +368,7 @@ pub(crate) fn give_outputs(
     let Some((template, open)) = state.task_with_template(task) else {
         return Ok(());
     };
+    // A `FanIn` summarizes the task's input names and size. Use the cached summary if there is one.
     let mut new_index = None;
     let index = match state.fan_ins.get(task) {
         Some(cached) => cached,

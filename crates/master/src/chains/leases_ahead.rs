@@ -1,7 +1,9 @@
-//! Leases tasks *ahead*: sends a task to the site that holds all its open (unfinished)
-//! predecessors, so that the site can continue the chain without the master (guarantee F8). For
-//! example, if task B needs the output of task A, the site receives B while A is still running
-//! there.
+//! Leases tasks *ahead*, so that a site can continue a chain of tasks without the master (F8 in
+//! `docs/reference/guarantees.md`). For example, if task B (the *successor*) needs the output of
+//! task A (its *predecessor*), the site receives B while A is still running there. One site must
+//! hold all of a task's open (unfinished) predecessors.
+//!
+//! The stages of such a task, from waiting to its recorded outcome:
 //!
 //! ```text
 //!             lease ahead          predecessors reported           report
@@ -41,7 +43,7 @@ struct Successor {
     awaited: Vec<TaskId>,
 }
 
-/// Leases a bounded number of tasks ahead, the nearest successors first.
+/// Leases a bounded number of tasks ahead. In a chain A, B, C, it leases B before C.
 pub(crate) fn lease_ahead(
     now: Time,
     journal: &mut MasterJournal,
@@ -50,6 +52,7 @@ pub(crate) fn lease_ahead(
     dependents: &Dependents,
     out: &mut Vec<Effect>,
 ) {
+    // Ask the sites to return tasks that were leased ahead but must yield to higher priorities.
     for (child, tasks) in leases.ahead.apply_priorities(&leases.sched) {
         for tasks in tasks.chunks(BATCH_MAX) {
             send_recall(journal, leases, child, tasks, out);
@@ -58,8 +61,9 @@ pub(crate) fn lease_ahead(
     let mut batches: BTreeMap<ChildId, Vec<Assigned>> = BTreeMap::new();
     for _ in 0..PLACEMENTS_PER_CALL_MAX {
         let state = journal.state();
-        // Search breadth-first. Granting a lease queues a check of that task's successors, so
-        // handle all current candidates before these checks.
+        // Search breadth-first, with two queues: candidates for a lease, and predecessors whose
+        // successors have yet to become candidates. Each new lease adds its task to the second
+        // queue, so empty the first queue first.
         if let Some(task) = leases.ahead.pop_candidate() {
             if !state.held.contains(task)
                 && let Some(successor) = as_successor(state, leases, queues, dependents, task)
@@ -115,8 +119,8 @@ fn as_successor(
     let dependencies = dependents.open_dependencies(state, task)?;
     let awaited = BTreeSet::from_iter(dependencies.iter().map(|dependency| dependency.last));
     let child = tasks.holder_of(*awaited.first()?)?;
-    // Exclude tasks with side effects. A run that is based on a rejected result is discarded, but
-    // its side effects would remain.
+    // Exclude tasks with side effects. If the master rejects a predecessor's result, it discards
+    // the runs that used that result, but it cannot undo their side effects.
     let has_no_side_effects = |task: TaskId| {
         let described = state.task_with_template(task);
         described.is_some_and(|(template, _)| !template.has_side_effects())
@@ -128,7 +132,8 @@ fn as_successor(
             && !tasks.has_failed(*predecessor)
             && has_no_side_effects(*predecessor)
     };
-    // Exclude automatic allocation, because it may change the resources before the task starts.
+    // Exclude tasks whose resources the master chooses automatically, because the choice may change
+    // before the task starts.
     let has_fixed_allocation =
         state.task_with_template(task)?.0.allocation == AllocationMode::Fixed;
     let is_eligible = leases.sched.takes_leases_ahead(child)

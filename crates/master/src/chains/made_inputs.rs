@@ -9,8 +9,9 @@ use crate::DurableState;
 use crate::durable::undelivered::outputs_of;
 
 impl DurableState {
-    /// Returns the input that a dependency gets from its successful producer. There may be several
-    /// parts, one for each archive that may contain some of the output.
+    /// Returns the input that a dependency gets from its successful producer. The input may have
+    /// several parts, because the producer may have packed the files of one output directory into
+    /// several archives.
     ///
     /// # Errors
     /// Fails if the task did not return the output, or the output no longer exists.
@@ -47,7 +48,8 @@ impl DurableState {
     }
 
     /// Returns a finished task's outputs, if the master still has them. Looks in three places: the
-    /// undelivered outcomes, the outcomes kept for idempotency keys, and the output cache.
+    /// outcomes that the user has not fetched yet, the outcomes kept in case their idempotency key
+    /// is submitted again, and the cache of delivered outputs.
     pub(crate) fn outputs_of(&self, task: TaskId) -> Option<&[ReturnedFile]> {
         let keyed_outcome = || self.keys.get(task)?.held.as_ref();
         let outputs = match self.undelivered.by_task().get(&task) {

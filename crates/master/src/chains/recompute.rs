@@ -5,8 +5,8 @@
 //! the new version, the file is reported as a *mixed input*.
 //!
 //! A disconnected site may still reconnect with its outputs, so the master waits before it
-//! recomputes them. It waits as long as the recomputation would take, so that waiting at most
-//! doubles the delay. The minimum wait is the grace period of a foreman's leases.
+//! recomputes them. For an output that took an hour to compute, it waits an hour, so waiting at
+//! most doubles the delay. It waits at least as long as a disconnected foreman keeps its leases.
 
 use std::sync::Arc;
 
@@ -21,16 +21,17 @@ use crate::attempts::variants::Variants;
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, Maker, MasterEvent, Submitted};
 
-/// The session under which a master submits tasks itself.
+/// The client session id that the master uses when it submits a recomputation to itself.
 pub const RECOMPUTE_SESSION: u64 = u64::MAX;
 
 impl DurableState {
     /// Returns the task to rerun for a lost file. Normally this is the task that first produced the
     /// file.
     ///
-    /// The fallback is a task that passed the file through unchanged. That task qualifies only if
-    /// its input has since been recomputed with different contents, so that it no longer needs the
-    /// lost file.
+    /// The fallback is a task that read the file and returned it unchanged, as `cp` would.
+    /// Rerunning that task is normally useless, because it needs the lost file as its input. It
+    /// qualifies only if that input has since been replaced by a recomputed version with different
+    /// contents.
     pub(crate) fn maker_of(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
         let has_recomputed_input = |(_, maker): &(TaskId, &Maker)| {
             let body = self.with_new_inputs(&maker.body);
@@ -77,6 +78,7 @@ pub(crate) fn plan_recomputation(
     if first.0 > TASK_NUMBER_MAX {
         return None;
     }
+    // Reuse the number of the maker's template (its command and settings) if it is still in use.
     let mut templates = state.templates.iter().rev();
     let existing = templates.find(|(_, shared)| shared.template == maker.template);
     let (template, contents) = match existing {
@@ -169,6 +171,7 @@ pub(crate) fn update_inputs(
     };
     journal.record(MasterEvent::Outdated(task, last_attempt), out);
     if has_checkpoint {
+        // An empty checkpoint erases the saved one.
         journal.record(MasterEvent::Checkpointed(task, Box::default()), out);
     }
     journal.record_before_assignments(MasterEvent::Received(task, received), out);

@@ -1,8 +1,12 @@
 //! The events in a master's journal. Replaying them rebuilds the master's durable state.
 //!
-//! A record is `kind u8 | schema u8 | payload in postcard`. The kind and schema numbers are
-//! assigned by hand. Records that contain tasks or results use tagged fields, so that they can be
-//! extended, and `legacy` reads their older formats. Golden-file tests pin every encoding.
+//! A *template* holds the settings that many tasks share. A *child* is a worker or foreman that is
+//! connected to the master. The *epoch* is a number that increases with each start of the master.
+//!
+//! A record is `kind u8 | schema u8 | payload in postcard`. The kind is a hand-assigned number for
+//! each variant of `MasterEvent`, and the schema is the payload's format. Most records are `PLAIN`
+//! (schema 1). Records that contain tasks or results are `TAGGED`, so that fields can be added, and
+//! `legacy` reads their older formats. Golden-file tests pin every encoding.
 
 use std::sync::Arc;
 
@@ -37,7 +41,7 @@ pub enum MasterEvent {
     EpochRaised(Epoch),
     /// The template numbers up to this one are used.
     TemplatesNumbered(u32),
-    /// The listed sessions have disconnected, and no longer hold their templates.
+    /// These client sessions have disconnected, so their templates need not be kept for them.
     SessionsEnded(Vec<u64>),
     /// A user's tasks were accepted.
     Submitted(Submitted),
@@ -68,7 +72,7 @@ pub enum MasterEvent {
     Received(TaskId, Vec<MadeInput>),
     /// An attempt is leased before its task's predecessors have finished.
     LeasedAhead(LeasedAhead),
-    /// A task continues from this snapshot.
+    /// A task's next attempt continues from this checkpoint.
     Checkpointed(TaskId, Box<Checkpoint>),
     /// An attempt has failed, and the task will be retried.
     AttemptFailed(TaskId, AttemptNo),
@@ -86,8 +90,8 @@ pub enum MasterEvent {
     StreamsPacked(Digest, Vec<TaskId>),
     /// A site read the file with this digest from this path in its data directories.
     DataRead(Digest, RelPath),
-    /// Follows `DataRead` if a nested site read the file, rather than the foreman that keeps it.
-    /// Names the site to which the path belongs.
+    /// Names the site to which this file's `DataRead` path belongs. Needed if foremen are nested,
+    /// and the file was read by a site below the foreman that holds it.
     DataSite(Digest, String),
     /// The named guest submitter is about to submit the tasks in this inclusive range.
     SubmittedBy(TaskId, TaskId, String),
@@ -283,8 +287,8 @@ impl Record for MasterEvent {
             MasterEvent::Ready(tasks) => digests(tasks.iter().flat_map(|(_, inputs)| inputs)),
             MasterEvent::Received(_, made) => digests(made.iter().flat_map(MadeInput::all_files)),
             MasterEvent::Checkpointed(_, checkpoint) => digests(checkpoint.all_files()),
-            // `Restored` need not list its files, because it only occurs in a snapshot, which is
-            // always accompanied by the whole store.
+            // `Restored` need not list its files. It only occurs in a snapshot, and a copy of a
+            // snapshot always includes all of the master's files.
             MasterEvent::Restored(_)
             | MasterEvent::Opened(_)
             | MasterEvent::NewIncarnation(_)

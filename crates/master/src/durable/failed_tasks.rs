@@ -17,14 +17,16 @@ pub struct FailedTasks {
     tasks: BTreeMap<TaskId, OpenTask>,
     /// The estimated total size of the task bodies, in bytes.
     weight: u64,
-    /// Maps a task to the number of failed tasks that still need its output for their retry.
+    /// The tasks whose outputs a retry will need as inputs. The value is the number of failed tasks
+    /// that need them.
     awaited: BTreeMap<TaskId, u32>,
-    /// Maps old task numbers to the numbers of their retries. Consecutive numbers share one entry,
-    /// which is keyed by the first old number.
+    /// Maps old task numbers to the numbers of their retries. Consecutive numbers share one entry.
+    /// For example, if tasks 5 to 7 were retried as 20 to 22, the entry has the key 5, starts at 20
+    /// and has a count of 3.
     retried: BTreeMap<u64, RetriedRange>,
 }
 
-/// `count` consecutive tasks whose retries have consecutive numbers, starting at `new`.
+/// `count` consecutive tasks whose retries also have consecutive numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RetriedRange {
     new: u64,
@@ -179,6 +181,8 @@ mod tests {
             let mut model = BTreeMap::new();
             for _ in 0..60 {
                 let task = 1 + rng.below(30);
+                // The retry's number is 100 or 101 higher, so only some neighbouring tasks share a
+                // range.
                 let (task, new) = (TaskId(task), TaskId(task + 100 + rng.below(2)));
                 failed.take(task, Some(new));
                 model.insert(task, new);

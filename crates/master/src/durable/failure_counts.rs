@@ -1,15 +1,19 @@
-//! Counts the failed tasks of each command that has `--max-fails`.
+//! Counts the failed tasks of each command that was run with `--max-fails`.
+//!
+//! A `FailureLimit` contains the id of its command, so it serves as the command's key. A command
+//! may submit several templates (settings that tasks share), which all carry the same limit.
 
 use std::collections::BTreeMap;
 
 use muster_proto::task::{FailureLimit, Template};
 
-/// The failure count of each limit that is still used by a template.
+/// The number of failed tasks per command.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct FailureCounts {
-    /// The number of templates that use each limit.
+    /// How many of each command's templates are still in use. At zero, the command is forgotten.
     templates: BTreeMap<FailureLimit, u64>,
-    /// The failures since the command's start or its last retry. Counts of zero are omitted.
+    /// How many of each command's tasks have failed since it started, or since the user last
+    /// retried its tasks. Counts of zero are omitted.
     pub failed: BTreeMap<FailureLimit, u64>,
 }
 

@@ -16,7 +16,8 @@ pub(crate) struct FanIns(BTreeMap<TaskId, FanIn>);
 /// One task's dependencies, indexed by input name.
 #[derive(Debug)]
 pub(crate) struct FanIn {
-    /// The positions of the task's dependencies, by input name.
+    /// For each input name that the task still waits for, the positions in `TaskBody::dependencies`
+    /// of the dependencies that provide it.
     awaited: BTreeMap<RelPath, BTreeSet<usize>>,
     /// The names of the inputs that the task has received.
     received: BTreeSet<RelPath>,
@@ -91,6 +92,8 @@ impl FanIn {
             }
             self.awaited.remove(*name);
         }
+        // Received inputs are stored in `body.progress`. Creating that struct also adds to the
+        // size.
         let is_progress_new = body.progress.is_none();
         let progress = body.progress.get_or_insert_default();
         self.weight += if is_progress_new {
@@ -143,6 +146,7 @@ mod tests {
             let dependencies = (0..60).map(|_| rng.below(50)).map(|number| Dependency {
                 first: TaskId(number),
                 last: TaskId(number),
+                // Mix in some dependencies that provide no input.
                 kind: match number % 7 {
                     0 => DependencyKind::Succeeded,
                     _ => DependencyKind::Output(name(number)),

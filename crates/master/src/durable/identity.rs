@@ -1,5 +1,5 @@
 //! The durable history that keeps task and attempt numbers unambiguous across restarts and restores
-//! (guarantee M11).
+//! (M11 in `docs/reference/guarantees.md`).
 //!
 //! Each start of a master is an *incarnation*, and has an increasing number, its *epoch*. A master
 //! may start from a copy of the state, for example a backup. It then does not know what the
@@ -23,7 +23,7 @@ pub struct NewIncarnation {
     pub location: u64,
     /// How many task numbers are skipped. Nonzero if and only if the state may be a copy.
     pub skipped_tasks: u64,
-    /// New templates get the numbers after this one.
+    /// The last number used for a template (the settings that tasks share).
     pub template_count: u32,
 }
 
@@ -34,8 +34,8 @@ pub struct StartHistory {
     pub location: Option<u64>,
     /// The epoch of the last start on a copied state.
     pub copy_epoch: Epoch,
-    /// Inclusive ranges of skipped epochs that can only belong to masters started from other
-    /// copies.
+    /// Inclusive ranges of *foreign* epochs: skipped epochs that only a master started from another
+    /// copy can have used. Attempts from these epochs are rejected.
     pub foreign_epochs: Vec<(Epoch, Epoch)>,
 }
 
@@ -50,8 +50,9 @@ impl DurableState {
     pub(crate) fn accepts_earlier_attempt(&self, task: TaskId, epoch: Epoch) -> bool {
         let issued = self.numbering.range_of(task);
         let mut foreign = self.starts.foreign_epochs.iter();
-        // Reject an attempt from before the copy if the task's inputs were not final, because the
-        // original master may have accepted different results for its predecessors.
+        // Suppose that the task still waited for another task's output when the state was copied.
+        // The original master and this master may since have accepted different versions of that
+        // output. An attempt that the original master started may thus have read the wrong input.
         let has_other_inputs =
             epoch < self.starts.copy_epoch && self.dependent_in_copy.contains(task);
         issued.is_some_and(|range| range.epoch <= epoch)
@@ -89,8 +90,11 @@ impl DurableState {
         self.advance_epoch(opened.epoch, TAKE_OVER_EPOCHS);
     }
 
-    /// Advances to `epoch`. The first `restarts` skipped epochs may belong to restarts of the
-    /// original master, and the rest are recorded as foreign.
+    /// Advances to `epoch`, and records which of the skipped epochs are foreign.
+    ///
+    /// For example, a backup from epoch 5 is started at epoch 100, and `restarts` is 10. The
+    /// original master may have restarted after the backup, adding one to its epoch each time, so
+    /// epochs 6 to 15 are taken to be its own. Epochs 16 to 99 are foreign.
     pub(crate) fn advance_epoch(&mut self, epoch: Epoch, restarts: u32) {
         let first_foreign = Epoch(self.epoch.0.saturating_add(restarts + 1));
         let foreign = &mut self.starts.foreign_epochs;

@@ -1,5 +1,6 @@
 //! The durable table of idempotency keys. Submitting a key again returns the existing task, so that
-//! one key gives one result even across restarts (guarantee U3). Each submitter has their own keys.
+//! one key gives one result even across restarts (U3 in `docs/reference/guarantees.md`). Each
+//! person has their own keys.
 //!
 //! A key is kept after its task's outcome is delivered. The table then holds a successful outcome
 //! with its files, so that an application that has crashed gets the result again.
@@ -33,7 +34,8 @@ pub struct KeyEntry {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyTable {
     entries: BTreeMap<TaskId, KeyEntry>,
-    /// The tasks for each key name and submitter. There is at most one task per submit directory.
+    /// Maps `(WorkKey::name, person)` to the tasks with that key. There can be several tasks, one
+    /// for each directory from which the person submitted the key.
     by_name: BTreeMap<([u8; 16], Option<String>), Vec<TaskId>>,
     /// The digest of each task's submit directory, if the client sent the directory.
     pub directories: BTreeMap<TaskId, u64>,
@@ -76,7 +78,8 @@ impl KeyTable {
     }
 }
 
-/// Returns the digest of the directory from which the tasks of a template were submitted.
+/// Returns the digest of the directory from which the tasks of a template (their shared settings)
+/// were submitted.
 pub(crate) fn directory_of(template: &Template) -> Option<u64> {
     let hash = blake3::hash(template.output_dir.as_ref()?.base.as_bytes());
     hash.as_bytes()
@@ -182,16 +185,18 @@ impl DurableState {
         let Some(entry) = self.keys.get(earlier) else {
             return false;
         };
-        // The digest of the earlier task's inputs. It is `None` if that task ended without success,
-        // or is unfinished and differs in options that cannot be changed.
+        // Find the digest of the earlier task's inputs. `None` rules out reuse, and has two causes:
+        // the earlier task ended without success, or it is unfinished and differs from the new task
+        // in an option that cannot be changed.
         let earlier_inputs = match self.task_with_template(earlier) {
             Some((earlier_template, open_task)) => (entry.key.options == key.options
                 || fixed_options(earlier_template) == fixed_options(template))
             .then(|| self.inputs_digest(earlier_template, &open_task.body)),
             None => entry.inputs,
         };
-        // A predecessor with a higher number than `earlier` was resubmitted later, which makes
-        // `earlier` outdated.
+        // The input digest does not cover dependencies that pass no file, so compare task numbers
+        // for these. If the new task depends on task 9 and `earlier` is task 5, then task 9 was
+        // submitted after `earlier`, which therefore did not wait for it and is outdated.
         let mut awaited = body
             .dependencies
             .iter()
@@ -206,7 +211,8 @@ impl DurableState {
             (false, false) if earlier_inputs.is_some() => EarlierTask::OlderInput,
             (false, false) => EarlierTask::Failed,
         };
-        // Apply the rule for resuming a run: reuse a task that would not have to run again.
+        // Decide as when a user resumes a run: reuse the earlier task unless resuming would run it
+        // again.
         !runs_again(state, Resumed::Unchanged)
     }
 

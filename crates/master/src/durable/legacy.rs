@@ -13,7 +13,7 @@ use crate::{
     Counters, MadeOutputs, MasterEvent, OpenTask, Session, SiteOutput, StatePart, Submitted,
 };
 
-/// The earlier form of [`StatePart`].
+/// The earlier form of [`StatePart`], one piece of a snapshot. The variants are documented there.
 #[derive(Deserialize)]
 enum LegacyStatePart {
     Counters(Counters),
@@ -25,6 +25,7 @@ enum LegacyStatePart {
     Sessions(Vec<(u64, Session)>),
     SiteOutputs(Vec<(Digest, SiteOutput)>),
     SurplusCopies(Vec<(Peer, Digest)>),
+    /// Each tuple holds a task's number, body, run time and output digests.
     Makers(Box<Template>, Vec<(TaskId, TaskBody, Span, Vec<Digest>)>),
     Recomputing(Vec<(TaskId, Vec<Digest>)>),
     Unsuccessful(Vec<TaskId>),
@@ -61,6 +62,8 @@ pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent
                 keys: Vec::new(),
             })
         }
+        // In kinds 3 (outcomes) and 11 (snapshot parts), further measurements of the results may
+        // follow the main payload.
         (3, 1..=RESULT_SCHEMA) => {
             let (mut outcomes, rest): (Vec<Outcome>, _) = take(payload)?;
             let results = outcomes.iter_mut().filter_map(Outcome::result_mut);
@@ -78,7 +81,8 @@ pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent
             read_measurements(schema.into(), rest, results)?;
             MasterEvent::Restored(part.into())
         }
-        // Kinds 13 and 14 contain only task outputs, whose encoding as inputs has not changed.
+        // Kinds 13 and 14 need no conversion. They list only files that tasks have produced, and
+        // the encoding of such files has not changed.
         (13, 1..=TASK_SCHEMA) => {
             let (task, saved) = read(payload)?;
             MasterEvent::Continued(task, saved)

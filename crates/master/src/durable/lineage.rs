@@ -4,12 +4,12 @@
 //!
 //! The lineage is part of the durable state, so replaying the journal restores it.
 //!
-//! A task may *pass on* a file: one of its inputs is also one of its outputs, unchanged. A file can
-//! therefore have several makers, each with its own *entry*, a pair of the file and the task. The
-//! maker that really created the file is its *source*.
+//! A file can have several makers. Suppose that task A writes `mesh.dat`, and task B reads it and
+//! returns it unchanged. A is the file's *source*, and B *passes on* the file. The lineage has two
+//! *entries* for it: (`mesh.dat`, A) and (`mesh.dat`, B).
 //!
-//! For example, task A writes `mesh.dat`, and task B returns that file unchanged. If the file is
-//! lost, A runs again. B runs again only if the recomputed file has different contents.
+//! If the file is lost, A runs again. B runs again only if the recomputed file has different
+//! contents.
 //!
 //! The lineage also remembers each file's first *reader*, to detect that tasks have used two
 //! different versions of the file.
@@ -52,7 +52,7 @@ pub struct Lineage {
 /// Everything needed to rerun a task that produced site outputs.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Maker {
-    /// The template with which the task ran.
+    /// The settings that the task shared with other tasks, such as its command.
     pub template: Arc<Template>,
     /// The task-specific part of the description.
     pub body: TaskBody,
@@ -181,8 +181,8 @@ impl Lineage {
             }
             return to_recompute.map(|_| Recomputed::default());
         };
-        // Count only a user's task that got its inputs as a reader. Skip this if the lineage is
-        // empty.
+        // Remember the task as a reader of its inputs, unless it is a recomputation or failed for
+        // lack of an input. With an empty lineage, there are no files to track.
         let tracks_reads = to_recompute.is_none()
             && !(self.makers.is_empty() && self.pending.is_empty())
             && !matches!(run_result.result, Err(Failure::InputMissing(_)));
@@ -191,10 +191,10 @@ impl Lineage {
                 self.add_reader(input.file.digest, outcome.task);
             }
         }
-        // A rerun replaces only the site outputs. Outputs that went to the master, including
-        // symbolic links and empty directories, still come from the original run, and may not match
-        // the new site outputs. To report this, count the original task as a reader of the lost
-        // version.
+        // A rerun replaces only the site outputs. Suppose that the original task left `data` at its
+        // site and sent `summary` to the master, as it also does with symbolic links and empty
+        // directories. After a rerun, the old `summary` may not match the new `data`. To report
+        // this, count the original task as a reader of the lost `data`.
         let is_sent_to_master = |output: &ReturnedFile| output.is_archive() || output.is_for_user();
         let origin = body
             .progress
@@ -266,9 +266,9 @@ impl Lineage {
         for digest in &maker.outputs {
             self.gone.remove(digest);
         }
-        // Do not make this task the source of a file that another maker reads. That maker may be an
-        // ancestor of this task, as with `gzip` followed by `gunzip`, and the lineage would then
-        // have a cycle.
+        // Do not make this task the source of a file that another maker reads, because that could
+        // create a cycle. For example, A compresses `x` into `x.gz`, and this task unpacks `x.gz`
+        // into `x`. Recomputing `x` would need `x.gz`, and recomputing `x.gz` would need `x`.
         maker.outputs.retain(|digest| {
             inputs.contains(digest)
                 || !self.input_counts.contains_key(digest)
@@ -284,7 +284,8 @@ impl Lineage {
         let replaced = Vec::from_iter(
             produced.filter_map(|digest| Some((*digest, *self.sources.get(digest)?))),
         );
-        // Insert first, because a replaced source may be the last maker that needs an input.
+        // Insert the new maker before removing the old sources. In the other order, an input that
+        // both need would briefly be needed by no maker, and its lineage could be forgotten.
         self.insert_maker(task, maker);
         self.remove_entries(replaced);
     }
@@ -315,8 +316,8 @@ impl Lineage {
         self.drop_reader(digest);
     }
 
-    /// Forgets that `origin` produced a file, because its rerun did not reproduce the file. Later
-    /// tasks that passed the file on keep their entries.
+    /// Forgets that the task `origin` produced a file, because its rerun did not reproduce the
+    /// file. Later tasks that passed the file on keep their entries.
     fn forget_for_origin(&mut self, digest: Digest, origin: TaskId) {
         // Select the file's source, `origin` itself, and the reruns of `origin`.
         let belongs_to_origin = |(_, task): &(Digest, TaskId)| {
@@ -370,7 +371,9 @@ impl Lineage {
             let Some(mut maker) = self.makers.remove(&task) else {
                 continue;
             };
-            // The needed inputs depend on the outputs. Count the new set, then release the old set.
+            // Removing an output can change which inputs the maker needs. Increment the counts for
+            // the new set before decrementing the old set, so that an input in both never reaches
+            // zero.
             let old_inputs = maker.needed_inputs();
             maker.outputs.retain(|output| *output != digest);
             for input in maker.needed_inputs() {

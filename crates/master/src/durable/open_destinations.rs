@@ -34,7 +34,8 @@ impl OpenDestinations {
     pub fn covers(&self, place: &DataPlace) -> bool {
         let text = place.path.as_str();
         if let Ok(path) = RelPath::new(&format!("{text}/ ")) {
-            // No file name sorts before a space, so this is the first possible path below `place`.
+            // Look for a path inside `place`. No file name sorts before a space, so the paths
+            // inside `out` start at `"out/ "` in the sorted map.
             let first = DataPlace {
                 site: place.site.clone(),
                 path,
@@ -46,6 +47,7 @@ impl OpenDestinations {
                 return true;
             }
         }
+        // Look for `place` and its ancestors: for `a/b/c`, try `a`, `a/b` and `a/b/c`.
         let prefix_ends = text
             .match_indices('/')
             .map(|(index, _)| index)

@@ -1,6 +1,11 @@
-//! Durable bookkeeping for tasks that are *leased ahead*, that is, sent to a site while their
-//! predecessors are still open (unfinished). An attempt's *basis* identifies the predecessor
-//! results that it used. It must match the results that the master accepted (guarantee M10).
+//! Durable bookkeeping for tasks that are *leased ahead*. If task B (the *successor*) depends on
+//! task A (its *predecessor*), the master may send B to A's site while A is still open
+//! (unfinished).
+//!
+//! A may run more than once, so B could use a result that the master does not accept. To detect
+//! this, B's report has a *basis*: a checksum of the predecessor results that it used. The master
+//! computes the same checksum from the results that it accepts, and the two must match (M10 in
+//! `docs/reference/guarantees.md`).
 
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Basis, LeaseAhead};
@@ -31,6 +36,7 @@ impl DurableState {
             return true;
         };
         let lease = open_task.body.lease_ahead();
+        // An attempt with a higher number than the lease was made later, in the ordinary way.
         match lease.filter(|lease| attempt_no <= lease.attempt_no) {
             Some(lease) => !lease.awaited.is_empty() || basis == lease.basis,
             // The attempt was not leased ahead, so it is valid only if all dependencies are met.

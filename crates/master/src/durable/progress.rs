@@ -57,8 +57,8 @@ impl DurableState {
         self.remove_references(replaced.iter().flat_map(MadeInput::all_files));
     }
 
-    /// Marks all of an open task's dependencies as met. Only journals from wire version 8 have
-    /// `legacy_inputs`.
+    /// Marks all of an open task's dependencies as met. `legacy_inputs` is empty except in old
+    /// journals (wire version 8), which recorded the task's made inputs in the same event.
     pub(crate) fn make_ready(&mut self, task: TaskId, legacy_inputs: &[InputFile]) {
         self.change_task(task, |body| {
             body.inputs.extend_from_slice(legacy_inputs);
@@ -103,6 +103,8 @@ impl DurableState {
         else {
             return;
         };
+        // The dependencies that were already met are in two places: in `met`, or turned into a made
+        // input.
         let made_inputs = progress.made_inputs.iter().map(MadeInput::dependency);
         let reopened = progress
             .met
@@ -111,8 +113,8 @@ impl DurableState {
             .chain(made_inputs)
             .filter(|dependency| {
                 let mut retried = self.failed.retried_in(dependency.first, dependency.last);
-                // A higher number means that the predecessor was retried after `failed_task` was
-                // created.
+                // Task numbers only grow, so a retry with a higher number than `failed_task` was
+                // created after it. Only such a retry is waited for.
                 retried.any(|predecessor| self.latest_retry(predecessor) > failed_task)
             });
         let reopened: BTreeSet<_> = reopened.collect();

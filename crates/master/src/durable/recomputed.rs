@@ -1,6 +1,6 @@
 //! Tracks lost outputs that were recomputed with different contents, for example by a program that
 //! uses random numbers. Tasks that still need such an output get the new version. If both versions
-//! were used, the user is told of a *mixed input* (guarantee M10).
+//! were used, the user is told of a *mixed input* (M10 in `docs/reference/guarantees.md`).
 //!
 //! A *made input* is an input that another task, its producer, created. This table is part of the
 //! durable state.
@@ -25,8 +25,8 @@ pub struct Recomputed {
     pub lost: Vec<Digest>,
     /// The outputs that the latest rerun left at its site.
     pub outputs: Vec<ReturnedFile>,
-    /// The first task that read a lost version. The producer itself counts as a reader if some of
-    /// its outputs still come from its original run.
+    /// The first task that read a lost version. This can be the producer itself: the outputs that
+    /// its original run sent to the master are not replaced, so they belong with the lost version.
     pub reader: Option<TaskId>,
 }
 
@@ -87,9 +87,9 @@ impl RecomputedOutputs {
             .collect()
     }
 
-    /// Checks whether the finished `task` has an input that exists in two versions. Returns the
-    /// input's producer, and a task that read the lost version. Returns `None` if no task has read
-    /// it.
+    /// Looks for an input of the finished `task` that was recomputed with different contents.
+    /// Returns the input's producer and a task that read the lost version, which may be `task`
+    /// itself. Returns `None` if no task has read a lost version.
     pub fn mixed_input(&self, task: TaskId, body: &TaskBody) -> Option<MixedInput> {
         body.made_inputs().iter().find_map(|made_input| {
             let self_as_reader = self.new_version_of(made_input).map(|_| task);
@@ -105,8 +105,9 @@ impl RecomputedOutputs {
         })
     }
 
-    /// Returns whether the outputs of task `first` have changed. Also returns a task `end`, at most
-    /// `last`, such that all tasks in `first..=end` have that same state.
+    /// Returns whether the outputs of task `first` have changed, and up to which task the same
+    /// answer holds. For example, if only task 7 has changed outputs, the range 1 to 10 gives
+    /// "unchanged, up to task 6". The caller then asks again from task 7.
     pub fn state_of_range(&self, first: TaskId, last: TaskId) -> (ChangedOutputs, TaskId) {
         match self.0.range(first..=last).next() {
             Some((task, _)) if *task > first => (ChangedOutputs::None, TaskId(task.0 - 1)),
@@ -116,7 +117,8 @@ impl RecomputedOutputs {
         }
     }
 
-    /// Records a reader of a lost version that finished after the output was recomputed.
+    /// Records that a task read a lost version. Needed for tasks that finish after the
+    /// recomputation.
     pub fn add_reader(&mut self, mixed: MixedInput) {
         if let Some(changed) = self.0.get_mut(&mixed.producer) {
             changed.reader.get_or_insert(mixed.earlier_reader);

@@ -29,7 +29,7 @@ use crate::{DurableState, MasterEvent, OpenTask, Recomputed, Session, SiteOutput
 pub enum StatePart {
     /// The first part: the master's identity and its task counts.
     Counters(Counters),
-    /// The templates that later parts refer to.
+    /// The templates (settings that many tasks share) that later parts refer to.
     Templates(Vec<(TemplateId, Arc<Template>)>),
     /// Tasks without an outcome.
     Open(Vec<(TaskId, OpenTask)>),
@@ -52,14 +52,15 @@ pub enum StatePart {
     /// Tasks that did not succeed. Only older releases write this; [`StatePart::Ends`] has replaced
     /// it.
     Unsuccessful(Vec<TaskId>),
-    /// The issued task numbers and the history of starts. If this part is absent, task numbers are
-    /// consecutive.
+    /// The task numbers that have been issued, and the history of the master's starts. If this part
+    /// is absent, task numbers are consecutive.
     Identity(Numbering, StartHistory),
-    /// Tasks whose inputs were not final when the master started from a copy of its state.
+    /// Tasks whose inputs could still change when the master was started from a copy of its state,
+    /// such as a backup.
     DependentInCopy(Vec<TaskRange>),
     /// Ended tasks that are not known to have succeeded.
     Ends(Vec<(TaskRange, KnownState)>),
-    /// A group of tasks that were submitted together, or a continuation of such a group.
+    /// A group of tasks that were submitted together. A large group takes several parts.
     Submit(SavedSubmit),
     /// The outputs of delivered tasks.
     CachedOutputs(Vec<(TaskId, Vec<ReturnedFile>)>),
@@ -74,7 +75,7 @@ pub enum StatePart {
     /// A successful task whose files may be corrupt, because two of its attempts ran in the same
     /// directory at once.
     Overlapped(TaskId),
-    /// The number of failures that count against a limit.
+    /// A command's `--max-fails` limit, and how many of the command's tasks have failed.
     Failures(muster_proto::task::FailureLimit, u64),
 }
 
@@ -83,7 +84,7 @@ pub enum StatePart {
 pub struct Counters {
     /// The master's id.
     pub master: MasterId,
-    /// The epoch of the last start.
+    /// The number of the master's last start.
     pub epoch: Epoch,
     /// The number of accepted tasks.
     pub submitted: u64,
@@ -131,7 +132,8 @@ impl DurableState {
         let templates = templates.map(|(id, shared)| (*id, Arc::clone(&shared.template)));
         let batches = cut(templates, |(_, template)| template.weight() + ITEM_BYTES);
         parts.extend(batches.into_iter().map(StatePart::Templates));
-        // The tasks, which are encoded lazily, go between these parts and the following ones.
+        // The final order is `first_parts`, then the tasks, then the parts collected below. The
+        // tasks are not put into `parts`, because that would copy all of them at once.
         let first_parts = std::mem::take(&mut parts).into_iter();
         let batches = cut(self.failed.retried(), |_| ITEM_BYTES).into_iter();
         parts.extend(batches.map(StatePart::Retried));
@@ -252,7 +254,7 @@ impl DurableState {
             }
             StatePart::Open(tasks) => {
                 for (task, open) in tasks {
-                    // A template's users are the tasks and sessions that refer to it.
+                    // Count the task's reference to its template.
                     self.add_users(open.template, 1);
                     self.add_task(*task, open.clone());
                 }

@@ -3,9 +3,9 @@
 //! [`DurableState::apply`] is the only way to change it. It depends on nothing but the state and
 //! the event, so the state after a crash equals the state before it.
 //!
-//! A task is *open* until it has an outcome. A *template* holds the settings that many tasks share,
-//! and its *users* are the tasks and client sessions that refer to it. A *site output* is a file
-//! that stays at the site that produced it.
+//! A task is *open* until it has an outcome, and *accounted* afterwards. A *template* holds the
+//! settings that many tasks share, and is kept while tasks or client sessions refer to it. A *site
+//! output* is a file that stays at the site that produced it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +49,8 @@ pub struct DurableState {
     /// The task numbers that were issued.
     pub numbering: Numbering,
     pub(crate) starts: StartHistory,
-    /// Tasks whose inputs were not final when the master started from a copy of its state.
+    /// Tasks whose inputs could still change when the master was started from a copy of its state,
+    /// such as a backup.
     pub(crate) dependent_in_copy: TaskSet,
     pub(crate) unsuccessful: UnsuccessfulTasks,
     /// Tasks without an outcome.
@@ -64,6 +65,7 @@ pub struct DurableState {
     pub(crate) ended_sessions: BTreeSet<u64>,
     /// The workers and foremen that may hold leases.
     pub lessees: BTreeSet<Peer>,
+    /// The waiting tasks that each site may start while the master is unreachable.
     pub(crate) reserves: super::reserves::ReserveTable,
     /// Outputs that stay at their site.
     pub site_outputs: BTreeMap<Digest, SiteOutput>,
@@ -82,16 +84,18 @@ pub struct DurableState {
     pub usage: muster_proto::usage::UsageTable,
     /// For each open task with recomputed inputs, the last attempt that used the lost inputs.
     pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
-    /// Pairs `(predecessor, successor)`, where the successor was leased early to the site that runs
-    /// the open predecessor.
+    /// Pairs `(A, B)`, where B depends on the open task A and has already been leased to A's site.
     pub(crate) successors: BTreeSet<(TaskId, TaskId)>,
     /// The paths of the site outputs that sites have read from their data directories.
     pub(crate) data_paths: BTreeMap<Digest, RelPath>,
-    /// For files in `data_paths` that a nested site has read, the name of that site. Files that
-    /// their holder read itself have no entry.
+    /// The site that read a file in `data_paths`. Only present if foremen are nested, and that site
+    /// is below the foreman that holds the file.
     pub(crate) data_sites: BTreeMap<Digest, String>,
+    /// The paths in site storage that open tasks will write to.
     pub(crate) destinations: OpenDestinations,
+    /// The outputs of delivered tasks, which later tasks may still read.
     pub(crate) output_cache: OutputCache,
+    /// Indexes for the tasks that wait for the outputs of many other tasks.
     pub(crate) fan_ins: FanIns,
     /// Failed tasks, which can run again.
     pub failed: FailedTasks,
@@ -119,7 +123,7 @@ pub struct DurableState {
     references: BTreeMap<Digest, u32>,
     /// Files that lost their last reference since the last `take_unreferenced`.
     unreferenced: Vec<Digest>,
-    /// Templates that lost their last user since the last `take_unused_templates`.
+    /// Templates that lost their last reference since the last `take_unused_templates`.
     unused_templates: Vec<TemplateId>,
 }
 
@@ -325,7 +329,7 @@ impl DurableState {
         unreferenced
     }
 
-    /// Takes the templates that have lost their last user; each is returned once.
+    /// Takes the templates that have lost their last reference; each is returned once.
     pub fn take_unused_templates(&mut self) -> Vec<TemplateId> {
         std::mem::take(&mut self.unused_templates)
     }
@@ -407,8 +411,8 @@ impl DurableState {
                 .lineage
                 .begin_recomputation(*first, TaskId(*sequence), tasks);
         }
-        // Count the session as one more user. Do this before releasing its previous submit, which
-        // may use the same template.
+        // The `+ 1` is the session's own reference. Add it before releasing the session's previous
+        // submit, which may hold the only other reference to the same template.
         self.add_users(*template, tasks.len() as u64 + 1);
         // One submit may span several records, so merge those with the same sequence number.
         let same_submit = self
@@ -489,7 +493,7 @@ impl DurableState {
         self.sessions.remove(&id);
     }
 
-    /// Adds a template without users.
+    /// Adds a template with a reference count of zero.
     pub(crate) fn add_template(&mut self, id: TemplateId, template: &Arc<Template>) {
         self.add_references(template.files());
         self.open_weight += template.weight();
@@ -499,7 +503,7 @@ impl DurableState {
             .insert(id, SharedTemplate { template, users: 0 });
     }
 
-    /// Adds an open task. The caller counts the task as a user of its template.
+    /// Adds an open task. The caller counts the task's reference to its template.
     pub(crate) fn add_task(&mut self, task: TaskId, open: OpenTask) {
         self.add_references(open.body.files());
         self.open_weight += open.body.weight();
@@ -633,8 +637,8 @@ impl DurableState {
         dropped.iter().for_each(|task| self.release(task));
     }
 
-    /// Reopens a failed task as `new`, unless a user has already submitted `new` as its
-    /// replacement.
+    /// Reopens a failed task under the number `new`. If `new` is already in use, a user has
+    /// submitted that task as the replacement, and the failed task is only released.
     fn retry(&mut self, task: TaskId, new: TaskId) {
         self.overlapped.remove(&task);
         match self.failed.take(task, Some(new)) {

@@ -91,9 +91,10 @@ impl UndeliveredOutcomes {
 }
 
 impl WaitingOutcome {
-    /// Encodes an outcome if it has a run result. The outputs are split off and stay decoded. That
-    /// is not possible with the `list_layout` of an older worker, so such an outcome is not
-    /// encoded.
+    /// Encodes an outcome if it has a run result. The outputs are split off and stay decoded.
+    ///
+    /// A result from an older worker may list its files in another layout (a non-default
+    /// `list_layout`). Its outputs cannot be split off, so it is not encoded.
     fn encode(mut outcome: Outcome) -> WaitingOutcome {
         let outputs = match &mut outcome.kind {
             OutcomeKind::Ran {

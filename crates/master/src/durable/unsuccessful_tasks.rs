@@ -57,8 +57,9 @@ impl UnsuccessfulTasks {
         self.cancelled.present_in(range)
     }
 
-    /// Returns the final state of task `first`. Also returns a task `end`, at most `last`, such
-    /// that all tasks in `first..=end` have that same state.
+    /// Returns the final state of task `first`, and up to which task (at most `last`) that state
+    /// continues. For example, if only tasks 4 to 6 failed, the range 1 to 10 gives `(Done, 3)`,
+    /// and the range 4 to 10 gives `(Failed, 6)`.
     pub fn state_of_range(&self, first: TaskId, mut last: TaskId) -> (KnownState, TaskId) {
         if first <= self.forgotten_up_to {
             return (KnownState::Forgotten, last.min(self.forgotten_up_to));
@@ -85,6 +86,8 @@ mod tests {
     fn failures_beyond_the_limit_are_forgotten_and_do_not_become_successes() {
         let mut tasks = UnsuccessfulTasks::default();
         tasks.add((TaskId(2), TaskId(2)), KnownState::Cancelled);
+        // Tasks 4, 6, 8, ... fail, each as its own range. That makes two ranges too many, so the
+        // oldest two (tasks 2 and 4) are forgotten, along with all tasks before them.
         for n in 2..=UNSUCCESSFUL_RANGES_MAX as u64 + 2 {
             tasks.add((TaskId(2 * n), TaskId(2 * n)), KnownState::Failed);
         }

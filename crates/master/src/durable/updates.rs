@@ -1,5 +1,6 @@
 //! Applies the journal events for two changes to unfinished tasks: new options, and the release
-//! from a hold. Tasks get new options by moving to another template.
+//! from a hold. Options are stored in a *template* that many tasks share, so a task gets new
+//! options by moving to another template.
 
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use crate::{DurableState, Effect, MasterEvent};
 
 impl Files {
     /// Deletes files that have been unreferenced for their grace period. Returns whether any site
-    /// outputs were freed, which needs another tick.
+    /// outputs were freed, in which case the caller must schedule another tick.
     pub fn delete_unreferenced(
         &mut self,
         now: Time,
@@ -42,8 +42,8 @@ impl Files {
         has_freed
     }
 
-    /// Immediately deletes the files of results whose download was postponed for lack of space,
-    /// unless something else needs them.
+    /// Immediately deletes the files of partly downloaded results that were deferred for lack of
+    /// space, unless something else needs the files.
     pub fn delete_deferred(
         &self,
         journal: &MasterJournal,
@@ -51,7 +51,8 @@ impl Files {
         digests: Vec<Digest>,
         out: &mut Vec<Effect>,
     ) {
-        // A reference count of 1 means that only the postponed result refers to the file.
+        // A reference count of 1 means that only the deferred result refers to the file. An
+        // announced file is one that a client is about to use in a submit.
         for digest in digests {
             if !needs_file(journal.state(), digest)
                 && arrivals.reference_count(digest) == 1
@@ -124,7 +125,8 @@ impl Files {
     }
 }
 
-/// Returns whether the durable state needs a file in the master's store.
+/// Returns whether the durable state needs a file in the master's store. This includes a file that
+/// tasks only passed on unchanged, because no task can recompute it.
 fn needs_file(state: &DurableState, digest: Digest) -> bool {
     state.is_referenced(digest)
         || is_in_master_store(state, digest)

@@ -16,7 +16,7 @@ use crate::files::file_timers::FileTimers;
 pub(crate) struct FileCollector {
     /// Files that were announced for a future submit, with the time until which they are kept.
     announced: FileTimers,
-    /// Pairs of an announced file and the id of an open connection (a *sender*) that announced it.
+    /// Pairs of an announced file and the id of an open connection that announced it.
     senders: BTreeSet<(Digest, u64)>,
     /// The announced files whose last connection has broken.
     orphaned: BTreeSet<Digest>,
@@ -39,16 +39,17 @@ impl FileCollector {
         }
     }
 
-    /// Protects an announced file until a submit refers to it. The client was told that the master
-    /// has the file, and relies on that. `sender` identifies the client's connection.
+    /// Protects an announced file until a submit refers to it. The client on this connection was
+    /// told that the master has the file, and relies on that.
     pub fn keep_for_submit(&mut self, now: Time, digest: Digest, sender: u64) {
         self.announced.set(now + ANNOUNCED_GRACE, digest);
         self.senders.insert((digest, sender));
         self.orphaned.remove(&digest);
     }
 
-    /// Releases the files that a connection announced. If the connection broke, the files stay
-    /// until the disk is full, because the user may reconnect and upload the rest.
+    /// Releases the files that a connection announced. If the connection broke, the user may
+    /// reconnect and upload the rest, so the files stay until their protection expires or the disk
+    /// is full.
     pub fn end_sender(&mut self, sender: u64, may_reconnect: bool) {
         let announcements = Vec::from_iter(
             self.senders

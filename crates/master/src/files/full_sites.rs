@@ -1,6 +1,7 @@
 //! Keeps site outputs (files that stay at the site that produced them) from filling a site's disk
-//! permanently (guarantee X11). Moves them to the master when the disk is full, and frees those
-//! that the master has no record of.
+//! permanently (X11 in `docs/reference/guarantees.md`). Moves them to the master when the disk is
+//! full. Also *frees* the outputs that the master has no record of, which means that it allows the
+//! site to delete them.
 
 use std::collections::BTreeMap;
 
@@ -40,8 +41,8 @@ impl FullSites {
     /// Frees space at a full site by fetching up to a quarter of its outputs, as far as they fit in
     /// the master's `space`. Does nothing while a move from that site is in progress.
     ///
-    /// Also frees files that the site has copied from its own data directories. Returns whether
-    /// there were any.
+    /// Also frees files that the site has copied from its *data directories*, the local storage
+    /// from which its tasks may read inputs. Returns whether there were any.
     pub(super) fn free_space_at(
         &mut self,
         state: &DurableState,
@@ -56,9 +57,9 @@ impl FullSites {
         };
         let (data_copies, outputs): (Vec<_>, Vec<_>) =
             outputs_at(state, site).partition(|file| state.data_paths.contains_key(&file.digest));
-        // Copies from the site's data directories need not be moved, because the site can reread
-        // the originals. Free the copies that no task needs. Free the others only when no outputs
-        // are left to move, because a task fails if the original has changed.
+        // These copies need not be moved, because the site can reread the originals. Always free
+        // the copies that no task needs. Freeing a needed copy is risky, because its task fails if
+        // the original has changed, so do that only when no outputs are left to move.
         let data_copies = data_copies.iter().map(|file| file.digest);
         let to_free = Vec::from_iter(
             data_copies.filter(|digest| outputs.is_empty() || !state.is_referenced(*digest)),

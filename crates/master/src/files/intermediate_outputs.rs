@@ -12,7 +12,8 @@ use muster_proto::{Digest, Peer};
 #[derive(Debug, Default)]
 pub(crate) struct IntermediateOutputs {
     in_use: BTreeSet<Digest>,
-    /// The outputs without a reader, keyed by a release number that counts up.
+    /// The outputs that no task reads any more, least recently used first. The key is a sequence
+    /// number that `release` assigns.
     unused: BTreeMap<u64, FileRef>,
     /// The key of each output in `unused`.
     release_numbers: BTreeMap<Digest, u64>,
@@ -126,7 +127,9 @@ mod tests {
         };
 
         assert_eq!([read(1, 1), read(2, 1), read(1, 1)].concat(), []);
+        // File 3 has three blocks and can never fit, so it is evicted at once.
         assert_eq!(read(3, 3), [Digest([3; 32])]);
+        // File 4 displaces file 2, because file 1 was read more recently.
         assert_eq!(read(4, 1), [Digest([2; 32])]);
     }
 
@@ -140,6 +143,8 @@ mod tests {
         let sites = [site("full"), site("other")];
         // Even-numbered files are at the site "full", and odd-numbered files at "other".
         let holder_of = |digest: Digest| Some(&sites[usize::from(digest.0[0] % 2)]);
+        // Simulates a task that reads file `n` and finishes. Returns the files evicted at full
+        // sites.
         let read = |outputs: &mut IntermediateOutputs, n| {
             outputs.add_reader(Digest([n; 32]));
             outputs.release(

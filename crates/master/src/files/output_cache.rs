@@ -24,11 +24,12 @@ pub(crate) struct OutputCache {
     pub bytes: u64,
 }
 
-/// The order in which cached outputs are dropped.
+/// The order in which cached outputs are evicted.
 #[derive(Debug)]
 pub(crate) struct CacheEviction {
     pub bytes_max: u64,
-    /// The tasks in the order of their delivery, with the time at which they are dropped.
+    /// The tasks in the order of their delivery, each with the time at which its outputs are
+    /// evicted. `Time(0)` means immediately.
     due: VecDeque<(Time, TaskId)>,
     /// Tasks whose outputs are due for eviction, but are kept because a failed task needs them.
     pinned: BTreeSet<TaskId>,
@@ -161,7 +162,7 @@ impl CacheEviction {
         }
     }
 
-    /// Returns the time at which the oldest outputs are dropped.
+    /// Returns the time at which the oldest outputs are evicted.
     pub fn deadline(&self) -> Option<Deadline> {
         self.due.front().map(|(at, _)| Deadline {
             at: *at,
@@ -171,8 +172,9 @@ impl CacheEviction {
 }
 
 impl DurableState {
-    /// Caches the outputs of a delivered task. Outputs that stayed at a site get no reference,
-    /// because they have their own retention time.
+    /// Caches the outputs of a delivered task, and references their files so that they are not
+    /// deleted. Outputs that stayed at a site get no reference, because they have their own
+    /// retention time.
     pub(crate) fn cache_outputs(&mut self, task: TaskId, outputs: &[ReturnedFile]) {
         let outputs = outputs.to_vec();
         if !outputs.is_empty() {

@@ -21,16 +21,17 @@ use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_hol
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The first number for data requests. It is far above the numbers of requests for a task's live
-/// output, because a foreman of an older release answers both kinds with the same frame.
+/// The base for the ids of data requests. It is far above the ids of requests for a task's live
+/// output. A foreman of an older release answers both kinds with the same frame, so only the id
+/// tells the answers apart.
 pub(crate) const FIRST_DATA_REQUEST: u64 = 1 << 62;
-/// The base for the numbers of write requests.
+/// The base for the ids of write requests.
 pub(crate) const FIRST_WRITE_REQUEST: u64 = 1 << 63;
 
 /// The delay before retrying a request for a lost file, if the site was unavailable.
 pub(crate) const READ_AGAIN_AFTER: Span = Span::secs(5);
 
-/// Requests that a foreman has not answered.
+/// The requests that a foreman has not answered yet, by the id that the master sent with them.
 #[derive(Debug, Default)]
 pub(crate) struct DataRequests {
     request_count: u64,
@@ -42,6 +43,7 @@ pub(crate) struct DataRequests {
 #[derive(Debug)]
 struct WriteCheck {
     user: LinkId,
+    /// The user's own request id, which the answer must carry.
     ask: u64,
     foreman: LinkId,
 }
@@ -56,7 +58,7 @@ pub(crate) struct UserDataRequest {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Requester {
-    /// A user, identified by their link and their request number.
+    /// A user, identified by their link and their request id.
     User(LinkId, u64),
     /// The master itself, because the site's cache has lost this file.
     Lost(Digest),
@@ -240,6 +242,7 @@ impl DataRequests {
     /// again.
     pub fn disconnect(&mut self, link: LinkId, out: &mut Vec<Effect>) -> Vec<Digest> {
         self.checks.retain(|_, check| check.user != link);
+        // `answer_check` ignores the checks that were sent over other links.
         for request_id in Vec::from_iter(self.checks.keys().copied()) {
             self.answer_check(
                 link,

@@ -1,5 +1,8 @@
-//! Journals changes to the reserves and sends them to the sites, once per tick. A reserve is a set
-//! of waiting tasks, called entries, that a site may start while the master is unreachable.
+//! Journals changes to the reserves and sends them to the sites, once per tick.
+//!
+//! A *reserve* is a set of waiting tasks, called *entries*, that a site may start while the master
+//! is unreachable. A site asks for a reserve by sending an `offer`. The master answers whether the
+//! reserve is enabled, and remembers that answer in `sent_enabled`.
 
 use std::sync::Arc;
 
@@ -88,10 +91,12 @@ impl Attempts {
         let state = journal.state();
         let entries = tasks.iter().filter_map(|&task| {
             let attempt = state.attempt(task, leases.number_attempt(state, task));
-            // Book the attempt as returned unstarted. It counts as a real attempt only once the
-            // site starts the entry.
+            // The entry uses up an attempt number, but may never run. Count it in `returned`
+            // (attempts that never started) until the site reports that it has started the task.
             leases.tasks.or_default(task).returned += 1;
             let assigned = leases.assigned(variants, attempt, state.open.get(&task)?);
+            // Find the task's template (the settings that it shares with other tasks). It is either
+            // in the journal, or a variant: a copy that the master has adjusted.
             let submitted = state
                 .templates
                 .get(&assigned.template)
@@ -140,7 +145,8 @@ impl Leases {
         }
         for site in self.reserves.sites.values_mut() {
             let withdrawn = std::mem::take(&mut site.withdrawn);
-            // Any update confirms a loss that the site reported, so send an empty one if necessary.
+            // A site that has reported a lost run waits for a confirmation. Any update serves as
+            // the confirmation, so send an empty update if there is nothing to withdraw.
             let needs_empty_frame =
                 std::mem::take(&mut site.has_unconfirmed_loss) && withdrawn.is_empty();
             if let Some((_, link)) = site.connection.filter(|_| site.sent_enabled == Some(true)) {
@@ -192,8 +198,9 @@ impl Reserves {
                 .map(|(foreman, site)| self.disabled_reason(foreman, site, drained).is_none()),
         );
         for ((foreman, site), is_enabled) in self.sites.iter_mut().zip(enabled_flags) {
-            // A stopping master withdraws whole reserves. Drop the entries once the site reports an
-            // empty reserve, or the stop is called off.
+            // A master that is about to stop sets `suspended_until` and asks each site to empty its
+            // reserve. Remove the site's entries once the site has done so, or once the master is
+            // no longer stopping.
             if site.is_withdrawing
                 && site.connection.is_some()
                 && (site.has_reported_empty || self.suspended_until.is_none())

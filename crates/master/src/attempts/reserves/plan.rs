@@ -48,7 +48,7 @@ pub(super) struct Planner<'a> {
     leases: &'a Leases,
     pools: &'a PoolTracker,
     sites: Vec<SitePlan<'a>>,
-    /// The size of each template in bytes, cached.
+    /// The cached size in bytes of each template (the settings and inputs that tasks share).
     template_weights: BTreeMap<TemplateId, usize>,
 }
 
@@ -58,7 +58,8 @@ struct SitePlan<'a> {
     child: ChildId,
     link: LinkId,
     offer: &'a ReserveOffer,
-    /// The planned work in two lanes that run side by side: 0 for CPU-only tasks, 1 for GPU tasks.
+    /// How long the planned tasks would keep the site busy. CPU-only tasks (index 0) and GPU tasks
+    /// (index 1) are summed separately, because they run side by side.
     planned_work: [Span; 2],
     /// The planned work for each submitter.
     by_person: BTreeMap<Option<&'a str>, Span>,
@@ -69,6 +70,7 @@ struct SitePlan<'a> {
     templates: BTreeSet<TemplateId>,
     /// Templates whose inputs exceed the remaining space.
     oversized: BTreeSet<TemplateId>,
+    /// The size of the planned task descriptions and templates, without their input files.
     description_bytes: usize,
     inputs: HashSet<Digest>,
     input_bytes: u64,
@@ -80,7 +82,7 @@ struct SitePlan<'a> {
 struct ClassAtSite {
     /// The index into `Planner::sites`.
     site: usize,
-    /// The index into `SitePlan::planned_work`.
+    /// The index into `SitePlan::planned_work`: 0 for CPU-only tasks, 1 for GPU tasks.
     lane: usize,
     run_time: Span,
     is_measured: bool,
@@ -191,7 +193,7 @@ impl<'a> Planner<'a> {
             .ok()
     }
 
-    /// Returns the sites that may run a class without the master.
+    /// Returns the sites that may run the tasks of `class` while the master is unreachable.
     fn fits_of(&self, class: ClassId) -> Vec<ClassAtSite> {
         let Leases {
             sched, children, ..
@@ -419,7 +421,7 @@ impl PlanTimer {
         self.queue_length = queue_length;
     }
 
-    /// Returns whether a plan is pending for new tasks, workers or rules.
+    /// Returns whether a plan is scheduled because the queue has grown or `request` was called.
     pub fn is_plan_pending(&self) -> bool {
         self.due.is_some() && (self.is_requested || self.has_grown)
     }

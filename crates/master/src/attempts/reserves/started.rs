@@ -22,8 +22,8 @@ impl Leases {
     /// Returns the attempt number for a new lease to `child`.
     ///
     /// If the task is in that child's reserve, the lease reuses the entry's attempt number. The
-    /// task then runs only once, even if the link has just failed and the site has started the
-    /// entry.
+    /// site may already have started the entry, if its link has just failed. The equal numbers tell
+    /// the site that both are the same attempt, so it runs the task only once.
     pub fn number_lease(
         &mut self,
         state: &DurableState,
@@ -104,8 +104,9 @@ impl Leases {
         if is_reserved {
             self.reserves.withdraw(state, task);
             let live = self.tasks.or_default(task);
-            // Count the attempt as started. A new entry is booked as `returned` (never started), so
-            // undo that. An entry from before the master's restart is in no counter yet.
+            // Count the attempt as started. If this run of the master (this epoch) created the
+            // entry, it counted the entry in `returned`, the attempts that never started, so undo
+            // that. If the entry is from before a restart, it has not been counted at all.
             if attempt.attempt_no.epoch == state.epoch {
                 live.returned = live.returned.saturating_sub(1);
             } else {
