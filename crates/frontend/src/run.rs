@@ -70,8 +70,8 @@ pub struct RunPolicy {
     /// Whether the master is shared, or embedded in this command. An embedded master cannot keep a
     /// result for a later command.
     pub master_use: MasterUse,
-    /// Whether to limit the number of unfinished tasks to a sliding window, receiving results while
-    /// submitting.
+    /// Whether to submit tasks gradually, as results arrive, so that the number of unfinished tasks
+    /// stays within a limit (the *window*).
     pub is_windowed: bool,
     /// Whether new tasks are recorded. `muster exec` does not record its tasks.
     pub is_recorded: bool,
@@ -147,6 +147,8 @@ struct Sending<'a> {
 }
 
 impl Sending<'_> {
+    /// Runs the upload and stores its error. Never returns, so that it can run in a `select!`
+    /// beside the future that the caller is waiting for.
     async fn drive(&mut self) -> Infallible {
         if let Some(future) = &mut self.future {
             self.error = future.await.err();

@@ -64,7 +64,7 @@ pub struct RunStart {
     /// The tasks that must succeed before some tasks of this run can start.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<crate::TaskRange>,
-    /// The tasks' dependencies, with selectors such as `here` resolved.
+    /// The tasks' dependencies. Symbolic references to tasks, such as `here`, are already resolved.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<TaskDependency>,
     /// The earlier runs that this run depends on, directly or indirectly.
@@ -79,11 +79,12 @@ pub struct RunStart {
     pub master: String,
     /// The number of task slots of the run's local workers.
     pub own_slots: u32,
-    /// The submit key at the master.
+    /// The random key that identifies this run's submit at the master.
     pub key: Option<SubmitKey>,
     /// Maximum number of tasks that run at once.
     pub running_max: Option<u32>,
-    /// The digest of the variables and of the options that `muster update` cannot change.
+    /// The digest of the environment variables and of the options that `muster update` cannot
+    /// change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fixed_options: Option<u64>,
     /// The hosts and sites at which the tasks must not run.
@@ -158,6 +159,7 @@ impl RunStart {
     /// Converts a time in milliseconds since 1970 from this host's clock to the file system's,
     /// which may be a file server's.
     pub fn to_file_clock(&self, ms: u64) -> u64 {
+        // `file_time` holds seconds and nanoseconds.
         let skew_ms =
             self.file_time.0 * 1_000 + self.file_time.1 / 1_000_000 - self.started_ms as i64;
         // Ignore a lag of up to a second, which comes from coarse file timestamps or a busy host.
@@ -254,7 +256,7 @@ pub enum RunEntry {
     /// The files that all tasks share. The time is `None` for the original submit. For a retry, it
     /// is the time at which the retry read the files again.
     Shared(Option<FileTime>, FileSet),
-    /// The files of the input directory with this fingerprint.
+    /// An input directory's fingerprint, and the list of its files.
     Directory(u64, Listing),
     /// Files that appear in the command of every task, and that were written while the tasks ran.
     Touched(Vec<TouchedFile>),
@@ -417,7 +419,8 @@ pub struct RecordWriter {
     file: File,
     path: PathBuf,
     state: PathBuf,
-    /// Whether the index already lists the run as having results outside its directory.
+    /// Whether `run_index`, which finds runs by directory, already lists this run as having results
+    /// outside its working directory.
     reaches_outside: bool,
 }
 
@@ -630,7 +633,8 @@ fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
     }
 }
 
-/// The format of new records. Version 1 lists every task of a submit, and has snapshots.
+/// The format of new records. Since version 1, a record lists every task of a submit and can have
+/// snapshots (see the module `snapshots`).
 pub const RECORD_VERSION: u32 = 1;
 /// The directory of the records, below the state directory.
 pub(super) const RECORDS: &str = "records";

@@ -131,10 +131,12 @@ pub fn all() -> Vec<SiteKeys> {
 /// Chooses the keys with which a client connects to `project`. Returns the site that has these
 /// keys, or `None` to use the account's keys.
 ///
-/// The account's keys are preferred in three cases. First, the project's master runs on this host
-/// in the account's federation. Second, the account has a personal certificate in the site's
-/// federation. Third, no site was added for the project, and the account may be able to reach the
-/// project itself.
+/// The account's keys are preferred in each of these cases:
+///
+/// - The project's master runs on this host and belongs to the account's federation.
+/// - The account belongs to the same federation as the site, and has a personal certificate.
+/// - No site was added for the project, and the account may have its own way to reach it, for
+///   example through a catalog or because `project` is a `HOST:PORT` address.
 pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
     let sites = all();
     let project_site = sites

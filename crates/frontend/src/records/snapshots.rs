@@ -6,6 +6,10 @@
 //!
 //! The initial snapshots are large and rarely needed, so they are stored separately, in
 //! `records/snapshots/RUN`. The differences are in the run's record.
+//!
+//! The original submit and each retry of a run (each a `RunPart`) have their own snapshot in that
+//! file. Every line is tagged with `read_at`: the start time of the retry, or `None` for the
+//! original submit.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};

@@ -1,14 +1,15 @@
 //! A per-master index that maps task ids to this computer's run records.
 //!
 //! A *run* is one `muster run` or `muster submit`. Within its run, a task has a *row*, counted from
-//! 0, and a *number*, which is the row plus 1. A `RowRun` is unrelated to runs: it maps consecutive
-//! task ids to consecutive rows.
+//! 0, and a *number*, which is the row plus 1. A `RowRun` is a run-length encoded mapping from ids
+//! to rows, such as "tasks 50 to 59 are rows 0 to 9".
 //!
 //! The index also holds data that belongs to no single run: the master's names, the order of the
 //! commands, and what `muster wait` has reported. The file is `records/masters/ID`.
 //!
-//! Each start of a master is an *incarnation*. Task ids are stored with the incarnation that issued
-//! them, because a master that is restored from a backup may lose tasks.
+//! Each start of a master is an *incarnation*. A master that is restored from a backup may have
+//! lost task 50, and may give that id to a new task. To tell the two tasks apart, each id is stored
+//! with the incarnation that issued it.
 
 mod history;
 
@@ -43,11 +44,13 @@ pub use history::{SubmitHistory, UnreportedLosses};
 pub(super) enum IndexEntry {
     /// The names by which the master was reached at this time.
     Names(FileTime, Vec<String>),
+    /// A command that has submitted tasks.
     Command(LastSubmit),
     /// The exit code of a `muster wait all`, and whether all tasks had ended.
     Waited(u8, bool),
     /// Tasks that were resubmitted to a master that does not store submits.
     Retried(Vec<TaskIdentity>),
+    /// Tasks that the master has accepted.
     Part(SubmitRange),
     /// The user has been told the outcomes of these tasks, or that they are lost.
     Reported(Incarnation, Vec<TaskRange>),
@@ -189,7 +192,8 @@ impl SubmitRecorder {
         })
     }
 
-    /// Sets the description of the next tasks. A changed description starts a new submit.
+    /// Sets the description of the next tasks. If the description has changed, these tasks are
+    /// recorded as a separate submit.
     pub fn describe(&mut self, description: SubmitDescription) {
         if *self.description != description {
             (self.description, self.first) = (Arc::new(description), None);
@@ -251,7 +255,7 @@ pub struct SubmittedTasks {
     pub(super) master: MasterId,
     /// The commands that submitted tasks, oldest first.
     pub(super) commands: Vec<LastSubmit>,
-    /// The contents of the latest `IndexEntry::Waited`.
+    /// The exit code of the latest `muster wait all`, and whether all tasks had ended by then.
     pub(super) last_wait: Option<(u8, bool)>,
     path: PathBuf,
     /// The file offset of the next unread entry.
@@ -264,7 +268,7 @@ pub struct SubmittedTasks {
     reported: BTreeMap<Incarnation, TaskSet>,
     /// The run that each task range belongs to, keyed by incarnation and first task.
     runs_by_task: BTreeMap<(Incarnation, TaskId), (RunPart, RowRun)>,
-    /// The contents of all `IndexEntry::Unplaced` entries.
+    /// Groups of tasks whose outputs could not be written locally (see `IndexEntry::Unplaced`).
     unplaced: Vec<(Vec<TaskIdentity>, String)>,
     retried: Vec<TaskIdentity>,
 }
@@ -300,6 +304,7 @@ impl SubmittedTasks {
                     .iter()
                     .rposition(|legacy_master| *legacy_master == master),
             );
+            // `(None, None)` means that this master has never had the name.
             indexes.extend((recency != (None, None)).then_some((recency, index)));
         }
         indexes.sort_by_key(|(recency, _)| *recency);
@@ -477,7 +482,7 @@ impl SubmittedTasks {
         self.part_of(client, task)?.at
     }
 
-    /// Returns the tasks in `part` that the master has lost, unless the loss has been reported.
+    /// Returns the tasks in a range that the master has lost, unless the loss has been reported.
     fn unreported_losses(&self, part: &SubmitRange, numbering: &Numbering) -> Vec<TaskRange> {
         let lost = part.lost(numbering);
         match self.reported.get(&part.incarnation) {

@@ -49,8 +49,8 @@ impl Superseded {
                 .run
                 .last_end(entry.number)
                 .filter(|end| end.task > task);
-            // Check for a successful retry only for `muster run`. For `muster submit`, the master
-            // tracks retries itself.
+            // Check for a successful retry only for `muster run`, whose record always names a job
+            // log. For `muster submit`, the master tracks retries itself.
             let is_finished = !entry.run.start.job_log.is_empty()
                 && retry_outcome.is_some_and(|end| end.failure.is_none());
             if is_finished || later_results.has_replaced(entry) || entry.has_edited_output() {
@@ -109,11 +109,12 @@ pub fn find_resumed(
 /// The successful tasks of the later runs.
 #[derive(Default)]
 struct LaterResults {
-    /// The last run in which each task succeeded, keyed by directory digest and task identity.
+    /// The number of the last run in which each task succeeded. The key is the digest of the run's
+    /// directory and the task's *identity*, a digest that matches the task across runs.
     identities: HashMap<(u64, u64), u64>,
-    /// The last run in which a successful task has written each file.
+    /// The number of the last run in which a successful task has written each file.
     files: HashMap<PathBuf, u64>,
-    /// The runs with at least one success.
+    /// The runs with at least one success, by run number.
     runs: BTreeMap<u64, RunStart>,
 }
 
@@ -124,6 +125,7 @@ impl LaterResults {
         records: &mut RecordedTasks,
     ) -> Result<LaterResults, CommandError> {
         let (index, mut searched) = (RunIndex::open(records.state()), BTreeSet::new());
+        // Start below `u64::MAX`, so that adding 1 cannot overflow if no task is found.
         let (mut runs, mut oldest) = (BTreeSet::new(), u64::MAX - 1);
         for task in tasks.ranges().flat_map(tasks_of) {
             if let Some(entry) = records.find(client, task)? {

@@ -34,11 +34,10 @@ pub(super) struct Adoption {
     pub outdated: TaskSet,
     /// The failed and cancelled tasks that will run again and whose results were not collected.
     pub unsuccessful: TaskSet,
-    /// The number and id of each *kept* task: a task that has finished at this master and is not
-    /// run again.
+    /// The number and id of each task that has finished at this master and is not run again.
     pub kept_tasks: Vec<(u64, TaskId)>,
-    /// The run number and record entries of each kept task. Needed by `muster.map`, which returns
-    /// their results too.
+    /// The run number and record entries of each task that is not run again. Needed by
+    /// `muster.map`, which returns the results of these tasks too.
     pub kept_ends: BTreeMap<u64, (u64, PlannedTask, TaskEntry)>,
     /// Tasks of an earlier local run whose results may still be on this host. Each value is that
     /// run and the task's number in that run.
@@ -61,7 +60,8 @@ pub(super) struct AdoptedTask {
     pub was_printed: bool,
 }
 
-/// The adopted tasks. Their rows are moved to the end of the ensemble, in the order of `tasks`.
+/// The adopted tasks. They are moved to the end of the plan's task list (its `ensemble`), in the
+/// order of `tasks`.
 #[derive(Debug, Default)]
 pub(super) struct Adopted {
     pub tasks: Vec<AdoptedTask>,
@@ -77,6 +77,7 @@ impl Adopted {
         for file in &self.saved_copies {
             // Ignore errors, because a leftover copy only wastes disk space.
             std::fs::remove_file(file).ok();
+            // Also remove the two directories above the file, if they are now empty.
             file.ancestors()
                 .skip(1)
                 .take(2)

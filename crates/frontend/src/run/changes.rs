@@ -6,6 +6,9 @@
 //! command wrote it. An *in-place* task runs in the user's directory, so a file that changed while
 //! it ran may be an edited input or an overwritten result. If Muster cannot tell which, it does not
 //! rerun the task, and reports the file.
+//!
+//! Two fingerprints are special: `MISSING` stands for a file that does not exist, and `UNCOMPARED`
+//! for a path whose contents are not compared.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
@@ -28,6 +31,7 @@ use crate::records::run_record::{RunStart, TaskEntry, truncate_digest};
 
 /// The comparison for one resume.
 pub(super) struct Comparison<'a> {
+    /// What to tell the user about the comparison, such as the files whose role is unclear.
     pub kept: KeptTasks,
     ensemble: &'a Ensemble,
     start: &'a RunStart,
@@ -40,8 +44,11 @@ pub(super) struct Comparison<'a> {
     /// The earliest submit time among the tasks without a recorded outcome. These tasks may have
     /// written any file that is newer.
     open_since: Option<FileTime>,
+    /// Reads the current fingerprints of the tasks' files.
     versions: TaskVersions,
+    /// Checks the input digests in records of release 0.4.
     old_versions: OldVersions,
+    /// The current state of the files that all tasks share.
     shared: Rc<FileSet>,
     /// Caches the changed shared inputs, by run index and the time when the inputs were read.
     shared_changes: HashMap<(usize, Option<FileTime>), Rc<[Change]>>,
@@ -70,7 +77,7 @@ struct ComparedTask<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    /// Prepares to compare the tasks with the `wanted` identities, all of which must occur in
+    /// Prepares to compare the tasks with the given identities, all of which must occur in
     /// `earlier`.
     pub fn new(
         plan: &'a RunPlan,
@@ -296,8 +303,8 @@ impl<'a> Comparison<'a> {
                     identity == task.identity
                 })
         });
-        // A file that the task only modified is ambiguous. Count it as a result if any recorded
-        // task originally created it.
+        // `Touch::Written` marks a result. `Touch::Changed` marks an input that either the task or
+        // the user modified, which counts as a result only if some recorded task created the file.
         let was_result = writes.iter().any(|write| write.touch == Touch::Written)
             && !self.ensemble.executes(path);
         task_writes.any(|write| {
@@ -410,7 +417,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns whether the changed file is an earlier result of this command that the user has
-    /// edited. Covers only files that tasks get as uploaded inputs.
+    /// edited. Returns false for a file that tasks use in place instead of as an uploaded copy.
     fn is_edited_result_used_as_input(
         &self,
         Change {
@@ -505,6 +512,8 @@ impl<'a> Comparison<'a> {
         ]
     }
 
+    /// Returns the inputs that differ between `recorded` and `current`. If nothing was recorded,
+    /// `is_newer(input, is_in_directory)` decides by timestamps instead.
     fn compare(
         &mut self,
         recorded: Option<&FileSet>,
@@ -580,8 +589,8 @@ impl<'a> Comparison<'a> {
             .get(&directory.fingerprint)
             .unwrap_or(&empty);
         let path_of = |name: &String| fingerprint::join(&directory.path, name);
-        // Ignore changes in a directory that held only results, because later steps may add files
-        // to it.
+        // Ignore changes in a directory that held only results, because runs that depend on this
+        // command may add files to it.
         let has_only_results = self.ensemble.has_output_named(&directory.path)
             && !directory.is_declared
             && recorded

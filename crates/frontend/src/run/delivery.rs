@@ -1,6 +1,9 @@
 //! Delivers results, always in this order: write the outputs, notify the observer, record the
-//! outcomes, and acknowledge them to the master. Because of this order, a command that is killed at
-//! any point loses nothing.
+//! outcomes, and acknowledge them to the master. The master keeps a result until it is
+//! acknowledged, so a command that is killed at an earlier step loses nothing.
+//!
+//! An output is *unplaced* if it could not be written to its local destination, and *unstored* if
+//! it could not be written to its destination in site storage.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -36,6 +39,7 @@ pub(super) struct Delivery<'a> {
     places: Arc<ResultPlaces>,
     streams_dir: PathBuf,
     started_ms: u64,
+    /// Finds out from where each task was submitted, and so where its outputs go.
     origins: Origins,
     /// Shared with the blocking thread that fingerprints files and writes the records.
     recorder: Arc<Mutex<EndRecorder>>,
@@ -129,7 +133,7 @@ impl<'a> Delivery<'a> {
                 submit: None,
             };
             let files = self.take_files(&task, &mut recorder)?;
-            // If outputs could not be written, leave the result at a shared master.
+            // If outputs are unplaced, leave the result at a shared master for a later command.
             if self.policy.master_use == MasterUse::Shared && self.unplaced.tasks.contains(id) {
                 unwritten_tasks.extend(client.identify(id));
             } else {
@@ -175,6 +179,7 @@ impl<'a> Delivery<'a> {
                 .description(self.client, id)
                 .is_some_and(|(_, submit)| submit.returns_whole_directory),
         };
+        // With `--output .`, move away the files that collided with another task's files.
         if returns_whole_directory {
             self.places.set_aside(id, &fallback_dir(self.started_ms)?);
         }
@@ -257,7 +262,8 @@ impl<'a> Delivery<'a> {
     }
 }
 
-/// Fetches the master's records of `tasks`. The result is empty for wire version 1.
+/// Fetches the master's records of `tasks`. The result is empty if the master only supports version
+/// 1 of the wire protocol.
 pub(super) async fn list_tasks(
     client: &Client,
     tasks: &TaskSet,

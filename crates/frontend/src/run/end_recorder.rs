@@ -27,7 +27,9 @@ pub(super) struct EndRecorder {
     streams: Option<StreamWriter>,
     /// The outcomes that have not been written yet, grouped by run.
     pending: BTreeMap<RunPart, Vec<PendingOutcome>>,
+    /// The open records, by run number.
     writers: BTreeMap<u64, RecordWriter>,
+    /// Finds the files that tasks have written or changed.
     finder: TouchFinder,
     /// The runs that have received results, each with the time at which its last task ended. Tasks
     /// that never started are ignored.
@@ -214,9 +216,9 @@ impl EndRecorder {
                     .push(file.path.symlink_metadata().map_or(0, |found| found.len()));
             }
             if let Some(planned) = found.planned {
-                // A result that went to another destination than planned must not make a resume
-                // skip the task. A resume matches tasks by their identity digest, so record the
-                // digest with its bits inverted.
+                // If `muster wait` put the result in another place than planned, a resume must
+                // still run the task. A resume finds finished tasks by their identity digest, so
+                // invert the digest's bits to prevent a match.
                 let is_elsewhere = |dir: &PathBuf| {
                     start.has_stream_files
                         || !files.is_empty()
@@ -233,6 +235,8 @@ impl EndRecorder {
             if has_started {
                 self.finder.add_task_files(found, &files, &mut entry);
                 entry.delivered.truncate(DELIVERED_MAX);
+                // Because of `take`, the files that all tasks share are examined only once per
+                // batch.
                 let shared = last_ms
                     .take()
                     .map(|ms| self.finder.find_shared(found, ms, SharedFiles::Single));

@@ -1,4 +1,5 @@
-//! The events that a run reports to its command.
+//! The events that a run reports to its command. The *ensemble* is the command's list of tasks, and
+//! a *position* is an index into that list.
 
 use std::path::Path;
 
@@ -52,7 +53,7 @@ pub struct DeliveredTask<'a> {
     /// Whether an earlier command already printed the task's stdout and stderr, which are then
     /// empty.
     pub was_printed: bool,
-    /// The task's place in this command's ensemble, if the command submitted or resumed it.
+    /// The ensemble and the task's position in it, if this command submitted or resumed the task.
     pub row: Option<EnsembleTask<'a>>,
     /// The master's record of the task. Never fetched if `row` is set. Otherwise it is fetched when
     /// needed, for example for a failed task or with `RunPolicy::lists_successes`.

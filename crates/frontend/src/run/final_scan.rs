@@ -23,6 +23,7 @@ use crate::records::submitted_tasks::RunPart;
 #[derive(Default)]
 pub(super) struct FinalScan {
     finder: TouchFinder,
+    /// The files in each directory that has been listed, by the directory's path.
     listings: HashMap<String, Vec<(String, Metadata)>>,
 }
 
@@ -38,7 +39,8 @@ pub(super) struct RunEnd {
 }
 
 impl FinalScan {
-    /// Creates a scan that reuses the `finder` that examined the individual tasks' files.
+    /// Creates a scan. `finder` detects written files, and has already been used for the individual
+    /// tasks.
     pub fn new(finder: TouchFinder) -> FinalScan {
         FinalScan {
             finder,
@@ -61,6 +63,7 @@ impl FinalScan {
         {
             return Ok(Vec::new());
         }
+        // A placeholder task, because only the files that all tasks share are examined here.
         let task = TaskInRun {
             run,
             number: 0,

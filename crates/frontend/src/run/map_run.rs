@@ -47,10 +47,11 @@ pub struct MapRun {
 struct Writers {
     record: RecordWriter,
     outcome_recorder: EndRecorder,
-    /// The writer for the master's task index. Set only for a shared master.
+    /// Writes the local index that maps the master's task ids to runs. Set only for a shared
+    /// master.
     index: Option<SubmitRecorder>,
-    /// The tasks for the `here` selector (as in `muster wait here`). Each range is paired with the
-    /// number of its first row.
+    /// The ids of the map's tasks, which `muster wait here` selects. For example, `(3, (50, 52))`
+    /// means that tasks 3 to 5 of the map have the ids 50 to 52.
     selection: Vec<(u64, TaskRange)>,
     succeeded: u64,
 }
@@ -165,7 +166,7 @@ impl MapRun {
         for range in to_ranges(tasks.iter().map(|(task, _)| *task)) {
             index.add(client, range, |_| None)?;
         }
-        // Merge `(id, number)` pairs in which both parts are consecutive into one id range.
+        // Merge consecutive `(id, number)` pairs: `(50, 3)` and `(51, 4)` become `(3, (50, 51))`.
         let consecutive = tasks
             .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
         selection

@@ -37,7 +37,8 @@ pub struct RunPlan {
     pub(super) predecessor_runs: Vec<u64>,
     /// Computes the digests by which tasks are matched across runs.
     pub(super) identities: TaskIdentities,
-    /// The earlier tasks that a resume reuses or cancels.
+    /// The earlier tasks that a resume cancels or *adopts*, that is, waits for instead of
+    /// submitting them again.
     pub(super) adoption: Adoption,
 }
 
@@ -65,6 +66,8 @@ impl RunPlan {
         let output_dir = ensemble.parse_placeholders(output_dir_text);
         ensemble.check_outputs(&output_dir)?;
         if let Some(stream_path) = spec.filled_texts.get(1) {
+            // The pattern up to its first placeholder (`logs/` in `logs/{}`) counts as a path that
+            // Muster itself writes.
             start.has_stream_files = true;
             start
                 .own_files
@@ -72,6 +75,7 @@ impl RunPlan {
         }
         start.is_in_place = ensemble.in_place().is_some();
         (start.is_single, start.command) = (ensemble.is_single(), ensemble.command_digest());
+        // `start.master` is empty if the command starts its own local master.
         let files = (!start.master.is_empty()).then(|| ensemble.declared_files(RECORDED_FILES_MAX));
         start.description = Some(SubmitDescription {
             category: ensemble.category().to_owned(),
@@ -136,9 +140,9 @@ impl RunPlan {
         })
     }
 
-    /// Returns the entry that makes `muster wait here` select the tasks that a resume skipped. Used
-    /// when the resume has nothing to submit. Returns `None` if this master ran none of the skipped
-    /// tasks.
+    /// Returns the skipped tasks of a resume that has nothing to submit, in the form of a submit,
+    /// so that `muster wait here` still finds them. Returns `None` if this master ran none of the
+    /// skipped tasks.
     pub fn kept_selection(&self) -> Option<LastSubmit> {
         let kept = self.adoption.kept_tasks.iter();
         let mut selection = Vec::from_iter(kept.map(|&(number, task)| (number, (task, task))));

@@ -1,4 +1,5 @@
-//! Records tasks with the fingerprints of their inputs, just before they are submitted.
+//! Records tasks with the fingerprints of their inputs, just before they are submitted. A
+//! *position* is an index into the command's list of tasks (the `Ensemble`).
 //!
 //! A fingerprint is taken before its file is uploaded. If the file changes in between, the next
 //! resume repeats the task, which is unnecessary but safe.
@@ -29,6 +30,7 @@ pub(crate) struct PlanRecorder {
     output_dir: PlaceholderText,
     /// The files that all tasks share, until they are recorded.
     shared: Option<FileSet>,
+    /// The fingerprints of the input directories whose listings are already in the record.
     recorded_directories: HashSet<u64>,
     /// For a retry, the tasks as first submitted. A retry reuses their identities, the digests that
     /// match tasks across runs. Recomputing an identity could change it, because the environment
@@ -51,6 +53,7 @@ impl PlanRecorder {
         if start.is_in_place {
             snapshots::write_start(&state, part, start)?;
         }
+        // `read_at` is set only for a retry.
         let original_run = part
             .read_at
             .map(|_| RecordedRun::read(&state, part.run))

@@ -35,7 +35,7 @@ use crate::{Client, FileError};
 /// The task outcomes in a job log.
 #[derive(Debug, Default)]
 pub struct LoggedEnds {
-    /// Whether each finished task succeeded, keyed by its position in the ensemble.
+    /// Whether each finished task succeeded, keyed by its position in the plan's task list.
     pub ends: BTreeMap<u64, bool>,
     /// Whether the user gave the log explicitly. If so, the log decides which tasks have finished,
     /// even if the run records disagree.
@@ -45,26 +45,31 @@ pub struct LoggedEnds {
 /// What is known about the earlier runs of a plan's tasks.
 #[derive(Debug)]
 pub struct Resume {
+    /// Which earlier outcomes are kept. `Resumed::Unchanged` stands for `--resume-changed`.
     resumed: Resumed,
+    /// The recorded runs in the plan's directory.
     earlier: EarlierRuns,
     /// The identities of the planned tasks that have run before, keyed by position.
     planned_identities: BTreeMap<u64, u64>,
-    /// The latest task of each identity at the plan's master, with its run and its number in that
-    /// run.
+    /// Maps an identity to its latest task at the plan's master: the task's id, its run, and its
+    /// number in that run.
     at_master: HashMap<u64, (TaskId, RunPlace)>,
     /// The identities whose recorded outcome came from this master.
     ended_at_master: HashSet<u64>,
     /// The run number of each *predecessor*, a task that the planned tasks depend on.
     predecessor_runs: BTreeMap<TaskId, u64>,
-    /// The states of the tasks that are open, or whose results the master still has.
+    /// The states of the *pending* tasks, which are open or have a result that is still at the
+    /// master.
     pending: HashMap<TaskId, KnownState>,
     /// The pending tasks of a killed run from an earlier release. The map has the tasks that match
     /// a planned task, keyed by position. The set has the remaining tasks.
     legacy_tasks: (BTreeMap<u64, TaskId>, TaskSet),
     stored_outputs: CheckedOutputs,
-    /// Successful in-place tasks whose files may be corrupt. They count as failed.
+    /// Successful in-place tasks of which two attempts ran at the same time. Their files may be
+    /// corrupt, so the tasks count as failed.
     overlapped: Vec<TaskId>,
-    /// The plan's digest of unchangeable options, if the master can update tasks.
+    /// The digest of the plan's options that `muster update` cannot change. `None` if the master
+    /// cannot update tasks at all.
     fixed_options: Option<u64>,
 }
 
@@ -79,6 +84,8 @@ impl Resume {
             BTreeMap::new(),
         );
         plan.start.is_resume = true;
+        // Tasks with low numbers keep their identity when the user reorders the arguments, so try
+        // all of them. A higher number is part of the identity, so try it only if it was recorded.
         let movable = 1..=plan
             .ensemble
             .task_count()
@@ -438,6 +445,7 @@ struct Decision<'a> {
     options: u64,
     /// The index of a run whose tasks are adopted.
     joined_run: Option<usize>,
+    /// How many successful tasks are kept from each earlier run or retry.
     kept_parts: KeptParts,
     /// The newest unfinished run that the plan depends on. Set only with `--input .`, because that
     /// run's results then become inputs of every task.
@@ -551,6 +559,7 @@ impl Decision<'_> {
         let identity = resume.planned_identities.get(&position)?;
         let &(task, place) = resume.at_master.get(identity)?;
         let last = resume.earlier.tasks[identity].last.as_ref()?;
+        // `legacy_tasks.1` has the tasks of an earlier release that match no planned task.
         (resume.pending.contains_key(&task) && !resume.legacy_tasks.1.contains(task))
             .then(|| self.adopt(position, task, place, last))
     }
@@ -622,7 +631,8 @@ impl Decision<'_> {
             .end
             .as_ref()
             .and_then(|(end, submitted)| Some((end.kept.as_deref()?, submitted)));
-        // Leftover results are matched only by their command, so they must come from the last run.
+        // Results left on this host are matched only by their command, which does not tell runs
+        // apart. So accept them only from the last run with this job log.
         let is_last = |open: &&Submitted| {
             runs[open.run + 1..]
                 .iter()
@@ -697,8 +707,9 @@ impl Decision<'_> {
         let has_succeeded = match recorded {
             Some(Some((end, _))) if end.kept.is_some() => None,
             Some(end) if !log.is_named => end.map(|_| success.is_some()),
-            // Ignore the log entry. The records show that it came from another task with the same
-            // command line, or from an outdated attempt.
+            // Ignore the log entry. The records know this command line but have no outcome for this
+            // task, so the entry belongs to another task with the same command line, or to an
+            // outdated attempt.
             None | Some(None) if last_recorded_success().is_some() => None,
             // Trust the record, because the log has only the last task with this command, which may
             // have had other options.

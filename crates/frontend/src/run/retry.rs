@@ -4,6 +4,8 @@
 //! task, the input files are first read again and the task is *amended* with them, so that
 //! corrections take effect. If the master no longer has the task, this host rebuilds it from its
 //! row of arguments in the original submit.
+//!
+//! A task's *predecessors* are the tasks that it depends on, and its *successors* depend on it.
 
 mod predecessors;
 mod read_again;
@@ -70,7 +72,8 @@ pub struct Retry<'a> {
     pub changes: OptionChanges,
     /// The tasks to which `changes` apply.
     pub changed: TaskSet,
-    /// The result of [`find_replaced_predecessors`].
+    /// The predecessors whose results a later run has replaced, from
+    /// [`find_replaced_predecessors`].
     pub superseded: TaskSet,
     /// The start of the retry, captured before any file is read.
     pub start: RunStart,
@@ -91,6 +94,7 @@ impl Retry<'_> {
                 && !self.has_superseded_predecessor(record)
         };
         let all_tasks = tasks.keys().map(|task| (*task, *task)).collect();
+        // Tasks that only failed to write an output to site storage repeat just that write.
         let storage_retries = self
             .runtime
             .block_on(store_again(self.client, &all_tasks))?;
@@ -149,8 +153,8 @@ impl Retry<'_> {
 
     /// Reads and uploads the input files again, for those `tasks` that this host submitted.
     ///
-    /// `as_new` is `None` to upload only the files. Otherwise the tasks are submitted as new tasks,
-    /// and `as_new` has all tasks that are being resubmitted.
+    /// If `as_new` is `None`, only the files are uploaded. Otherwise `tasks` are also submitted as
+    /// new tasks, and `as_new` holds the old numbers of all tasks that are being resubmitted.
     ///
     /// The result maps each task that was sent to its new number, or to itself if only its files
     /// were uploaded.
@@ -254,6 +258,7 @@ impl Retry<'_> {
         let new = retried
             .iter()
             .filter(|(task, new)| !already_retried.contains(new) && !submitted.contains_key(task));
+        // Invert the map, so that it leads from each new number to the retried task.
         let new = NewNumbers::from_iter(new.map(|(task, new)| (*new, *task)));
         self.record_new_tasks(&mut recorder, &new, amended)?;
         let with_stored_inputs = to_ranges(

@@ -31,8 +31,10 @@ use crate::{Client, FileError, MasterUse, TaskRange};
 
 /// The tasks that a command submits or has adopted.
 pub(super) struct Submitter {
+    /// The command's tasks, one for each row of arguments.
     pub ensemble: Arc<Ensemble>,
     pub output_dir: PlaceholderText,
+    /// Maps task ids to their positions in `ensemble`.
     pub rows: TaskRows,
     /// The adopted tasks. Their outcomes go to the records of the runs that submitted them.
     pub adopted: HashMap<TaskId, AdoptedTask>,
@@ -45,8 +47,8 @@ pub(super) struct Submitter {
     /// them.
     indexes_output_dirs: bool,
     last_submit: Option<LastSubmit>,
-    /// The tasks for the `last` and `here` selectors. Each range is paired with the number of its
-    /// first row.
+    /// The task ids that `muster wait last` and `muster wait here` select. For example, `(3, (50,
+    /// 52))` means that tasks 3 to 5 of the run have the ids 50 to 52.
     selection: Vec<(u64, TaskRange)>,
     /// The positions of the tasks whose inputs could not be read.
     unreadable: Vec<u64>,
@@ -65,6 +67,7 @@ impl Submitter {
             collects_results: policy.is_windowed,
             ..SubmitOptions::default()
         };
+        // An amendment only uploads new input files for tasks that the master retries itself.
         if let Some(repeat) = plan.repeat.as_ref().filter(|repeat| repeat.is_amendment) {
             options.amends.clone_from(&repeat.tasks);
         } else if is_shared && client.stores_submits() {
@@ -200,7 +203,7 @@ impl Submitter {
         };
         let (ranges, numbered) = (part.ranges.clone(), part.numbered(&self.ensemble));
         self.rows.add(part);
-        // Merge `(id, number)` pairs in which both parts are consecutive into one id range.
+        // Merge consecutive `(id, number)` pairs: `(50, 3)` and `(51, 4)` become `(3, (50, 51))`.
         let consecutive = numbered
             .chunk_by(|previous, next| (previous.0.0 + 1, previous.1 + 1) == (next.0.0, next.1));
         self.selection
@@ -307,8 +310,8 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
         note = start.context.as_ref().and_then(|context| {
             RememberedSubmit::note(&signer, &start.words[1..], context, start.table)
         });
-        // The variables may contain secrets, so record them locally only if the master cannot store
-        // them.
+        // The environment variables in `context` may contain secrets, so record them locally only
+        // if the master cannot store them.
         start.context.take_if(|_| note.is_some());
         note.get_or_insert_default();
         plan.ensemble_mut().join_submit(key);

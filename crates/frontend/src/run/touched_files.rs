@@ -22,7 +22,8 @@ use crate::records::run_record::TaskEntry;
 /// Finds and fingerprints the files that finished tasks have written.
 #[derive(Default)]
 pub(super) struct TouchFinder {
-    /// The change time at which each file was last recorded, keyed by a digest of its run and path.
+    /// The `ctime` that each file had when it was last recorded, keyed by a digest of its run and
+    /// path.
     recorded: HashMap<u64, FileTime>,
     /// Cached directory listings for matching patterns in the current batch.
     listings: Option<Listings>,
@@ -41,6 +42,7 @@ pub(super) enum SharedFiles {
 struct Search<'a> {
     task: TaskInRun<'a>,
     task_inputs: InputsByPath,
+    /// When the task ended, by the file system's clock.
     until_ms: u64,
     walks_directories: bool,
     touched: Vec<TouchedFile>,
@@ -145,6 +147,8 @@ impl TouchFinder {
         search.touched
     }
 
+    /// Adds the written files among `files` to `search`. `is_task_specific` is true for one task's
+    /// own files, and false for the files that all tasks share.
     fn search_set(&mut self, search: &mut Search<'_>, files: &FileSet, is_task_specific: bool) {
         let (run, start) = (search.task.run, &search.task.run.start);
         let inputs = files
@@ -273,9 +277,9 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Records a directory as a lost result if the task's files in the directory were deleted
-    /// before they could be recorded. This is assumed if the directory changed after the task
-    /// ended, but contains no file newer than the submit.
+    /// Records a directory as a lost result if the task's files in it were deleted before they
+    /// could be recorded, for example by `rm out/*` before `muster wait`. This is assumed if the
+    /// directory changed after the task ended, but contains no file newer than the submit.
     fn add_if_cleared(&mut self, path: &str, directory: &Metadata, files: &[(String, Metadata)]) {
         let submitted_at = self.task.read_at.unwrap_or(self.task.run.start.file_time);
         if is_after(
@@ -293,6 +297,8 @@ impl<'a> Search<'a> {
         }
     }
 
+    /// Adds a file that was deleted while the task ran, judging by the modification time of the
+    /// nearest directory that still exists.
     fn add_if_removed(&mut self, path: String) {
         let file = self.task.run.start.locate(&path);
         let mut ancestors = file.ancestors().flat_map(std::fs::metadata);

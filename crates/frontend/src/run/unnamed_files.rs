@@ -31,10 +31,12 @@ pub struct UnnamedChanges {
     pub since_run: BTreeSet<String>,
     /// The number of kept tasks that predate one of these changes.
     pub older_tasks: u64,
+    /// For each run or retry, the existing files that changed while it ran.
     during_runs: BTreeMap<RunPart, Vec<String>>,
 }
 
-/// The number of kept successful tasks, keyed by run index and retry start time.
+/// How many successful tasks are kept from each run or retry. The key is the run's index in
+/// `EarlierRuns::runs` and the retry's start time, which is `None` for the original submit.
 pub(super) type KeptParts = BTreeMap<(usize, Option<FileTime>), u64>;
 
 impl UnnamedChanges {
@@ -98,6 +100,7 @@ struct Search<'a> {
     has_open_tasks: bool,
     /// The files and directories that this command names, and Muster's own files.
     named: HashSet<String>,
+    /// The other inputs of recorded tasks, such as those of other commands.
     named_by_others: HashSet<&'a str>,
     /// The files that first appeared during a run, and whether that run is related.
     created: HashMap<&'a str, bool>,
@@ -195,8 +198,8 @@ impl<'a> Search<'a> {
         let Some(snapshot) = snapshots::read_start(state, part)? else {
             return Ok([self.find_newer_files(run), Vec::new()]);
         };
-        // Without a final scan there is nothing to compare: another command is still receiving this
-        // run's results.
+        // A command records a run's changes after its last result. If they are missing, another
+        // command is still receiving results, and there is nothing to compare yet.
         let Some(changes) = run.changes.get(&part.read_at) else {
             return Ok(Default::default());
         };
@@ -322,6 +325,7 @@ impl<'a> Search<'a> {
             || self.is_being_written(path, stamp)
     }
 
+    /// Returns whether an unfinished task of a related run may still be writing the file.
     fn is_being_written(&self, path: &str, stamp: u64) -> bool {
         self.has_open_tasks && stamp != MISSING && self.created.get(path) == Some(&true)
     }

@@ -56,6 +56,7 @@ pub async fn store_again(
     tasks: &TaskSet,
 ) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
     let (mut records, mut retries) = (RecordedTasks::open(client.master_id())?, BTreeMap::new());
+    // `unplaced` lists the tasks with outputs that could not be written, locally or at a site.
     let unstored = records.submitted.unplaced(client, tasks);
     let unstored = TaskSet::from_iter(unstored.iter().flat_map(|(tasks, _)| tasks.ranges()));
     // A row is `(run, task number in the run)`. A task and its retries share one row.
@@ -92,6 +93,7 @@ pub async fn store_again(
             // The submit was refused, so skip the task. Its outputs may be gone, there may be too
             // many, or the site may still reject them.
             Err(error) if error.exit_code() != ExitCode::Unreachable => continue,
+            // The reply lists id ranges. Take the id of the only task.
             submitted => submitted?[0].0,
         };
         add_to_run(
@@ -118,6 +120,7 @@ pub fn describe_stored_again(retries: &BTreeMap<TaskId, TaskId>) -> Option<Strin
     })
 }
 
+/// Builds the task that repeats the write: its settings (`Template`) and its files (`TaskBody`).
 fn build_store_task(recorded: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
     let run_result: RunResult = tagged::read(&recorded.end?.kept.as_ref()?.result).ok()?;
     let (destinations, start) = (&recorded.planned?.destinations, &recorded.run.start);

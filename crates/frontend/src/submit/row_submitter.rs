@@ -1,10 +1,14 @@
-//! Submits an ensemble's prepared tasks in order. Each task comes from one *row* of arguments.
+//! Submits the tasks of one command (its *ensemble*) in order.
+//!
+//! Each task comes from one *row* of arguments. The master counts rows from 0, and
+//! `Ensemble::number_of` counts them from 1. A task's *position* is its index among the tasks to
+//! submit, which differs from its row if a resume skips tasks.
 //!
 //! Consecutive rows with equal resources and time limits share a *template*, their common settings.
 //!
-//! There are two forms of `Submit` frame. A frame with one template lists its row numbers. A frame
-//! with several templates does not, so it can only carry the rows that directly follow the last
-//! submitted row.
+//! There are two forms of `Submit` frame. A frame with one template lists its rows. A frame with
+//! several templates does not, so the master counts on from the last submitted row: after row 9,
+//! such a frame must carry rows 10, 11 and so on.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -78,6 +82,7 @@ impl<'a> RowSubmitter<'a> {
         Ok(join_parts(&rows, &ranges))
     }
 
+    /// Returns the resources and time limits of a task, if its row sets them.
     fn request_of(&self, position: u64) -> Option<RowRequest> {
         // A retry that only uploads new files keeps the task's original resources.
         let is_new = self.options.amends.is_empty();
@@ -144,6 +149,7 @@ impl<'a> RowSubmitter<'a> {
     ) -> Result<Vec<TaskRange>, ClientError> {
         let (template, options) = (self.template_with(request), &mut self.options);
         let row_numbers = rows.iter().filter(|_| template.submit.is_some());
+        // Each pair is a row and its digest, which is left at 0.
         let row_numbers = row_numbers.map(|position| (self.ensemble.number_of(*position) - 1, 0));
         let tasks = NewTasks {
             amends: rows
@@ -169,7 +175,7 @@ impl<'a> RowSubmitter<'a> {
     }
 }
 
-/// Groups consecutive rows that got consecutive task ids into parts.
+/// Groups tasks with consecutive positions and consecutive ids into one `SubmittedPart` each.
 fn join_parts(rows: &[u64], ranges: &[TaskRange]) -> Vec<SubmittedPart> {
     let ids = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
     let mut parts: Vec<SubmittedPart> = Vec::new();

@@ -29,8 +29,8 @@ pub(super) struct InputBudget {
 
 impl InputBudget {
     /// Waits for the previous group to finish, then takes the next group from `tasks` and uploads
-    /// its files. If the master cannot store the files of even a single task, that task is returned
-    /// in `unreadable`.
+    /// its files, including the files in `template`, which all tasks share. If the master cannot
+    /// store the files of even a single task, that task is returned in `unreadable`.
     pub async fn send_group(
         &mut self,
         client: &Client,

@@ -1,7 +1,8 @@
 //! Submits an *ensemble*: the tasks of one command, one task per *row* of arguments.
 //!
-//! The tasks are sent in batches called *parts*, so that the first tasks run while the files of
-//! later tasks are still being read.
+//! The *template*, the settings and files that all tasks share, is prepared first. The tasks follow
+//! in batches called *parts*, so that the first tasks run while the files of later tasks are still
+//! being read.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -53,7 +54,8 @@ pub(crate) struct SubmitOptions {
     pub begins: Option<Vec<u8>>,
     /// Records each task before it is submitted.
     pub recorder: Option<Arc<Mutex<PlanRecorder>>>,
-    /// The failed task of each row, if the rows only supply new inputs for a retry.
+    /// For a retry that only uploads new inputs: the failed task that gets the inputs of each row.
+    /// Empty otherwise.
     pub amends: Vec<TaskId>,
     /// Whether the caller collects results while submitting. If so, uploads wait for free space at
     /// the master.
@@ -309,6 +311,7 @@ async fn run_unless_stopped<T>(
 
 type PreparedPart = (Result<Prepared<ReadableTasks>, CommandError>, InputFiles);
 
+/// Reads the input files of `rows` and records their tasks, on a blocking thread.
 fn prepare(
     ensemble: &Arc<Ensemble>,
     recorder: Option<Arc<Mutex<PlanRecorder>>>,

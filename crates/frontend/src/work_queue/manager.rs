@@ -60,8 +60,11 @@ pub struct Manager {
     /// The ids of the tasks at the master, keyed by queue number.
     pub(super) ids: BTreeMap<u64, u64>,
     next_id: u64,
+    /// Detects inputs that the application was still writing when it submitted their task.
     open_inputs: OpenInputs,
+    /// Copies small inputs, so that the application may change them after `submit`.
     fixed_inputs: FixedInputs,
+    /// The channel to which the queue redirects the outcomes of this manager's tasks.
     outcomes: (Sender<EndedTask>, Receiver<EndedTask>),
     received_count: u64,
 }
@@ -73,14 +76,17 @@ pub(super) struct Category {
     /// Maximum number of this category's tasks at the master.
     sent_max: Option<u64>,
     sent_count: u64,
+    /// The held tasks, by id.
     held: BTreeMap<u64, ReadyTask>,
 }
 
-/// A translated task that is ready to be sent to the master.
+/// A task that has been converted to Muster's form, and is ready to be sent to the master.
 #[derive(Debug)]
 struct ReadyTask {
+    /// The task's settings, such as its resources and category.
     template: Arc<Template>,
     task: NewTask,
+    /// The name and local path of each output that is copied back while the task runs.
     watched: Vec<(String, PathBuf)>,
 }
 

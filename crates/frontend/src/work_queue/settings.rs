@@ -1,5 +1,5 @@
-//! Work Queue's queue-wide and per-category settings, and their conversion to a Muster task
-//! template.
+//! Work Queue's queue-wide and per-category settings, and their conversion to a `Template`, which
+//! holds the resources and scheduling policy of a Muster task.
 
 use std::collections::BTreeMap;
 
@@ -113,8 +113,8 @@ impl Settings {
     /// queue.
     pub(super) fn allocate(&self, task: &TaskSpec) -> Amounts {
         let mut amounts = valid_amounts(&task.resources);
-        // With automatic allocation, ignore `First`, so that it does not limit allocations based on
-        // measurements.
+        // In any mode other than `FIXED`, allocations are based on measured usage. Ignore `First`
+        // then, so that it does not limit them.
         let defaults: &[Bound] = match self.allocation(task) {
             None => &[Bound::First, Bound::Max],
             Some(_) => &[Bound::Max],

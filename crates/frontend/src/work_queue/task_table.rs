@@ -39,8 +39,8 @@ pub(super) enum Stage {
     Held,
     /// At the master, with this number in the underlying queue.
     Sent { number: u64 },
-    /// Ended, with a report that the application has not collected. `place` is the report's key in
-    /// `reports`.
+    /// Ended, with a report that the application has not collected. `place` is the report's
+    /// sequence number, its key in `reports`.
     Ended { place: u64 },
 }
 

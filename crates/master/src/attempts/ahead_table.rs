@@ -2,7 +2,8 @@
 //!
 //! A *lease ahead* gives a task to a site while the task's predecessors (the tasks that it depends
 //! on) are still unfinished there. The site can then continue a chain of dependent tasks without
-//! the master (guarantee F8).
+//! the master (guarantee F8). The lease takes up no worker slot until the task can start. To
+//! *recall* a lease is to ask the site to give the task back.
 //!
 //! The *depth* is the number of consecutive leases ahead in a chain. For example, in the chain A,
 //! B, C with A running, B has depth 1 and C has depth 2.
@@ -35,13 +36,14 @@ pub(crate) struct LeasesAhead {
 /// A lease ahead that has no slot.
 #[derive(Debug)]
 struct HeldLease {
-    /// The task's deepest predecessor.
+    /// The predecessor with the greatest depth.
     predecessor: TaskId,
     /// The depth of the lease when it was granted.
     depth: u64,
     priority: i32,
     bytes: usize,
-    /// Tasks that exceed the depth limit until this task starts.
+    /// Tasks further down the chain that were refused because of the depth limit. They become
+    /// candidates again when this task starts, which shortens the chain.
     too_deep: BTreeSet<TaskId>,
 }
 
@@ -139,6 +141,7 @@ impl LeasesAhead {
         let mut recalled = Vec::new();
         self.sites.retain(|child, site| {
             let waiting_priority = sched.waiting_priority(*child).unwrap_or(i32::MIN);
+            // Entries below `threshold` have a lower priority than a task that waits for the site.
             let threshold = (waiting_priority, TaskId(0));
             let unblocked = site.outranked.split_off(&threshold).into_iter();
             self.candidates.extend(unblocked.map(|(_, task)| task));
@@ -178,8 +181,8 @@ impl LeasesAhead {
         if let Some(site) = self.sites.get_mut(&child) {
             site.bytes -= lease.bytes;
             if !site.active.remove(&(lease.priority, task)) {
-                // The lease was recalled in favour of higher-priority tasks. Those tasks may have
-                // slots by now, so make this task a candidate again.
+                // A lease that is missing from `active` was recalled in favour of higher-priority
+                // tasks. Those tasks may have slots by now, so make this task a candidate again.
                 self.candidates.insert(task);
             }
         }
@@ -206,8 +209,8 @@ impl LeasesAhead {
     }
 }
 
-/// Returns a task's priority and its size in bytes. The size includes the template unless the
-/// predecessor shares it.
+/// Returns a task's priority and its size in bytes. The size includes the task's template (the
+/// settings that it shares with other tasks), unless the predecessor has the same template.
 fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -> (i32, usize) {
     let predecessor_template = state.open.get(&predecessor).map(|open| open.template);
     let described = state.task_with_template(task);
@@ -221,5 +224,6 @@ fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -
     })
 }
 
-/// The minimum time between recalls of successors, because each may cost a chain of new leases.
+/// The minimum time between recalls of successors, because each recall may mean that a whole chain
+/// of tasks has to be leased again.
 const RECALL_INTERVAL: Span = Span::millis(20);

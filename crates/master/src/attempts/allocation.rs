@@ -88,8 +88,9 @@ impl Histogram {
     /// Returns the allocation for first attempts that minimizes the total cost.
     ///
     /// Each bucket's bound is a candidate. Every task pays for the candidate amount, and each task
-    /// that needs more also pays for a rerun with the largest measured amount. `mode` decides
-    /// whether tasks are weighted equally or by run time.
+    /// that needs more also pays for a rerun with the largest measured amount. For example, if nine
+    /// tasks need 1 GiB and one needs 8 GiB, allocating 1 GiB costs 10 + 8 = 18, and allocating 8
+    /// GiB costs 80. `mode` decides whether tasks are weighted equally or by run time.
     fn first_attempt_allocation(&self, mode: AllocationMode) -> Option<u64> {
         let greatest = self.greatest()?;
         let weight = |(tasks, wall): (u64, u64)| match mode {
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn few_large_tasks_do_not_determine_the_allocation() {
-        // 95 tasks of 100 MiB and 5 of 2 000 MiB.
+        // 95 tasks of 100 MiB and 5 of 2 000 MiB, which the histogram rounds up to 104 and 2 048. A
+        // request of 0 means no limit.
         let usage = usage(&[(95, 100, 60), (5, 2_000, 60)]);
         assert_eq!(memory(&usage, AllocationMode::Max, 0), 2_048);
         assert_eq!(memory(&usage, AllocationMode::MinWaste, 0), 104);
@@ -171,7 +173,7 @@ mod tests {
 
     #[test]
     fn long_tasks_count_for_waste_and_not_for_throughput() {
-        // 30% of the tasks are large, and run a hundred times as long.
+        // 30% of the tasks are large, and run a hundred times as long. 400 MiB rounds up to 416.
         let usage = usage(&[(70, 100, 10), (30, 400, 1_000)]);
         assert_eq!(memory(&usage, AllocationMode::MinWaste, 0), 416);
         assert_eq!(memory(&usage, AllocationMode::MaxThroughput, 0), 104);

@@ -7,6 +7,9 @@
 //! The worker then reports a *snapshot* of the task's files. The master journals the latest
 //! snapshot as the task's *checkpoint*, from which the next attempt starts. The task keeps its slot
 //! while the files are downloaded, and runs again without using up a retry.
+//!
+//! The checkpoint settings are in the task's *template*, the settings that it shares with other
+//! tasks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -157,6 +160,7 @@ pub(crate) fn finalize_checkpoint(
     let described = journal.state().task_with_template(task);
     let saved = described.filter(|(template, _)| template.batch_job.is_none());
     let saved = saved.and_then(|(_, open_task)| open_task.body.checkpoint());
+    // Only a checkpoint that comes from a worker's snapshot has a `layout`.
     let Some(saved) = saved.filter(|checkpoint| checkpoint.layout.is_some()) else {
         return false;
     };
@@ -253,9 +257,10 @@ fn next_checkpoint(
     let previous = open_task.body.checkpoint().cloned().unwrap_or_default();
     let wall = run_result.measured.wall;
     if run_result.interruption.is_none() {
-        // The result came through a peer with wire version 8, which reports no snapshot, so build
-        // the checkpoint from the outputs. In that version, an in-place task (one that runs in the
-        // user's directory) returns no files. Assume that it has saved its progress.
+        // The result came through a peer with version 8 of the wire protocol, which reports no
+        // snapshot. Build the checkpoint from the outputs instead, and count any new file as
+        // progress. A task that runs in place (in the user's directory) returns no files in that
+        // version, so always assume that it has made progress.
         let mut next = previous.clone();
         next.merge(&Vec::from_iter(
             run_result.outputs.iter().map(ReturnedFile::to_input),
@@ -285,7 +290,8 @@ fn newer_checkpoint<'a>(open_task: &OpenTask, run_result: &'a RunResult) -> Opti
         .filter(|new| new.run_time > open_task.body.saved_time())
 }
 
-/// Returns a task's declared checkpoint files. Wire version 8 declares them as failure outputs.
+/// Returns a task's declared checkpoint files. Version 8 of the wire protocol declares them as
+/// outputs to return on failure.
 fn declared_checkpoint_files<'a>(
     template: &'a Template,
     open_task: &'a OpenTask,

@@ -38,7 +38,8 @@ impl Attempts {
             // readopted it from a worker.
             return leases.refuse(state, link, attempt);
         }
-        // The basis identifies the predecessors' runs whose outputs the attempt used.
+        // Reject an attempt that used outputs of its predecessors that the master does not accept.
+        // `held.basis` identifies the runs that produced these outputs.
         if !state.accepts_basis(task, attempt.attempt_no, held.basis) {
             if is_current {
                 return self.discard_attempt(now, journal, attempt, out);
@@ -46,6 +47,7 @@ impl Attempts {
             return leases.refuse(state, link, attempt);
         }
         let may_exist = leases.tasks.may_exist(state, attempt);
+        // A task that still waits for predecessors can only be leased ahead.
         if state.is_dependent(task) {
             if is_current {
                 leases.children.mark_held(child, attempt.key);
@@ -65,10 +67,12 @@ impl Attempts {
         let Some(live) = leases.tasks.get_mut(task) else {
             return self.adopt(now, journal, child, held, out);
         };
+        // The master has already ended this attempt, so it must not be adopted.
         if live.closed_attempt == Some(attempt.attempt_no) {
             return leases.refuse(state, link, attempt);
         }
         match live.stage {
+            // The attempt was presumed lost, and the task is still queued.
             TaskStage::Ready => {
                 live.worker_ends.note_return();
                 leases.sched.forget(attempt.key);
@@ -114,6 +118,7 @@ impl Attempts {
     ) {
         let AttemptId { key, attempt_no } = held.attempt;
         let leases = &mut self.leases;
+        // The class is the scheduler's group of tasks with the same requirements.
         let Some(class) = self.queues.class_for(journal.state(), leases, key.task) else {
             return;
         };

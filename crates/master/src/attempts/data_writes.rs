@@ -10,8 +10,9 @@
 //!    └───────────────────────────────────────────────^  └──> stored, or failed
 //! ```
 //!
-//! `Locate` asks the destination site what kind of storage it has. If that is a bucket, the site
-//! that ran the task tries to write to it directly (`WriteAtSource`). In a relay, the master
+//! `Locate` asks the destination site what kind of storage it has. If that is an object storage
+//! bucket, the site that ran the task tries to write to it directly (`WriteAtSource`). `Write` asks
+//! the destination site to store the file. If that site lacks the file, the master *relays* it: it
 //! downloads the file and passes it on.
 //!
 //! A result from the destination site begins at `Write`. The destination site always performs the
@@ -43,15 +44,17 @@ use crate::{DurableState, Effect};
 pub(crate) struct DataWrites {
     /// The tasks, grouped by the site of their first destination.
     sites: BTreeMap<String, SiteWrites>,
-    /// The task and the file index of each unanswered request.
+    /// The task and the file index of each unanswered request, by request id (`ask` on the wire).
     pending_requests: BTreeMap<u64, (TaskId, usize)>,
     /// The last sequence number used. Request ids and the ordering of results share this sequence.
     count: u64,
+    /// When `advance_writes` must run next. `Time(0)` means at once.
     next_request_at: Option<Time>,
 }
 
 #[derive(Debug, Default)]
 struct SiteWrites {
+    /// The tasks whose writes have not begun. At most `WRITING_TASKS_MAX` tasks are active at once.
     waiting: BTreeSet<TaskId>,
     active: BTreeMap<TaskId, Vec<OutputWrite>>,
 }
@@ -251,7 +254,8 @@ impl Leases {
     }
 }
 
-/// Plans the writes of a result. `number` orders the results within this epoch.
+/// Plans the writes of a result. Writes are ordered by the master's epoch, which grows with each
+/// restart, and then by `number`.
 fn plan_writes(
     state: &DurableState,
     children: &ChildRegistry,

@@ -27,6 +27,8 @@ impl Attempts {
         let Some((template, open_task)) = state.task_with_template(task) else {
             return false;
         };
+        // A task that is being cancelled must not move. Other tasks may move to any host of the
+        // project.
         let scope = if leases.stopping.contains(task) {
             MoveScope::None
         } else {
@@ -44,6 +46,7 @@ impl Attempts {
         };
         leases.sched.remove(key);
         let live = leases.tasks.or_default(task);
+        // Close the attempt, so that it is not accepted if it is reported again.
         (live.stage, live.closed_attempt) = (TaskStage::Ready, Some(attempt_no));
         leases.counts.add_move();
         let event = TaskEvent::Moved(attempt_no, run.child, Box::new(failure.clone()));

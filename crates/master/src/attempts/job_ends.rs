@@ -8,10 +8,11 @@
 //!                           pool may ask for one
 //! ```
 //!
-//! A task *uses up* (exhausts) a job if it saved no new checkpoint although it had the whole job.
-//! That means most of the job's time, or all of its memory. A task that had only part of the job is
-//! first retried on a worker with more time or memory. The higher requirement is stored in a
-//! *variant*, a modified copy of the task's template.
+//! A task *uses up* a job if it had the whole job but saved no new checkpoint. The whole job means
+//! at least three quarters of its time, or all of its memory. A task that had only part of the job
+//! is first retried on a worker with more time or memory. The higher requirement is stored in a
+//! *variant*, a modified copy of the task's submitted settings. A *pool* is the part of a foreman
+//! that submits batch jobs.
 //!
 //! An in-place task (one that runs in the user's own directory) is never failed this way, because
 //! it may keep checkpoints that Muster cannot see. The master only warns.
@@ -251,8 +252,10 @@ impl Attempts {
         let run_time = interruption.attempt.run_time;
         let next = match end.cause {
             JobEndCause::Preempted | JobEndCause::NodeFailure => return None,
-            // The task started late in the job, so its requirements stay as they are.
+            // The task ran for less than a quarter of the job, so its requirements stay as they
+            // are.
             JobEndCause::TimeLimit if run_time < quarters(end.time, 1) => return None,
+            // The task had only part of the job. Prefer a worker with at least that much time left.
             JobEndCause::TimeLimit if run_time < quarters(end.time, 3) => {
                 let need = TimeNeed::Preferred(rounded_down(run_time));
                 self.change_variant(state, task, |settings| {

@@ -1,7 +1,8 @@
 //! Leases tasks to children (workers and foremen), and stops or cancels their attempts.
 //!
 //! An *open* task has no outcome yet. A task is *leased ahead* if a site holds it while its
-//! predecessors are unfinished. A *variant* is a copy of a template with adjusted resources.
+//! predecessors (the tasks that it depends on) are unfinished. A *template* holds the settings that
+//! several tasks share, and a *variant* is a copy of a template with adjusted resources.
 
 use std::collections::BTreeMap;
 
@@ -39,9 +40,12 @@ pub(crate) struct Leases {
     pub children: ChildRegistry,
     /// The frames to send to children on the next tick.
     pub outbox: Outbox,
+    /// The reported results whose files are being downloaded.
     pub arrivals: Arrivals,
+    /// The results whose outputs are being written to site storage.
     pub writes: DataWrites,
     pub ahead: LeasesAhead,
+    /// The waiting tasks that each site may start while the master is unreachable.
     pub reserves: Reserves,
     pub history: TaskHistory,
     pub(super) tasks: LiveTasks,
@@ -162,6 +166,7 @@ impl Leases {
             self.sched.template_of(attempt.key)
         };
         let mut body = open_task.body.clone();
+        // Tell the child how often the task was moved away from a host that could not run it.
         if let moves @ 1.. = self.sched.moves_of(attempt.key) {
             body.progress.get_or_insert_default().moves = moves;
         }
@@ -214,6 +219,7 @@ impl Leases {
                 .or_else(|| variants.get(task.template))
                 .map(|template| without_project_resources(template, self.sched.project_resources()))
         };
+        // The frame is sent only after the journal is durable up to this position.
         let gate_lsn = journal.position().assign_after();
         self.children
             .assign(child, assignment, template_of, gate_lsn, out);
@@ -251,7 +257,7 @@ impl Leases {
         }
     }
 
-    /// Cancels an attempt, and remembers not to adopt it if the child lists it again on this link.
+    /// Cancels an attempt, and remembers to reject it if the child reports it again on this link.
     pub(super) fn refuse(&mut self, state: &DurableState, link: LinkId, attempt: AttemptId) {
         if state.open.contains_key(&attempt.key.task) {
             self.refused.add(link, attempt);
@@ -301,7 +307,9 @@ impl Leases {
                 self.ahead.remove(task, *child);
                 self.children.release_without_slot(*child, state.key(task));
                 if let Some(live) = self.tasks.get_mut(task) {
-                    // The attempt never started. The counters cover only the current epoch.
+                    // The attempt never started, so count it as returned. Skip an attempt from
+                    // before the master's last restart (an earlier epoch), because the counters
+                    // were reset then.
                     live.returned += u32::from(attempt_no.epoch == state.epoch);
                 }
             }

@@ -1,7 +1,8 @@
 //! The stage and the attempt counters of each open (unfinished) task.
 //!
 //! This state is kept only in memory. It therefore covers only the current *epoch*, the time since
-//! the master last started. A *child* is a worker or foreman.
+//! the master last started. A *child* is a worker or foreman. A *template* holds a task's settings,
+//! and a *variant* is a copy of a template with adjusted resources.
 
 use muster_proto::{AttemptId, AttemptNo, Epoch, TaskId, TemplateId};
 use muster_sched::{ArrivingResult, ChildId, RunClock, SeqMap};
@@ -24,9 +25,10 @@ pub(crate) struct LiveTask {
     pub outdated_cores_milli: u32,
     /// How many of `attempts` a child returned without starting them.
     pub returned: u32,
-    /// How many times a site has started the task without the master. Not included in `attempts`.
+    /// How many times a site has started the task without a new lease, for example while the master
+    /// was unreachable. Not included in `attempts`.
     pub site_runs: u8,
-    /// The adjusted template that the task uses because an earlier attempt ran out of a resource.
+    /// The variant that the task uses because an earlier attempt ran out of a resource.
     pub variant: Option<TemplateId>,
     /// The number of consecutive attempts that requested a restart without saving a checkpoint.
     pub unsaved_restarts: u8,
@@ -38,8 +40,9 @@ pub(crate) struct LiveTask {
     pub losses: u32,
     /// The workers that ended abruptly while they held this task.
     pub worker_ends: WorkerDeaths,
-    /// The last attempt that was aborted as a straggler, or whose result was acknowledged. This
-    /// attempt is never adopted again.
+    /// The last attempt that was aborted for being too slow, or whose result was acknowledged. If a
+    /// child reports that it still runs this attempt, the attempt does not become the task's lease
+    /// again.
     pub closed_attempt: Option<AttemptNo>,
     pub stage: TaskStage,
 }
@@ -118,6 +121,7 @@ impl LiveTasks {
     /// earlier epochs, whose attempt counts are not known.
     pub fn may_exist(&self, state: &DurableState, attempt: AttemptId) -> bool {
         let AttemptId { key, attempt_no } = attempt;
+        // `state.outdated` has the last attempt that used the task's old inputs.
         let outdated = state.outdated.get(&key.task);
         if outdated.is_some_and(|last| attempt_no <= *last) {
             return false;
@@ -129,7 +133,8 @@ impl LiveTasks {
                     epoch: state.epoch,
                     n: attempts,
                 };
-        // Once a newer attempt exists, an older attempt is valid only if the template allows it.
+        // Reject an older attempt at a task that runs in the user's directory, because the newer
+        // attempt may already have overwritten its files.
         if is_superseded
             && state
                 .task_with_template(key.task)

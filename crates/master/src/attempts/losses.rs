@@ -118,8 +118,9 @@ impl Attempts {
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
             leases.sched.exclude(child, key);
-            // An in-place task runs in the user's directory. A site that cannot see that directory
-            // never started the program, so the attempt does not count.
+            // The child could not serve the task. If the task runs in place (in the user's
+            // directory), a site that cannot see that directory never started the program, so the
+            // attempt does not count.
             let was_refused =
                 attempt_no.epoch == state.epoch && super::job_ends::is_in_place(state, task);
             leases.tasks.or_default(task).returned += u32::from(was_refused);
@@ -175,8 +176,8 @@ impl Attempts {
         outcome
     }
 
-    /// Requeues a task that a child gave back unstarted, for example after a recall. Returns
-    /// `false` if `loss` is a real loss instead.
+    /// Requeues a task that a child gave back unstarted, for example because the master asked for
+    /// it (a recall). Returns `false` if `loss` is a real loss instead.
     fn take_back(
         &mut self,
         now: Time,
@@ -198,7 +199,8 @@ impl Attempts {
         if let Some(live) = leases.tasks.get_mut(task)
             && let TaskStage::Leased { attempt_no, .. } = std::mem::take(&mut live.stage)
         {
-            // The counters only cover this epoch, so there is nothing to undo for an older attempt.
+            // The counters were reset when the master last restarted, which began a new epoch.
+            // There is nothing to undo for an attempt from an earlier epoch.
             let is_counted = attempt_no.epoch == state.epoch;
             live.returned += u32::from(is_counted);
             if is_counted {

@@ -1,8 +1,8 @@
 //! Puts open (unfinished) tasks into the scheduler's queues, and holds back those that must wait.
 //!
 //! Each queue belongs to a *class* of tasks with equal requirements. A *category* is a group of
-//! tasks whose measured resource usage is pooled. A *variant* is a copy of a template with adjusted
-//! resources.
+//! tasks whose measured resource usage is pooled. A *template* holds the settings that several
+//! tasks share, and a *variant* is a copy of a template with adjusted resources.
 //!
 //! A *second try* reruns a task with more of a resource that it exhausted. A *suspect* is a task
 //! that may have crashed its workers; suspects run one at a time. A *child* is a worker or foreman.
@@ -42,7 +42,9 @@ pub(crate) struct Queues {
     pub(super) second_tries: SecondTries,
     pub(super) recovery: Option<RecoveryWait>,
     pub(super) suspects: Suspects,
+    /// Tasks that are delayed because they requested a restart without saving a checkpoint.
     pub(super) back_offs: BackOffs,
+    /// Tasks that wait for a worker with a large enough disk.
     pub(super) too_large: TooLargeTasks,
 }
 
@@ -144,7 +146,8 @@ impl Queues {
         }
     }
 
-    /// Queues an open task under the template of its next attempt, unless the task is held.
+    /// Queues an open task under the template of its next attempt, unless a user has put the task
+    /// on hold.
     pub fn enqueue(
         &mut self,
         state: &DurableState,
@@ -222,6 +225,8 @@ impl Queues {
         };
         let workers = self.workers(&leases.sched, &leases.children);
         for (origin, resources) in self.variants.choose_allocations(state, workers, &category) {
+            // `origin` is a template as submitted. `first` returns the variant for its tasks' first
+            // attempts.
             let old_class = self.classes.get(self.variants.first(origin));
             if let Some(first_variant) =
                 self.variants.set_first_allocation(state, origin, resources)
@@ -276,7 +281,8 @@ impl Queues {
                 leases.reserves.withdraw(state, task);
             }
         }
-        // Wait a full `--delay` interval, because the time of the last start is not journaled.
+        // `--delay` sets a minimum time between task starts. The time of the last start is not
+        // journaled, so wait for a full interval.
         leases.sched.begin_intervals(now);
         true
     }

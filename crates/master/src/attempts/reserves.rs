@@ -50,6 +50,7 @@ pub(crate) struct Reserves {
     sites: BTreeMap<Peer, ReserveSite>,
     /// Entries to remove from the table on the next tick.
     entries_to_remove: BTreeSet<TaskId>,
+    /// Decides when the reserves are recomputed.
     timer: PlanTimer,
 }
 
@@ -69,13 +70,15 @@ struct ReserveSite {
     withdrawn: Vec<TaskId>,
     /// Whether the site has reported a lost attempt that the master has not confirmed yet.
     has_unconfirmed_loss: bool,
-    /// The last failure counts sent to the site over its current link.
+    /// The number of failed tasks of each command that has `--max-fails`, as last sent to the site
+    /// over its current link. A `FailureLimit` contains the id of its command.
     sent_failures: BTreeMap<FailureLimit, u64>,
     /// Whether the reserve is being withdrawn because the master is stopping. Its entries stay in
     /// the table until the site confirms the withdrawal, because the link may already be dead.
     is_withdrawing: bool,
     /// Whether the site has reported an empty reserve since it was last enabled or disabled.
     has_reported_empty: bool,
+    /// Estimates from the last computation of this reserve, for status reports.
     last_plan: SiteSummary,
     /// The number of reserved tasks whose inputs the site had, according to its last status.
     ready_tasks: u64,
@@ -128,8 +131,8 @@ impl Reserves {
             return;
         };
         (site.connection, site.absent_since) = (None, Some(now));
-        // Keep tracking an enabled site even without entries, because the last withdrawals may not
-        // have reached it.
+        // Keep tracking a site that was allowed a reserve, even if the table lists no entries for
+        // it. The last withdrawals may not have reached the site, so it may still hold tasks.
         let mut may_hold = site.sent_enabled == Some(true);
         let foreman = foreman.clone();
         for (task, _) in state.reserves.held_by(&foreman) {
@@ -242,8 +245,9 @@ impl Reserves {
         }
     }
 
-    /// Schedules a confirmation for a lost attempt that a site has reported. Without the
-    /// confirmation, the site would restart the task by itself if its link to the master failed.
+    /// Schedules a message that tells a site that its report of a lost attempt has arrived. Until
+    /// then, the site cannot know that the master will retry the task, and would rerun the task
+    /// itself if the link failed.
     pub fn confirm_loss(&mut self, link: LinkId) {
         if let Some((_, site)) = self.site_at(link) {
             site.has_unconfirmed_loss = true;
@@ -255,7 +259,8 @@ impl Reserves {
         self.suspended_until = Some(now + SUSPENSION);
     }
 
-    /// Asks for a new plan soon, because tasks, workers or rules have changed.
+    /// Asks for the reserves to be recomputed soon, because the tasks, the workers or a site's
+    /// request have changed.
     pub fn request_plan(&mut self) {
         self.timer.request();
     }

@@ -51,8 +51,8 @@ impl<'a> SubmitHistory<'a> {
     /// Returns the ids of the lost tasks, except ids that a newer submit from this computer has
     /// reused.
     ///
-    /// After a submit to a recreated project, the former project's tasks are included until their
-    /// loss has been reported.
+    /// For example, a project with tasks 1 to 10 is recreated, and this computer submits tasks 1 to
+    /// 3 to the new master. The result is then 4 to 10, until that loss has been reported.
     pub fn lost(&self) -> TaskSet {
         let (latest, earlier) = self.latest_and_earlier();
         let parts = self.current.parts.values();
@@ -109,8 +109,9 @@ impl<'a> SubmitHistory<'a> {
         }
     }
 
-    /// Returns the tasks of the master that received the last submit, and the tasks of earlier
-    /// masters.
+    /// Returns the tasks of the master that received the last submit, and the tasks of the masters
+    /// before it. The last submit went to the current master, unless nothing has been submitted
+    /// since the project was recreated.
     fn latest_and_earlier(&self) -> (&SubmittedTasks, &[SubmittedTasks]) {
         match self.former.split_first() {
             Some(split) if self.current.parts.is_empty() => split,

@@ -166,6 +166,7 @@ fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried_count: usize) -> Op
     if run.start.is_single || run.planned.len() <= retried_count && !run.start.is_resume {
         return None;
     }
+    // `run.shared` is keyed by the time of the retry. The original submit has the key `None`.
     let ((original, _), (current, _)) = (run.shared.get(&None)?, run.shared.get(&part.read_at)?);
     let (_, changed) = original.inputs.iter().find(|(name, old)| {
         // Ignore directories, which the tasks' own results may have changed.
@@ -187,6 +188,7 @@ fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried_count: usize) -> Op
 struct ReadableTasks<'a> {
     command: &'a dyn RetryCommand,
     tasks: &'a [TaskId],
+    /// The tasks whose inputs are readable, each mapped to itself.
     read: NewNumbers,
 }
 
@@ -206,7 +208,8 @@ impl RunObserver for ReadableTasks<'_> {
     }
 }
 
-/// Restricts the ensemble to the rows from which the tasks were submitted, and returns these tasks.
+/// Restricts `ensemble`, the rebuilt list of all tasks of the submit, to the argument rows of
+/// `tasks`. Returns the tasks that were selected.
 ///
 /// A task is left out if its arguments came from a pipe or have changed, or if its inputs are
 /// missing.
@@ -221,6 +224,7 @@ fn select_rows(
     if let Some(key) = submit.key {
         ensemble.join_submit(key);
     }
+    // `submit.table` is the digest that the argument rows had in the original submit.
     let arguments_changed =
         (submit.is_run || submit.table.is_some()) && submit.table != arguments_digest;
     let values = ensemble.parse_placeholders("{}");
@@ -229,8 +233,9 @@ fn select_rows(
     for record in tasks {
         let matches_task = |row: &u64| {
             if record.is_partial {
-                // Require more than one row, to rule out arguments from a pipe. A pipe cannot be
-                // read again, so the rebuilt submit would have at most one row.
+                // The master no longer knows the task's command, so compare only the digest of the
+                // arguments. Also require more than one row, to rule out arguments from a pipe: a
+                // pipe cannot be read again, so the rebuilt submit would have at most one row.
                 return ensemble.task_count() > 1 && submit.table == arguments_digest;
             }
             // If the argument file has changed, accept the row only if every value in the row
@@ -286,8 +291,9 @@ fn find_missing_input<'a>(
     };
     let mut missing = record.inputs.iter().filter(is_missing).peekable();
     missing.peek()?;
-    // Check the rebuilt inputs too, because an option may supply another file under that name.
-    // Errors in that file are reported when the task is submitted.
+    // Check the rebuilt task's inputs too, including the common inputs in `template`, because an
+    // option may supply another file under that name. Errors in that file are reported when the
+    // task is submitted.
     let (template, tasks) = (
         ensemble.template(files).ok()?,
         ensemble.tasks(files, row..row + 1).ok()?,
