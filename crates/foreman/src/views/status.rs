@@ -68,9 +68,9 @@ impl Foreman {
         let spooled_count = self.journal.spool().results.len() as u64;
         let leased = self.leases.sched.counts().leased + self.leases.arrivals.len() as u64;
         let lease_count = self.leases.by_task.len() as u64;
-        // The fields are named for a master. A foreman counts every task that it holds as
-        // submitted, and its spooled (stored but unacknowledged) results as accounted and
-        // undelivered.
+        // `TaskCounts` is shared with the master, so a foreman fills it in by analogy. Every task
+        // that the foreman holds is `submitted`. A result that is spooled (stored here until the
+        // master acknowledges it) is both `accounted` and `undelivered`.
         let tasks = TaskCounts {
             submitted: lease_count + spooled_count,
             waiting: lease_count.saturating_sub(leased),
@@ -91,6 +91,7 @@ impl Foreman {
             .connected()
             .map(|(peer, _)| parent_link_status(peer));
         let activity = self.activity.as_ref();
+        // The first note appears while a restarted foreman waits for its children to reconnect.
         let notes = (self.awaited.as_ref())
             .map(|awaited| NoteKind::Restarted(awaited.to_restart_status(now)))
             .into_iter()
@@ -193,6 +194,7 @@ fn link_to_task(
             let link = children.link_of(*child);
             link.ok_or(OutputUnavailable::Waiting)
         }
+        // The task has finished, and its output files are being fetched from the child.
         Some(LeaseStage::Arriving) => Err(OutputUnavailable::Ended),
         Some(
             LeaseStage::Parked

@@ -54,6 +54,7 @@ fn task_lost_by_a_faulty_worker_runs_on_another_worker() {
         summarize(&harness.take_frames(healthy)).assigned,
         [first(1)]
     );
+    // The faulty worker is paused for 1 s. After that, the site offers its core again.
     harness.advance(Span::secs(1));
     assert_eq!(last_offered_cores(&harness.take_frames(master)), Some(2));
     assert_eq!(summarize(&harness.take_frames(faulty)).assigned, []);
@@ -112,6 +113,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
         lost,
         [(first(1), Loss::LinkLost), (first(2), Loss::Evicted)]
     );
+    // The site runs tasks again once a new worker connects.
     let large = harness.add_worker("w2", 4);
     harness.assign(master, MASTER, 1, &[first(3)], &[]);
     harness.receive(

@@ -128,5 +128,6 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         "2-spooled.7",
         SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),
     ));
+    // 9 is the newest schema number.
     assert_records(env!("CARGO_MANIFEST_DIR"), records, 9);
 }

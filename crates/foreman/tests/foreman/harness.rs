@@ -35,7 +35,7 @@ pub struct Harness {
     pub fetches: Vec<(LinkId, Digest)>,
     /// The most recently requested urgency of each file.
     pub urgencies: BTreeMap<Digest, Urgency>,
-    /// The template that `assign` uses.
+    /// The settings shared by all tasks that `assign` sends.
     pub template: Template,
     pub deleted_files: Vec<Digest>,
     pub closed: Vec<(LinkId, CloseCode)>,
@@ -168,7 +168,8 @@ impl Harness {
         Lsn(self.journal.len() as u64)
     }
 
-    /// Takes the frames that were sent on a link, each with the record that has to be durable first.
+    /// Takes the frames that were sent on a link. Each comes with the number of the journal record
+    /// that must be on disk before the frame may leave, or `Lsn(0)` if it need not wait.
     pub fn take_gated_frames(&mut self, link: LinkId) -> Vec<(Frame, Lsn)> {
         let (on_link, rest) = std::mem::take(&mut self.sent)
             .into_iter()

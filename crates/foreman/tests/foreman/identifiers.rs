@@ -1,5 +1,8 @@
-//! Tests that a template id or an epoch never gets a second meaning, even if a master reuses an id
-//! or one master process takes over from another (guarantee M11).
+//! Tests that a foreman is not confused when a master reuses a template id, or when one master
+//! process takes over from another (guarantee M11).
+//!
+//! A template holds the settings that several tasks share. An epoch is a number that rises each
+//! time a master starts, so that its messages can be told from those of an earlier process.
 
 use std::sync::Arc;
 
@@ -16,6 +19,7 @@ use crate::harness::Harness;
 fn template_is_resent_to_workers_when_its_id_is_reused() {
     let mut harness = Harness::new();
     let (parent, worker) = (harness.connect_parent("m"), harness.add_worker("w1", 1));
+    // Both epochs use the same template id. The category tells the two templates apart.
     for (epoch, category, tasks) in [(1, "first", 1..=2), (2, "second", 3..=3)] {
         let (template_id, category) = (TemplateId(u32::MAX), category.to_owned());
         let tasks = tasks.map(|task| Assigned {
@@ -64,7 +68,9 @@ fn template_is_resent_to_workers_when_its_id_is_reused() {
 
 #[test]
 fn only_a_more_recent_takeover_is_asked_to_raise_its_epoch() {
-    // The first process connects 10 s before the second, which took over `age_s` seconds ago.
+    // Process 1 connects with epoch 9000. Process 2 connects 10 s later with epoch 5000, and says
+    // that it took over `age_s` seconds ago. If that was after process 1 connected, the foreman
+    // asks process 2 to raise its epoch past 9000. Otherwise the foreman closes the link.
     for (age_s, is_later) in [(Some(5), true), (Some(20), false), (None, false)] {
         let mut harness = Harness::new();
         let process = |epoch, process| MasterProcess {

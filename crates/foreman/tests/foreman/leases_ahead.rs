@@ -1,5 +1,8 @@
-//! Tests for leases ahead: tasks that are leased to the site before their predecessors have
-//! finished, and wait there for their results. `first(n)` is the first attempt at task `n`.
+//! Tests for tasks that are leased *ahead*, that is, before the task that they depend on has
+//! finished. For example, if task 2 reads an output of task 1, the master sends both to the site,
+//! and the foreman starts task 2 as soon as task 1 succeeds.
+//!
+//! `first(n)` is the first attempt at task `n`. File 9 is the output `out9`.
 
 use std::sync::Arc;
 
@@ -92,6 +95,7 @@ fn successor_starts_without_the_master_once_its_predecessor_is_durable() {
         .files()
         .map(|input| (input.name.as_str(), input.file.digest));
     assert_eq!(Vec::from_iter(inputs), [("in", digest(9))]);
+    // The basis identifies the result of task 1 that task 2 was started from.
     let mut expected = successor(2).body.lease_ahead().cloned().expect("a lease");
     expected.follow(TaskId(1), Some((first(1).1, &ran(Ok(()), &[9]))));
     assert_eq!(body.basis(), expected.basis);
@@ -105,6 +109,7 @@ fn a_successor_goes_to_the_worker_that_has_made_its_input() {
         let workers = ["w1", "w2", "w3"].map(|name| harness.add_worker(name, 1));
         harness.assign(master, MASTER, 1, &[1, 3, 5].map(first), &[]);
         let held = workers.map(|worker| harness.take_summary(worker).assigned[0]);
+        // The number of the producer's task, plus one.
         let successor_id = held[producer].0.0 + 1;
         lease_ahead(&mut harness, master, &[successor_id]);
         for other in (0..3).filter(|index| *index != producer) {
@@ -131,6 +136,7 @@ fn lease_ahead_starts_immediately_if_its_predecessor_is_spooled() {
     harness.finish_fetch(worker, 9, FetchResult::Stored);
     harness.take_frames(worker);
 
+    // Task 2 depends on the finished task 1. Task 8 depends on task 7, which is not at this site.
     lease_ahead(&mut harness, master, &[2, 8]);
 
     assert_eq!(harness.take_summary(worker).assigned, [first(2)]);

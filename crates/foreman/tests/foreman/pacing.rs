@@ -1,6 +1,9 @@
 //! Tests for tasks submitted with `--delay`, a minimum interval between starts. The master must
-//! permit each start, even that of a speculative (duplicate) run. It then waits until the foreman
-//! reports the start. `first(n)` is the first attempt at task `n`.
+//! permit each start, even of a speculative (duplicate) run, and then waits until the foreman
+//! reports the start. So the foreman returns a lost task instead of restarting it on another
+//! worker.
+//!
+//! `first(n)` is the first attempt at task `n`.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Frame, Speculate, Started};

@@ -43,6 +43,7 @@ fn a_later_offer_does_not_overtake_a_refusal() {
 
     harness.add_worker("w2", 1);
 
+    // Each frame is held back until the journal is durable up to the position paired with it.
     let frames = harness.take_gated_frames(master);
     assert!(
         matches!(&frames[..], [(Frame::Reports(_), refusal), (Frame::Offer(_), offer)] if refusal <= offer)
@@ -52,6 +53,7 @@ fn a_later_offer_does_not_overtake_a_refusal() {
 #[test]
 fn m14_a_recall_returns_no_task_that_can_start_in_the_same_turn() {
     let (mut harness, master, worker) = site_with_tasks(3);
+    // The worker gains a second core, so task 2 can start when the master asks for it back.
     harness.receive(worker, offer(2));
 
     harness.receive(
@@ -85,6 +87,7 @@ fn closed_site_returns_a_late_assignment() {
 #[test]
 fn closed_site_ignores_straggler_deadlines() {
     let mut harness = Harness::new();
+    // Tasks 1 to 10 set the typical run time. An open site would abort task 11 for being slow.
     harness.template.policy.fast_abort_percent = Some(200);
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 11));
     harness.assign(master, MASTER, 1, &Vec::from_iter((1..=11).map(first)), &[]);
@@ -107,6 +110,7 @@ fn closed_site_ignores_straggler_deadlines() {
 fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
     let (mut harness, master, worker) = site_with_tasks(1);
     harness.add_worker("w2", 1);
+    // w2 is drained (gets no new tasks) and w1 refuses the task, so no worker can run it.
     let windows = vec![DrainWindow {
         name: "w2".to_owned(),
         begins_ms: 0,

@@ -98,6 +98,9 @@ fn a_lost_run_is_restarted_twice_unless_it_has_side_effects() {
 
 #[test]
 fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_result() {
+    // The task saves checkpoints after 30 s and 70 s of work. If its third run succeeds, which
+    // takes 1 s, the result covers all 71 s. If that run is lost, the result has the last
+    // checkpoint.
     for (last_end, saved, wall) in [
         (AttemptEnd::Ran(ran(Ok(()), &[])), None, 71),
         (AttemptEnd::Lost(Loss::Evicted), Some(70), 1),
@@ -164,6 +167,7 @@ fn unconfirmed_loss_is_restarted_when_the_master_disconnects() {
 fn a_restarted_foreman_waits_for_its_workers_and_keeps_the_drains() {
     let (mut harness, master, _) = site();
     add_to_reserve(&mut harness, master, &[1, 2, 3], &[]);
+    // Drain w2, so that it gets no new tasks.
     let windows = vec![DrainWindow {
         name: "w2".to_owned(),
         begins_ms: 0,

@@ -1,8 +1,12 @@
 //! Tests of a foreman with one master: offers, input caching, results, restarts and full disks.
 //!
 //! `first(n)` is the first attempt at task `n`, and sample files are identified by small numbers.
+//! For example, `assign(master, MASTER, 1, &[first(3)], &[9])` assigns task 3, which reads file 9,
+//! in epoch 1. The epoch rises each time the master starts.
+//!
 //! An *inventory* lists the attempts that a child holds, and is *settled* once it is known to be
-//! complete. The *spool* is the foreman's durable store of results.
+//! complete. The *spool* is the foreman's durable store of results. A restarted foreman waits up to
+//! `SETTLE` for the inventory of each worker that its journal marks as `Leased` and not `Cleared`.
 
 use muster_foreman::{ForemanInput, SpoolEvent};
 use muster_proto::limits::{SETTLE, WORKER_GRACE};
@@ -51,6 +55,7 @@ fn the_site_offers_the_sum_of_its_workers_by_shape() {
 fn excess_shapes_are_merged_without_losing_workers() {
     let mut harness = Harness::new();
     let worker = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
+    // An offer lists at most 256 shapes (worker sizes). The child has 256, and w1 adds one more.
     let cores = (1..=256).map(|n| (Resources::cores(n), 1)).collect();
     harness.receive(
         worker,
@@ -483,6 +488,7 @@ fn an_absent_input_fails_the_attempt_and_a_failed_fetch_loses_it() {
         [first(1)],
         "an absent input is reported as a failed result"
     );
+    // The foreman gives up after three failed fetches.
     for _ in 0..3 {
         harness.finish_fetch(master, 9, FetchResult::Failed);
     }
@@ -628,6 +634,7 @@ fn a_retained_output_stays_until_its_master_frees_it() {
         "a retained file does not keep the foreman busy"
     );
     let mut harness = harness.restart();
+    // Check the last record but one, because the acknowledgement wrote the last record.
     let [SpoolEvent::Kept(MASTER, files)] = &harness.journal[harness.journal.len() - 2..][..1]
     else {
         panic!("{:?}", harness.journal);

@@ -40,6 +40,8 @@ fn status_reports_cache_statistics() {
         busiest,
         ..
     } = *take_status(&mut harness, master).cache;
+    // Three tasks wanted the file: task 1 fetched it, task 2 joined that fetch, and task 3 found it
+    // in the cache.
     assert_eq!((files, wanted, hits, joined, fetches), (1, 3, 1, 1, 1));
     assert_eq!(fetched_bytes, bytes);
     let file_stats = FileStatistics {

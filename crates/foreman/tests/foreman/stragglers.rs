@@ -9,8 +9,11 @@ use muster_proto::{LinkId, Span};
 
 use crate::harness::{Harness, MASTER, first, summarize};
 
-/// Returns a foreman and the links to its master, to a worker on which task 11 is slow, and to a
-/// worker that runs task 11 speculatively.
+/// Returns a foreman that runs task 11 twice, and the links to its master, to the worker `slow` and
+/// to the worker `quick`.
+///
+/// Tasks 1 to 10 take 1 s each. After 3 s on `slow`, task 11 has exceeded 200% of that time, so the
+/// foreman also starts it on `quick`.
 fn site_with_speculative_run() -> (Harness, LinkId, LinkId, LinkId) {
     let mut harness = Harness::new();
     harness.template.policy.fast_abort_percent = Some(200);

@@ -97,8 +97,8 @@ pub fn to_ranges(tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskRange> {
 pub struct Client {
     requests: mpsc::Sender<SessionRequest>,
     submits: Mutex<SubmitSequence>,
-    /// A random number that makes this client's submit keys unique. The master recognises a
-    /// repeated submit by its key.
+    /// A random part of the key that each submit carries. The master uses the key to recognise a
+    /// submit that was sent twice, so the keys of different clients must differ.
     session_key: u64,
     files: Arc<FileTransfers>,
     /// Counter for the request ids that match replies to [`Client::read_output`] calls and queries.
@@ -107,7 +107,9 @@ pub struct Client {
     /// access to.
     writable_storage: Mutex<std::collections::BTreeSet<String>>,
     failure: Arc<OnceLock<ClientError>>,
+    /// Checks after each reconnect that the master still has this client's tasks.
     identity: IdentityCheck,
+    /// Detects a task that a restored master has run again with different outputs.
     outcome_digests: Arc<OutcomeDigests>,
     /// The async task that runs the session.
     tasks: Tasks,
@@ -229,8 +231,8 @@ impl Client {
         Client::connect(ClientOptions { address, ..options }).await
     }
 
-    /// Returns a warning if, since the last call, a task's outcome has arrived again with different
-    /// outputs.
+    /// Returns a warning if a master that was restored from a backup has run tasks again, and their
+    /// outputs differ from those already downloaded. Covers the time since the last call.
     pub fn take_restore_warning(&self) -> Option<String> {
         let changed = self.outcome_digests.take_changed();
         let mut tasks = changed.ranges().flat_map(muster_proto::task_set::tasks_of);
@@ -299,6 +301,7 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn follow(&self, task: TaskId) -> Result<OutcomeStream, ClientError> {
+        // An older master treats this request as a `Watch`, which not every role may send.
         if !self.stores_submits() {
             self.check_allowed(FrameKind::Watch)?;
         }
@@ -425,7 +428,7 @@ impl Client {
         Ok(Some(retried))
     }
 
-    /// Drains or undrains hosts, workers or sites.
+    /// Drains hosts, workers or sites, so that they get no new tasks, or ends such a drain.
     ///
     /// Returns all drain windows, or `None` if the master's release does not support drains. Pass
     /// no windows to query them without changing anything.

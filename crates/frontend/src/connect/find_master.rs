@@ -1,11 +1,16 @@
 //! Finds a project's master by address, in the catalog, or on this host.
 //!
 //! Each master writes a registration file, named after its project, to the user's state directory.
-//! Its lines are the listening address, the host name, the master's state directory, the external
-//! addresses, and any configured addresses to advertise.
+//! The file has five lines:
 //!
-//! A host that has *joined* a federation with an invitation token can also use the addresses from
-//! that token; see `joined`.
+//! 1. the listening address
+//! 2. the host name
+//! 3. the master's state directory
+//! 4. the external addresses, separated by commas
+//! 5. the addresses that the master is configured to advertise, if any
+//!
+//! A *federation* is all processes whose certificates come from one authority. A host that has
+//! *joined* one with an invitation token can also use the addresses from that token; see `joined`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -379,6 +384,8 @@ fn resolve_registration(
     let address = resolve_address(lines.next().unwrap_or_default())?;
     match lines.next() {
         Some(host) if host != this_host && address.ip().is_unspecified() => {
+            // The master listens on all interfaces of another host. Try that host's name, and then
+            // the first external address on line 4.
             let by_name = resolve_address(&format!("{host}:{}", address.port()));
             let external_address = lines
                 .nth(1)
@@ -561,6 +568,7 @@ pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
         let host = lines.next().filter(|host| *host != host_name());
         advertised.extend(match host {
             Some(host) => {
+                // The master runs on another host. Line 4 has its external addresses.
                 let external_address = lines.nth(1).into_iter().flat_map(|line| line.split(','));
                 let host_address = format!("{host}:{}", address.port());
                 addresses::for_other_hosts(

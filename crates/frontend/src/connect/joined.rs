@@ -1,6 +1,8 @@
 //! Finds masters and keys on a host that has joined a federation with an invitation token.
 //!
-//! The token lists the addresses of the catalog and of the inviter's masters.
+//! A federation is all processes whose certificates come from one authority. The token lists the
+//! addresses of its catalog (the directory of projects) and of the inviter's masters. A host that
+//! joined with `--ssh` has a *route*: it reaches those addresses through an ssh tunnel.
 //!
 //! An invitation may not allow the host to run masters or workers in the federation. The host then
 //! runs them under a *local authority*: a separate certificate authority for this host only.
@@ -106,8 +108,8 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
 
 /// Lists the projects through the ssh tunnel.
 ///
-/// If the tunnel is down and was set up for a user's login, the list is empty. If it was set up for
-/// a site, returns `None`, because the site may still reach a catalog replica directly.
+/// If the tunnel is down, the result depends on whom it serves. For a user who logs in over ssh,
+/// the list is empty. For a site it is `None`, so that the caller tries the catalog directly.
 async fn tunnelled_projects(route: &SshRoute) -> Option<Vec<String>> {
     let names = route.query_tunnel(&RouteRequest::Projects).await.ok();
     names.or_else(|| route.settings.login.is_some().then(Vec::new))

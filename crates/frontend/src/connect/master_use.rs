@@ -1,4 +1,4 @@
-//! Distinguishes shared masters from embedded ones.
+//! Says whether a program has its master to itself or shares it.
 
 /// Whether other users share the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -34,7 +34,7 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         .collect();
     json!({
         "schema": "muster.status/1",
-        // Only masters have an epoch, so zero means a foreman.
+        // A master's epoch starts at 1 and rises with each restart. A foreman reports 0.
         "role": if status.epoch > 0 { "master" } else { "foreman" },
         "project": project,
         "epoch": status.epoch,
@@ -72,6 +72,7 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
             "host": standby.host,
             "state": standby.state.as_str(),
             "lag_records": standby.lag_records,
+            // Durations are stored in microseconds.
             "lag_ms": standby.lag.0 / 1_000,
         })),
         "certificate_seconds_left": status.certificates_left.map(|left| left.0 / 1_000_000),
@@ -202,8 +203,8 @@ pub fn hit_rate(cache: &CacheStatus) -> Option<f64> {
 /// Returns the number of workers below a master or foreman, at any depth.
 pub fn worker_count(status: &StatusReply) -> u64 {
     let links = || status.links.iter().filter(|link| link.is_below);
-    // Count the children at all levels, and subtract the foremen. Each foreman appears exactly once
-    // as a child, so only the workers remain.
+    // The status counts children, which are workers and foremen alike, so subtract the foremen. For
+    // example, a master with one worker and a foreman of three workers has 2 + 3 - 1 workers.
     let foremen = links()
         .filter(|link| link.peer.role == Role::Foreman)
         .count()

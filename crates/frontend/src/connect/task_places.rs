@@ -11,7 +11,7 @@ use muster_proto::{Span, TaskId};
 
 use crate::{Client, ClientError};
 
-/// A snapshot of where the running and staging tasks are.
+/// A snapshot of where the tasks are that are running or staging (fetching their inputs).
 #[derive(Debug, Default)]
 pub struct TaskPlaces {
     page: WorkerPage,

@@ -150,7 +150,8 @@ impl CommandFiles {
         for (original, word) in original.as_ref().unwrap_or(&words).iter().zip(&words) {
             search.add_word_of_row(original, word, sandbox_row);
         }
-        // Check only the first task, because each check may scan the files of all tasks.
+        // Warn about file names that are known only at run time, such as `$dir/a.fq`. Check only
+        // the first task, because each check may scan the files of all tasks.
         if !self
             .has_checked_computed_names
             .swap(true, Ordering::Relaxed)
@@ -201,6 +202,7 @@ struct Search<'a, 'd> {
 }
 
 impl Search<'_, '_> {
+    /// Like `add_word`, but does not add a file that is itself one of the task's arguments.
     fn add_word_of_row(&mut self, original: &CommandWord, word: &CommandWord, sandbox_row: &Row) {
         if word.pattern.is_none() && sandbox_row.values.contains(&word.text) {
             self.add_parts(&original.text, &word.text);
@@ -242,8 +244,8 @@ impl Search<'_, '_> {
         if word.starts_with('/') {
             return;
         }
-        // A file name may be derived from an argument, as in `{}.bai`. Look for that file next to
-        // the argument's original path, not its sandbox path.
+        // With the argument `../data/a.bam`, the task sees `{}.bai` as `a.bam.bai`, but the file to
+        // upload is `../data/a.bam.bai`.
         let is_next_to_argument = original != word
             && self.finder.entries.find(original) != LocalEntry::None
             && !(self.declared.outputs)().has_name(word);
@@ -255,6 +257,8 @@ impl Search<'_, '_> {
         }
     }
 
+    /// Adds the files that the glob `original` matches. `pattern` is that glob as the task sees it,
+    /// and gives the files their directory in the sandbox.
     fn add_matches(&mut self, original: &str, pattern: &str) {
         if pattern.starts_with('/') {
             return;
@@ -367,8 +371,8 @@ impl Search<'_, '_> {
     }
 }
 
-/// Returns the text after each of a word's first two `=` signs, and the items of a trailing
-/// comma-separated list.
+/// Returns the parts of a word that may be file names: the text after each of the first two `=`
+/// signs, and the items of a comma-separated list. `--in=a,b` gives `a,b`, `a` and `b`.
 pub(crate) fn parts_of(word: &str) -> impl Iterator<Item = &str> {
     let equals = word.match_indices('=').take(2);
     let values = equals.map(|(index, _)| &word[index + 1..]);
@@ -384,6 +388,7 @@ fn scans_current_directory(command: &CommandPattern, words: &[CommandWord]) -> b
     let texts = words.iter().map(|word| word.text.as_str());
     let texts = Vec::from_iter([first.as_str()].into_iter().chain(texts));
     (0..texts.len()).any(|index| {
+        // Treat the next four words as this program's arguments.
         let mut arguments = texts[index + 1..].iter().take(4);
         let is_recursive =
             |argument: &&str| argument.starts_with('-') && argument.contains(['r', 'R']);

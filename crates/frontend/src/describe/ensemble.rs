@@ -101,7 +101,7 @@ pub struct Ensemble {
     shared_inputs: Mutex<Vec<InputFile>>,
     /// The digests of the inputs in site storage that have been looked up so far.
     site_inputs: Mutex<std::collections::BTreeMap<String, muster_proto::Digest>>,
-    /// Inputs that are staged directly for this command's local workers instead of being uploaded.
+    /// Inputs that workers on this host get straight from the local file system, without an upload.
     direct_inputs: Option<Mutex<DirectInputs>>,
     inputs: Vec<InputOption>,
     excluded_paths: Arc<ExcludedPaths>,
@@ -122,15 +122,18 @@ pub struct Ensemble {
     dependencies: Vec<TaskDependency>,
     /// The input files that come from predecessors, the tasks on which these tasks depend.
     passed_files: passed_files::PassedFiles,
+    /// The tasks of earlier runs on which these tasks depend, directly or indirectly.
     steps: step_overlays::StepGraph,
+    /// Predecessors that need not succeed, for example because a rerun has replaced them.
     skipped_predecessors: TaskSet,
     /// Set if the ensemble comes from Python's `map` instead of a command line.
     map: Option<Arc<MapSpec>>,
     /// The working directory and the files that earlier runs downloaded. Set only if the tasks use
     /// checkpoints.
     deliveries: Option<(PathBuf, Deliveries)>,
-    /// The output directory's pattern, the working directory, and the signer that authenticates
-    /// each task's output path. Set only if the output directory differs per task.
+    /// Set only if the output directory differs per task. Holds the directory with its
+    /// placeholders, the working directory, and the signer that authenticates each task's output
+    /// path.
     per_task_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
 }
 
@@ -463,6 +466,7 @@ impl Ensemble {
         input_files: &mut InputFiles,
     ) -> Result<Prepared<Template>, EnsembleError> {
         let row = Row::empty();
+        // Row number 0 stands for the template.
         let mut sandbox_files = SandboxFiles::new(0, &self.excluded_paths);
         for NamedFile { path, name } in &self.command_files {
             sandbox_files.add_path(input_files, name, &local_path(path))?;

@@ -28,8 +28,8 @@ pub(super) struct Connection {
 pub(super) enum FirstAttempt {
     /// Dial the known address.
     Known,
-    /// Look for the master at a new address first, because the old master still answers but may
-    /// have been replaced by its standby.
+    /// Look for a successor first: a standby master that has taken over at a new address. Used when
+    /// the old master still answers but may have been replaced.
     Successor,
     /// Use a link that is already open.
     Link(SocketAddr, Link),
@@ -205,6 +205,5 @@ pub(super) fn check_dial_error(
 
 /// How long to wait for the master at its known address before looking for it elsewhere.
 const LOOK_UP_DELAY: Duration = Duration::from_millis(500);
-/// Head start for finding a replacement master through the catalog, before the known address is
-/// dialled.
+/// How long to look for a successor master in the catalog before dialling the known address.
 const SUCCESSOR_DELAY: Duration = Duration::from_secs(1);

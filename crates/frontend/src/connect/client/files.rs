@@ -120,6 +120,7 @@ impl FileTransfers {
             loop {
                 // Each try asks again which files are missing, and so continues where the last one failed.
                 let (link, local_store) = self.connect().await?;
+                // The byte offset at which the last interrupted upload was resumed.
                 let resumed_at = self.uploads.resumed_at.load(Ordering::Relaxed);
                 match send_missing(&link, local_store, files, &self.uploads).await {
                     Ok(()) => break,
@@ -251,6 +252,7 @@ impl FileTransfers {
     async fn connect(&self) -> Result<(Link, Option<LocalStore>), ClientError> {
         let mut connection = self.connection.lock().await;
         if let Some((link, local_store)) = connection.as_ref()
+            // The link is still open if waiting for it to close times out.
             && timeout(Duration::ZERO, link.closed()).await.is_err()
         {
             return Ok((link.clone(), local_store.clone()));

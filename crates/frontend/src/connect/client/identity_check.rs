@@ -1,9 +1,12 @@
 //! Checks after a reconnect that task numbers still refer to the same tasks (guarantee M11).
 //!
-//! The master may have been restored from a backup, or its project may have been recreated. Each
-//! start of a master is an incarnation with a unique id, and a `Numbering` records which
-//! incarnation issued each task number. It is enough to check the highest number that the client
-//! has used.
+//! For example, a client submits task 5. The master is then restored from a backup that ends at
+//! task 3, and gives number 5 to somebody else's task. Recreating the project has the same effect.
+//! To detect this, each start of a master has a unique id, its *incarnation*, and a `Numbering`
+//! records which incarnation issued each task number.
+//!
+//! It is enough to check the highest number that the client has used. Numbers are issued in order,
+//! so a backup that contains task 5 also contains tasks 1 to 4.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -25,7 +28,8 @@ struct CheckState {
     /// The highest task number that the client has used. A task with this number need not exist.
     highest_used: TaskId,
     version: u16,
-    /// The master's epoch. Set only for wire version 8 or earlier, which has no incarnations.
+    /// The master's epoch, a counter that rises with each start. Set only for an older master (wire
+    /// version 8 or earlier), which has no incarnations.
     earlier_release_epoch: Option<u32>,
 }
 
@@ -114,8 +118,8 @@ impl IdentityCheck {
 
 impl CheckState {
     fn replace(&mut self, new: Numbering) -> Result<(), ClientError> {
-        // Masters with wire version 1 report no id, so assume that their tasks belong to the new
-        // master.
+        // A master with wire version 1 reports no id, so its tasks have incarnation 0. Assume that
+        // the master that now answers is the same one, upgraded.
         let fill_in_incarnation = |last: TaskIdentity| match last.incarnation {
             Incarnation(0) => TaskIdentity {
                 incarnation: new.master.into(),
@@ -158,6 +162,8 @@ mod tests {
         let check = IdentityCheck::default();
         check.accept(&numbering_after_restart(10, 3)).unwrap();
         check.record_issued_task(TaskId(5));
+        // The client's task 5 is from incarnation 10. The first three masters have a different task
+        // 5, or none.
         assert!(check.accept(&numbering_after_restart(20, 9)).is_err());
         assert!(check.accept(&numbering_after_restart(10, 4)).is_err());
         assert!(check.accept_earlier_release(&status(1, 3, 9)).is_err());
@@ -215,6 +221,7 @@ mod tests {
         let check = IdentityCheck::default();
         check.accept_earlier_release(&status(1, 5, 0)).unwrap();
         check.record_issued_task(TaskId(3));
+        // Another master id, too few tasks, and a jump in the epoch, in that order.
         for new_status in [status(2, 1, 9), status(1, 6, 2), status(1, 1_002, 9)] {
             assert!(
                 check.accept_earlier_release(&new_status).is_err(),

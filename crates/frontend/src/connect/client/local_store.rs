@@ -68,6 +68,8 @@ impl LocalStore {
     pub(super) async fn get(&self, root: &Arc<DownloadDir>, targets: &[ResultFile]) -> usize {
         let (store, root, targets) = (Arc::clone(&self.0), Arc::clone(root), targets.to_vec());
         let copied_count = blocking(move || {
+            // Copy one batch at a time to temporary files, verify their digests, and then publish
+            // them under their final names.
             let mut copied_count = 0;
             while let batch @ [_, ..] = next_batch(&targets[copied_count..]) {
                 let groups = batch
@@ -254,6 +256,7 @@ mod tests {
         let copied_count = LocalStore::new(store).get(&root, &results).await;
 
         assert_eq!((copied_count, fs::read_dir(&out).unwrap().count()), (2, 2));
+        // All results are named `out`, so the second gets its task number as a suffix.
         assert!(fs::read(out.join("out")).unwrap() == contents(1));
         assert!(fs::read(out.join("out.t2")).unwrap() == contents(2));
     }

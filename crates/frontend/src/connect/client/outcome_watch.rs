@@ -27,8 +27,8 @@ pub struct OutcomeWatch<'a> {
     master_use: MasterUse,
     /// The tasks that have not been reported to the caller yet.
     awaited: TaskSet,
-    /// The part of `awaited` that the current subscription covers, limited to the ranges that fit
-    /// in one frame.
+    /// The part of `awaited` that the client has asked the master to send. It may be smaller,
+    /// because one request holds at most `RANGES_MAX` ranges.
     watched: TaskSet,
     stream: Option<OutcomeStream>,
     /// Whether the subscription must be renewed.
@@ -159,8 +159,9 @@ impl<'a> OutcomeWatch<'a> {
             return Ok(WatchedOutcomes::default());
         };
         let mut arrivals = self.accept(frame.outcomes);
-        // The master has no outcomes left to send, so any task that is still watched was taken. If
-        // the frame may belong to an earlier subscription, confirm that with a check.
+        // `frame.open` counts the outcomes that the master has yet to send. If it is 0, the tasks
+        // left in `watched` must have been taken. But a frame of an earlier subscription counts
+        // different tasks, so ask the master if this may be such a frame.
         if is_shared && frame.open == 0 && !self.watched.is_empty() {
             if self.is_stream_fresh {
                 arrivals.taken = self.remove_taken(&TaskSet::default());
@@ -206,7 +207,7 @@ impl<'a> OutcomeWatch<'a> {
         }
     }
 
-    /// Asks the master which watched tasks are taken.
+    /// Asks the master which of the subscribed tasks are taken.
     async fn find_taken(&mut self) -> Result<WatchedOutcomes, ClientError> {
         if !self.client.stores_submits() {
             self.flush_and_resubscribe().await?;
@@ -228,14 +229,15 @@ impl<'a> OutcomeWatch<'a> {
 
     /// Discards the frames of earlier subscriptions, and subscribes again.
     ///
-    /// This is for a master of wire version 8, which cannot be asked for taken tasks. The only sign
-    /// of them is a frame that reports no open tasks, so that frame must not be stale.
+    /// A master of wire version 8 cannot be asked which tasks are taken. The watch can only infer
+    /// it from a frame that says "no outcomes left to send", and that is safe only if the frame
+    /// belongs to the current subscription.
     async fn flush_and_resubscribe(&mut self) -> Result<(), ClientError> {
         self.needs_resubscribe = true;
         self.client.watch(Vec::new()).await?;
-        // Flush the stream with empty cancel requests, whose replies are ordered with the outcomes.
-        // Two are needed, because a reply may overtake outcomes that the master sends in the same
-        // loop iteration.
+        // Cancel nothing, just to get a reply: once it is here, the outcomes sent before it are
+        // here too. Do it twice, because a reply may overtake outcomes that the master sends in the
+        // same iteration of its event loop.
         for _ in 0..2 {
             self.client.cancel(Vec::new()).await?;
         }
@@ -244,7 +246,7 @@ impl<'a> OutcomeWatch<'a> {
         Ok(())
     }
 
-    /// Ends the wait for the watched tasks that are not `pending`, and returns them.
+    /// Ends the wait for the subscribed tasks that are not `pending`, and returns them.
     fn remove_taken(&mut self, pending: &TaskSet) -> TaskSet {
         let difference = |set: &TaskSet, other: &TaskSet| -> TaskSet {
             set.ranges()

@@ -1,8 +1,11 @@
 //! Downloads files from a master, verifies their digests, and publishes them by renaming them to
 //! their final names.
 //!
-//! Small files share one stream, and large downloads resume after an interruption. Direct outputs,
-//! which a local worker has left on this host's file system, are moved instead of downloaded.
+//! Small files are requested together, as a *pack* that shares one stream. They are then written to
+//! disk and published in *batches*. Large downloads resume after an interruption.
+//!
+//! A *direct output* is a file that a worker on this host has left on the local file system. It is
+//! moved instead of downloaded.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -140,8 +143,8 @@ impl<'a> Download<'a> {
             .iter()
             .take_while(|file| file.direct_path.is_none());
         let candidates = &self.remaining[..stored_files.take(PACK_FILES).count()];
-        // Only large files can be copied from the store of a master on this host. The store packs
-        // small files together, so small files are downloaded over the connection.
+        // If the master is on this host, copy large files straight from its store. Small files
+        // always use the connection, because the store keeps many of them in one file.
         let large_count = candidates
             .iter()
             .take_while(|file| file.bytes() > SMALL_FILE_BYTES_MAX)
@@ -161,8 +164,8 @@ impl<'a> Download<'a> {
         if self.resume(link).await? {
             return Ok(());
         }
-        // Build a pack, the files for one request: at least one, and more up to `PACK_BYTES`. Each
-        // size is capped so that the sum cannot overflow.
+        // Fill the pack with at least one file, and with more up to `PACK_BYTES`. Each size is
+        // capped so that the sum cannot overflow.
         let mut bytes = 0;
         let mut count = 0;
         while let Some(target) = candidates.get(count)

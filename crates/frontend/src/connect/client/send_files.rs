@@ -139,6 +139,7 @@ async fn find_missing(
 ) -> Result<Vec<(Digest, PathBuf)>, TransferFailure> {
     let request = BulkRequest::Have(files.iter().map(|(digest, _)| *digest).collect());
     let (_, mut answer) = send_request(link, &request).await?;
+    // The master answers with one byte per file, which is 0 if it lacks the file.
     let mut presence = vec![0; files.len()];
     stream::read_exact(&mut answer, &mut presence).await?;
     let missing = files
@@ -249,6 +250,7 @@ async fn send_files(
         return Err(failure);
     }
     streams.sending.finish();
+    // The master confirms the upload with the single byte 1.
     let mut ack = [0];
     stream::read_exact(&mut streams.receiving, &mut ack).await?;
     match ack {
@@ -269,8 +271,8 @@ async fn resume_upload(
     }
     let _offer_guard = uploads.offer_lock.lock().await;
     let (_, mut answer) = send_request(link, &BulkRequest::Resume(file.file_ref())).await?;
-    // Wait with only the connection's timeout, because the master hashes its partial file before it
-    // replies.
+    // The master replies with the length of its partial file, as 8 bytes. It hashes that file
+    // first, which can be slow, so only the connection's own timeout applies.
     let mut offset = Vec::new();
     while offset.len() < 8 && answer.read_arrived(1, &mut offset).await? == ReadStatus::Data {}
     let offset = u64::from_le_bytes(
@@ -307,6 +309,7 @@ async fn send_ranges(
     mut answer: impl Source,
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
+    // `credit` reserves space for this file in the connection's send window.
     let (file_ref, credit) = (
         source.file.file_ref(),
         link.window().reserve_send(source.remaining),

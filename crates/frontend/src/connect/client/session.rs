@@ -200,6 +200,7 @@ impl Session {
                     return Ok(());
                 }
                 ConnectionEnd::Moved(address, new) => FirstAttempt::Link(address, new),
+                // Another copy of this master, such as its standby, may have taken over.
                 ConnectionEnd::Lost(CloseReason::Closed(CloseCode::OtherCopy)) => {
                     FirstAttempt::Successor
                 }
@@ -232,7 +233,8 @@ impl Session {
         if awaits_status {
             Frame::from(Status {}).encode(&mut bytes);
         }
-        // Hold back requests until the reply shows that task numbers still mean the same tasks.
+        // A master that was restored from a backup may have given this client's task numbers to
+        // other tasks. Hold back requests until the reply rules that out.
         let mut is_sending_paused = awaits_status || awaits_numbering && self.identity.is_needed();
         if !is_sending_paused {
             self.resend_requests(&mut bytes);
@@ -296,6 +298,7 @@ impl Session {
     fn resend_requests(&self, bytes: &mut Vec<u8>) {
         if self.options.role == Role::Master
             && self.version >= UPDATES_VERSION
+            // If this client itself runs inside a Muster task, tell the master which one.
             && let Some(caller) = super::submits::calling_task()
         {
             Frame::from(caller).encode(bytes);
@@ -653,8 +656,9 @@ impl Session {
             .encode(bytes);
         }
         if outcomes.outcomes.is_empty() && !was_empty {
-            // The subscriber takes an empty frame with `open == 0` to mean that no outcomes are
-            // left. This frame is empty only because of the filter above, so keep `open` positive.
+            // `open` counts the outcomes that the master has yet to send. The subscriber takes an
+            // empty frame with `open == 0` to mean that none are left. This frame is empty only
+            // because of the filter above, so keep `open` positive.
             outcomes.open = outcomes.open.max(1);
         }
         let is_empty = outcomes.outcomes.is_empty();

@@ -28,9 +28,11 @@ pub struct NewTasks {
     pub bodies: Vec<TaskBody>,
     /// The row number and digest of each task. May be empty; see [`Rows`].
     pub rows: Vec<(u64, u64)>,
-    /// See [`Submit::begins`].
+    /// If set, the submit starts afresh, and the master stores these opaque bytes with it. See
+    /// [`Submit::begins`].
     pub begins: Option<Vec<u8>>,
-    /// See [`Submit::amends`].
+    /// Failed tasks that get the inputs of `bodies` for their retry. If there are any, no tasks are
+    /// added. See [`Submit::amends`].
     pub amends: Vec<TaskId>,
 }
 
@@ -236,6 +238,7 @@ impl Client {
         // Each of `runs` is a range of consecutive tasks. A full page means that more may follow.
         let mut has_more = record.runs.len() == BATCH_MAX;
         while let Some(last) = record.runs.last().filter(|_| has_more) {
+            // The next page starts after the last task read so far.
             let next = TaskId(last.range().1.0.saturating_add(1));
             let page = query(Some(record.key), (next, range.1)).await?;
             let mut runs = page.map(|page| page.runs).unwrap_or_default();
@@ -263,6 +266,7 @@ impl Client {
             | Capabilities::DIRECTORY_PATTERNS
             | Capabilities::SNAPSHOTS;
         let needs = tasks.iter().map(TaskBody::needs).chain([template.needs()]);
+        // A weight is a size in bytes. Older masters cannot handle very large tasks.
         let weight_max = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
         let needs = needs.chain([Capabilities::of_weight(template.weight() + weight_max)]);
         match needs.collect::<Capabilities>().without(supported) {

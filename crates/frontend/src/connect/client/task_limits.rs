@@ -81,8 +81,9 @@ pub(super) fn check_weighed(
         PREFERRED_MAX,
         advice,
     )?;
-    // `weight` estimates a size in bytes. Allow for growth, because a dependency on another task (a
-    // predecessor) is later replaced by that task's output, which takes more bytes in a frame.
+    // `weight` estimates a size in bytes. The task grows later, because each dependency on another
+    // task's output is replaced by the file itself. Allow the file's name and 32 bytes for each,
+    // and keep a margin of 64 KiB below the limit.
     let dependency_inputs = body.dependencies.iter().filter_map(Dependency::input_name);
     let growth: usize = dependency_inputs.map(|name| name.as_str().len() + 32).sum();
     let bytes = weight + growth;

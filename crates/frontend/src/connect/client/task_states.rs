@@ -81,6 +81,7 @@ impl Client {
             let Some(page) = reply.await? else {
                 return Ok(None);
             };
+            // Continue after the page's last task. The `max` ensures that the loop advances.
             next_range = page
                 .last()
                 .and_then(|last| remaining_range(tasks, last.range.1.max(range.0)));
@@ -125,6 +126,7 @@ impl Client {
                 add_states((first, last), KnownState::Forgotten);
                 break;
             }
+            // A task that the list skips is one that the master has forgotten.
             for record in page {
                 add_states(
                     (TaskId(last_seen.0 + 1), TaskId(record.task.0 - 1)),
@@ -186,6 +188,7 @@ impl Client {
         if self.user.role != Role::User || self.stores_submits() {
             return Ok(foreign_tasks);
         }
+        // Only a certificate for the special site `PEOPLE` has a person's name.
         let user_name = (self.user.site == PEOPLE).then_some(self.user.name.as_str());
         for batch in tasks.chunks(EXPLAINS_AT_ONCE_MAX) {
             let mut replies = Vec::new();

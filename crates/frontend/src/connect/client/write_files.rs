@@ -416,7 +416,7 @@ pub(crate) fn publish_all(files: &[TempFile]) -> Vec<io::Result<()>> {
 }
 
 /// Returns the prefix of `files` to publish together. A batch is limited in files and bytes, and
-/// ends before a file whose path is below an earlier file's path.
+/// contains no path below an earlier path: `a/b` starts a new batch after `a`.
 pub(super) fn next_batch(files: &[ResultFile]) -> &[ResultFile] {
     let is_not_nested = |(index, file): &(usize, &ResultFile)| {
         files[..*index]

@@ -53,8 +53,9 @@ impl ArgumentPart {
     /// Like `of`, for a file whose path differs in the task's sandbox. `typed_path` is the path
     /// that the user typed, and `value` is the path in the sandbox.
     ///
-    /// Edits apply to the typed path. If an edit changes only the file name, the result is placed
-    /// next to `value` in the sandbox.
+    /// An edit applies to the typed path. If it changes only the file name, the result is next to
+    /// `value`. For example, with `/data/a.txt` typed and `a.txt` in the sandbox, `s/txt/csv/`
+    /// gives `a.csv`, but `s/data/out/` gives `/out/a.txt`.
     pub(super) fn of_sandbox_path(&self, value: &str, typed_path: &str) -> String {
         let sandbox_part = self.of(value);
         let ArgumentPart::Edited(edit) = self else {

@@ -17,7 +17,8 @@ pub(super) fn assigned_words(script: &Script, values: &[Vec<String>]) -> Vec<Com
     read_computed(script, values).words
 }
 
-/// The result of evaluating the words of a script that contain variables or command substitutions.
+/// The result of evaluating a script's *computed* words: the words that contain a variable or a
+/// command substitution, such as `$s.fq` or `$(date).log`.
 #[derive(Debug, Default)]
 pub(super) struct ComputedWords {
     /// The words whose parts are all known.
@@ -212,6 +213,8 @@ fn apply_expansion(operation: &str, value: &Value) -> Option<Value> {
             let (old, new) = operand.split_once('/').unwrap_or((operand, ""));
             &text.replacen(old, new, if is_doubled { usize::MAX } else { 1 })
         }
+        // For `a.b.c`: `%.*` gives `a.b`, `%%.*` gives `a`, `#*.` gives `b.c`, and `##*.` gives
+        // `c`.
         ('%', Some(start), _) => split(start, !is_doubled).map_or(&*text, |halves| halves.0),
         ('%', None, _) => text.strip_suffix(operand).unwrap_or(&text),
         ('#', _, Some(end)) => split(end, is_doubled).map_or(&*text, |halves| halves.1),
@@ -241,6 +244,7 @@ fn name_length(parts: &[WordPart]) -> usize {
     parts.iter().take_while(is_name_character).count()
 }
 
+/// The `$` that starts a variable. The script parser stores it as a quoted character.
 const DOLLAR: WordPart = WordPart::Quoted('$');
 const STAR: WordPart = WordPart::Bare('*');
 /// The maximum number of values of one word. Files named by further values are not uploaded.

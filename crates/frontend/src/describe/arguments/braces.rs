@@ -50,6 +50,7 @@ pub(super) fn read(before: &str, text: &str, sources: &ArgumentSources) -> (Brac
         .strip_prefix("{=")
         .and_then(|rest| rest.split_once("=}"))
     {
+        // The delimiters `{=` and `=}` add 4 bytes.
         return (read_expression(content, sources), content.len() + 4);
     }
     let Some(end) = text[1..].find(['{', '}']).map(|index| index + 1) else {
@@ -123,13 +124,14 @@ fn read_plus(content: &str, sources: &ArgumentSources) -> Option<Braces> {
     ];
     let (number, form) = split_number(content);
     if !sources.has_plus() {
-        // Do not flag braces that begin with a comma or colon, which are common in shell and Python
-        // code.
+        // Without `--plus`, report only forms that start with `%`, `#` or `/`, such as `{%.gz}`.
+        // Those that start with a comma or colon are common in shell and Python code.
         let is_form = form.starts_with(['%', '#', '/']) && !form.contains(char::is_whitespace);
         let is_form =
             is_form && (Edit::parse_plus(form).is_some() || ["##", "0#"].contains(&content));
         return is_form.then_some(Braces::Doubtful(Doubt::NeedsPlus));
     }
+    // `{##}` is the number of tasks, and `{0#}` is the task's number padded to the same width.
     let total = sources.unselected_len();
     Some(match content {
         "##" => Braces::Placeholder(Placeholder::Total(total)),
@@ -196,7 +198,8 @@ fn split_number(text: &str) -> (&str, &str) {
     })
 }
 
-/// Converts a placeholder's number to a position. An empty number means all arguments.
+/// Converts a placeholder's number to a position: `1` is the first argument, `-1` is the last, and
+/// an empty number means all arguments.
 fn find_position(number: &str, sources: &ArgumentSources) -> Option<Position> {
     if number.is_empty() {
         return Some(Position::All(sources.width()));

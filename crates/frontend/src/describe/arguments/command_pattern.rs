@@ -119,8 +119,8 @@ impl CommandPattern {
                     .any(|(_, script)| script.words.iter().any(is_dirname))
     }
 
-    /// Returns the globs and file-test operands that cannot be fully expanded for `row`, with `*`
-    /// for each unknown part.
+    /// Returns the file patterns that depend on a value known only at run time, with `*` for that
+    /// value. For example, `[ -f $dir/a.fq ]` gives `*/a.fq`.
     pub fn unknown_patterns(&self, row: &Row) -> Vec<String> {
         let computed = self
             .scripts()
@@ -223,6 +223,7 @@ impl CommandPattern {
                 let shared = script.words.iter().filter(|word| !has_placeholder(word));
                 let shared = shared.flat_map(|word| expand(word, script, &[]));
                 let shared = shared.chain(assigned_words(script, &[]));
+                // 1 is the nesting depth: this is the outermost script.
                 words.extend(with_inner_scripts(shared.collect(), 1));
             } else if !word.text.has_placeholders() {
                 let text = word.text.fill(&Row::empty());
@@ -285,6 +286,7 @@ impl PatternWord {
     /// Returns the expanded words of `script` that depend on `row`.
     fn row_script_words(&self, script: &Script, row: &Row) -> Vec<CommandWord> {
         if self.text.only_placeholder().is_some() {
+            // The argument is the whole script, at nesting depth 1.
             return words_of_text(&self.text.fill(row), 1);
         }
         let values: Vec<Vec<String>> = self
@@ -303,8 +305,8 @@ impl PatternWord {
             let previous_word = position
                 .checked_sub(1)
                 .and_then(|position| script.words[position].literal());
-            // Also parse the expansion as a script if it is unquoted or follows `-c`, because a
-            // shell will do the same.
+            // A shell will parse the expansion again if it is unquoted or follows `-c`, so also
+            // read it as an inner script (nesting depth 2).
             if unquoted.any(|(index, _)| word.parts.contains(&WordPart::Placeholder(index)))
                 || previous_word
                     .is_some_and(|option| option.starts_with('-') && option.ends_with('c'))
@@ -317,6 +319,7 @@ impl PatternWord {
             }
             words.extend(expanded);
         }
+        // Add the words that depend on the row through a variable, like `$s.fq` after `s={}`.
         let shared = assigned_words(script, &[]);
         let assigned = assigned_words(script, &values).into_iter();
         words.extend(assigned.filter(|word| !shared.contains(word)));

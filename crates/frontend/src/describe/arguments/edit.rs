@@ -1,4 +1,5 @@
-//! Pattern substitutions on arguments: Perl's `s/A/B/` in `{= =}`, and the `--plus` placeholders.
+//! Edits an argument as GNU parallel's placeholders do. There are two notations: Perl, as in `{=
+//! s/.txt/.csv/ =}`, and the Bash-like forms that `--plus` enables, as in `{%.txt}`.
 //!
 //! Perl matches bytes rather than characters, so each byte of a pattern or argument is converted to
 //! one `char` before matching.
@@ -53,6 +54,7 @@ impl Edit {
                 edit.is_unquoted = true;
                 rest = after.strip_prefix("()").unwrap_or(after);
             } else if !rest.starts_with(';') {
+                // Skip the optional `$_ =~` before the substitution.
                 let after_binding = rest.strip_prefix("$_").map(str::trim_ascii_start);
                 let after_binding = after_binding.and_then(|rest| rest.strip_prefix("=~"));
                 let substitution;
@@ -102,8 +104,9 @@ impl Substitution {
             output.push_str(&text[copied_up_to..matched.start()]);
             self.replace(&groups, &mut output);
             (copied_up_to, start) = (matched.end(), matched.end());
-            // Unlike `Regex::replace_all`, Perl accepts an empty match directly after another
-            // match.
+            // Search on from the end of the match, one character later if the match was empty.
+            // `Regex::replace_all` is not used because, unlike Perl, it ignores an empty match
+            // directly after another match.
             let next = text[start..].chars().next();
             if !self.is_global || matched.is_empty() && next.is_none() {
                 break;
@@ -280,7 +283,8 @@ fn parse_pattern_form(text: &str) -> Option<Substitution> {
         }
         rest => (rest, Vec::new()),
     };
-    // `(?U)` makes quantifiers lazy, because `#` and `%` remove the shortest match.
+    // `(?U)` makes quantifiers lazy, because `#` and `%` remove the shortest match. For `%`, group
+    // 1 takes all the text before the suffix, and the replacement puts it back.
     let full_pattern = match operator {
         "#" => format!("^(?U){pattern}"),
         "%" => format!("(.*)(?U){pattern}$"),

@@ -143,11 +143,12 @@ impl NotationChecker<'_> {
         }
     }
 
-    /// Warns if GNU parallel would split this word into several words.
+    /// Warns if a placeholder with several values is part of a longer word. For example, with the
+    /// values `a` and `b`, Muster expands `--in={}` to one word, and GNU parallel to two.
     fn check_several_values(&mut self, word: &PatternWord) {
         let pieces = &word.text.pieces;
-        // In a script, the shell splits words just as GNU parallel does. The results differ only
-        // with `-N`, where GNU parallel repeats the surrounding text for each value.
+        // In a script, the shell splits that word, so both tools agree. The exception is `-N`
+        // (several list entries per task), where GNU parallel repeats the text: `--in=a --in=b`.
         let is_blank = |character: char| word.script.is_some() && character.is_whitespace();
         let is_inside_word = |index: usize| {
             let before = index.checked_sub(1).map(|index| &pieces[index]);
@@ -214,10 +215,13 @@ fn find_operator(word: &str) -> Option<&'static str> {
         let has_target = is_redirection && (after.starts_with("{}") || after.starts_with("/dev/"));
         let is_path = |character: char| character.is_alphanumeric() || "_-./{}".contains(character);
         if before.is_empty() {
+            // For example `|`, `| sort` or `>{}.out`.
             after.is_empty() || after.starts_with(' ') || has_target && !after.contains('>')
         } else if after.is_empty() {
+            // For example `{};`.
             matches!(*operator, ";" | "&&") && before.chars().all(is_path)
         } else {
+            // For example `{}>{}.out` or `{}|sort`.
             let is_command = *operator != "&" && after.starts_with(char::is_alphabetic);
             before == "{}" && (has_target || is_command)
         }

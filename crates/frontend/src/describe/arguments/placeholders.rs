@@ -120,7 +120,8 @@ impl PlaceholderText {
         })
     }
 
-    /// See [`CommandPattern::loses_directory`](super::CommandPattern::loses_directory).
+    /// Returns whether the text would show the sandbox's directory name instead of the one that the
+    /// user typed. This is so for `{//}` on its own, but `{//}/x` still names the right file.
     pub(super) fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
         self.pieces.iter().enumerate().any(|(index, piece)| {
             let next = self.pieces.get(index + 1);
@@ -166,6 +167,7 @@ impl Placeholder {
     /// `{}`.
     pub(super) fn values(&self, row: &Row) -> Vec<String> {
         match self {
+            // This row has paths in the task's sandbox, and also the paths that the user typed.
             Placeholder::Argument(position, part) if !row.typed_values.is_empty() => {
                 let values = position
                     .select(&row.values)
@@ -182,6 +184,7 @@ impl Placeholder {
                 .collect(),
             Placeholder::Number { digits } => vec![format!("{:01$}", row.number, digits)],
             Placeholder::Total(total) => vec![total.to_string()],
+            // The worker replaces this mark with the slot number.
             Placeholder::Slot => vec![SLOT_MARK.to_string()],
         }
     }

@@ -36,8 +36,9 @@ impl RowOrder {
                 appended[(index - kept) as usize]
             }
             RowOrder::Skipping { skipped, .. } => {
-                // Binary search for the number of skipped rows before the result. There are
-                // `skipped[i] - i` kept rows before `skipped[i]`.
+                // The old position is `index` plus the number of skipped rows before it. For
+                // example, with rows 0, 2 and 3 skipped, index 1 was row 1 + 3. Find that number by
+                // binary search: `skipped[i]` has `skipped[i] - i` kept rows before it.
                 let (mut low, mut high) = (0, skipped.len());
                 while low < high {
                     let middle = low.midpoint(high);
@@ -80,7 +81,8 @@ impl RowOrder {
 fn permute(index: u64, count: u64, seed: u64, rounds: impl Iterator<Item = u8>) -> u64 {
     rounds.fold(index, |index, round| {
         let pivot = hash((seed, round)) % count;
-        // `(pivot - index) mod count`. Both partners then get the same coin flip below.
+        // Pair each position with `(pivot - index) mod count`. Hashing the larger of the two gives
+        // both the same coin flip, so they either swap or both stay.
         let partner = pivot
             .checked_sub(index)
             .unwrap_or_else(|| count - index + pivot);

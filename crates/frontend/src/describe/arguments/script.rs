@@ -90,7 +90,8 @@ impl Word {
     }
 }
 
-/// A construct that the parser has entered and not yet left.
+/// A construct that the parser has entered and not yet left. `Double`, `Single` and `Escaped` are
+/// the quotes `"..."`, `'...'` and `$'...'`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Construct {
     /// A command list that ends at this character, or at the end of the script.
@@ -120,7 +121,8 @@ struct Parser<'a> {
     pending_documents: Vec<HereDocument>,
     /// The word that is being read.
     word: Word,
-    /// The nesting depth of each unfinished `case` command.
+    /// The nesting depth of each unfinished `case` command. At that depth, `)` ends a pattern such
+    /// as `*.txt)` and closes no construct.
     open_cases: Vec<usize>,
     /// The nesting depth of a `case` keyword whose `in` has not been read yet.
     case_start: Option<usize>,
@@ -234,7 +236,8 @@ impl Parser<'_> {
             self.end_word();
         }
         if ";&|)".contains(character) {
-            // `case` was an ordinary word, as in `ls case; for name in ...`.
+            // The command ends before any `in`, so a preceding `case` was an ordinary word, as in
+            // `ls case; for name in ...`.
             self.case_start
                 .take_if(|depth| *depth == self.construct_stack.len());
         }

@@ -252,6 +252,7 @@ mod tests {
     #[test]
     fn a_value_that_cannot_be_quoted_is_refused() {
         for (script, value, output) in [
+            // `@` is the placeholder. An output of `None` means that the value is refused.
             ("echo $((@ + 1))", "41", Some("42\n")),
             ("echo $((@ + 1))", "a[$(echo ran)]", None),
             ("cat <<END\n$((@ + 1))\nEND\n", "1 2", None),

@@ -28,7 +28,8 @@ impl CommandWord {
     }
 }
 
-/// Returns the words of a script without placeholders, including the words of nested scripts.
+/// Returns the words of a script that has no placeholders, including the words of nested scripts.
+/// `depth` is the script's own nesting depth, which is 1 for the outermost script.
 pub(super) fn words_of_text(text: &str, depth: u32) -> Vec<CommandWord> {
     let script = Script::read(&Vec::from_iter(text.chars().map(Token::Character)));
     let words = script.words.iter();
@@ -48,7 +49,8 @@ pub(super) fn with_inner_scripts(mut words: Vec<CommandWord>, depth: u32) -> Vec
     words
 }
 
-/// Expands one word of a script. `values` holds the values of each placeholder.
+/// Expands one word of a script. `values` holds the task's arguments for each placeholder, such as
+/// `{}`. A word with a variable or command substitution expands to nothing.
 pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Vec<CommandWord> {
     if word.is_computed {
         return Vec::new();
@@ -126,7 +128,8 @@ fn expand_braces(word: Vec<WordPart>) -> Vec<Vec<WordPart>> {
     done
 }
 
-/// Performs the brace expansion whose closing brace comes first.
+/// Expands the pair of braces that closes first: `{a,b}{1,2}` becomes `a{1,2}` and `b{1,2}`.
+/// Returns `None` if there is nothing to expand.
 fn expand_first(word: &[WordPart]) -> Option<Vec<Vec<WordPart>>> {
     let mut open_braces = Vec::new();
     for (close, part) in word.iter().enumerate() {

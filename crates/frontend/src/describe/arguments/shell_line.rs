@@ -79,7 +79,8 @@ fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<us
                 .chars()
                 .all(|letter| letter.is_alphanumeric() || letter == '-')
         });
-        // The first `-` is already stripped, so `"-"` means `--` and `"-rcfile"` means `--rcfile`.
+        // Skip each option and its values; the script is the first other argument. `letters` lacks
+        // the leading `-`, so `"-"` means `--` and `"-rcfile"` means `--rcfile FILE`.
         index += match letters {
             None => return has_script.then_some(index),
             Some("" | "-") => {

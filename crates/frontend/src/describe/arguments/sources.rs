@@ -67,6 +67,7 @@ pub struct ArgumentSources {
     /// The names of extra values, such as formatted numbers, appended to each row. `{}` does not
     /// include them.
     derived_names: Vec<String>,
+    /// Each task's values for `derived_names`, in order of task number.
     derived_rows: Vec<Vec<String>>,
 }
 
@@ -431,7 +432,9 @@ impl ArgumentSources {
         let combinations =
             index * count..(index + 1).saturating_mul(count).min(self.combinations());
         let mut values = Vec::new();
-        // A combination's index is a mixed-radix number with one digit for each group.
+        // A combination's index has one digit for each group. For example, with groups of 2 and 3
+        // values, index 5 = 1 * 3 + 2 picks value 1 of the first group and value 2 of the second.
+        // The last digit comes out first, so the row is built backwards.
         for mut remainder in combinations.rev() {
             for group in self.groups.iter().rev() {
                 let row = remainder % group.len();

@@ -243,6 +243,7 @@ fn braces_of_other_languages_stay_text_without_a_warning() {
             [""; 0],
             "{text}"
         );
+        // The command is `sh -c SCRIPT`, and only the appended `{n}` in the script is replaced.
         assert_eq!(line.fill(&sources.row(0).unwrap())[2], format!("{text} 3"));
     }
 }

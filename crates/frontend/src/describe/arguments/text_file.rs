@@ -4,8 +4,8 @@
 use encoding_rs::{UTF_16BE, UTF_16LE, WINDOWS_1252};
 use muster_proto::os_text;
 
-/// Returns the text of a list without a byte-order mark. Invalid UTF-8 is preserved, because it may
-/// be part of a file name.
+/// Returns the text of an argument list without its byte-order mark. Invalid UTF-8, which `os_text`
+/// escapes inside a string, is preserved because it may be part of a file name.
 fn decode_list(text: &str) -> String {
     let without_bom = || text.strip_prefix('\u{feff}').unwrap_or(text).to_owned();
     decode_utf_16(&os_text::decode(text)).unwrap_or_else(without_bom)
@@ -32,7 +32,7 @@ pub(super) fn lines(text: &str) -> Vec<String> {
 }
 
 /// Decodes a table from UTF-16 or UTF-8. Falls back to Windows-1252 if no two non-ASCII bytes are
-/// adjacent.
+/// adjacent, as in `Müller`. Adjacent ones suggest another encoding.
 ///
 /// # Errors
 /// Returns the number of the first line that cannot be decoded, counted from 1.

@@ -60,10 +60,10 @@ impl DeclaredOutputs {
             .any(|output| !output.trim_matches(['*', '/']).is_empty())
     }
 
-    /// Returns whether `path`, which matches the command's glob `wildcard`, is an output.
+    /// Returns whether `path`, which a glob in the command matches, is an output and not an input.
     ///
-    /// Output patterns that are broader than the glob are ignored, because they match inputs too.
-    /// For example, `*.fq` is broader than `s1_L*.fq`.
+    /// Output patterns that are broader than the glob are ignored. For example, if the command
+    /// reads `s1_L*.fq` and declares the output `*.fq`, then `s1_L1.fq` is still an input.
     pub(super) fn is_result_of(&self, wildcard: &str, path: &str) -> bool {
         let wildcard = wildcard.trim_start_matches("./");
         let is_broader =

@@ -24,6 +24,7 @@ pub enum LocalEntry {
 pub struct LocalEntries {
     /// The current directory, or `None` if no files are uploaded.
     current_dir: Option<PathBuf>,
+    /// A cache that speeds up look-ups of paths that do not exist.
     missing: MissingNames,
     /// For each measured directory, whether it is within the upload limits.
     small_directories: Mutex<BTreeMap<PathBuf, bool>>,

@@ -14,6 +14,7 @@ impl SentFiles {
     /// Whether `path`, or a directory above it, is in the set.
     pub fn covers(&self, path: &str) -> bool {
         let path = normalize(path);
+        // `normalize` turns `.` into the empty string.
         let contains_current_dir = self.0.contains("") && !path.starts_with("..");
         contains_current_dir || with_directories(&path).any(|ancestor| self.0.contains(ancestor))
     }

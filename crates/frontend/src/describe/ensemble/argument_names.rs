@@ -13,8 +13,7 @@ use crate::describe::sandbox_name::SandboxName;
 /// Returns `row` with its file arguments replaced by sandbox paths, and the files to upload.
 ///
 /// A file from outside the current directory gets its base name: `../data/a.txt` becomes `a.txt`.
-/// If another argument has taken that name, the command gets the file's path relative to the
-/// current directory.
+/// If another argument has taken that name, the command gets the relative path `../data/a.txt`.
 pub(super) fn name_arguments(
     row: &Row,
     entries: &LocalEntries,
@@ -23,6 +22,7 @@ pub(super) fn name_arguments(
     let mut files = Vec::new();
     let mut used_names: BTreeMap<RelPath, &String> = BTreeMap::new();
     let mut outside_files = Vec::new();
+    // Files inside the current directory keep their paths, so they claim their names first.
     for (index, value) in row.values.iter().enumerate() {
         if !entries.contains(value) {
             continue;
@@ -45,7 +45,8 @@ pub(super) fn name_arguments(
         let is_name_free = used_names
             .get(&sandbox_name.name)
             .is_none_or(|other| *other == value);
-        // A file that was given by a relative path stays available at that path too.
+        // Upload `../data/a.txt` under that path too, so that the task finds it by either name.
+        // This does not apply to absolute paths.
         let mut names: Vec<RelPath> = relative_path
             .clone()
             .filter(|_| !value.starts_with('/'))

@@ -42,6 +42,7 @@ impl ParsedCommand {
         };
         let shell_command = shell_command.filter(|shell_command| {
             if let Some(map) = &spec.map {
+                // The command comes from Python's `map`, which says whether it is shell code.
                 return map.is_line;
             }
             // A single argument runs in a shell in three cases: the user chose a shell; it looks
@@ -78,6 +79,8 @@ impl ParsedCommand {
         if shell_command.is_none() && spec.map.is_none() {
             command.rename_files(sources, entries);
             if !spec.is_verbatim && is_exported_function(&words[0]) {
+                // Only bash can call an exported function. It runs the words as `"$@"`; the second
+                // `bash` is `$0`.
                 let call = ["bash", "--norc", "-c", r#""$@""#, "bash"];
                 command.words.splice(0..0, call.map(str::to_owned));
             }

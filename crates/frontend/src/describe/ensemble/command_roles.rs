@@ -49,6 +49,7 @@ impl Ensemble {
             .skip(1)
             .map(|rest| rest.trim_start().trim_start_matches("./"));
         let is_path_character = |next: char| next.is_alphanumeric() || "._-/".contains(next);
+        // After `cd dir`, the command refers to `dir/out` as `out`.
         let cd_target = self.entered_directory(position);
         let path_after_cd = cd_target.and_then(|(directory, _)| {
             path.strip_prefix(directory.trim_start_matches("./").trim_end_matches('/'))?
@@ -102,8 +103,9 @@ impl Ensemble {
                 .any(|pair| is_interpreter(pair[0]) && pair[1] == path)
     }
 
-    /// Returns the values of the environment variables that the command reads, and the bodies of
-    /// the exported bash functions that it calls.
+    /// Returns what the command takes from the user's environment. The key `$NAME` has the value of
+    /// a variable that it reads, and `NAME()` has the body of an exported bash function that it
+    /// calls.
     pub(crate) fn exported_values(&self) -> BTreeMap<String, OsString> {
         let variables = self.command_pattern.unassigned_variables().into_iter();
         let variables = variables.filter(|name| {
@@ -121,6 +123,7 @@ impl Ensemble {
                 map.other_inputs.clone().into(),
             );
         }
+        // Search the bodies of the functions too, because they may call other functions.
         let mut pending_code = self.command.clone();
         while let Some(text) = pending_code.pop() {
             for name in

@@ -54,8 +54,8 @@ impl Ensemble {
         let mut staging = staging.lock().unwrap_or_else(PoisonError::into_inner);
         let shared = self.shared_inputs.lock();
         let shared = shared.unwrap_or_else(PoisonError::into_inner);
-        // Limit the size if there are several argument columns, because later tasks may then name
-        // the same file again.
+        // With several argument lists, as in `::: a.dat b.dat ::: 1 2`, later tasks name the same
+        // file again. It is then uploaded anyway, so stage only small files.
         let bytes_max = match self.sources.width() {
             1 => u64::MAX,
             _ => REPEATABLE_BYTES_MAX,
@@ -125,8 +125,8 @@ impl DirectInputs {
         }
         let is_new = self.seen_paths.insert(self.hasher.hash_one(path));
         let metadata = is_new.then(|| fs::metadata(path).ok())??;
-        // Skip files that changed just now, because another write in the same clock tick would not
-        // alter the change time.
+        // Later edits are detected by the file's change time. That fails for a file that changed
+        // just now, because a second write in the same clock tick leaves the time as it is.
         let is_settled = changed_ns(&metadata) / 1_000_000 + TICK_MS < wall_ms() as i64;
         if !metadata.is_file()
             || !is_settled

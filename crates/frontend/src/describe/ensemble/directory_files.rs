@@ -208,8 +208,8 @@ fn stays_inside(name: &[u8], target: &[u8]) -> bool {
 /// Groups sorted entries into archives. The boundaries depend only on the names, so a changed,
 /// added or removed file alters one archive, and only that archive is uploaded again.
 fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
-    // Round to a power of two, so that half of the boundaries survive when the directory doubles in
-    // size.
+    // Use a power of two. If the directory grows and the mean goes from 128 to 256, half of the
+    // boundaries then stay, because every multiple of 256 is also a multiple of 128.
     let mean_files = (entries.len() / ARCHIVES_MEAN_MAX)
         .next_power_of_two()
         .max(ARCHIVE_FILES_MEAN);

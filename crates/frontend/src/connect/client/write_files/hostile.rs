@@ -12,8 +12,8 @@ use rustix::fs::{FileType, mkfifoat, mknodat};
 
 use super::*;
 
-/// A test case: its name, a function that prepares the results directory, the result's file name,
-/// and the expected behaviour.
+/// A test case: its name, a set-up function, the result's file name, and the expected behaviour.
+/// The set-up function gets the results directory and the protected directory.
 type Case = (&'static str, fn(&Path, &Path), &'static str, Expected);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +59,7 @@ fn hostile_entries_cannot_redirect_a_result_into_protected_files() {
                 let metadata = fs::symlink_metadata(&target).expect("a file");
                 assert!(metadata.is_file() && metadata.nlink() == 1, "{case}");
                 assert_eq!(
+                    // Setuid, setgid, sticky, and write access for the group and for others.
                     metadata.mode() & 0o7022,
                     0,
                     "{case}: no unexpected permission"
@@ -234,8 +235,7 @@ const TEMP_FILE_CASES: [&str; 3] = [
     "client/drafts-have-names-of-chance",
 ];
 
-/// Checks three properties of temporary files. Wrong contents never replace an existing link.
-/// Swapping the parent directory for a link does not redirect the file. Temporary names are random.
+/// Checks three properties of temporary files.
 fn check_temp_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let protected = ProtectedTree::create(&dir.path().join("protected"));
@@ -246,6 +246,7 @@ fn check_temp_files() {
     let mut file = root
         .create_file(&result("d/out", false))
         .expect("a temporary file");
+    // 1. A file with the wrong contents never replaces an existing link.
     symlink("elsewhere", results.join("d/out")).expect("a link");
     file.write(b"forged").expect("written");
     let write_result = file.finish(digest(RESULT_CONTENTS)).expect("finished");
@@ -260,6 +261,7 @@ fn check_temp_files() {
         .create_file(&result("d/out", true))
         .expect("a temporary file");
     file.write(RESULT_CONTENTS).expect("written");
+    // 2. Swapping the parent directory for a link during the write does not redirect the file.
     fs::rename(results.join("d"), results.join("e")).expect("renamed");
     symlink(protected.path(), results.join("d")).expect("a link");
     assert_eq!(
@@ -272,6 +274,7 @@ fn check_temp_files() {
     );
     protected.assert_untouched(TEMP_FILE_CASES[1]);
 
+    // 3. Temporary names are unpredictable: they all differ, and do not contain the process id.
     let files = [false; 8].map(|is_executable| {
         root.create_file(&result("out", is_executable))
             .expect("a file")

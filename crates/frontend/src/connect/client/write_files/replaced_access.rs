@@ -25,8 +25,8 @@ impl TempFile {
         if has_same_group && self.copy_acl() {
             mode
         } else {
-            // The group or ACL could not be preserved, so limit the group's permissions to those of
-            // other users.
+            // The group or ACL could not be preserved, so give the group only the permissions that
+            // other users have too. For example, 0o664 becomes 0o644.
             mode & !0o070 | mode & (mode << 3) & 0o070
         }
     }

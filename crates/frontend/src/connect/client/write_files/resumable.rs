@@ -22,6 +22,7 @@ impl DownloadDir {
             ".muster-{}.part",
             &blake3::keyed_hash(&file.digest().0, temp.name.as_encoded_bytes()).to_hex()[..16]
         );
+        // Locking the new, empty file shows whether this file system supports locks.
         if try_lock(&temp.file)
             && let Some(partial_file) =
                 open_and_lock(&temp.dir, &name, file, temp.file.metadata()?.uid())
@@ -32,6 +33,7 @@ impl DownloadDir {
         } else {
             return Ok(temp);
         }
+        // `temp` now refers to the partial file, so delete the empty file that was created above.
         unlinkat(
             &temp.dir,
             std::mem::replace(&mut temp.temp_name, name),

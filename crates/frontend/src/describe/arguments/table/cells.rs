@@ -75,7 +75,9 @@ fn with_decimal_point(text: &str) -> Option<String> {
     parse_number(&plain).map(|_| plain.replace(',', "."))
 }
 
-/// Replaces decimal commas with points. Returns a warning if the commas might not be decimal marks.
+/// Replaces decimal commas with points, if the user asked for it or the table's separator is `;`.
+/// With a tab or `|` as the separator, the commas might not be decimal marks, so also returns a
+/// warning. Other tables are left alone.
 ///
 /// # Errors
 /// Fails if a comma or point in a number could be a thousands separator.
@@ -160,8 +162,9 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
     }
     let (first, rows_below) = layout.rows.split_first()?;
     let numeric = numeric_columns(rows_below);
-    // A unit is `-` or bracketed, as in `[kg]`. Above a numeric column, other text such as `kg`
-    // also counts, unless all columns are numeric.
+    // The first row has units if each of its cells could belong to such a row. `-`, `[kg]` and
+    // `(kg)` always can. Above numbers, so can plain text such as `kg`, provided that the table
+    // also has a text column. Above text, so can an empty cell or a label such as `Units`.
     let is_unit = |column: usize| {
         let text = first.text(column);
         let is_marked = text == "-" || text.starts_with(['[', '(']);

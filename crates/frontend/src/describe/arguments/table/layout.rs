@@ -1,8 +1,12 @@
 //! Detects a table's separator, its header, and any title rows above the header.
 //!
 //! The table is parsed with each candidate separator. The best candidate gives rows of equal width
-//! and a row with the column names that the command uses. If the command uses no names, the types
-//! of the values show whether the first row is a header.
+//! and a header with a *used name*: a column name from the command's placeholders, such as `sample`
+//! in `echo {sample}`.
+//!
+//! Without a used name, the kinds of the values show whether the first row is a header. Kinds are
+//! ordered from name-like to data-like: `Word` (`liver`), `Code` (`run12`), `Path` (`a.fq`),
+//! `Number`.
 
 use super::cells::{ValueKind, column_kind};
 use super::records::{Record, Separator, read_records};
@@ -88,8 +92,8 @@ fn choose(
     let mut candidates = candidates.into_iter();
     let best = candidates.next()?;
     let mut runner_up = candidates.find(|layout| layout.width > 1 && layout.rank() == best.rank());
-    // The best layout fits poorly, so try whitespace as the separator. That layout must have a name
-    // that the command uses, or several columns and rows of equal width.
+    // The best layout fits poorly, so try whitespace as the separator. That layout must have a used
+    // name, or else the rank (no used name, several columns, rows of equal width).
     if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
         let blanks = read_blanks()
             .filter(|layout| layout.has_used_name || layout.rank() == (false, true, true));
@@ -198,7 +202,8 @@ impl Layout {
         ))
     }
 
-    /// Treats the first row as data if its values have the same types as the rows below it.
+    /// Turns the header into a data row if its values have the same kinds as the rows below it.
+    /// Returns a warning unless the decision is clear.
     fn decide_on_header(&mut self) -> Option<TableAmbiguity> {
         let first = self.header.as_ref()?;
         let (line, votes) = (first.line, HeaderVotes::count(first, &self.rows));
@@ -249,8 +254,8 @@ impl HeaderVotes {
             if cell_kind == ValueKind::Missing || column <= ValueKind::Word {
                 continue;
             }
-            // Kinds are ordered from name-like to data-like: `Word`, `Code`, `Path`, `Number`. A
-            // cell that is more name-like than the values below it suggests a header.
+            // A cell that is more name-like than the values below it suggests a header, like `size`
+            // above numbers. A path above paths, or a number above numbers, suggests data.
             votes.for_header += usize::from(cell_kind < column);
             votes.for_data += usize::from(cell_kind == column && cell_kind > ValueKind::Code);
             votes.has_numeric_value |= cell_kind == ValueKind::Number;

@@ -115,6 +115,7 @@ impl<'a> Reader<'a> {
             let next = self.separator.find(&self.rest[..self.line_bytes]);
             let (start, end) = next.unwrap_or((self.line_bytes, self.line_bytes));
             let unquoted = &self.take(end)[..start];
+            // `nfc` normalises Unicode, so that an accented letter always has the same bytes.
             let text = match &quoted {
                 None => unquoted.trim().nfc().collect(),
                 Some(quoted) if unquoted.trim().is_empty() => quoted.nfc().collect(),

@@ -12,6 +12,7 @@ fn unambiguous_tables_are_read_without_warnings() {
     // Each case: the table, the columns that the command uses, and the rows joined by `|`.
     for (text, names, expected) in [
         ("a,b\n1,10\n2,20\n3,30\n", "a", "1 10|2 20|3 30"),
+        // A first row of numbers is data, not a header.
         ("1,10\n2,20\n3,30\n", "1 2", "1 10|2 20|3 30"),
         ("1.5,1\n2.0,7\n", "1 2", "1.5 1|2.0 7"),
         (
@@ -22,6 +23,7 @@ fn unambiguous_tables_are_read_without_warnings() {
         ("a,b\nw,\"512,256\"\nf,64\n", "b", "w 512,256|f 64"),
         ("a,b\nx,10⁵\ny,5\" disk\n", "b", "x 10⁵|y 5\" disk"),
         (
+            // Column a has decimal commas. Column b has lists, which stay as they are.
             "a;b\n0,5;1,2,3\n;1,2\n12,000;x\n",
             "a",
             "0.5 1,2,3| 1,2|12.000 x",
@@ -33,6 +35,7 @@ fn unambiguous_tables_are_read_without_warnings() {
         ),
         ("1 2\n3\t4\n", "2", "1 2|3 4"),
         ("file name\na b.txt\n", "file name", "a b.txt"),
+        // One column, whose values contain `|`.
         ("s\nsp|P1|A\nsp|P2|B\n", "s", "sp|P1|A|sp|P2|B"),
         (
             "name,file\nliver,a.fq\nlung,b.fq\n",
@@ -73,6 +76,7 @@ type AmbiguousCase = (
 
 const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
     (
+        // The first row could be a header or data.
         "ctrl,NA\nd1,10\n",
         "1",
         Some("d1 10"),
@@ -80,12 +84,14 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
         "ctrl NA|d1 10",
     ),
     (
+        // The last row looks like a section heading.
         "a,b,c\nx,y,z\n[More],,\n",
         "a",
         Some("x y z|[More]  "),
         "--verbatim",
         "x y z|[More]  ",
     ),
+    // The comma may or may not be a decimal mark.
     ("a\tb\n0,1\tx\n", "a", Some("0.1 x"), "--verbatim", "0,1 x"),
     (
         "a\tb\n0,1\tx\n",
@@ -94,6 +100,7 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
         "--decimal-comma",
         "0.1 x",
     ),
+    // Numbers that may have thousands separators.
     ("a\tb\n12,000\tx\n", "a", None, "--verbatim", "12,000 x"),
     (
         "a;b\n1.250;x\n0,5;y\n",
@@ -117,6 +124,7 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
         "1,250.7 x",
     ),
     (
+        // A no-break space.
         "a\nx\u{a0}y\n",
         "a",
         Some("x\u{a0}y"),
@@ -124,6 +132,7 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
         "x\u{a0}y",
     ),
     (
+        // This table and the next three have titles above the header.
         "Report,\n\na,b\n1,2\n",
         "a",
         Some("1 2"),
@@ -139,6 +148,7 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
         "--header 4",
         "x y z",
     ),
+    // More first rows that could be a header or data.
     ("l,a\nk,b\n", "1", Some("k b"), "--header none", "l a|k b"),
     (
         "l,a.fq\nk,b.fq\n",
@@ -156,12 +166,14 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
         "x 1|y 2|Total 3",
     ),
     (
+        // The second row looks like units.
         "a,b\n,K\nx,1\ny,2\n",
         "a",
         Some(" K|x 1|y 2"),
         "--verbatim",
         " K|x 1|y 2",
     ),
+    // The separator is unclear.
     ("id n\nx 1\n", "1", Some("x 1"), "--colsep ' '", "x 1"),
     ("a\nb,c\nd,e\n", "1", None, "--colsep", "d,e"),
 ];
